@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_protocol::extensions::{ClusterIdentity, Extension};
 use quorate_protocol::messages::{
     ApiKey, ApiRequest, ApiVersionsRequest, ApiVersionsResponse, RequestHeader, Response,
 };
@@ -15,10 +16,14 @@ use quorate_types::{ErrorCode, VersionRange};
 /// server before Kafka 4.4 another round trip.
 const FIRST_API_VERSIONS_VERSION: i16 = 4;
 
+/// Earlier versions have no tagged fields.
+pub(crate) const FLEXIBLE_API_VERSIONS_VERSION: i16 = 3;
+
 /// The protocol of one connection, without I/O.
 ///
 /// 1. [`on_connected`](ConnectionProtocol::on_connected) requests the API versions of the server. A server that does not support
-///    our version of this request gets it again in its own.
+///    our version of this request gets it again in its own. The request names the
+///    [expected cluster](ConnectionProtocol::with_cluster_id), if there is one.
 /// 2. If there are credentials, the client logs in with SASL.
 /// 3. Then [`send`](ConnectionProtocol::send) encodes requests in the newest version that both sides support.
 ///
@@ -27,6 +32,7 @@ const FIRST_API_VERSIONS_VERSION: i16 = 4;
 #[derive(Debug)]
 pub struct ConnectionProtocol {
     client_id: String,
+    cluster_id: Option<String>,
     credentials: Option<(Credentials, Nonces)>,
     login: Option<SaslClient>,
     versions: BTreeMap<i16, VersionRange>,
@@ -84,6 +90,14 @@ pub enum ProtocolError {
     /// The login failed.
     #[error("the login failed: {0}")]
     Authentication(String),
+    /// The server belongs to another cluster than the expected one.
+    #[error("the server does not belong to the cluster {expected:?}")]
+    OtherCluster {
+        /// The cluster of this client.
+        expected: String,
+        /// The cluster of the server, unless it names that only after a login.
+        found: Option<String>,
+    },
     /// A response could not be decoded.
     #[error("the response to {api} is invalid: {reason}")]
     InvalidResponse {
@@ -102,12 +116,20 @@ impl ConnectionProtocol {
     pub fn new(client_id: &str, credentials: Option<(Credentials, Nonces)>) -> ConnectionProtocol {
         ConnectionProtocol {
             client_id: client_id.to_owned(),
+            cluster_id: None,
             credentials,
             login: None,
             versions: BTreeMap::new(),
             correlation_id: 0,
             sent: VecDeque::new(),
         }
+    }
+
+    /// Lets a controller or a service of another cluster refuse the connection, before the login. Kafka's own servers
+    /// ignore the id.
+    #[must_use]
+    pub fn with_cluster_id(self, cluster_id: Option<String>) -> ConnectionProtocol {
+        ConnectionProtocol { cluster_id, ..self }
     }
 
     /// The first frame of a new connection. After a disconnect the versions of the server stay known.
@@ -121,7 +143,11 @@ impl ConnectionProtocol {
     }
 
     fn request_api_versions(&mut self, version: i16) -> Result<Bytes, ProtocolError> {
-        self.encode_request(&ApiVersionsRequest::from_quorate(), version, true)
+        let mut request = ApiVersionsRequest::from_quorate();
+        if self.cluster_id.is_some() && version >= FLEXIBLE_API_VERSIONS_VERSION {
+            ClusterIdentity::new(self.cluster_id.as_deref()).add_to(&mut request.unknown_tags);
+        }
+        self.encode_request(&request, version, true)
     }
 
     /// The versions of an API that the server supports; `None` if it does not support the API.
@@ -216,6 +242,13 @@ impl ConnectionProtocol {
                 let older = newest_common_version(api, theirs).unwrap_or(0);
                 let next = self.request_api_versions(older.min(version - 1))?;
                 return Ok(ProtocolEvent::Continue(next));
+            }
+            ErrorCode::InconsistentClusterId => {
+                let found = ClusterIdentity::find_in(&response.unknown_tags);
+                return Err(ProtocolError::OtherCluster {
+                    expected: self.cluster_id.clone().unwrap_or_default(),
+                    found: found.and_then(|found| found.cluster_id),
+                });
             }
             error => {
                 let reason = error.to_string();

@@ -110,6 +110,10 @@ pub use transport::{
     Client, ClientError, Connection, ConnectionConfig, PartitionLeader, RetryPolicy, blocking,
     connect_tcp,
 };
+// For the client of a service, and for the check of the health.
+#[cfg(feature = "transport")]
+#[doc(hidden)]
+pub use transport::{ClusterConnector, check_one_cluster};
 
 /// Runs the code in the README as a doctest.
 #[cfg(doctest)]

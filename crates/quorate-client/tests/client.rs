@@ -104,7 +104,8 @@ fn metadata_comes_from_another_server_if_one_stops_responding() -> Result<(), Cl
     serve(listener, second, usize::MAX);
     let hang = move || {
         let (mut stream, _) = hanging.accept().unwrap();
-        respond(&mut stream, first);
+        // ApiVersions and DescribeCluster open a connection.
+        (0..2).for_each(|_| respond(&mut stream, first));
         // The system still accepts connections.
         thread::park();
     };
@@ -118,8 +119,8 @@ fn metadata_comes_from_another_server_if_one_stops_responding() -> Result<(), Cl
 #[allow(clippy::disallowed_methods)]
 fn a_connection_that_was_closed_while_idle_is_replaced() -> Result<(), ClientError> {
     let (listener, address) = listen();
-    // ApiVersions and one more.
-    serve(listener, address, 2);
+    // The two requests that open a connection, and one more.
+    serve(listener, address, 3);
     let client = connect(&address.to_string())?;
     for _ in 0..3 {
         client.send(&DescribeClusterRequest::default())?;

@@ -149,6 +149,8 @@ impl ConnIdAllocator {
 #[derive(Debug)]
 pub struct ConnectionPool {
     client_id: String,
+    /// The cluster that peers must belong to.
+    cluster_id: Option<String>,
     backoff: Duration,
     conn_ids: ConnIdAllocator,
     /// The credentials, if peers require a login.
@@ -166,6 +168,7 @@ impl ConnectionPool {
     pub fn new(client_id: String, backoff: Duration, conn_ids: ConnIdAllocator) -> ConnectionPool {
         ConnectionPool {
             client_id,
+            cluster_id: None,
             backoff,
             conn_ids,
             credentials: None,
@@ -176,6 +179,13 @@ impl ConnectionPool {
             events: VecDeque::new(),
             outputs: Vec::new(),
         }
+    }
+
+    /// Sends no request to a controller of another cluster: its connection fails like one that is refused. Requests
+    /// that name no cluster need this, because an address can pass to another node at any time.
+    #[must_use]
+    pub fn with_cluster_id(self, cluster_id: &str) -> ConnectionPool {
+        ConnectionPool { cluster_id: Some(cluster_id.to_owned()), ..self }
     }
 
     /// Sets the client id of connections to new addresses.
@@ -202,7 +212,8 @@ impl ConnectionPool {
                 .credentials
                 .as_mut()
                 .map(|(credentials, nonces)| (credentials.clone(), nonces.fork()));
-            PeerConnection::new(ConnectionProtocol::new(&self.client_id, credentials))
+            let protocol = ConnectionProtocol::new(&self.client_id, credentials);
+            PeerConnection::new(protocol.with_cluster_id(self.cluster_id.clone()))
         });
 
         connection.queued.push_back(QueuedRequest { id, request, expires: now + timeout });

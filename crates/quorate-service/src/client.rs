@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_client::ConnectionConfig;
+use quorate_client::{ClientError, ConnectionConfig};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::client_connections::ClientConnections;
@@ -82,6 +82,10 @@ pub enum RequestError {
     /// The leader has rejected the change of the voters. The request had no effect.
     #[error("the leader has rejected the change: {0}")]
     Rejected(String),
+    /// The addresses belong to different deployments, or all belong to another one than this client's. The text names
+    /// them. The request had no effect.
+    #[error("{0}")]
+    WrongCluster(String),
     /// One side cannot read the messages of the other: they run different versions of the service.
     #[error("the client and the node have different versions of the service: {0}")]
     Incompatible(String),
@@ -89,6 +93,9 @@ pub enum RequestError {
 
 /// A client of a service. It finds the leader, and retries requests whose outcome it does not know, which
 /// take effect only once. Clones share the connections.
+///
+/// A client stays with one deployment: the one with [its cluster id](Self::with_cluster_id), or else the one that it
+/// finds first. Restored nodes are a new deployment, and need a new client.
 pub struct Client<S> {
     connections: Arc<ClientConnections>,
     timeout: Duration,
@@ -125,9 +132,23 @@ impl<S: StateMachine> Client<S> {
     }
 
     /// A client of the same nodes that connects with this configuration.
-    pub(crate) fn with_config(self, config: ConnectionConfig) -> Client<S> {
+    pub(crate) fn with_config(self, mut config: ConnectionConfig) -> Client<S> {
+        config.cluster_id = config.cluster_id.or(self.cluster_id().map(str::to_owned));
         let connections = ClientConnections::new(self.connections.addresses.clone(), config);
         Client { connections: Arc::new(connections), ..self }
+    }
+
+    /// Uses only the nodes of the deployment with this id, which is `cluster.id` in their `meta.properties`. Without an
+    /// id, the client refuses addresses of different deployments.
+    #[must_use]
+    pub fn with_cluster_id(self, cluster_id: &str) -> Client<S> {
+        let config = self.connections.connector.config().with_cluster_id(cluster_id);
+        self.with_config(config)
+    }
+
+    /// The id of this client's deployment; `None` until it is set or a node has named it.
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.connections.connector.cluster_id()
     }
 
     /// Retries requests for this long: 30 s by default, and at most, because the service remembers a request
@@ -275,7 +296,10 @@ impl<S: StateMachine> Client<S> {
     async fn send_attempt(&self, node: usize, attempts: &Mutex<RequestAttempts>) -> AttemptResult {
         let connection = self.connections.connection(node);
         let send = async {
-            let connection = connection.open().await?;
+            let connection = match connection.open(self.timeout).await {
+                Ok(connection) => connection,
+                Err(error) => return self.final_error(node, &error, &mut attempts.lock()).map(Err),
+            };
             let (attempt, request) = attempts.lock().next_attempt();
             let response = connection.send(&request).await.ok()?;
             if is_forwarded(&response) {
@@ -292,6 +316,25 @@ impl<S: StateMachine> Client<S> {
         drop(connection);
         sleep(RETRY_BACKOFF).await;
         None
+    }
+
+    /// The error of a request whose connection to a node has failed, unless another attempt may succeed.
+    fn final_error(
+        &self,
+        node: usize,
+        error: &ClientError,
+        attempts: &mut RequestAttempts,
+    ) -> Option<RequestError> {
+        let is_final = match error {
+            ClientError::SeveralClusters { .. } => true,
+            ClientError::OtherCluster { .. } => {
+                attempts.foreign_nodes.insert(node);
+                attempts.foreign_nodes.len() == self.connections.addresses.len()
+            }
+            _ => false,
+        };
+        let is_without_effect = !attempts.may_take_effect();
+        (is_final && is_without_effect).then(|| RequestError::WrongCluster(error.to_string()))
     }
 }
 

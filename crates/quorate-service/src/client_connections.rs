@@ -7,11 +7,13 @@
 //! Any node forwards requests to the leader, but that costs a round trip and the time of that node. So a busy client
 //! looks for the leader. It does so beside its requests, which must not wait for a node that hangs.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_client::{Connection, ConnectionConfig};
+use quorate_client::{ClientError, ClusterConnector, Connection, ConnectionConfig};
 use quorate_types::ErrorCode;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::timeout;
@@ -35,18 +37,19 @@ pub(crate) struct ClientConnections {
     forwarded_request_count: AtomicUsize,
     /// One for each request in flight. It is never closed.
     pub(crate) request_permits: Semaphore,
-    config: ConnectionConfig,
+    pub(crate) connector: ClusterConnector,
 }
 
 impl ClientConnections {
     pub(crate) fn new(addresses: Vec<String>, config: ConnectionConfig) -> ClientConnections {
+        let valid = addresses.iter().filter_map(|address| address.parse().ok());
         ClientConnections {
+            connector: ClusterConnector::new(valid, config),
             connections: addresses.iter().map(|_| Mutex::default()).collect(),
             addresses,
             first_node: AtomicUsize::new(0),
             forwarded_request_count: AtomicUsize::new(0),
             request_permits: Semaphore::new(IN_FLIGHT_REQUESTS_MAX),
-            config,
         }
     }
 
@@ -81,7 +84,7 @@ impl ClientConnections {
     async fn switch_if_leader(self: Arc<Self>, node: usize) -> Option<()> {
         let connection = self.connection(node);
         let read = request_envelope(ClientRequest::Read.encode());
-        let response = connection.open().await?.send(&read).await.ok()?;
+        let response = connection.open(ATTEMPT_TIMEOUT).await.ok()?.send(&read).await.ok()?;
         connection.keep();
 
         if response.error_code == ErrorCode::None && !is_forwarded(&response) {
@@ -128,13 +131,23 @@ pub(crate) struct ConnectionInUse<'a> {
 }
 
 impl ConnectionInUse<'_> {
-    /// Connects if necessary. `None` if the node cannot be reached.
-    pub(crate) async fn open(&self) -> Option<&Connection> {
-        let ClientConnections { addresses, config, .. } = self.connections;
+    /// Connects if necessary, for a request with this time limit.
+    pub(crate) async fn open(&self, time_limit: Duration) -> Result<&Connection, ClientError> {
+        let ClientConnections { addresses, connector, .. } = self.connections;
+        let connect = || async move {
+            let server = addresses[self.node].parse()?;
+            let connection = connector.open(&server, time_limit.min(ATTEMPT_TIMEOUT)).await?;
+
+            // The connection would stay open when the node joins a deployment, which may be another one.
+            if connection.cluster_id().is_none() {
+                let source = io::Error::other("it belongs to no deployment yet");
+                return Err(ClientError::Connect { server, source });
+            }
+            Ok(connection)
+        };
 
         // The future that connects is large. Without a box, every request would allocate and move room for it.
-        let open = || Box::pin(Connection::open(&addresses[self.node], config));
-        self.connection.get_or_try_init(open).await.ok()
+        self.connection.get_or_try_init(|| Box::pin(connect())).await
     }
 
     pub(crate) fn keep(mut self) {

@@ -2,6 +2,7 @@
 //!
 //! Their bytes are defined in [`quorate_protocol::extensions`]. The service encodes its own requests and responses.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -113,6 +114,8 @@ pub(crate) struct RequestAttempts {
     /// The number of attempts that were sent and not refused.
     possibly_effective_count: usize,
     attempt_timeout: Duration,
+    /// The indexes of the addresses that belong to another deployment.
+    pub(crate) foreign_nodes: BTreeSet<usize>,
 }
 
 /// An attempt that was sent.
@@ -132,6 +135,7 @@ impl RequestAttempts {
                 request,
                 possibly_effective_count: 0,
                 attempt_timeout: ATTEMPT_TIMEOUT,
+                foreign_nodes: BTreeSet::new(),
             }),
         }
     }

@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_engine::{CommandError, CommandId, EngineConfig, EngineError, Priority};
 use quorate_node::accepted_connections::AcceptedConnections;
-use quorate_node::bootstrap::{NodeStatus, OtherClusters, StatusRequest, request_cluster_id};
+use quorate_node::bootstrap::{
+    NodeStatus, OtherClusters, StatusRequest, add_cluster_identity, request_cluster_id,
+};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
@@ -182,7 +184,10 @@ impl<S: StateMachine> ServiceMember<S> {
         match Request::decode(api, header.api_version, &mut reader) {
             Ok(Request::ApiVersions(request)) => {
                 let wants_status = is_peer && StatusRequest::from_request(&request).is_some();
-                let response = api_versions_response(self.status.as_ref().filter(|_| wants_status));
+                let mut response =
+                    api_versions_response(self.status.as_ref().filter(|_| wants_status));
+                let cluster_id = &self.replica.quorum.config().cluster_id;
+                add_cluster_identity(&request, &mut response, Some(cluster_id), false);
                 self.send_response(&to, response);
             }
             Ok(Request::Envelope(envelope)) => self.handle_envelope(now, to, envelope, is_peer),

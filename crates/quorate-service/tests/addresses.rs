@@ -98,3 +98,46 @@ async fn a_node_is_live_without_its_peers_and_ready_only_with_them() {
     first.shutdown().await.unwrap();
     assert!(TcpStream::connect(("127.0.0.1", port)).is_err(), "the listener is closed");
 }
+
+/// Starts the only node of a deployment. Returns it with its address and its directory.
+async fn start_deployment() -> (Service<Words>, String, TempDir) {
+    let (directory, peers) = (TempDir::new().unwrap(), peers([1]));
+    let node = start_node(&directory, 1, &peers).await;
+    read_words(&node).await;
+    (node, peers.to_string().replace("1@", ""), directory)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_refuses_the_addresses_of_two_deployments() {
+    let ((ours, our_address, _a), (theirs, their_address, _b)) =
+        tokio::join!(start_deployment(), start_deployment());
+
+    let client = Client::<Words>::new(&format!("{their_address},{our_address}"));
+    let error = client.submit("lost".into()).await.unwrap_err().to_string();
+    assert!(error.contains(&our_address) && error.contains(&their_address), "{error}");
+    assert!(read_words(&ours).await.is_empty() && read_words(&theirs).await.is_empty());
+
+    let direct = Client::<Words>::new(&our_address);
+    direct.submit("first".into()).await.unwrap();
+    let client = client.with_cluster_id(direct.cluster_id().unwrap());
+    client.submit("second".into()).await.unwrap();
+    assert_eq!(read_words(&ours).await, ["first", "second"]);
+
+    let error = client.with_cluster_id("neither").submit("lost".into()).await.unwrap_err();
+    assert!(matches!(error, RequestError::WrongCluster(_)), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_ignores_another_deployment_that_gets_one_of_its_addresses() {
+    let ((ours, our_address, _a), (theirs, _, _b)) =
+        tokio::join!(start_deployment(), start_deployment());
+    let reused = format!("127.0.0.1:{}", free_port());
+    let client = Client::<Words>::new(&format!("{reused},{our_address}"));
+    client.submit("first".into()).await.unwrap();
+
+    theirs.listen(&reused).unwrap();
+    ours.shutdown().await.unwrap();
+    let client = client.with_timeout(std::time::Duration::from_millis(500));
+    assert!(client.submit("lost".into()).await.is_err());
+    assert!(read_words(&theirs).await.is_empty());
+}

@@ -1,6 +1,7 @@
 //! A host and a port.
 
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::str::FromStr;
 
 use crate::Endpoint;
@@ -48,6 +49,42 @@ impl Address {
         }
         Ok(Address::new(host, port.parse().map_err(|_| invalid())?))
     }
+
+    /// Whether a server can only listen at `text`, because it stands for all interfaces or for any port. The text is a
+    /// host, `host:port` or a URL, or several of them separated by commas. Any other text is no wildcard.
+    #[doc(hidden)]
+    pub fn is_wildcard(text: &str) -> bool {
+        text.split(',').any(|text| {
+            let without_scheme = text.split_once("://").map_or(text, |(_, rest)| rest);
+            let authority = without_scheme.split(['/', '?', '#']).next().unwrap_or_default();
+            let address = authority.rsplit('@').next().unwrap_or_default().trim();
+
+            // The last group of an IPv6 address without brackets looks like a port.
+            if address.parse::<Ipv6Addr>().is_ok() {
+                return is_wildcard_host(address);
+            }
+            let split = address.rsplit_once(':');
+            match split.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?))) {
+                Some((host, port)) => port == 0 || host.is_empty() || is_wildcard_host(host),
+                None => is_wildcard_host(address.strip_suffix(':').unwrap_or(address)),
+            }
+        })
+    }
+}
+
+fn is_wildcard_host(host: &str) -> bool {
+    let host = host.trim_matches(['[', ']']);
+    let without_zone = host.split('%').next().unwrap_or_default();
+    if let Ok(ip) = without_zone.parse::<Ipv6Addr>() {
+        return ip.to_canonical().is_unspecified();
+    }
+
+    // Resolvers accept one to four numbers as an IPv4 address, also in octal or hexadecimal.
+    let is_zero = |number: &str| {
+        let digits = number.strip_prefix("0x").or(number.strip_prefix("0X")).unwrap_or(number);
+        !digits.is_empty() && digits.bytes().all(|digit| digit == b'0')
+    };
+    host == "*" || host.strip_suffix('.').unwrap_or(host).split('.').all(is_zero)
 }
 
 impl From<&Endpoint> for Address {
@@ -97,6 +134,21 @@ mod tests {
         }
         for text in ["", "a", "a:", ":1", "a:0", "a:65536", "a:+1", "a b:1", "a,b:1"] {
             assert!(text.parse::<Address>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn wildcards_are_found_in_any_spelling() {
+        let wildcards = "0.0.0.0 0.0.0.0:1 0:1 0.0:1 000.0.0.0:1 0x0:1 0.0.0.0.:1 :: [::] [::]:1 :::1 [::%2]:1 \
+                         [0:0:0:0:0:0:0:0]:1 [::ffff:0.0.0.0]:1 :1 *:1 * a:0 a:00 [::1]:0 http://0.0.0.0/a \
+                         grpc://me@[::]:1/a http://:1 a:1,0.0.0.0:1";
+        for text in wildcards.split(' ').chain([" 0.0.0.0:1 "]) {
+            assert!(Address::is_wildcard(text), "{text}");
+        }
+
+        let others = "a a:1 10.0.0.0:1 0.a:1 ::1 [::1]:1 fe80::0 http://a/0.0.0.0:0 unix:///run/a.sock a:http";
+        for text in others.split(' ').chain([""]) {
+            assert!(!Address::is_wildcard(text), "{text}");
         }
     }
 

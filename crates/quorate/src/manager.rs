@@ -49,7 +49,8 @@ impl<M: Manager> ManagerClient<M> {
         ManagerClient::with_config(servers, ConnectionConfig::default())
     }
 
-    /// The same with TLS, credentials or timeouts. `request_timeout` limits each call with all its retries.
+    /// The same with TLS, credentials, timeouts or the [id of the cluster](ConnectionConfig::cluster_id).
+    /// `request_timeout` limits each call with all its retries.
     ///
     /// # Errors
     /// If an address is invalid.

@@ -62,9 +62,6 @@ impl Backup {
             TakeBackupError::Broker { servers } => {
                 anyhow!("{servers} is a broker; use --bootstrap-server")
             }
-            TakeBackupError::SeveralClusters => {
-                anyhow!("{error}; correct --bootstrap-controller")
-            }
             TakeBackupError::NoLeader(_) => anyhow!(NO_LEADER).context(timed_out),
             error if error.is_retriable() => anyhow::Error::from(error).context(timed_out),
             error => error.into(),

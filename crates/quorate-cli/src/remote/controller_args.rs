@@ -11,7 +11,7 @@ use quorate::metadata::MetadataImage;
 use quorate::{ObserverSpec, settings};
 use tokio::time::{Instant, timeout_at};
 
-use super::{ClientArgs, block_on, connection_config, parse_server};
+use super::{ClientArgs, ExpectedCluster, block_on, connection_config, parse_server};
 
 /// The time between two looks at the metadata that a command follows.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
@@ -28,6 +28,8 @@ pub struct ControllerArgs {
         required = true
     )]
     bootstrap_controller: Vec<String>,
+    #[command(flatten)]
+    cluster: ExpectedCluster,
     /// How to connect to servers that use TLS or require authentication, with the keys of Kafka's tools
     /// (security.protocol, sasl.mechanism, sasl.jaas.config, ssl.truststore.location, …).
     #[arg(long, value_name = "FILE")]
@@ -45,13 +47,14 @@ impl ControllerArgs {
 
     /// Runs a command with the configuration of its connections.
     pub fn run<T>(&self, command: impl AsyncFnOnce(&ConnectionConfig) -> T) -> anyhow::Result<T> {
-        block_on(command(&connection_config(self.command_config.as_deref(), self.timeout())?))
+        let file = self.command_config.as_deref();
+        block_on(command(&connection_config(&self.cluster, file, self.timeout())?))
     }
 
     /// Reads the metadata as an observer. It has every change that was acknowledged before.
     pub fn read_metadata(&self) -> anyhow::Result<MetadataImage> {
         let servers = self.bootstrap_controller.join(",");
-        read_metadata(&servers, self.command_config.as_deref(), self.timeout())
+        read_metadata(&servers, &self.cluster, self.command_config.as_deref(), self.timeout())
     }
 
     /// Calls `is_done` with the newest metadata, at once and then twice a second, until it returns true or fails.
@@ -60,7 +63,8 @@ impl ControllerArgs {
         is_done: impl FnMut(&MetadataImage) -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
         let servers = self.bootstrap_controller.join(",");
-        follow_metadata(&servers, self.command_config.as_deref(), self.timeout(), is_done).map(drop)
+        let file = self.command_config.as_deref();
+        follow_metadata(&servers, &self.cluster, file, self.timeout(), is_done).map(drop)
     }
 
     /// The same servers, for requests to the active controller.
@@ -68,6 +72,7 @@ impl ControllerArgs {
         ClientArgs {
             bootstrap_server: Vec::new(),
             bootstrap_controller: self.bootstrap_controller.clone(),
+            cluster: self.cluster.clone(),
             command_config: self.command_config.clone(),
             timeout: self.timeout.into(),
             connected: OnceCell::new(),
@@ -83,21 +88,24 @@ impl ControllerArgs {
 /// Reads the metadata of these controllers as an observer.
 pub fn read_metadata(
     servers: &str,
+    cluster: &ExpectedCluster,
     command_config: Option<&Path>,
     timeout: Duration,
 ) -> anyhow::Result<MetadataImage> {
-    follow_metadata(servers, command_config, timeout, |_| Ok(true))
+    follow_metadata(servers, cluster, command_config, timeout, |_| Ok(true))
 }
 
 /// Returns the first metadata for which `is_done` returns true. The timeout limits only the wait for the first one.
 fn follow_metadata(
     servers: &str,
+    cluster: &ExpectedCluster,
     command_config: Option<&Path>,
     timeout: Duration,
     mut is_done: impl FnMut(&MetadataImage) -> anyhow::Result<bool>,
 ) -> anyhow::Result<MetadataImage> {
     let security = command_config.map(settings::load_client_security).transpose()?;
-    let spec = ObserverSpec::new(servers)?.with_client_security(security.unwrap_or_default());
+    let mut spec = ObserverSpec::new(servers)?.with_client_security(security.unwrap_or_default());
+    spec.cluster_id = cluster.id();
 
     // An observer waits without a limit for controllers that are down or have no leader.
     let seconds = timeout.as_secs();
@@ -106,6 +114,8 @@ fn follow_metadata(
     block_on(async {
         let deadline = Instant::now() + timeout;
         let mut observer = timeout_at(deadline, spec.start()).await.map_err(timed_out)??;
+        cluster.on_found(observer.cluster_id());
+
         let result = async {
             let first = timeout_at(deadline, observer.recv()).await.map_err(timed_out)?;
             let mut image = first.context("the observer has stopped")??.image().clone();

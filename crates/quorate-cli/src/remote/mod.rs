@@ -8,6 +8,7 @@
 pub mod backup;
 pub mod brokers;
 mod controller_args;
+mod expected_cluster;
 pub mod health;
 pub mod quorum;
 pub mod rebalance;
@@ -32,6 +33,7 @@ use quorate::protocol::messages::{ApiRequest, DescribeClusterRequest, DescribeCl
 use quorate::settings::{self, SettingsError};
 use quorate::types::{ErrorCode, NodeId};
 
+use self::expected_cluster::ExpectedCluster;
 use crate::output::escape_invisible;
 
 /// The time between two attempts.
@@ -56,6 +58,8 @@ pub struct ClientArgs {
     /// Controllers to connect to, as host:port separated by commas.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_server)]
     bootstrap_controller: Vec<String>,
+    #[command(flatten)]
+    cluster: ExpectedCluster,
     /// How to connect to servers that use TLS or require authentication, with the keys of Kafka's tools
     /// (security.protocol, sasl.mechanism, sasl.jaas.config, ssl.truststore.location, …).
     #[arg(long, value_name = "FILE")]
@@ -77,12 +81,10 @@ pub enum RemoteError {
 
 impl From<ClientError> for RemoteError {
     fn from(error: ClientError) -> RemoteError {
-        match error {
-            ClientError::Authentication { .. } | ClientError::Unsupported { .. } => {
-                RemoteError::Permanent(error.into())
-            }
-            error => RemoteError::Retriable(error.into()),
+        if error.is_permanent() {
+            return RemoteError::Permanent(error.into());
         }
+        RemoteError::Retriable(error.into())
     }
 }
 
@@ -189,7 +191,8 @@ impl ClientArgs {
     ) -> anyhow::Result<MetadataImage> {
         // The option takes any number, and a deadline must not overflow.
         let timeout = self.timeout().min(Duration::from_secs(u32::MAX.into()));
-        controller_args::read_metadata(servers, config.or(self.command_config.as_deref()), timeout)
+        let config = config.or(self.command_config.as_deref());
+        controller_args::read_metadata(servers, &self.cluster, config, timeout)
     }
 
     fn servers(&self) -> String {
@@ -201,7 +204,7 @@ impl ClientArgs {
     }
 
     fn connection_config(&self) -> Result<ConnectionConfig, SettingsError> {
-        connection_config(self.command_config.as_deref(), self.timeout())
+        connection_config(&self.cluster, self.command_config.as_deref(), self.timeout())
     }
 
     /// The client, which is connected by the first call.
@@ -228,16 +231,21 @@ impl ClientArgs {
             _ => {}
         }
 
+        if let Some(cluster_id) = client.cluster_id() {
+            self.cluster.on_found(cluster_id);
+        }
         Ok(self.connected.get_or_init(|| client))
     }
 }
 
-/// The configuration in the file of `--command-config`, if there is one, with this timeout.
+/// The configuration in the file of `--command-config`, if there is one, with this cluster and timeout.
 fn connection_config(
+    cluster: &ExpectedCluster,
     file: Option<&Path>,
     timeout: Duration,
 ) -> Result<ConnectionConfig, SettingsError> {
     let mut config = file.map(settings::load_connection_config).transpose()?.unwrap_or_default();
+    config.cluster_id = cluster.id();
     config.connect_timeout = timeout;
     config.request_timeout = timeout;
     Ok(config)

@@ -89,7 +89,7 @@ impl TransferLeader {
         loop {
             let survey =
                 Survey::run(self.controllers.servers().to_vec(), config, &HealthRequest::default())
-                    .await;
+                    .await?;
             if let Some(leader) = survey.leader()
                 && let Some(id) = leader.id()
             {

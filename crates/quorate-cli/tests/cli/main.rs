@@ -8,6 +8,7 @@ mod data_dir;
 mod dump;
 mod environment;
 mod failures;
+mod foreign_clusters;
 mod format;
 mod health;
 mod metrics;

@@ -40,6 +40,11 @@ impl Client {
         Ok(Client { client, runtime })
     }
 
+    /// See [`Client::cluster_id`](super::Client::cluster_id).
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.client.cluster_id()
+    }
+
     /// See [`Client::leader`](super::Client::leader).
     pub fn leader(&self, topic: &str, partition: i32) -> Result<PartitionLeader, ClientError> {
         self.runtime.block_on(self.client.leader(topic, partition))

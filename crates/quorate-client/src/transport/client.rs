@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::active_controller::KnownControllers;
 use super::connection::connect_timeout_error;
 use super::server_search::{FailedServers, ServerSearch};
-use super::{ClientError, Connection, ConnectionConfig, RetryPolicy};
+use super::{ClientError, ClusterConnector, Connection, ConnectionConfig, RetryPolicy};
 use crate::{
     ClientMetadata, ClientMetadataConfig, ClusterSnapshot, MetadataRequestId, MissingMetadata,
 };
@@ -46,6 +46,9 @@ pub struct PartitionLeader {
 ///
 /// A server that does not accept a connection delays the next one by at most 250 ms. A server that leaves a request
 /// unanswered is tried last afterwards, also if the caller has dropped that request.
+///
+/// A client stays within [one cluster](ConnectionConfig::cluster_id). Unless it is given the id, its first connection
+/// asks all its servers for theirs, and waits up to half a second for silent ones.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<ClientInner>,
@@ -54,6 +57,7 @@ pub struct Client {
 #[derive(Debug)]
 pub(super) struct ClientInner {
     pub(super) config: ConnectionConfig,
+    connector: ClusterConnector,
     started_at: Instant,
     metadata: Mutex<ClientMetadata>,
     /// Held while metadata is requested, so that concurrent callers share one request.
@@ -68,7 +72,7 @@ impl Client {
     /// Connects to a cluster. `servers` are the addresses of some brokers, as `host:port` separated by commas.
     ///
     /// # Errors
-    /// If none of the servers can be reached.
+    /// If none of the servers can be reached, or they belong to different clusters.
     pub async fn connect(servers: &str) -> Result<Client, ClientError> {
         Client::connect_with(servers, ConnectionConfig::default()).await
     }
@@ -77,7 +81,7 @@ impl Client {
     /// controller but no topics.
     ///
     /// # Errors
-    /// If none of the servers can be reached, or if either side rejects the other.
+    /// If none of the servers can be reached, if either side rejects the other, or if they belong to different clusters.
     pub async fn connect_with(
         servers: &str,
         config: ConnectionConfig,
@@ -92,18 +96,21 @@ impl Client {
     /// # Errors
     /// If an address is invalid.
     pub fn connect_lazily(servers: &str, config: ConnectionConfig) -> Result<Client, ClientError> {
-        let bootstrap = servers.split(',').map(str::parse);
+        let bootstrap: Vec<Address> =
+            servers.split(',').map(str::parse).collect::<Result<_, _>>()?;
+        let connector = ClusterConnector::new(bootstrap.clone(), config.clone());
         let metadata = ClientMetadataConfig {
             max_age: METADATA_AGE_MAX,
             request_timeout: config.request_timeout,
             auto_create_topics: false,
-            ..ClientMetadataConfig::new(bootstrap.collect::<Result<Vec<Address>, _>>()?)
+            ..ClientMetadataConfig::new(bootstrap)
         };
 
         let seed = getrandom::u64().unwrap_or_default();
         Ok(Client {
             shared: Arc::new(ClientInner {
                 config,
+                connector,
                 started_at: Instant::now(),
                 metadata: Mutex::new(ClientMetadata::new(metadata, Rng::new(seed))),
                 update_lock: tokio::sync::Mutex::default(),
@@ -112,6 +119,11 @@ impl Client {
                 controllers: Mutex::default(),
             }),
         })
+    }
+
+    /// The id of the cluster: the expected one, or else the one that the servers have named. `None` until they have.
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.shared.connector.cluster_id()
     }
 
     /// The current leader of a partition, from metadata that is at most a second old. Waits for a leader if there is
@@ -185,8 +197,12 @@ impl Client {
         let attempt = |server: Address| {
             let (check, errors) = (&check, &errors);
             async move {
-                let checked = async { check(self.shared.connect_to(&server).await?).await };
-                checked.await.map_err(|error| {
+                let checked = match self.shared.connect_to(&server).await {
+                    Ok(connection) => check(connection).await,
+                    Err(error @ ClientError::SeveralClusters { .. }) => return Err(error),
+                    Err(error) => Err(error.into()),
+                };
+                checked.map_err(|error| {
                     // Only the caller can rank its errors, so the search gets one that says nothing.
                     errors.lock().push(error);
                     ClientError::NoMetadata
@@ -195,8 +211,12 @@ impl Client {
         };
 
         let servers = self.shared.metadata().servers();
-        let found = ServerSearch::new(&self.shared, servers).next_response(attempt).await;
-        found.map(|(_, value)| value).ok_or_else(|| errors.into_inner())
+        let mut search = ServerSearch::new(&self.shared, servers);
+        let found = search.next_response(attempt).await;
+        found.map(|(_, value)| value).ok_or_else(|| match search.into_error() {
+            error @ ClientError::SeveralClusters { .. } => vec![error.into()],
+            _ => errors.into_inner(),
+        })
     }
 
     /// Sends a request to a certain broker.
@@ -277,7 +297,7 @@ impl Client {
     /// attempt has a transient response, that is returned.
     ///
     /// # Errors
-    /// At once if the login fails or the server does not support the request. Otherwise
+    /// At once after a [permanent](ClientError::is_permanent) error, such as a failed login. Otherwise
     /// [`ClientError::ControllerTimedOut`].
     pub async fn send_with_retries<R: ApiRequest>(
         &self,
@@ -388,10 +408,7 @@ impl ClientInner {
                 Ok((version, response)) => {
                     self.metadata().on_response(self.now(), next.id, version, &response);
                 }
-                // Another attempt would fail too.
-                Err(
-                    error @ (ClientError::Authentication { .. } | ClientError::Unsupported { .. }),
-                ) => return Err(error),
+                Err(error) if error.is_permanent() => return Err(error),
                 // The last attempt may have had no time.
                 Err(error) => drop(last_error.get_or_insert(error)),
             }
@@ -481,8 +498,9 @@ impl ClientInner {
         };
 
         // The timeout includes the wait for the attempts of other callers.
-        let open = || async { Connection::open_address(server, &self.config).await.map(Arc::new) };
         let time_limit = self.config.connect_timeout;
+        let shortest_limit = time_limit.min(self.config.request_timeout);
+        let open = || async { self.connector.open(server, shortest_limit).await.map(Arc::new) };
         match timeout(time_limit, shared.get_or_try_init(open)).await {
             Ok(opened) => opened.cloned(),
             Err(_) => Err(connect_timeout_error(server, time_limit)),

@@ -17,6 +17,7 @@ use tokio::task::AbortHandle;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::cluster_connector::{check_cluster_id, request_cluster_id};
 use super::stream::{self, AsyncReadWrite, read_frame, write_frames};
 use super::{ClientError, ConnectionConfig};
 use crate::{ConnectionProtocol, ProtocolError, ProtocolEvent};
@@ -37,6 +38,8 @@ type AbandonedResponse = (oneshot::Receiver<ResponseResult>, Instant);
 #[derive(Debug)]
 pub struct Connection {
     server: Address,
+    /// The cluster of the server, if it was requested and the server has named it.
+    cluster_id: Option<String>,
     request_timeout: Duration,
     protocol: Arc<Mutex<ConnectionProtocol>>,
     requests: mpsc::UnboundedSender<(Bytes, oneshot::Sender<ResponseResult>)>,
@@ -54,7 +57,8 @@ impl Connection {
     /// Connects to `host:port`, requests the server's API versions, and logs in if there are credentials.
     ///
     /// # Errors
-    /// If the server cannot be reached or does not respond in time, or if either side rejects the other.
+    /// If the server cannot be reached or does not respond in time, if either side rejects the other, or if the server
+    /// belongs to another cluster than the [expected one](ConnectionConfig::cluster_id).
     pub async fn open(server: &str, config: &ConnectionConfig) -> Result<Connection, ClientError> {
         Connection::open_address(&server.parse()?, config).await
     }
@@ -63,8 +67,38 @@ impl Connection {
         server: &Address,
         config: &ConnectionConfig,
     ) -> Result<Connection, ClientError> {
-        let opened = timeout(config.connect_timeout, Connection::connect(server, config));
-        opened.await.unwrap_or_else(|_| Err(connect_timeout_error(server, config.connect_timeout)))
+        if config.cluster_id.is_some() {
+            return Connection::open_and_identify(server, config).await;
+        }
+        within_connect_timeout(server, config, Connection::connect(server, config)).await
+    }
+
+    /// Connects, and requests the cluster id of the server. It must be the expected one, if there is any.
+    pub(super) async fn open_and_identify(
+        server: &Address,
+        config: &ConnectionConfig,
+    ) -> Result<Connection, ClientError> {
+        let open = async {
+            let mut connection = Connection::connect(server, config).await?;
+
+            // No request of the caller was sent, so the error must not say that one may have taken effect.
+            let found = request_cluster_id(&connection).await.map_err(|error| match error {
+                ClientError::TimedOut { timeout, .. } => connect_timeout_error(server, timeout),
+                ClientError::Disconnected { .. } => {
+                    let reason =
+                        "it closed the connection; it may have stopped, or require a login";
+                    connect_error(server, io::Error::new(io::ErrorKind::ConnectionAborted, reason))
+                }
+                error => error,
+            })?;
+
+            if let (Some(expected), Some(found)) = (&config.cluster_id, &found) {
+                check_cluster_id(server, expected, found)?;
+            }
+            connection.cluster_id = found;
+            Ok(connection)
+        };
+        within_connect_timeout(server, config, open).await
     }
 
     async fn connect(
@@ -77,7 +111,8 @@ impl Connection {
             Some(credentials) => Some((credentials.clone(), random_nonces().map_err(failed)?)),
             None => None,
         };
-        let mut protocol = ConnectionProtocol::new(&config.client_id, credentials);
+        let mut protocol = ConnectionProtocol::new(&config.client_id, credentials)
+            .with_cluster_id(config.cluster_id.clone());
 
         let mut stream = stream::connect(server, config).await.map_err(failed)?;
         let mut next = protocol.on_connected().map_err(invalid)?;
@@ -100,6 +135,7 @@ impl Connection {
         let task = tokio::spawn(run);
         Ok(Connection {
             server: server.clone(),
+            cluster_id: None,
             request_timeout: config.request_timeout,
             protocol,
             requests,
@@ -114,6 +150,12 @@ impl Connection {
     /// The server's address.
     pub fn server(&self) -> &Address {
         &self.server
+    }
+
+    /// The cluster of the server, if it was requested and the server has named it.
+    #[doc(hidden)]
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.cluster_id.as_deref()
     }
 
     /// The versions of an API that the server supports; `None` if it does not support the API.
@@ -312,6 +354,16 @@ async fn run_connection(
         () = write => {}
         () = read => {}
     }
+}
+
+async fn within_connect_timeout(
+    server: &Address,
+    config: &ConnectionConfig,
+    open: impl Future<Output = Result<Connection, ClientError>>,
+) -> Result<Connection, ClientError> {
+    // The future is large, and a part of that of every request.
+    let opened = timeout(config.connect_timeout, Box::pin(open)).await;
+    opened.unwrap_or_else(|_| Err(connect_timeout_error(server, config.connect_timeout)))
 }
 
 fn connect_error(server: &Address, source: io::Error) -> ClientError {

@@ -1,5 +1,6 @@
 //! The errors of requests.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -30,6 +31,31 @@ pub enum ClientError {
         server: Address,
         /// The server's message.
         reason: String,
+    },
+    /// The server belongs to another cluster than the expected one, or than the one that this client has used so far.
+    /// No request was sent.
+    #[error(
+        "{server} belongs to {}, not to {expected:?}; correct the address or the cluster id, or start this client \
+         again if its cluster was replaced",
+        .found.as_ref().map_or("another cluster".to_owned(), |id| format!("the cluster {id:?}"))
+    )]
+    OtherCluster {
+        /// The server.
+        server: Address,
+        /// The cluster of this client.
+        expected: String,
+        /// The cluster of the server, unless it names that only after a login.
+        found: Option<String>,
+    },
+    /// The addresses belong to different clusters, and the client has no
+    /// [cluster id](super::ConnectionConfig::cluster_id) that says which one is right. No request was sent.
+    #[error(
+        "the addresses belong to different clusters: {}; correct the addresses, or give the id of the right cluster",
+        clusters_text(.clusters)
+    )]
+    SeveralClusters {
+        /// The servers that have responded, by their cluster ids.
+        clusters: BTreeMap<String, Vec<Address>>,
     },
     /// The connection broke before there was a response. The request may have taken effect.
     #[error(
@@ -142,7 +168,26 @@ fn unsupported_api_hint(api: ApiKey) -> &'static str {
     }
 }
 
+fn clusters_text(clusters: &BTreeMap<String, Vec<Address>>) -> String {
+    let describe = |(id, servers): (&String, &Vec<Address>)| {
+        format!("{id:?} at {}", Vec::from_iter(servers.iter().map(Address::to_string)).join(","))
+    };
+    Vec::from_iter(clusters.iter().map(describe)).join(" and ")
+}
+
 impl ClientError {
+    /// Whether every attempt fails until the credentials, the addresses or the cluster id are corrected.
+    pub fn is_permanent(&self) -> bool {
+        use ClientError::{Authentication, OtherCluster, SeveralClusters, Unsupported};
+        matches!(
+            self,
+            Authentication { .. }
+                | Unsupported { .. }
+                | OtherCluster { .. }
+                | SeveralClusters { .. }
+        )
+    }
+
     /// Whether the request was not sent, and another server or attempt may have more success.
     pub fn is_retriable(&self) -> bool {
         matches!(self, ClientError::Connect { .. } | ClientError::NoController { .. })
@@ -159,6 +204,9 @@ impl ClientError {
         match error {
             ProtocolError::Unsupported(api) => ClientError::Unsupported { server, api },
             ProtocolError::Authentication(reason) => ClientError::Authentication { server, reason },
+            ProtocolError::OtherCluster { expected, found } => {
+                ClientError::OtherCluster { server, expected, found }
+            }
             error => ClientError::Protocol { server, error },
         }
     }

@@ -75,12 +75,15 @@ impl ClientInner {
         let mut servers = BTreeSet::from_iter(self.metadata().servers());
         servers.extend(self.metadata().bootstrap_servers().iter().cloned());
 
+        // Each fetch names the cluster, so the connections need not ask for it.
+        let config = ConnectionConfig { cluster_id: None, ..self.config.clone() };
+
         let (mut searches, has_leader) = (Searches::new(), Arc::new(AtomicBool::new(false)));
         for server in servers {
             searches.spawn(search_until_timeout(
                 server,
                 cluster_id.to_owned(),
-                self.config.clone(),
+                config.clone(),
                 has_leader.clone(),
             ));
         }
@@ -102,9 +105,13 @@ impl ClientInner {
             }
         }
 
-        // What a server has responded says more than that another one is down.
+        // What a server has responded says more than that another one is down, unless it belongs to another cluster.
         let rank = |error: &ClientError| {
-            (error.is_transient(), matches!(error, ClientError::Connect { .. }))
+            let is_foreign = matches!(
+                error,
+                ClientError::FetchRefused { error: ErrorCode::InconsistentClusterId, .. }
+            );
+            (is_foreign, error.is_transient(), matches!(error, ClientError::Connect { .. }))
         };
         Err(failures.into_iter().min_by_key(rank).unwrap_or(ClientError::NoMetadata))
     }

@@ -3,6 +3,7 @@
 mod active_controller;
 pub mod blocking;
 mod client;
+mod cluster_connector;
 mod connection;
 mod error;
 mod leader_confirmation;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use quorate_sasl::Credentials;
 
 pub use self::client::{Client, PartitionLeader};
+pub use self::cluster_connector::{ClusterConnector, check_one_cluster};
 pub use self::connection::Connection;
 pub use self::error::ClientError;
 pub use self::retry::RetryPolicy;
@@ -29,6 +31,11 @@ pub use self::tcp::connect_tcp;
 pub struct ConnectionConfig {
     /// `client.id`: the name of this client in the logs and metrics of servers.
     pub client_id: String,
+    /// The cluster that the servers must belong to. A [`Client`] ignores the others. Without an id it refuses addresses
+    /// of different clusters, and stays with the cluster that it has found first.
+    ///
+    /// Kafka's own controllers name their cluster only to clients with Alter on it. Other clients cannot check them.
+    pub cluster_id: Option<String>,
     /// The TLS configuration, if the servers use TLS.
     #[cfg(feature = "tls")]
     pub tls: Option<std::sync::Arc<rustls::ClientConfig>>,
@@ -52,12 +59,19 @@ impl ConnectionConfig {
             ..ConnectionConfig::default()
         }
     }
+
+    /// Connects only to servers of the [cluster with this id](Self::cluster_id).
+    #[must_use]
+    pub fn with_cluster_id(self, cluster_id: &str) -> ConnectionConfig {
+        ConnectionConfig { cluster_id: Some(cluster_id.to_owned()), ..self }
+    }
 }
 
 impl Default for ConnectionConfig {
     fn default() -> ConnectionConfig {
         ConnectionConfig {
             client_id: "quorate".to_owned(),
+            cluster_id: None,
             #[cfg(feature = "tls")]
             tls: None,
             credentials: None,

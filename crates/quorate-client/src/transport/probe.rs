@@ -38,6 +38,7 @@ async fn wait_until_frozen(server: &Address, config: &ConnectionConfig) {
         // its requests before it stops.
         let config = ConnectionConfig {
             credentials: None,
+            cluster_id: None,
             connect_timeout: PROBE_TIMEOUT,
             ..config.clone()
         };

@@ -93,12 +93,12 @@ pub(super) struct ServerSearch<'a> {
     /// The servers that have neither responded nor failed.
     servers: Vec<Address>,
     /// The most informative error so far.
-    error: ClientError,
+    error: Option<ClientError>,
 }
 
 impl<'a> ServerSearch<'a> {
     pub(super) fn new(client: &'a ClientInner, servers: Vec<Address>) -> ServerSearch<'a> {
-        ServerSearch { client, servers, error: ClientError::NoMetadata }
+        ServerSearch { client, servers, error: None }
     }
 
     /// Lets the search continue at this server, also if it has failed before.
@@ -129,7 +129,8 @@ impl<'a> ServerSearch<'a> {
         let mut attempts = Vec::new();
         loop {
             // A silent server must not hide what another one has said, such as that the password is wrong.
-            let has_reason = error_rank(&self.error) > 0 && Instant::now() >= patience_end;
+            let has_reason =
+                self.error_rank() > Some(ErrorRank::Down) && Instant::now() >= patience_end;
             if let Some(server) = untried.next() {
                 awaited.servers.push((server.clone(), Instant::now()));
                 attempts.push((server.clone(), Box::pin(attempt(server))));
@@ -147,6 +148,11 @@ impl<'a> ServerSearch<'a> {
                     awaited.on_response(&server);
                     return Some((server, response));
                 }
+                // Another attempt could miss one of the clusters, and would take the other for the right one.
+                Err(error @ ClientError::SeveralClusters { .. }) => {
+                    self.error = Some(error);
+                    return None;
+                }
                 Err(error) => self.record_error(error),
             }
         }
@@ -154,23 +160,39 @@ impl<'a> ServerSearch<'a> {
 
     /// Keeps the error unless an earlier one says more.
     pub(super) fn record_error(&mut self, error: ClientError) {
-        if error_rank(&error) >= error_rank(&self.error) {
-            self.error = error;
+        if Some(ErrorRank::of(&error)) >= self.error_rank() {
+            self.error = Some(error);
         }
+    }
+
+    fn error_rank(&self) -> Option<ErrorRank> {
+        self.error.as_ref().map(ErrorRank::of)
     }
 
     /// The reason why the search has found nothing.
     pub(super) fn into_error(self) -> ClientError {
-        self.error
+        self.error.unwrap_or(ClientError::NoMetadata)
     }
 }
 
-/// A server that accepts this client says more about the cluster than one that rejects it, and that more than one that
-/// is down.
-fn error_rank(error: &ClientError) -> u8 {
-    match error {
-        ClientError::NoController { .. } => 2,
-        error => u8::from(!error.is_transient()),
+/// How much an error says about the cluster, the least first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ErrorRank {
+    /// It is the result only if all servers are foreign. One that is down may return.
+    OtherCluster,
+    Down,
+    RejectsClient,
+    AcceptsClient,
+}
+
+impl ErrorRank {
+    fn of(error: &ClientError) -> ErrorRank {
+        match error {
+            ClientError::OtherCluster { .. } => ErrorRank::OtherCluster,
+            ClientError::NoController { .. } => ErrorRank::AcceptsClient,
+            error if error.is_transient() => ErrorRank::Down,
+            _ => ErrorRank::RejectsClient,
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use quorate_metadata::shards::WorkerInfo;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::messages::{BrokerRegistrationRequest, BrokerRegistrationResponse};
-use quorate_types::{BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
+use quorate_types::{Address, BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
 
 use super::ClusterControlManager;
 use super::broker_settings::{push_registered_settings, registered_configs};
@@ -29,7 +29,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// 2. No other process with this broker id has an active session.
     /// 3. The broker does not migrate from ZooKeeper.
     /// 4. Its directory ids are valid and unique, also among all brokers. A worker has none; it needs the feature for
-    ///    tables, and an id that has no replicas.
+    ///    tables, an id that has no replicas, and an address that is no wildcard.
     /// 5. Its listeners are complete, and its own labels and weight are valid.
     /// 6. Its range for each feature includes the finalized level, and there is one for
     ///    `metadata.version`.
@@ -131,8 +131,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             return Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message));
         }
 
-        if WorkerRegistration::find_in(&request.unknown_tags).is_some() {
-            check_worker(image, request)?;
+        if let Some(worker) = WorkerRegistration::find_in(&request.unknown_tags) {
+            check_worker(image, request, &worker)?;
         } else if image.features().metadata_version().has_directories() {
             check_log_dirs(image, request)?;
         }
@@ -153,6 +153,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 fn check_worker(
     image: &MetadataImage,
     request: &BrokerRegistrationRequest,
+    worker: &WorkerRegistration,
 ) -> Result<(), ApiError> {
     // Kafka's controllers would take it for a broker, and honour no lease.
     if !image.features().has_tables() {
@@ -164,6 +165,12 @@ fn check_worker(
     let has_replicas = image.worker(id).is_none() && image.topics().broker_counts(id).replicas > 0;
     if has_replicas || !request.log_dirs.is_empty() {
         let message = format!("broker {id} has replicas or directories, so it cannot be a worker");
+        return Err(ApiError::new(ErrorCode::InvalidRegistration, message));
+    }
+
+    // A router that connects to a wildcard reaches its own machine.
+    if Address::is_wildcard(&worker.address) {
+        let message = format!("the address of worker {id} is a wildcard");
         return Err(ApiError::new(ErrorCode::InvalidRegistration, message));
     }
     Ok(())

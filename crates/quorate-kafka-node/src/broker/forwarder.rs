@@ -84,7 +84,11 @@ pub(super) struct RequestForwarder {
 }
 
 impl RequestForwarder {
-    pub(super) fn new(node: NodeId, conn_ids: &ConnIdAllocator) -> RequestForwarder {
+    pub(super) fn new(
+        node: NodeId,
+        cluster_id: &str,
+        conn_ids: &ConnIdAllocator,
+    ) -> RequestForwarder {
         let channels = [
             OutboundChannel::Lifecycle,
             OutboundChannel::PartitionUpdates,
@@ -94,7 +98,11 @@ impl RequestForwarder {
         let pool = |channel| {
             let client_id = node.to_string();
             let pool = ConnectionPool::new(client_id, RETRY_BACKOFF, conn_ids.clone());
-            (channel, pool)
+            match channel {
+                OutboundChannel::ReplicaFetch => (channel, pool),
+                // A controller of another cluster would renew a lease, or carry out the request of a client.
+                _ => (channel, pool.with_cluster_id(cluster_id)),
+            }
         };
         RequestForwarder {
             channels: channels.into_iter().map(pool).collect(),
@@ -342,7 +350,7 @@ mod tests {
     /// Forwards requests of these APIs to a controller that refuses the first connection, and closes the others when
     /// an Envelope arrives. Returns how many connections were closed before each request timed out.
     fn closes_until_timeout(apis: &[ApiKey]) -> Vec<u32> {
-        let mut forwarder = RequestForwarder::new(NodeId(11), &ConnIdAllocator::default());
+        let mut forwarder = RequestForwarder::new(NodeId(11), "ours", &ConnIdAllocator::default());
         for api in apis {
             let request_data = Bytes::copy_from_slice(&api.code().to_be_bytes());
             let envelope = EnvelopeRequest { request_data, ..Default::default() }.into();
@@ -408,7 +416,7 @@ mod tests {
     #[test]
     fn a_request_goes_to_the_real_leader_after_a_forged_one_of_the_same_epoch() {
         let (forged, real) = (Address::new("forged", 9093), Address::new("real", 9093));
-        let mut forwarder = RequestForwarder::new(NodeId(11), &ConnIdAllocator::default());
+        let mut forwarder = RequestForwarder::new(NodeId(11), "ours", &ConnIdAllocator::default());
         forwarder.send_request(
             MonoTime::ZERO,
             OutboundChannel::PartitionUpdates,

@@ -137,7 +137,7 @@ impl BrokerNode {
 
         fit_to_heartbeat_interval(&mut config.quorum.raft, lifecycle.heartbeat_interval);
         let conn_ids = ConnIdAllocator::default();
-        let mut forwarder = RequestForwarder::new(node, &conn_ids);
+        let mut forwarder = RequestForwarder::new(node, &config.quorum.cluster_id, &conn_ids);
         forwarder.heartbeat_timeout = heartbeat_timeout(lifecycle.heartbeat_interval);
         let mut observer =
             ObserverNode::with_conn_ids(config.quorum, recovered, rng.fork(), now, conn_ids)?;

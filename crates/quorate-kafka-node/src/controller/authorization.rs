@@ -87,7 +87,7 @@ impl ControllerNode {
         }
     }
 
-    /// Whether the client may learn the cluster's id and its voters from ApiVersions, which itself needs no login.
+    /// Whether the client may learn the peers and the first voters from ApiVersions, which itself needs no login.
     pub(super) fn can_read_status(&self, conn: ConnId, context: &RequestContext) -> bool {
         let is_allowed = |api| self.authorize(api, context).is_ok();
         !self.authenticator.logins.is_pending(conn)

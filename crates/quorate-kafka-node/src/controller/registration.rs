@@ -100,7 +100,8 @@ impl ControllerRegistrationManager {
                     .collect(),
                 ..Default::default()
             },
-            pool: ConnectionPool::new(node.to_string(), Duration::from_millis(50), conn_ids),
+            pool: ConnectionPool::new(node.to_string(), Duration::from_millis(50), conn_ids)
+                .with_cluster_id(&quorum.cluster_id),
             state: RegistrationState::Idle,
             failures: Backoff::new(MIN_REGISTRATION_BACKOFF, MAX_REGISTRATION_BACKOFF),
             predecessor: None,

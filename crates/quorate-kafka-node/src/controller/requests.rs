@@ -13,7 +13,7 @@ use quorate_kafka::{
     describe_cluster, describe_configs, hosts_to_resolve, list_reassignments, no_authorizer_error,
     not_controller_error,
 };
-use quorate_node::bootstrap::{NodeStatus, StatusRequest};
+use quorate_node::bootstrap::{NodeStatus, StatusRequest, add_cluster_identity};
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
@@ -488,6 +488,10 @@ impl ControllerNode {
             self.last_feature_change,
             self.replica.quorum.raft().kraft_version(),
         );
+
+        let cluster_id = &self.replica.quorum.config().cluster_id;
+        let is_login_pending = self.authenticator.logins.is_pending(conn);
+        add_cluster_identity(request, &mut response, Some(cluster_id), is_login_pending);
 
         if let Some((status, listener)) = &self.status
             && *listener == *context.listener

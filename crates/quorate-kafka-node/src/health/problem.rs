@@ -40,6 +40,8 @@ problem_kinds! {
     NoLeader = "noLeader",
     /// Several quorums with one cluster id have a leader each.
     SplitBrain = "splitBrain",
+    /// The addresses of the check belong to different clusters, so nothing was checked.
+    SeveralClusters = "severalClusters",
     /// The disk of a controller hangs, or files of its log are lost or corrupt.
     FailedStorage = "failedStorage",
     /// The disk of a controller is nearly full.
@@ -92,6 +94,7 @@ impl ProblemKind {
             self,
             NoLeader
                 | SplitBrain
+                | SeveralClusters
                 | FailedStorage
                 | OfflinePartitions
                 | PartitionsBelowMinIsr

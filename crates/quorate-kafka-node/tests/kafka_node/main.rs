@@ -11,6 +11,7 @@ mod diverged_logs;
 mod events;
 mod extreme_values;
 mod fixtures;
+mod foreign_controllers;
 mod health;
 mod health_property;
 mod malformed_requests;

@@ -188,3 +188,12 @@ fn an_operator_can_change_and_remove_the_settings_of_a_worker_that_has_left() {
     assert_eq!(config_count(&cluster, FIXED_ID), 0);
     assert_eq!(cluster.unregister_broker(FIXED_ID), ErrorCode::BrokerIdNotRegistered);
 }
+
+#[test]
+fn a_worker_with_a_wildcard_address_is_not_registered() {
+    let mut cluster = cluster_with_shards();
+    let address = "[::]:7000".to_owned();
+    let request =
+        worker(&mut cluster, FIXED_ID, WorkerRegistration { address, ..Default::default() });
+    assert_eq!(cluster.send_registration(&request).error_code, ErrorCode::InvalidRegistration);
+}

@@ -56,7 +56,7 @@ use quorate_types::{MonoTime, NodeId};
 
 pub use self::bootstrap_node::{BootstrapNode, MemberConfig};
 pub use self::node::{DiscoveryNode, Handover};
-pub use self::other_clusters::{OtherClusters, request_cluster_id};
+pub use self::other_clusters::{OtherClusters, add_cluster_identity, request_cluster_id};
 use self::rule::Decision;
 pub(crate) use self::status::INITIAL_VOTERS_FILE;
 pub use self::status::{

@@ -174,6 +174,8 @@ impl DiscoveryNode {
                 };
 
                 let mut response = self.api_versions.clone();
+                super::add_cluster_identity(&request, &mut response, None, false);
+
                 let is_peer = self.connections.listener_index(conn) == PEER_LISTENER_INDEX
                     && !self.sasl.as_ref().is_some_and(|(_, logins)| logins.is_pending(conn));
                 if is_peer && let Some(request) = StatusRequest::from_request(&request) {

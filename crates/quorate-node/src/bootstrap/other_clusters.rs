@@ -1,12 +1,13 @@
-//! Warns about requests from nodes of other clusters.
+//! Refuses the connections of other clusters, and warns about requests from their nodes.
 //!
 //! Such a node retries its request many times a second, so each cluster is reported once a minute.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_protocol::messages::Request;
-use quorate_types::MonoTime;
+use quorate_protocol::extensions::{ClusterIdentity, Extension};
+use quorate_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, Request};
+use quorate_types::{ErrorCode, MonoTime};
 
 /// The interval between two warnings about the same cluster.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -57,9 +58,47 @@ pub fn request_cluster_id(request: &Request) -> Option<&str> {
     cluster_id.as_deref()
 }
 
+/// Responds to the [`ClusterIdentity`] in a request, if it has one. `own` is `None` while this node has no cluster.
+///
+/// ApiVersions needs no login. A client that has yet to log in learns only whether it expects the right cluster.
+pub fn add_cluster_identity(
+    request: &ApiVersionsRequest,
+    response: &mut ApiVersionsResponse,
+    own: Option<&str>,
+    is_login_pending: bool,
+) {
+    let Some(expected) = ClusterIdentity::find_in(&request.unknown_tags) else {
+        return;
+    };
+    if expected.cluster_id.as_deref().zip(own).is_some_and(|(expected, own)| expected != own) {
+        response.error_code = ErrorCode::InconsistentClusterId;
+    }
+    ClusterIdentity::new(own.filter(|_| !is_login_pending)).add_to(&mut response.unknown_tags);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_cluster_is_checked_before_a_login_and_named_only_after_it() {
+        for (expected, own, is_login_pending, is_refused, named) in [
+            (None, Some("a"), false, false, Some("a")),
+            (None, Some("a"), true, false, None),
+            (Some("a"), Some("a"), true, false, None),
+            (Some("b"), Some("a"), true, true, None),
+            (Some("b"), Some("a"), false, true, Some("a")),
+            (Some("b"), None, false, false, None),
+        ] {
+            let (mut request, mut response) = (ApiVersionsRequest::default(), Default::default());
+            ClusterIdentity::new(expected).add_to(&mut request.unknown_tags);
+            add_cluster_identity(&request, &mut response, own, is_login_pending);
+
+            let identity = ClusterIdentity::find_in(&response.unknown_tags).unwrap();
+            assert_eq!(identity.cluster_id.as_deref(), named);
+            assert_eq!(response.error_code == ErrorCode::InconsistentClusterId, is_refused);
+        }
+    }
 
     #[test]
     fn each_cluster_is_reported_once_a_minute_and_few_are_remembered() {

@@ -41,13 +41,13 @@ pub struct ShardLoad {
 }
 
 /// The labels and the weight that a broker or worker sets for itself, in the request BrokerRegistration. The controller
-/// stores them as its dynamic configurations.
+/// stores them apart from those of operators, which take precedence.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct BrokerLabels {
-    /// The value of `quorate.labels`; null leaves it as it is.
+    /// The labels, in the form of `quorate.labels`; null for none.
     pub labels: Option<String>,
-    /// The value of `quorate.weight`; 0 leaves it as it is.
+    /// The weight; 0 for none.
     pub weight: i32,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

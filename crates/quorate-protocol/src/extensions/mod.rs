@@ -18,6 +18,7 @@
 //! | 10010 | BrokerHeartbeat | [`ShardReports`], [`LeaseRenewal`] |
 //! | 10011 | the request BrokerHeartbeat | [`ShardLoads`] |
 //! | 10012 | the request BrokerRegistration | [`BrokerLabels`] |
+//! | 10013 | ApiVersions | [`ClusterIdentity`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside Kafka's, because
 //! the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -34,6 +35,7 @@
 //! ```
 
 mod balancing;
+mod cluster_identity;
 mod health;
 mod quorum;
 mod service;
@@ -41,6 +43,7 @@ mod shards;
 mod snapshot;
 
 pub use balancing::{BrokerLabels, ShardLoad, ShardLoads};
+pub use cluster_identity::ClusterIdentity;
 pub use health::{
     HealthReport, HealthRequest, MetadataReport, PartitionExampleData, ProblemData, VoterAddress,
 };

@@ -82,9 +82,9 @@ pub enum TakeBackupError {
     /// The principal may not read the log.
     #[error("the controller returned {}; {PERMISSION_HINT}", ErrorCode::ClusterAuthorizationFailed)]
     Denied,
-    /// The addresses are those of several clusters.
-    #[error("the controllers belong to different clusters")]
-    SeveralClusters,
+    /// The controllers belong to another cluster than the expected one.
+    #[error("the controllers belong to another cluster; correct their addresses or the cluster id")]
+    OtherCluster,
     /// A controller has responded, but no leader has within the timeout.
     #[error("no leader was found")]
     NoLeader(#[source] ClientError),
@@ -94,7 +94,8 @@ pub enum TakeBackupError {
         /// By what.
         reason: String,
     },
-    /// No controller can be reached, it rejects this client, or there are two leaders.
+    /// No controller can be reached, it rejects this client, there are two leaders, or the addresses belong to
+    /// different clusters.
     #[error(transparent)]
     Client(#[from] ClientError),
 }
@@ -103,10 +104,7 @@ impl TakeBackupError {
     /// Whether a later attempt may succeed without any correction.
     pub fn is_retriable(&self) -> bool {
         match self {
-            TakeBackupError::Client(error) => !matches!(
-                error,
-                ClientError::Authentication { .. } | ClientError::Unsupported { .. }
-            ),
+            TakeBackupError::Client(error) => !error.is_permanent(),
             TakeBackupError::NoLeader(_) | TakeBackupError::Interrupted { .. } => true,
             _ => false,
         }
@@ -140,7 +138,10 @@ pub async fn take_backup(
         return Err(TakeBackupError::Broker { servers: controllers.to_owned() });
     }
 
-    let cluster_id = retries.run(|| request_cluster_id(&client), is_retriable).await?;
+    let cluster_id = match config.cluster_id {
+        Some(expected) => expected,
+        None => retries.run(|| request_cluster_id(&client), is_retriable).await?,
+    };
     let attempt = || copy_from_leader(client.clone(), cluster_id.clone(), output.clone());
     let (end, info) = retries.run(attempt, is_retriable).await?;
 
@@ -322,7 +323,7 @@ fn check_error(code: ErrorCode) -> Result<(), TakeBackupError> {
     match code {
         ErrorCode::None => Ok(()),
         ErrorCode::ClusterAuthorizationFailed => Err(TakeBackupError::Denied),
-        ErrorCode::InconsistentClusterId => Err(TakeBackupError::SeveralClusters),
+        ErrorCode::InconsistentClusterId => Err(TakeBackupError::OtherCluster),
         _ => Err(interrupted(format!("the controller returned {code}"))),
     }
 }

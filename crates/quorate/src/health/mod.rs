@@ -56,7 +56,8 @@ impl HealthCheck {
         }
     }
 
-    /// Sets TLS, credentials and timeouts. A controller that does not respond within 3 s counts as unreachable.
+    /// Sets TLS, credentials, timeouts and the [id of the cluster](ConnectionConfig::cluster_id). A controller that does
+    /// not respond within 3 s counts as unreachable, and so does one of another cluster.
     pub fn with_connection_config(self, config: ConnectionConfig) -> HealthCheck {
         HealthCheck { config, ..self }
     }
@@ -93,7 +94,14 @@ impl HealthCheck {
             ..Default::default()
         };
 
-        let survey = Survey::run(self.controllers.clone(), &self.config, &request).await;
+        let survey = match Survey::run(self.controllers.clone(), &self.config, &request).await {
+            Ok(survey) => survey,
+            Err(error) => {
+                let mut health = ClusterHealth::default();
+                health.add(ProblemKind::SeveralClusters, None, "Nothing was checked".into(), error);
+                return health;
+            }
+        };
         let mut health = match without {
             Some(node) => without::check(&survey, &request, node).await,
             None => cluster::check(&survey, &request).await,
@@ -114,7 +122,7 @@ pub struct ClusterHealth {
     pub problems: Vec<Problem>,
     /// Sentences about what was checked or assumed.
     pub notes: Vec<String>,
-    /// The cluster of the first controller that has responded.
+    /// The cluster that was checked.
     pub cluster_id: Option<String>,
     /// The leader of the quorum, if it has responded.
     pub leader: Option<NodeId>,

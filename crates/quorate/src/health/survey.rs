@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_client::{ClientError, Connection, ConnectionConfig};
+use quorate_client::{ClientError, Connection, ConnectionConfig, check_one_cluster};
 use quorate_kafka_node::health::{HealthReport, HealthRequest, VoterAddress};
 use quorate_node::bootstrap::{Answer, StatusRequest};
 use quorate_protocol::messages::{ApiKey, DescribeClusterRequest};
@@ -24,11 +24,14 @@ const ADDRESSES_MAX: usize = 64;
 
 impl Survey {
     /// Asks the named controllers, and all voters, bootstrap servers and registered controllers that they know.
+    ///
+    /// # Errors
+    /// If the named controllers belong to different clusters, and `config` does not say which one is right.
     pub async fn run(
         named: Vec<String>,
         config: &ConnectionConfig,
         request: &HealthRequest,
-    ) -> Survey {
+    ) -> Result<Survey, ClientError> {
         let mut survey = Survey { named, results: BTreeMap::new() };
 
         let mut addresses: BTreeSet<String> = survey.named.iter().cloned().collect();
@@ -41,6 +44,7 @@ impl Survey {
             };
             let tasks: JoinSet<_> = addresses.into_iter().map(ask).collect();
             survey.results.extend(tasks.join_all().await);
+            check_one_cluster(survey.named_cluster_ids())?;
             survey.reject_other_clusters();
 
             let listed = survey.controllers().flat_map(SurveyedController::listed_addresses);
@@ -48,7 +52,7 @@ impl Survey {
             addresses =
                 new.take(ADDRESSES_MAX.saturating_sub(survey.results.len())).cloned().collect();
         }
-        survey
+        Ok(survey)
     }
 }
 
@@ -73,8 +77,11 @@ pub enum SurveyError {
     Bootstrapping,
     #[error("it is a broker")]
     Broker,
-    #[error("it belongs to the cluster {0}")]
-    OtherCluster(String),
+    #[error(
+        "it belongs to {}, not to {expected}",
+        .found.as_ref().map_or("another cluster".to_owned(), |id| format!("the cluster {id}"))
+    )]
+    OtherCluster { expected: String, found: Option<String> },
     #[error("it is controller {0}")]
     OtherController(NodeId),
     #[error("it has the directory {found}, not the voter's {expected}")]
@@ -90,6 +97,9 @@ impl From<ClientError> for SurveyError {
             ClientError::Disconnected { .. } => SurveyError::Closed,
             ClientError::TimedOut { timeout, .. } => SurveyError::TimedOut(timeout),
             ClientError::Authentication { reason, .. } => SurveyError::Refused(reason),
+            ClientError::OtherCluster { expected, found, .. } => {
+                SurveyError::OtherCluster { expected, found }
+            }
             error => SurveyError::Connect(error.to_string()),
         }
     }
@@ -267,17 +277,28 @@ impl Survey {
             .filter_map(|address| self.results.get(address)?.as_ref().ok())
     }
 
-    /// The cluster of the first controller that has responded.
+    /// The cluster of the controllers that have responded.
     pub fn cluster_id(&self) -> Option<&str> {
         self.controllers().find_map(|it| it.cluster_id.as_deref())
     }
 
+    fn named_cluster_ids(&self) -> impl Iterator<Item = (Address, String)> {
+        self.named.iter().filter_map(|address| {
+            let controller = self.results.get(address)?.as_ref().ok()?;
+            Some((controller.connection.server().clone(), controller.cluster_id.clone()?))
+        })
+    }
+
+    /// The address of a voter may have passed to a controller of another cluster.
     fn reject_other_clusters(&mut self) {
-        let own = self.cluster_id().map(str::to_owned);
+        let Some(own) = self.cluster_id().map(str::to_owned) else {
+            return;
+        };
         for result in self.results.values_mut() {
             let cluster_id = result.as_ref().ok().and_then(|it| it.cluster_id.clone());
-            if let Some(other) = cluster_id.filter(|id| Some(id) != own.as_ref()) {
-                *result = Err(SurveyError::OtherCluster(other));
+            if cluster_id.as_ref().is_some_and(|id| *id != own) {
+                *result =
+                    Err(SurveyError::OtherCluster { expected: own.clone(), found: cluster_id });
             }
         }
     }

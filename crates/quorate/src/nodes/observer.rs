@@ -22,7 +22,7 @@ use quorate_protocol::messages::{
 use quorate_raft::Config;
 use quorate_runtime::{
     BATCH_CACHE_BYTES, ClientSecurity, Clock, Limits, LogDirectory, NodeError, NodeHandle,
-    RuntimeConfig, Sockets, StartError, os_random_bytes, os_seeded_rng,
+    RuntimeConfig, Sockets, StartError, os_random_bytes, os_seeded_rng, read_cluster_id,
 };
 use quorate_sasl::Nonces;
 use quorate_storage::vfs::{MemVfs, OsVfs};
@@ -68,7 +68,8 @@ pub struct ObserverSpec {
     pub security: ClientSecurity,
     /// The name of the listener to use if the controllers have several.
     pub controller_listener: String,
-    /// The cluster's id. If it is `None`, a controller is asked. Kafka's controllers require Alter on the cluster for that.
+    /// The cluster's id. Controllers of other clusters are ignored. If it is `None`, the id is that of the directory, or
+    /// the controllers are asked, and must agree. Kafka's controllers require Alter on the cluster for that.
     pub cluster_id: Option<String>,
     /// An empty directory, or the one of an earlier observer: after a restart, only new records are fetched.
     /// If it is `None`, the log is kept in memory.
@@ -100,7 +101,7 @@ impl ObserverSpec {
         ObserverSpec { security, ..self }
     }
 
-    /// Follows only the cluster with this id, and asks no controller for it.
+    /// Follows only the cluster with this id, and ignores the controllers of others.
     pub fn with_cluster_id(self, cluster_id: &str) -> ObserverSpec {
         ObserverSpec { cluster_id: Some(cluster_id.to_owned()), ..self }
     }
@@ -114,9 +115,18 @@ impl ObserverSpec {
     /// and logs why. Dropping the future cancels the start.
     ///
     /// # Errors
-    /// If a controller rejects this client, an address is that of a broker, or the directory cannot be used.
+    /// If a controller rejects this client, an address is that of a broker, or the directory cannot be used. Also if the
+    /// addresses belong to different clusters and no id says which one is right, or all belong to another one.
     pub async fn start(self) -> Result<Observer, ObserverError> {
-        let cluster_id = self.wait_for_cluster_id("observer").await?;
+        let expected = match (&self.cluster_id, self.log_dir.clone()) {
+            (None, Some(path)) => {
+                let stored = run_blocking(move || read_cluster_id(&OsVfs, &path)).await;
+                stored.map_err(StartError::from)?.map_err(StartError::from)?
+            }
+            (configured, _) => configured.clone(),
+        };
+
+        let cluster_id = self.wait_for_cluster_id("observer", expected.as_deref()).await?;
         let tokio = Handle::current();
         let started = run_blocking(move || self.start_node(cluster_id, &tokio)).await;
         started.map_err(StartError::from)?
@@ -151,7 +161,7 @@ impl ObserverSpec {
         }
 
         let (sender, updates) = mpsc::channel(PENDING_UPDATES_MAX);
-        let sender = UpdateSender::start(sender, client, cluster_id, tokio);
+        let sender = UpdateSender::start(sender, client, cluster_id.clone(), tokio);
         let on_event = move |event| match event {
             KafkaEvent::Published(new) => sender.lock().on_published(*new),
             KafkaEvent::Node(NodeEvent::Warning(text)) => tracing::warn!("observer: {text}"),
@@ -169,11 +179,16 @@ impl ObserverSpec {
         let worker = DiskWorker::for_observer(log);
         let node =
             NodeHandle::start("observer", node, worker, sockets, &config, Box::new(on_event));
-        Ok(Observer { updates, node: Some(node.map_err(StartError::from)?) })
+        Ok(Observer { cluster_id, updates, node: Some(node.map_err(StartError::from)?) })
     }
 
     /// Asks without a time limit while the controllers are down or starting. The warnings name the `waiter`.
-    pub(super) async fn wait_for_cluster_id(&self, waiter: &str) -> Result<String, ObserverError> {
+    /// Controllers of another cluster than the `expected` one are ignored.
+    pub(super) async fn wait_for_cluster_id(
+        &self,
+        waiter: &str,
+        expected: Option<&str>,
+    ) -> Result<String, ObserverError> {
         let mut attempts: u32 = 0;
         let is_temporary = |result: &Result<String, ObserverError>| {
             let Some(error) = result.as_ref().err().filter(|error| error.is_temporary()) else {
@@ -194,7 +209,7 @@ impl ObserverSpec {
         };
 
         let retries = RetryPolicy::new(Duration::MAX, RETRY_INTERVAL);
-        retries.run(|| self.discover_cluster_id(), is_temporary).await
+        retries.run(|| self.discover_cluster_id(expected), is_temporary).await
     }
 
     /// A client of the controllers. An address such as one with port 0 is skipped, unless there is no other.
@@ -207,10 +222,11 @@ impl ObserverSpec {
     }
 
     /// Tries each server once. Returns the cluster's id.
-    async fn discover_cluster_id(&self) -> Result<String, ObserverError> {
+    async fn discover_cluster_id(&self, expected: Option<&str>) -> Result<String, ObserverError> {
         let mut config = self.security.connection_config();
         config.connect_timeout = REQUEST_TIMEOUT;
         config.request_timeout = REQUEST_TIMEOUT;
+        config.cluster_id = expected.map(str::to_owned);
 
         let client = self.client(config)?;
         let errors = match client.find_server(|server| self.check_bootstrap_server(server)).await {
@@ -218,12 +234,14 @@ impl ObserverSpec {
             Err(errors) => errors,
         };
 
-        // What a server has responded says more than that another one is down.
-        let is_connect = |error: &ObserverError| {
-            matches!(error, ObserverError::Client(ClientError::Connect { .. }))
+        // What a server has responded says more than that another one is down, unless it belongs to another cluster.
+        let rank = |error: &ObserverError| {
+            let is_foreign =
+                matches!(error, ObserverError::Client(ClientError::OtherCluster { .. }));
+            let is_connect = matches!(error, ObserverError::Client(ClientError::Connect { .. }));
+            (is_foreign, error.is_temporary(), is_connect)
         };
-        let error =
-            errors.into_iter().min_by_key(|error| (error.is_temporary(), is_connect(error)));
+        let error = errors.into_iter().min_by_key(rank);
         Err(error.unwrap_or_else(|| StartError::Io(io::ErrorKind::AddrNotAvailable.into()).into()))
     }
 
@@ -308,7 +326,7 @@ pub enum ObserverError {
     /// An address has another form than `host:port`.
     #[error(transparent)]
     Address(#[from] InvalidAddress),
-    /// No controller can be reached, or it does not accept this client.
+    /// No controller can be reached, it does not accept this client, or the addresses belong to other clusters.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The server is a broker. Only controllers send the metadata log.
@@ -407,12 +425,18 @@ impl MetadataUpdate {
 /// # Ok(()) }
 /// ```
 pub struct Observer {
+    cluster_id: String,
     updates: mpsc::Receiver<MetadataUpdate>,
     /// `None` once it has failed.
     node: Option<NodeHandle<KafkaMetrics>>,
 }
 
 impl Observer {
+    /// The id of the cluster that it follows.
+    pub fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
     /// Waits for the next update.
     ///
     /// Returns an error if the observer has failed, and then `None`. It can be started again.

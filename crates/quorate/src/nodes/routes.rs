@@ -100,7 +100,8 @@ impl Routes {
         Routes::start(ObserverSpec::new(controllers)?).await
     }
 
-    /// The same with an observer of your own configuration, for example with TLS.
+    /// The same with an observer of your own configuration, for example with TLS or with
+    /// [the id of the cluster](ObserverSpec::with_cluster_id).
     ///
     /// # Errors
     /// As [`ObserverSpec::start`].

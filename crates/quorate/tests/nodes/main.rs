@@ -9,6 +9,7 @@ mod connection_limits;
 mod faults;
 mod feature_pairs;
 mod fetch;
+mod foreign_clusters;
 mod forged_requests;
 mod frames;
 mod leaders;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use quorate_client::ClientError;
 use quorate_metadata::authorizer::WORKER_RESOURCE_PREFIX;
 use quorate_node::bootstrap::ClusterBootstrap;
 use quorate_runtime::{DirectoryError, StartError, empty_cluster_id, read_cluster_id};
@@ -52,7 +53,8 @@ impl BrokerSpec {
         let configured = Some(self.cluster_id.clone()).filter(|id| !id.is_empty());
 
         async move {
-            let reported = observer.wait_for_cluster_id(&format!("broker {node}")).await;
+            let waiter = format!("broker {node}");
+            let reported = observer.wait_for_cluster_id(&waiter, configured.as_deref()).await;
             choose_cluster_id(node, configured, reported)
         }
     }
@@ -66,9 +68,11 @@ fn choose_cluster_id(
     reported: Result<String, ObserverError>,
 ) -> Result<String, StartError> {
     match (configured, reported) {
-        (Some(configured), Ok(reported)) if configured != reported => {
-            Err(StartError::WrongCluster { node, configured, reported })
-        }
+        (
+            Some(configured),
+            Ok(reported)
+            | Err(ObserverError::Client(ClientError::OtherCluster { found: Some(reported), .. })),
+        ) if configured != reported => Err(StartError::WrongCluster { node, configured, reported }),
         (_, Ok(reported)) => Ok(reported),
         // ClusterAction alone does not allow the question.
         (Some(configured), Err(ObserverError::ClusterId { .. })) => Ok(configured),
@@ -81,7 +85,15 @@ fn choose_cluster_id(
             Err(StartError::Rejected(reason.into()))
         }
         (_, Err(ObserverError::Start(error))) => Err(error),
-        (_, Err(error @ ObserverError::Broker { .. })) => Err(StartError::invalid_config(error)),
+        (
+            _,
+            Err(
+                error @ (ObserverError::Broker { .. }
+                | ObserverError::Client(
+                    ClientError::OtherCluster { .. } | ClientError::SeveralClusters { .. },
+                )),
+            ),
+        ) => Err(StartError::invalid_config(error)),
         (_, Err(error)) => Err(StartError::Rejected(error.into())),
     }
 }

@@ -299,7 +299,8 @@ impl BrokerSpec {
         self
     }
 
-    /// Starts the broker only in the cluster with this id.
+    /// Starts the broker only in the cluster with this id, and ignores the controllers of others. Without an id, a broker
+    /// with an empty directory refuses addresses of different clusters.
     pub fn with_cluster_id(mut self, cluster_id: &str) -> BrokerSpec {
         cluster_id.clone_into(&mut self.cluster_id);
         self

@@ -302,6 +302,16 @@ impl BrokerSpec {
             if let (0, Some(socket)) = (endpoint.port, &listener.socket) {
                 endpoint.port = socket.local_addr()?.port();
             }
+
+            // The settings of a formatted broker have Kafka's rules for this.
+            let address = Address::from(&*endpoint).to_string();
+            if self.is_from_addresses && Address::is_wildcard(&address) {
+                return Err(StartError::invalid_config(format!(
+                    "the listener {} advertises the wildcard {address}; use the host and the port at which \
+                     clients reach this node",
+                    endpoint.name
+                )));
+            }
         }
         Ok(())
     }

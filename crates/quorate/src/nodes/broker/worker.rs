@@ -16,7 +16,7 @@ use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_runtime::{
     ClientSecurity, MessageSender, NodeError, StartError, message_channel, os_seeded_rng,
 };
-use quorate_types::{ErrorCode, MonoTime, NodeId};
+use quorate_types::{Address, ErrorCode, MonoTime, NodeId};
 use tokio::runtime::Handle;
 
 use super::hosted_node::{BrokerMessage, UserCode};
@@ -60,8 +60,16 @@ impl WorkerSpec {
     }
 
     /// Sets where clients reach this worker. [Routes](crate::shards::Routes) return the text as it is.
+    /// [`start`](Self::start) refuses a wildcard, such as `0.0.0.0:7000`, `[::]:7000`, `:7000` or port 0.
     pub fn with_address(mut self, address: impl Into<String>) -> WorkerSpec {
         self.config.address = address.into();
+        self
+    }
+
+    /// Joins only the cluster with this id, and ignores the controllers of others. Without an id, the worker refuses
+    /// addresses of different clusters.
+    pub fn with_cluster_id(mut self, cluster_id: &str) -> WorkerSpec {
+        self.broker = self.broker.with_cluster_id(cluster_id);
         self
     }
 
@@ -131,7 +139,8 @@ impl WorkerSpec {
     /// It waits for controllers without a time limit, and logs why. Dropping the future stops the worker.
     ///
     /// # Errors
-    /// If the settings are invalid, or the controllers do not allow workers or this client.
+    /// If the settings are invalid, if the controllers belong to different clusters or to the wrong one, or if they do
+    /// not allow workers or this client.
     pub async fn start<O: ShardOwner>(mut self, owner: O) -> Result<Worker<O>, StartError> {
         self.check()?;
         self.broker.cluster_id = self.broker.request_cluster_id().await?;
@@ -165,6 +174,14 @@ impl WorkerSpec {
         }
         if self.broker.node.0 < 0 {
             return Err(StartError::invalid_config("the id of a worker must not be negative"));
+        }
+
+        if Address::is_wildcard(&self.config.address) {
+            return Err(StartError::invalid_config(format!(
+                "the address {} of the worker is a wildcard, which tells a router nothing; pass the host and the \
+                 port at which clients reach this worker to WorkerSpec::with_address",
+                self.config.address
+            )));
         }
 
         // The rest of the limit is for the listeners and features in the same request.

@@ -1,0 +1,30 @@
+//! How a client makes sure that a server belongs to its cluster.
+
+use super::Extension;
+use crate::codec::{Message, UnknownTags};
+
+/// A cluster id in the request and the response of ApiVersions. Most other requests name no cluster, so a server
+/// that has got the address of another would handle them.
+///
+/// A server of another cluster than the one in the request responds with INCONSISTENT_CLUSTER_ID.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct ClusterIdentity {
+    /// In the request, the cluster that the client expects; null if it does not know. In the response, the cluster of
+    /// the server; null if it has none yet, or if the client has yet to log in.
+    pub cluster_id: Option<String>,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl ClusterIdentity {
+    /// The field with this id.
+    pub fn new(cluster_id: Option<&str>) -> ClusterIdentity {
+        ClusterIdentity { cluster_id: cluster_id.map(str::to_owned), ..Default::default() }
+    }
+}
+
+impl Extension for ClusterIdentity {
+    const TAG: u32 = 10_013;
+    const BYTES_MAX: usize = 4096;
+}
