@@ -1,6 +1,7 @@
 //! Tests of whole controllers and brokers. Most run a cluster of them in the simulator, step by step.
 
 mod audit;
+mod audit_floods;
 mod authorization;
 mod broker_requests;
 mod controller_requests;
@@ -10,6 +11,7 @@ mod diverged_logs;
 mod events;
 mod extreme_values;
 mod fixtures;
+mod foreign_controllers;
 mod health;
 mod health_property;
 mod malformed_requests;
