@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_placement::balancer::{
-    Balancer, BalancerPlan, BrokerAvailability, BrokerView, ClusterView, DefaultBalancer,
+    Balancer, BalancerPlan, BrokerAvailability, BrokerView, ClusterView, DefaultBalancer, Move,
     MoveChecker, MoveLimits, PartitionView, ShardView, TopicView,
 };
 use quorate_placement::rebalance::{AssignedPartition, RebalanceOptions, rebalance};
@@ -143,6 +143,66 @@ fn a_fifth_worker_is_filled_with_few_moves() {
         assert!((192..=216).contains(&moves), "{moves} moves with loads of {load:?}");
         assert_eq!(cluster.shards.iter().filter(|it| it.owner == NodeId(4)).count(), moves);
     }
+}
+
+#[test]
+fn idle_shards_are_spread_beside_busy_ones() {
+    for busy_count in [1, 3] {
+        let mut cluster = Cluster::new(3, vec![Some(1_000_000); busy_count]);
+        let idle = ShardView { load: Some(0), ..cluster.shards[0] };
+        cluster.shards.extend((busy_count as i32..2000).map(|index| ShardView { index, ..idle }));
+        cluster.settle();
+
+        let count = |id| cluster.shards.iter().filter(|it| it.owner == NodeId(id)).count();
+        assert!((0..3).all(|id| count(id) <= 1050), "{busy_count}: {:?}", [0, 1, 2].map(count));
+    }
+}
+
+#[test]
+fn huge_loads_do_not_stop_the_balancing_of_the_other_workers() {
+    for (huge_count, load) in [(1, Some(100)), (2, Some(100)), (1, Some(0)), (1, None)] {
+        for huge in [10_000_000, u64::MAX] {
+            let mut cluster = Cluster::new(4, vec![load; 400]);
+            cluster.shards[..huge_count].iter_mut().for_each(|it| it.load = Some(huge));
+            cluster.settle();
+            cluster.add_worker();
+            cluster.settle();
+
+            let count = |id| cluster.shards.iter().filter(|it| it.owner == NodeId(id)).count();
+            let others = Vec::from_iter((huge_count as i32..5).map(count));
+            let (fewest, most) = (others.iter().min().unwrap(), others.iter().max().unwrap());
+            assert!(most * 100 <= fewest * 110, "{huge_count} of {huge}, {load:?}: {others:?}");
+        }
+    }
+}
+
+#[test]
+fn a_pool_with_small_loads_is_balanced_by_them_beside_one_with_large_loads() {
+    let disks = ["ssd", "ssd", "hdd", "hdd"];
+    let workers =
+        (0..).zip(disks).map(|(id, it)| UsableBroker::new(id, None).with_label("disk", it));
+    let described = ["disk=ssd", "disk=hdd"]
+        .map(|pool| TopicDescription::new(pool).with_config(LabelPlacer::POOL_CONFIG, pool));
+
+    // Each worker has 20 shards.
+    let loads = [[1_000_000, 1_000_000], [30, 10]];
+    let topics = (0..2).map(|number| {
+        let shards = (0..40).map(|index| ShardView {
+            index,
+            owner: NodeId(2 * number as i32 + index % 2),
+            target: None,
+            load: Some(loads[number][index as usize % 2]),
+            is_movable: true,
+        });
+        let (id, describer) = (topic_id(number), &described[number]);
+        TopicView { id, describer, shards: shards.collect(), partitions: Vec::new() }
+    });
+
+    let workers = workers.map(|it| active(it, true)).collect();
+    let view = ClusterView::new(workers, topics.collect(), &LabelPlacer);
+    let moves = DefaultBalancer.next_moves(&view, &MoveLimits::default()).moves;
+    let gain = |it: &Move| if it.to == NodeId(3) { 30 } else { -10 };
+    assert!((180..=220).contains(&moves.iter().map(gain).sum::<i32>()), "{moves:?}");
 }
 
 #[test]

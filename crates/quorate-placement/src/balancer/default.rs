@@ -18,7 +18,8 @@ use crate::rebalance::Weighted;
 /// 2. The shard violates a rule, and would do so less on another worker.
 /// 3. The load of a worker, divided by its weight, is more than 10 % off the mean of the workers that may own the same
 ///    topic. Shards then move until the loads differ by at most 4 %, or no shard is small enough to help. A shard without
-///    a reported load counts as an average one, so shards are balanced by count if no load is known.
+///    a reported load counts as a typical one, so shards are balanced by count if no load is known. An idle shard counts
+///    as a tenth of a typical one, and at least as 1. A huge shard gets a worker to itself, and the others are balanced.
 ///
 /// It moves the leaders of replicated partitions within their ISR, for two reasons:
 /// 1. The leader is draining or demoted.

@@ -31,6 +31,10 @@ const SPARE_MOVES: usize = 2048;
 /// Larger loads count as this one, so that the sum of millions of shards cannot overflow.
 const LOAD_MAX: u64 = 1 << 40;
 
+/// An idle shard still costs memory, and has to be opened if its worker dies. So no shard counts less than a typical
+/// one divided by this.
+const IDLE_LOAD_DIVISOR: u64 = 10;
+
 pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> BalancerPlan {
     let mut plan = BalancerPlan::default();
     let shards = Shards::new(view);
@@ -109,17 +113,13 @@ impl<'a> Shards<'a> {
             indices: Vec::new(),
         };
 
-        let known = view.shards().filter_map(|(_, shard)| shard.load);
-        let (count, total) = known.fold((0, 0u64), |(count, total), load| {
-            (count + 1, total.saturating_add(load.min(LOAD_MAX)))
-        });
-        let average = total.div_ceil(u64::max(count, 1));
-
+        let typical_loads = this.typical_loads();
         let leaving: BTreeSet<NodeId> = this.leaving.iter().map(|it| it.id).collect();
         for (topic_number, topic) in view.topics.iter().enumerate() {
+            let typical = typical_loads[topic_number];
+            let idle = (typical / IDLE_LOAD_DIVISOR).max(1);
             for shard in &topic.shards {
-                // If no shard has a load, all count the same.
-                let load = if total == 0 { 1 } else { shard.load.unwrap_or(average).min(LOAD_MAX) };
+                let load = shard.load.unwrap_or(typical).clamp(idle, LOAD_MAX);
                 let worker = shard.target.unwrap_or(shard.owner);
                 let is_movable = shard.is_movable && shard.target.is_none();
                 match this.position(worker) {
@@ -138,6 +138,27 @@ impl<'a> Shards<'a> {
             }
         }
         this
+    }
+
+    /// For each topic, the typical load of the shards that have the same rules. Another pool may be far busier.
+    fn typical_loads(&self) -> Vec<u64> {
+        let mut pools: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (number, counts) in self.violations() {
+            pools.entry(counts).or_default().push(number);
+        }
+
+        let typical_of = |numbers: &[usize]| {
+            let shards = numbers.iter().flat_map(|number| &self.view.topics[*number].shards);
+            winsorized_mean(shards.filter_map(|shard| shard.load).collect(), self.active.len())
+        };
+        let overall = typical_of(&Vec::from_iter(0..self.view.topics.len())).unwrap_or(0);
+
+        let mut typical_loads = vec![overall; self.view.topics.len()];
+        for numbers in pools.values() {
+            let typical = typical_of(numbers).unwrap_or(overall);
+            numbers.iter().for_each(|number| typical_loads[*number] = typical);
+        }
+        typical_loads
     }
 
     fn position(&self, id: NodeId) -> Option<usize> {
@@ -221,6 +242,7 @@ impl<'a> Shards<'a> {
 
         let moves_max = limits.moves_max.saturating_add(SPARE_MOVES);
         let mut replicas = ReplicaBalancer::new(&planner, &self.partitions);
+        replicas.ignore_means();
         replicas.limit_moves(moves_max);
         // No other error is possible with one replica and an active worker.
         if let Err(RebalanceError::Undrainable { partitions }) = replicas.move_where_necessary()
@@ -302,4 +324,15 @@ impl<'a> Shards<'a> {
             plan.obstacles.push("More shards move when the moves in flight have ended.".to_owned());
         }
     }
+}
+
+/// The mean if the largest loads count as the next smaller one. They may be huge or false, and can have all workers but
+/// one to themselves.
+fn winsorized_mean(mut loads: Vec<u64>, worker_count: usize) -> Option<u64> {
+    let outlier_count = worker_count.saturating_sub(1).min(loads.len() / 2);
+    let position = loads.len().checked_sub(outlier_count + 1)?;
+    let limit = LOAD_MAX.min(*loads.select_nth_unstable(position).1);
+
+    let total = loads.iter().map(|load| limit.min(*load)).fold(0, u64::saturating_add);
+    Some(total.div_ceil(loads.len() as u64))
 }

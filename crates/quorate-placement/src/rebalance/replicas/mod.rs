@@ -231,6 +231,12 @@ impl<'a> ReplicaBalancer<'a> {
         self.tolerance = tolerance;
     }
 
+    /// Compares brokers only with each other, and lets replicas of every size move. One huge replica raises the means so
+    /// far that all other differences would seem negligible.
+    pub(crate) fn ignore_means(&mut self) {
+        (self.mean_level, self.first_relevant) = (None, 0);
+    }
+
     /// Forbids further moves to a broker.
     pub(crate) fn stop_receiving(&mut self, broker: usize) {
         self.is_receiver[broker] = false;
