@@ -118,9 +118,10 @@ pub struct BalancerSettings {
     /// `fill.delay.ms`: how long a worker must have been active before it takes load from the others. A worker that it
     /// replaces can stop meanwhile, and its shards then move once. By default three seconds.
     pub fill_delay: Duration,
-    /// `moves.max`: the most shards that move at a time. By default 256.
+    /// `moves.max`: the most shards that move at a time. By default 1,024.
     pub moves_max: usize,
-    /// `worker.moves.max`: the most shards that move to or from one worker at a time. By default 32.
+    /// `worker.moves.max`: the most shards that move to or from one worker at a time. By default 512. A plan starts no
+    /// more, and its cost grows with the cluster, so this limits how fast a new worker of a large cluster is filled.
     pub worker_moves_max: usize,
     /// `leader.moves.max`: the most leaders of replicated partitions that move in one interval. By default 100.
     pub leader_moves_max: usize,
@@ -137,8 +138,8 @@ impl Default for BalancerSettings {
             is_paused: false,
             interval: Duration::from_secs(1),
             fill_delay: Duration::from_secs(3),
-            moves_max: 256,
-            worker_moves_max: 32,
+            moves_max: 1024,
+            worker_moves_max: 512,
             leader_moves_max: 100,
             returns_leaders: false,
             leader_return_delay: Duration::from_secs(60),

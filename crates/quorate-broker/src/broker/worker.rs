@@ -58,7 +58,7 @@ impl Broker {
         }
     }
 
-    /// Sets the [measured](crate::shards::ShardRunner::measure_loads) loads of a worker. The next heartbeats report them.
+    /// Adds a [measurement](crate::shards::ShardRunner::measure_loads) of a worker's loads. Heartbeats report their averages.
     pub fn on_shard_loads(&mut self, loads: BTreeMap<PartitionId, u64>) {
         if let Some(shards) = &mut self.shards {
             shards.set_loads(loads);

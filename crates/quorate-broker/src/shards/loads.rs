@@ -1,4 +1,6 @@
-//! Sends the loads of a worker's shards with its heartbeats, a part at a time.
+//! Averages the loads of a worker's shards, and sends them with its heartbeats, a part at a time.
+//!
+//! The owner keeps the average, so a new active controller has it with the first report.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -7,18 +9,46 @@ use quorate_metadata::PartitionId;
 use quorate_protocol::extensions::{Extension, ShardLoad, ShardLoads};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 
-/// The last measurement. Each is sent at most once, since the next one makes up for a lost heartbeat.
+/// A measurement counts as at most this many times the average. Otherwise one absurd value would outweigh the true
+/// ones for most of an hour.
+const SPIKE_FACTOR_MAX: f64 = 1000.0;
+
+/// The average of a shard's load since it was opened here, as [`ShardLoad::WINDOW`] defines it.
+#[derive(Debug, Clone, Copy, Default)]
+struct Average {
+    load: f64,
+    count: i16,
+}
+
+impl Average {
+    fn with_measurement(self, load: u64) -> Average {
+        let limit = if self.count == 0 { f64::MAX } else { SPIKE_FACTOR_MAX * (self.load + 1.0) };
+        let count = (self.count + 1).min(ShardLoad::COUNT_MAX);
+        let change =
+            ((load as f64).min(limit) - self.load) / f64::from(count.min(ShardLoad::WINDOW));
+        Average { load: self.load + change, count }
+    }
+}
+
+/// The averages. Each is sent at most once after a measurement, since the next one makes up for a lost heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct MeasuredLoads {
-    loads: BTreeMap<PartitionId, u64>,
+    loads: BTreeMap<PartitionId, Average>,
     unsent_count: usize,
     /// A new measurement continues after this shard. Otherwise the last ones of a large worker would never be sent.
     last_sent: Option<PartitionId>,
 }
 
 impl MeasuredLoads {
-    pub(super) fn replace(&mut self, loads: BTreeMap<PartitionId, u64>) {
-        (self.unsent_count, self.loads) = (loads.len(), loads);
+    /// Adds a measurement of all shards, and forgets those that it lacks.
+    pub(super) fn add_measurement(&mut self, loads: BTreeMap<PartitionId, u64>) {
+        let averages = loads.into_iter().map(|(id, load)| match self.loads.get(&id) {
+            Some(average) => (id, average.with_measurement(load)),
+            // The shard has been open for only a part of the first second, and its clients are still finding it.
+            None => (id, Average::default()),
+        });
+        self.loads = averages.collect();
+        self.unsent_count = self.loads.len();
     }
 
     pub(super) fn add_to_heartbeat(&mut self, request: &mut BrokerHeartbeatRequest) {
@@ -28,13 +58,14 @@ impl MeasuredLoads {
 
         let rest = self.loads.range((self.last_sent.map_or(Unbounded, Excluded), Unbounded));
         let mut loads = Vec::new();
-        for (id, load) in rest.chain(&self.loads).take(self.unsent_count.min(ShardLoads::LOADS_MAX))
+        for (id, average) in
+            rest.chain(&self.loads).take(self.unsent_count.min(ShardLoads::LOADS_MAX))
         {
-            let load = i64::try_from(*load).unwrap_or(i64::MAX);
             loads.push(ShardLoad {
                 topic_id: id.topic.0,
                 index: id.index,
-                load,
+                load: average.load.round() as i64,
+                measurement_count: average.count,
                 ..Default::default()
             });
             self.last_sent = Some(*id);
@@ -54,6 +85,37 @@ mod tests {
 
     use super::*;
 
+    /// What is sent for a shard after these measurements.
+    fn sent_load(loads: impl IntoIterator<Item = u64>) -> i64 {
+        let shard = PartitionId::new(TopicId(Uuid::from_bytes([7; 16])), 0);
+        let mut measured = MeasuredLoads::default();
+        for load in loads {
+            measured.add_measurement(BTreeMap::from([(shard, load)]));
+        }
+
+        let mut request = BrokerHeartbeatRequest::default();
+        measured.add_to_heartbeat(&mut request);
+        ShardLoads::find_in(&request.unknown_tags).unwrap().loads[0].load
+    }
+
+    #[test]
+    fn work_that_comes_in_bursts_is_sent_as_its_average() {
+        let bursts = (0..600).map(|second| if second % 10 == 5 { 1000 } else { 0 });
+        assert!((90..=110).contains(&sent_load(bursts)));
+    }
+
+    #[test]
+    fn the_average_begins_with_the_first_whole_second_and_follows_a_lasting_change() {
+        assert_eq!(sent_load([3, 100, 200]), 150);
+        assert!((190..=200).contains(&sent_load([[100; 180], [200; 180]].concat())));
+    }
+
+    #[test]
+    fn one_false_measurement_is_forgotten_within_minutes() {
+        let loads = [&[100; 60][..], &[u64::MAX], &[100; 300]].concat();
+        assert!((100..=120).contains(&sent_load(loads)));
+    }
+
     #[test]
     fn heartbeats_of_a_bounded_size_go_round_all_shards_while_measurements_arrive() {
         let topic = TopicId(Uuid::from_bytes([7; 16]));
@@ -63,7 +125,7 @@ mod tests {
 
         let (mut measured, mut seen) = (MeasuredLoads::default(), BTreeSet::new());
         for _ in 0..loads.len().div_ceil(ShardLoads::LOADS_MAX) {
-            measured.replace(loads.clone());
+            measured.add_measurement(loads.clone());
             let mut request = BrokerHeartbeatRequest::default();
             measured.add_to_heartbeat(&mut request);
 

@@ -143,7 +143,7 @@ impl LocalShards {
     }
 
     pub(crate) fn set_loads(&mut self, loads: BTreeMap<PartitionId, u64>) {
-        self.loads.replace(loads);
+        self.loads.add_measurement(loads);
     }
 
     /// A request of the lifecycle has got a response.

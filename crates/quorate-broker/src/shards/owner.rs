@@ -67,11 +67,12 @@ pub trait ShardOwner: Send + Sync + 'static {
         reason: CloseReason,
     ) -> impl Future<Output = Result<(), ShardError>> + Send;
 
-    /// The load of an open shard, such as its requests per second or its bytes, in a unit that all workers and topics
-    /// share. The balancer evens out the sums. Without loads, which is the default, it evens out the numbers of shards.
+    /// The present load of an open shard, in a unit that all workers and topics share. The balancer evens out the sums.
+    /// Without loads, which is the default, it evens out the numbers of shards.
     ///
-    /// It is called about once a second for each shard, so only read a counter here. Average a rate over a minute or
-    /// so, because shards follow every change that lasts.
+    /// It is called once a second for each shard. Return a present value, such as bytes in memory, or the work since the
+    /// last call, such as `shard.requests.swap(0, Relaxed)`. Do not average: the library does that over about a minute,
+    /// and keeps the average when the shard moves. Averages are rounded, so choose a unit in which they are well above 1.
     fn load(&self, shard: &Self::Shard) -> Option<u64> {
         let _ = shard;
         None

@@ -18,6 +18,7 @@
 mod plan;
 mod recent_moves;
 mod status;
+mod steady_loads;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub use self::plan::PlanJob;
 use self::plan::{CheckedPlan, Conditions, PlanInput};
 use self::recent_moves::RecentMoves;
 pub use self::status::{BalancerEvent, BalancerStatus};
+use self::steady_loads::SteadyLoads;
 use crate::controller::{KafkaController, Proposal};
 
 /// The longest time between two runs of the task, so that a changed setting takes effect soon.
@@ -71,6 +73,7 @@ pub struct BalancerState {
     is_balancing: bool,
     /// Since when each worker has been active, or each broker in sync.
     in_sync_since: BTreeMap<(NodeId, BrokerEpoch), MonoTime>,
+    loads: SteadyLoads,
     recent_moves: RecentMoves,
     status: BalancerStatus,
 }
@@ -216,12 +219,12 @@ impl BalancerState {
             },
             has_partitions: moves_leaders && is_leader_round,
             is_balancing: self.is_balancing,
-            is_awaiting_loads: workers().any(|id| leads(id) && !managers.loads.has_all_of(id)),
+            is_awaiting_loads: self.loads.is_awaiting,
             excluded_workers: workers().filter(is_excluded).collect(),
             held_shards: self.recent_moves.held_shards(now),
             settled_count: in_sync_for.iter().filter(|(id, time)| **time >= delay_of(**id)).count(),
         };
-        let (image, loads) = (image.clone(), managers.loads.clone());
+        let (image, loads) = (image.clone(), self.loads.loads.clone());
         Some(PlanInput { image, loads, settings, in_sync_for, conditions })
     }
 }
@@ -273,6 +276,11 @@ fn begin_plan_if_due(
     } else {
         state.in_sync_since.clear();
     }
+
+    let reported = &soft.managers.loads;
+    let workers = image.brokers().filter(|it| it.worker.is_some()).map(|it| it.id);
+    let mut owners = workers.filter(|id| image.topics().broker_counts(*id).leaders > 0);
+    state.loads.update(reported, owners.any(|id| !reported.has_all_of(id)), now);
 
     // A shorter interval takes effect at once.
     state.next_plan = state.next_plan.min(now + settings.interval.max(state.status.last_plan_time));
@@ -331,7 +339,7 @@ fn start_moves(
         let is_shard = proposal.state().worker(planned.to).is_some();
         let soft = proposal.soft_state_mut();
         if is_shard {
-            soft.balancer.recent_moves.add(id, planned.to, soft.managers.loads.get(id));
+            soft.balancer.recent_moves.add(id, planned.to);
         } else {
             soft.balancer.next_leader_moves = now + settings.interval;
         }

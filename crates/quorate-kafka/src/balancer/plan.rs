@@ -19,7 +19,6 @@ use quorate_placement::balancer::{
 };
 use quorate_types::{NodeId, catch_panic};
 
-use super::recent_moves::HeldShard;
 use crate::configs::{TopicConfigKeys, TopicConfigResolver};
 use crate::controller::KafkaController;
 use crate::plugins::Plugins;
@@ -48,7 +47,7 @@ pub(super) struct Conditions {
     pub is_awaiting_loads: bool,
     /// The workers that get no shards for now.
     pub excluded_workers: BTreeSet<NodeId>,
-    pub held_shards: BTreeMap<PartitionId, HeldShard>,
+    pub held_shards: BTreeSet<PartitionId>,
     /// The number of brokers and workers that have been in sync for their delay.
     pub settled_count: usize,
 }
@@ -212,12 +211,9 @@ impl PlanInput {
     }
 
     fn shard_view(&self, id: PartitionId, owner: NodeId, phase: ShardPhase) -> ShardView {
-        let (is_free, load) = match self.conditions.held_shards.get(&id) {
-            None => (true, self.loads.get(id)),
-            Some(HeldShard::Failed) => (false, self.loads.get(id)),
-            Some(HeldShard::Moved { load }) => (self.image.broker_mark(owner).is_some(), *load),
-        };
-        let is_movable = is_free && phase == ShardPhase::Open { owner };
+        let is_movable =
+            phase == ShardPhase::Open { owner } && !self.conditions.held_shards.contains(&id);
+        let load = self.loads.get(id);
         ShardView { index: id.index, owner, target: phase.target(), load, is_movable }
     }
 }

@@ -3,15 +3,14 @@
 //! A move has failed if its shard does not reach the target, or leaves it within [`SETTLE_TIME`]. The cause may be the
 //! shard or the worker, so both get a pause, which doubles with each further failure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::{MonoTime, NodeId};
 
-/// How long a shard stays after a move, and keeps the load that it had before. Its new owner starts to measure at zero,
-/// and would attract ever more shards.
+/// How long a shard stays after a move.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// The first pauses. That of the worker is shorter, so that it is next tried with other shards.
@@ -20,16 +19,6 @@ const FIRST_WORKER_PAUSE: Duration = Duration::from_secs(1);
 
 /// Pauses grow to this many times the first one. A failure is forgotten when such a pause has passed without another.
 const PAUSE_FACTOR_MAX: u32 = 64;
-
-/// Why a shard does not move now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum HeldShard {
-    /// It is moving or has just moved, and had this load before. A drain may move it again.
-    Moved {
-        load: Option<u64>,
-    },
-    Failed,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct RecentMoves {
@@ -41,7 +30,6 @@ pub(super) struct RecentMoves {
 #[derive(Debug)]
 struct RecentMove {
     target: NodeId,
-    load: Option<u64>,
     opened_at: Option<MonoTime>,
 }
 
@@ -66,8 +54,8 @@ impl Pause {
 }
 
 impl RecentMoves {
-    pub(super) fn add(&mut self, shard: PartitionId, target: NodeId, load: Option<u64>) {
-        self.moves.insert(shard, RecentMove { target, load, opened_at: None });
+    pub(super) fn add(&mut self, shard: PartitionId, target: NodeId) {
+        self.moves.insert(shard, RecentMove { target, opened_at: None });
     }
 
     /// Looks at what has become of the moves. Returns how many have failed since the last call.
@@ -110,10 +98,10 @@ impl RecentMoves {
         self.worker_pauses.get(&worker).is_some_and(|pause| now < pause.until)
     }
 
-    pub(super) fn held_shards(&self, now: MonoTime) -> BTreeMap<PartitionId, HeldShard> {
-        let moved = self.moves.iter().map(|(id, it)| (*id, HeldShard::Moved { load: it.load }));
+    /// The shards that do not move now.
+    pub(super) fn held_shards(&self, now: MonoTime) -> BTreeSet<PartitionId> {
         let failed = self.shard_pauses.iter().filter(|(_, pause)| now < pause.until);
-        moved.chain(failed.map(|(id, _)| (*id, HeldShard::Failed))).collect()
+        self.moves.keys().chain(failed.map(|(id, _)| id)).copied().collect()
     }
 
     /// A sentence about the pauses, if there are any.

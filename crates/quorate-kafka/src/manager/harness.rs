@@ -148,7 +148,7 @@ impl<M: Manager> ManagerHarness<M> {
         started(self) - before
     }
 
-    /// Lets the owner of a shard report this load from now on.
+    /// Lets the owner of a shard report this average load from now on.
     ///
     /// # Panics
     /// If there is no such topic.
@@ -287,6 +287,7 @@ impl<M: Manager> ManagerHarness<M> {
                 topic_id: id.topic.0,
                 index: id.index,
                 load: load as i64,
+                measurement_count: ShardLoad::COUNT_MAX,
                 ..Default::default()
             };
             (known.get(id) != Some(load)).then_some(entry)

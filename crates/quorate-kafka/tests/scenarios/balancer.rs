@@ -85,6 +85,35 @@ fn a_worker_that_joins_is_filled_within_ten_seconds_with_few_moves() {
     assert_eq!((cluster.log_end(), cluster.balancer_status().plan_count), before);
 }
 
+/// A plan for 200,000 shards and the pause after it take a quarter of a second. So 40,000 moves in half a minute need
+/// more than 300 in each plan.
+#[test]
+fn one_plan_starts_hundreds_of_moves_to_a_new_worker() {
+    let mut cluster = start(Plugins::default(), 4, 2000);
+    cluster.add_worker(NodeId(5), &[]);
+
+    let mut steps = (0..1000).map(|_| cluster.run_balancer(SECOND / 100));
+    let first_moves = steps.find(|moves| *moves > 0);
+    assert!(first_moves > Some(300), "{first_moves:?}");
+}
+
+#[test]
+fn traffic_that_begins_on_all_workers_moves_nothing_although_they_report_in_turn() {
+    let mut cluster = start(Plugins::default(), 4, 100);
+    (0..100).for_each(|shard| cluster.set_shard_load("t", shard, 0));
+    cluster.run_balancer(5 * SECOND);
+
+    for second in 1..=25 {
+        for worker in 1..=4 {
+            let owned = cluster.image().topics().leaders_on(NodeId(worker));
+            for shard in Vec::from_iter(owned.map(|(id, _)| id.index)) {
+                cluster.set_shard_load("t", shard, 100 * second);
+            }
+            assert_eq!(cluster.run_balancer(SECOND / 4), 0, "in second {second}");
+        }
+    }
+}
+
 #[test]
 fn a_replacement_of_all_workers_by_drains_moves_each_shard_about_once() {
     let mut cluster = start(Plugins::default(), 4, 200);

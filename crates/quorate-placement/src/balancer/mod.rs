@@ -110,6 +110,6 @@ pub struct MoveLimits {
 
 impl Default for MoveLimits {
     fn default() -> MoveLimits {
-        MoveLimits { moves_max: 256, worker_moves_max: 32, leader_moves_max: 100 }
+        MoveLimits { moves_max: 1024, worker_moves_max: 512, leader_moves_max: 100 }
     }
 }

@@ -34,10 +34,20 @@ pub struct ShardLoad {
     pub topic_id: Uuid,
     /// The shard's index.
     pub index: i32,
-    /// Its load, in a unit that all workers share; not negative.
+    /// Its average load on this owner, in a unit that all workers share; not negative.
     pub load: i64,
+    /// The number of measurements in that average, one for each second; at most [`COUNT_MAX`](Self::COUNT_MAX).
+    pub measurement_count: i16,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
+}
+
+impl ShardLoad {
+    /// The average is exponential: a measurement has the weight 1/60, or 1/n if it is the nth and n is less than 60.
+    pub const WINDOW: i16 = 60;
+
+    /// With this many measurements, those of earlier owners no longer count.
+    pub const COUNT_MAX: i16 = 3 * ShardLoad::WINDOW;
 }
 
 /// The labels and the weight that a broker or worker sets for itself, in the request BrokerRegistration. The controller

@@ -1,17 +1,54 @@
 //! The loads that workers report in their heartbeats. They never reach the log.
+//!
+//! An owner averages the load of a shard from the moment at which it has opened it. The controller continues the average
+//! of the earlier owners with that one, so a move does not change what is known about a shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_metadata::{MetadataImage, PartitionId};
-use quorate_protocol::extensions::{Extension, ShardLoads};
+use quorate_protocol::extensions::{Extension, ShardLoad, ShardLoads};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
-use quorate_types::{NodeId, TopicId};
+use quorate_types::{LeaderEpoch, NodeId, TopicId};
 
-/// The last reported load of each shard. It stays when the shard moves. A clone copies a pointer for each topic.
+/// An average load, and the number of its measurements.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Average {
+    load: u64,
+    count: i16,
+}
+
+impl Average {
+    /// The average that one owner would have reported after the measurements of both.
+    fn followed_by(self, later: Average) -> Average {
+        if later.count >= ShardLoad::COUNT_MAX {
+            return later;
+        }
+
+        // The measurements up to a full window have equal weights, and each further one lets the earlier ones fade.
+        let earlier_count = self.count.min(ShardLoad::WINDOW);
+        let count = earlier_count + later.count;
+        let equal_count = count.min(ShardLoad::WINDOW);
+        let fading = (1.0 - 1.0 / f64::from(ShardLoad::WINDOW)).powi((count - equal_count).into());
+        let weight = f64::from(earlier_count) / f64::from(equal_count) * fading;
+
+        let load = weight * self.load as f64 + (1.0 - weight) * later.load as f64;
+        Average { load: load.round() as u64, count }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct LoadHistory {
+    /// The grant that the last report was about.
+    epoch: LeaderEpoch,
+    before_grant: Average,
+    average: Average,
+}
+
+/// The average load of each shard. A clone copies a pointer for each topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReportedLoads {
-    by_topic: BTreeMap<TopicId, Arc<Vec<Option<u64>>>>,
+    by_topic: BTreeMap<TopicId, Arc<Vec<Option<LoadHistory>>>>,
     /// How many loads each worker has sent until its first round was complete; `None` from then on.
     first_rounds: BTreeMap<NodeId, Option<usize>>,
     change_count: u64,
@@ -20,7 +57,14 @@ pub struct ReportedLoads {
 impl ReportedLoads {
     /// The load of a shard.
     pub fn get(&self, shard: PartitionId) -> Option<u64> {
-        *self.by_topic.get(&shard.topic)?.get(usize::try_from(shard.index).ok()?)?
+        let history = self.by_topic.get(&shard.topic)?.get(usize::try_from(shard.index).ok()?)?;
+        Some(history.as_ref()?.average.load)
+    }
+
+    /// The sum of all loads. It visits every shard.
+    pub fn sum(&self) -> u128 {
+        let histories = self.by_topic.values().flat_map(|topic| topic.iter().flatten());
+        histories.map(|history| u128::from(history.average.load)).sum()
     }
 
     /// Whether the worker has reported each of its loads to this controller, or that it has none.
@@ -40,9 +84,11 @@ impl ReportedLoads {
 
         for entry in reported.loads.iter().take(ShardLoads::LOADS_MAX) {
             let id = PartitionId::new(TopicId(entry.topic_id), entry.index);
-            let is_owner = image.topics().partition(id).is_some_and(|it| it.leader == Some(worker));
-            if is_owner && let Ok(load) = u64::try_from(entry.load) {
-                self.set(id, load);
+            if let Some(shard) = image.topics().partition(id).filter(|it| it.leader == Some(worker))
+                && let Ok(load) = u64::try_from(entry.load)
+                && entry.measurement_count > 0
+            {
+                self.set(id, shard.leader_epoch, Average { load, count: entry.measurement_count });
             }
         }
 
@@ -58,15 +104,49 @@ impl ReportedLoads {
     }
 
     /// The shard exists, so its index is within the size of its topic.
-    fn set(&mut self, shard: PartitionId, load: u64) {
-        if self.get(shard) == Some(load) {
-            return;
-        }
-
+    fn set(&mut self, shard: PartitionId, epoch: LeaderEpoch, reported: Average) {
         let index = shard.index.unsigned_abs() as usize;
-        let loads = Arc::make_mut(self.by_topic.entry(shard.topic).or_default());
-        loads.resize(loads.len().max(index + 1), None);
-        loads[index] = Some(load);
-        self.change_count += 1;
+        let histories = Arc::make_mut(self.by_topic.entry(shard.topic).or_default());
+        histories.resize(histories.len().max(index + 1), None);
+
+        let last = histories[index];
+        let before_grant = match last {
+            Some(last) if last.epoch == epoch => last.before_grant,
+            Some(last) => last.average,
+            None => Average::default(),
+        };
+        let average = before_grant.followed_by(reported);
+        histories[index] = Some(LoadHistory { epoch, before_grant, average });
+        self.change_count += u64::from(last.is_none_or(|it| it.average.load != average.load));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::Uuid;
+
+    use super::*;
+
+    /// The load of a shard after its owners have reported these averages and counts, each with its epoch.
+    fn load_after(reports: &[(i32, u64, i16)]) -> u64 {
+        let shard = PartitionId::new(TopicId(Uuid::from_bytes([7; 16])), 3);
+        let mut loads = ReportedLoads::default();
+        for &(epoch, load, count) in reports {
+            loads.set(shard, LeaderEpoch(epoch), Average { load, count });
+        }
+        loads.get(shard).unwrap()
+    }
+
+    #[test]
+    fn the_average_stays_with_a_shard_that_moves() {
+        assert_eq!(load_after(&[(0, 6000, 180), (1, 0, 1)]), 5900);
+        assert_eq!(load_after(&[(0, 6000, 180), (1, 0, 1), (1, 0, 1)]), 5900);
+        assert_eq!(load_after(&[(0, 6000, 180), (1, 0, 1), (2, 0, 1)]), 5802);
+        assert_eq!(load_after(&[(0, 100, 10), (1, 500, 30)]), 400);
+    }
+
+    #[test]
+    fn a_false_load_of_an_earlier_owner_is_forgotten() {
+        assert_eq!(load_after(&[(0, 1 << 62, i16::MAX), (1, 100, ShardLoad::COUNT_MAX)]), 100);
     }
 }
