@@ -3,12 +3,14 @@
 //! ```sh
 //! cargo run --release --bin shard_load            # all scenarios, about three minutes
 //! cargo run --release --bin shard_load -- kill    # those whose name contains the word
+//! cargo run --release --bin shard_load -- events --jobs 6    # the events with broken workers, about ten minutes
 //! ```
 //!
 //! Partitions need root, `unshare` and `ip`. The exit code is 1 if a goal is missed.
 #![allow(clippy::disallowed_methods)] // It measures time.
 
 mod clients;
+mod events;
 mod processes;
 mod scenarios;
 #[allow(dead_code, reason = "its commands are not used")]
@@ -16,6 +18,7 @@ mod scenarios;
 mod sharded_store;
 mod storage;
 
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -23,8 +26,8 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use quorate::shards::WorkerSpec;
 use quorate::{ControllerSpec, NodeId};
+use tokio::runtime::Runtime;
 
-use crate::processes::CONTROLLERS;
 use crate::sharded_store::{Directory, run_controller, run_worker};
 use crate::storage::{ColdReads, Memory};
 
@@ -38,17 +41,35 @@ struct Args {
     #[arg(long, hide = true)]
     isolated: bool,
     #[command(subcommand)]
-    role: Option<Role>,
+    command: Option<Command>,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Measures how many shards are unserved beside broken workers
+    Events(events::Options),
+    #[command(flatten)]
+    Role(Role),
 }
 
 /// The processes that the scenarios start.
 #[derive(Subcommand)]
 enum Role {
     #[command(hide = true)]
-    Controller { id: i32, directory: PathBuf, session_ms: u64 },
+    Controller {
+        id: i32,
+        directory: PathBuf,
+        controllers: String,
+        session_ms: u64,
+        #[arg(long)]
+        bind: Option<SocketAddr>,
+    },
+    #[command(hide = true)]
+    FaultyWorker { settings: PathBuf },
     #[command(hide = true)]
     Worker {
         address: String,
+        controllers: String,
         warm_up_ms: u64,
         /// Without it, files are in the worker's memory
         #[arg(long)]
@@ -61,13 +82,17 @@ enum Role {
 async fn run_role(role: Role) -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     match role {
-        Role::Controller { id, directory, session_ms } => {
-            let spec = ControllerSpec::new(NodeId(id), directory, CONTROLLERS)?;
+        Role::Controller { id, directory, controllers, session_ms, bind } => {
+            let mut spec = ControllerSpec::new(NodeId(id), directory, &controllers)?;
+            if let Some(address) = bind {
+                spec = spec.with_socket(TcpListener::bind(address)?);
+            }
             run_controller(spec.with_broker_session_timeout(Duration::from_millis(session_ms)))
                 .await
         }
-        Role::Worker { address, warm_up_ms, shared_directory, without_lease } => {
-            let mut spec = WorkerSpec::new(CONTROLLERS)?;
+        Role::FaultyWorker { settings } => events::worker::run(settings).await,
+        Role::Worker { address, controllers, warm_up_ms, shared_directory, without_lease } => {
+            let mut spec = WorkerSpec::new(&controllers)?;
             if without_lease {
                 spec = spec.without_lease();
             }
@@ -85,18 +110,19 @@ async fn run_role(role: Role) -> anyhow::Result<()> {
     }
 }
 
-#[tokio::main]
-async fn main() -> anyhow::Result<ExitCode> {
+fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
-    if let Some(role) = args.role {
-        return run_role(role).await.map(|()| ExitCode::SUCCESS);
-    }
-
-    if args.isolated {
-        processes::set_up_network()?;
-    } else if let Some(code) = processes::run_isolated(&args.filter)? {
-        return Ok(code);
-    }
-    let has_met_goals = scenarios::run(&args.filter, args.isolated).await?;
+    let has_met_goals = match args.command {
+        Some(Command::Role(role)) => Runtime::new()?.block_on(run_role(role)).map(|()| true)?,
+        Some(Command::Events(options)) => events::run(&options)?,
+        None => {
+            if args.isolated {
+                processes::set_up_network()?;
+            } else if let Some(code) = processes::run_isolated(&args.filter)? {
+                return Ok(code);
+            }
+            Runtime::new()?.block_on(scenarios::run(&args.filter, args.isolated))?
+        }
+    };
     Ok(if has_met_goals { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

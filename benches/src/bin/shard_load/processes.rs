@@ -18,14 +18,17 @@ use quorate::protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
 use quorate::protocol::messages::{
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+    DescribeClusterRequest, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use quorate::shards::Routes;
 use tempfile::TempDir;
 
 use crate::sharded_store::{Catalog, Request};
 
-pub const CONTROLLERS: &str = "127.0.1.1:7200,127.0.1.2:7200,127.0.1.3:7200";
+/// The port of a controller whose advertised port is that of a proxy.
+pub const PROXIED_PORT: u16 = 7201;
+
+/// That of the network 0, which is the only one with partitions.
 const CONTROLLER_NETWORK: &str = "127.0.1.0/24";
 const FIRST_USER: u32 = 20_000;
 
@@ -85,10 +88,14 @@ impl Process {
         run_command(&format!("kill -{name} {}", self.child.id()))
     }
 
+    pub fn has_ended(&mut self) -> bool {
+        !matches!(self.child.try_wait(), Ok(None))
+    }
+
     /// Lets a worker leave, and waits for its end.
     pub async fn terminate(mut self) -> anyhow::Result<()> {
         self.signal("TERM")?;
-        wait_until("a worker has left", || !matches!(self.child.try_wait(), Ok(None))).await?;
+        wait_until("a worker has left", || self.has_ended()).await?;
         ensure!(self.child.wait()?.success(), "the worker {} has failed to leave", self.address);
         Ok(())
     }
@@ -116,11 +123,25 @@ impl Drop for Process {
 /// How a cluster differs from that of the example.
 #[derive(Clone, Copy)]
 pub struct Setup {
+    /// The second byte of its loopback addresses.
+    pub network: u8,
     pub is_isolated: bool,
+    /// Whether the controllers listen on [`PROXIED_PORT`].
+    pub has_proxies: bool,
     pub session: Duration,
     pub warm_up: Duration,
     pub has_lease: bool,
     pub has_shared_directory: bool,
+}
+
+impl Setup {
+    pub fn controllers(&self) -> String {
+        [1, 2, 3].map(|id| format!("127.{}.1.{id}:7200", self.network)).join(",")
+    }
+
+    pub fn worker_address(&self, number: usize) -> String {
+        format!("127.{}.2.{number}:7300", self.network)
+    }
 }
 
 pub struct Cluster {
@@ -141,29 +162,44 @@ impl Cluster {
             fs::set_permissions(launcher.path(name), Permissions::from_mode(0o777))?;
         }
 
-        let mut controllers = Vec::new();
-        for (id, address) in (1..).zip(CONTROLLERS.split(',')) {
-            let args = format!("controller {id} controller-{id} {}", setup.session.as_millis());
+        let (addresses, mut controllers) = (setup.controllers(), Vec::new());
+        for (id, address) in (1..).zip(addresses.split(',')) {
+            let session_ms = setup.session.as_millis();
+            let mut args = format!("controller {id} controller-{id} {addresses} {session_ms}");
+            if setup.has_proxies {
+                args += &format!(" --bind 127.{}.1.{id}:{PROXIED_PORT}", setup.network);
+            }
             controllers.push(launcher.start(address, &args)?);
         }
         Ok(Cluster {
             controllers,
             workers: Vec::new(),
-            routes: Routes::follow(CONTROLLERS).await?,
-            catalog: ManagerClient::new(CONTROLLERS)?,
-            client: Client::connect_lazily(CONTROLLERS, Default::default())?,
+            routes: Routes::follow(&addresses).await?,
+            catalog: ManagerClient::new(&addresses)?,
+            client: Client::connect_lazily(&addresses, Default::default())?,
             launcher,
         })
     }
 
     pub async fn set_balancer_paused(&self, is_paused: bool) -> anyhow::Result<()> {
+        self.set_config(ConfigKind::BROKER, "", PAUSED_CONFIG, &is_paused.to_string()).await
+    }
+
+    pub async fn set_config(
+        &self,
+        kind: ConfigKind,
+        resource: &str,
+        key: &str,
+        value: &str,
+    ) -> anyhow::Result<()> {
         let config = AlterableConfig {
-            name: PAUSED_CONFIG.to_owned(),
-            value: Some(is_paused.to_string()),
+            name: key.to_owned(),
+            value: Some(value.to_owned()),
             ..Default::default()
         };
         let resource = AlterConfigsResource {
-            resource_type: ConfigKind::BROKER.0,
+            resource_type: kind.0,
+            resource_name: resource.to_owned(),
             configs: vec![config],
             ..Default::default()
         };
@@ -182,12 +218,35 @@ impl Cluster {
         self.launcher.path("")
     }
 
+    /// Lets the directory outlast the cluster.
+    pub fn keep_directory(&mut self) -> PathBuf {
+        self.launcher.directory.disable_cleanup(true);
+        self.directory()
+    }
+
+    /// The cluster's id, and the position of the active controller.
+    pub async fn describe_controllers(&self) -> anyhow::Result<(String, usize)> {
+        let request = DescribeClusterRequest {
+            endpoint_type: DescribeClusterRequest::CONTROLLERS,
+            ..Default::default()
+        };
+        let response = self.client.send(&request).await?;
+        let active = usize::try_from(response.controller_id - 1).context("there is no leader")?;
+        Ok((response.cluster_id, active))
+    }
+
+    /// Runs this program with other arguments in the cluster's directory.
+    pub fn start_process(&mut self, address: &str, args: &str) -> anyhow::Result<Process> {
+        self.launcher.start(address, args)
+    }
+
     /// Starts workers, and waits until they can get shards.
     pub async fn add_workers(&mut self, count: usize) -> anyhow::Result<()> {
         let setup = self.launcher.setup;
         for _ in 0..count {
-            let address = format!("127.0.2.{}:7300", self.launcher.process_count);
-            let mut args = format!("worker {address} {}", setup.warm_up.as_millis());
+            let address = setup.worker_address(self.launcher.process_count as usize);
+            let mut args =
+                format!("worker {address} {} {}", setup.controllers(), setup.warm_up.as_millis());
             args += if setup.has_shared_directory { " --shared-directory shared" } else { "" };
             args += if setup.has_lease { "" } else { " --without-lease" };
             self.workers.push(self.launcher.start(&address, &args)?);

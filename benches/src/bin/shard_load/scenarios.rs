@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use quorate::metadata::Features;
 use quorate::protocol::extensions::{Extension, ShardReports, WorkerRegistration};
-use quorate::protocol::messages::{
-    BrokerHeartbeatRequest, BrokerRegistrationRequest, DescribeClusterRequest,
-};
+use quorate::protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
 use quorate::protocol::records::Feature;
 use quorate::shards::Route;
 use quorate::types::Rng;
@@ -36,7 +34,9 @@ enum Fault {
 /// Runs the scenarios whose name contains `filter`. Returns whether all have met their goals.
 pub async fn run(filter: &str, is_isolated: bool) -> anyhow::Result<bool> {
     let usual = Setup {
+        network: 0,
         is_isolated,
+        has_proxies: false,
         session: 3 * SECOND,
         warm_up: Duration::from_millis(200),
         has_lease: true,
@@ -113,7 +113,7 @@ fn is_correct(counts: &Counts) -> bool {
 }
 
 /// Goal: nothing is lost, no read is stale, and no request fails. A replacement of all workers moves each shard at most
-/// 1.5 times.
+/// 1.1 times.
 async fn replace_all_workers(setup: Setup) -> Outcome {
     let (mut cluster, load) = start_under_load(setup).await?;
     let (mut times, grants_before) = (Vec::new(), grant_count(&cluster));
@@ -127,7 +127,7 @@ async fn replace_all_workers(setup: Setup) -> Outcome {
     let (counts, median) = (load.finish().await, Millis(DurationStats::of(times).median()));
     let moves = (grant_count(&cluster) - grants_before) as f64 / f64::from(3 * SHARDS);
     Ok((
-        is_correct(&counts) && moves <= 1.5,
+        is_correct(&counts) && moves <= 1.1,
         format!("{counts}; a worker leaves in {median}; {moves:.2} moves for each shard"),
     ))
 }
@@ -255,24 +255,12 @@ async fn kill_workers(setup: Setup) -> Outcome {
     Ok((is_met, format!("{counts}; open again after: {times}")))
 }
 
-async fn describe_controllers(cluster: &Cluster) -> anyhow::Result<(String, usize)> {
-    let request = DescribeClusterRequest {
-        endpoint_type: DescribeClusterRequest::CONTROLLERS,
-        ..Default::default()
-    };
-    let response = cluster.client.send(&request).await?;
-    Ok((
-        response.cluster_id,
-        usize::try_from(response.controller_id - 1).context("there is no leader")?,
-    ))
-}
-
 /// Goal: no shard moves. With the default session no read fails, not even once.
 async fn lose_controller(setup: Setup, fault: Fault) -> Outcome {
     let (cluster, load) = start_under_load(setup).await?;
     let before = cluster.routes.all();
 
-    let active = &cluster.controllers[describe_controllers(&cluster).await?.1];
+    let active = &cluster.controllers[cluster.describe_controllers().await?.1];
     let _partition = match fault {
         Fault::Signal => active.signal("KILL").map(|()| None)?,
         Fault::Partition => Some(active.cut_off()?),
@@ -334,7 +322,7 @@ async fn register_probe(cluster: &Cluster) -> anyhow::Result<BrokerHeartbeatRequ
     features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
 
     let mut request = BrokerRegistrationRequest {
-        cluster_id: describe_controllers(cluster).await?.0,
+        cluster_id: cluster.describe_controllers().await?.0,
         incarnation_id: Rng::new(1).uuid(),
         features: features.iter().map(|(name, levels)| Feature::new(name, *levels)).collect(),
         ..Default::default()

@@ -1,0 +1,217 @@
+//! Events with workers that half work, and how many shards are unserved meanwhile. Nobody intervenes.
+//!
+//! Each event has a cluster of its own, with its own loopback addresses and directory, so several can run side by side.
+//! The number that begins its name is that of its row in `docs/performance.md`.
+
+mod goals;
+mod proxy;
+mod traffic;
+mod watched_cluster;
+pub mod worker;
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::Duration;
+use std::{fs, thread};
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+
+use self::goals::{Action, Figure, Outage};
+use self::watched_cluster::{CHART_INTERVAL, Layout, WatchedCluster};
+use self::worker::{Fault, Loads};
+use crate::processes::Setup;
+
+/// An event with more shards needs the whole machine.
+const SHARED_SHARDS_MAX: usize = 10_000;
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Runs only the events whose name contains one of these
+    filters: Vec<String>,
+    /// How many events run side by side. Those with 200,000 shards run alone, after the others
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
+    /// Stores the figures and the data of the chart in this file. It keeps the events that do not run
+    #[arg(long)]
+    results: Option<PathBuf>,
+    /// How long a lasting fault is watched. The goals are for the default
+    #[arg(long, default_value_t = 120)]
+    seconds: u64,
+    /// Prints the names of the events
+    #[arg(long)]
+    list: bool,
+}
+
+struct Event {
+    name: String,
+    layout: Layout,
+    action: Action,
+}
+
+fn all_events() -> Vec<Event> {
+    let setup = Setup {
+        network: 0,
+        is_isolated: false,
+        has_proxies: false,
+        session: Duration::from_secs(3),
+        warm_up: Duration::from_millis(200),
+        has_lease: true,
+        has_shared_directory: false,
+    };
+    let usual = Layout {
+        setup,
+        worker_count: 4,
+        shard_count: 1000,
+        has_rule: false,
+        loads: Loads::None,
+        requests_per_second: 200,
+        sample_interval: Duration::from_millis(50),
+    };
+    let with_rule = Layout { has_rule: true, ..usual };
+    let busy = Layout { requests_per_second: 2000, ..usual };
+
+    let mut events = Vec::new();
+    let mut add = |name: &str, mut layout: Layout, action: Action| {
+        layout.setup.network = 1 + events.len() as u8;
+        events.push(Event { name: name.to_owned(), layout, action });
+    };
+
+    // Row 3 is the second half of each of these.
+    let faults = [("read-only", Fault::ReadOnly), ("open-hangs", Fault::HangingWrites)];
+    let join = |fault: &Fault, has_failover| Action::BrokenWorkersJoin {
+        fault: fault.clone(),
+        has_failover,
+    };
+    for (name, fault) in &faults {
+        add(&format!("1-{name}"), usual, join(fault, false));
+        add(&format!("1-{name}-rule"), with_rule, join(fault, false));
+        add(&format!("1-{name}-failover"), usual, join(fault, true));
+    }
+    add("1-prepare-hangs", usual, join(&Fault::Hanging, false));
+    add("1-writes-fail", busy, join(&Fault::FailingWrites, false));
+
+    for (end, signal) in [("leave", "TERM"), ("kill", "KILL")] {
+        let stop = |fault: &Fault| Action::GoodWorkerStops { fault: fault.clone(), signal };
+        for (name, fault) in &faults {
+            add(&format!("2-{end}-{name}"), usual, stop(fault));
+            add(&format!("2-{end}-{name}-rule"), with_rule, stop(fault));
+        }
+        add(&format!("2-{end}-prepare-hangs"), usual, stop(&Fault::Hanging));
+    }
+
+    add("4-writes-fail", busy, Action::WritesFail);
+    for seconds in [3, 10] {
+        let period = Duration::from_secs(seconds);
+        add(&format!("5-crash-every-{seconds}s"), usual, Action::CrashLoop { period });
+    }
+    add("6-one-deadly-shard", usual, Action::DeadlyShards { count: 1 });
+    add("6-three-deadly-shards", usual, Action::DeadlyShards { count: 3 });
+
+    let without_warm_up = Setup { warm_up: Duration::ZERO, ..setup };
+    let two_workers = Layout { setup: without_warm_up, worker_count: 2, shard_count: 400, ..usual };
+    add("7-slow-disk", two_workers, Action::SlowDisk);
+
+    add("8-join-rates", Layout { loads: Loads::Requests, ..busy }, Action::WorkerJoins);
+    add("8-join-idle", Layout { loads: Loads::Zero, ..usual }, Action::WorkerJoins);
+
+    let large = Layout {
+        setup: Setup { session: Duration::from_secs(9), ..without_warm_up },
+        shard_count: 200_000,
+        sample_interval: CHART_INTERVAL,
+        ..usual
+    };
+    add("9-large-rates", Layout { loads: Loads::SimulatedRequests, ..large }, Action::WorkerJoins);
+    add("9-large-idle", Layout { loads: Loads::Zero, ..large }, Action::WorkerJoins);
+
+    add("10-no-worker", usual, Action::Outage(Outage::NoWorker));
+    add("10-opens-fail", usual, Action::Outage(Outage::OpensFail));
+    add("10-opens-hang", usual, Action::Outage(Outage::OpensHang));
+    let proxied = Layout { setup: Setup { has_proxies: true, ..setup }, ..busy };
+    add("10-no-lease", proxied, Action::Outage(Outage::NoLease));
+    events
+}
+
+/// Runs the events. Returns whether all have met their goals.
+pub fn run(options: &Options) -> anyhow::Result<bool> {
+    let mut events = all_events();
+    if !options.filters.is_empty() {
+        events.retain(|event| options.filters.iter().any(|filter| event.name.contains(filter)));
+    }
+    ensure!(!events.is_empty(), "no event has such a name; see `shard_load events --list`");
+    if options.list {
+        events.iter().for_each(|event| println!("{}", event.name));
+        return Ok(true);
+    }
+
+    let (shared, alone): (Vec<_>, Vec<_>) =
+        events.iter().partition(|event| event.layout.shard_count <= SHARED_SHARDS_MAX);
+    let missed = Mutex::new(Vec::new());
+    for (events, job_count) in [(shared, options.jobs), (alone, 1)] {
+        let queue = Mutex::new(events.into_iter());
+        let next_event = || queue.lock().unwrap().next();
+        let job = || {
+            while let Some(event) = next_event() {
+                let is_met = run_event(event, options).unwrap_or_else(|error| {
+                    println!("{}\n  FAILED  {error:#}", event.name);
+                    false
+                });
+                missed.lock().unwrap().extend((!is_met).then_some(event.name.as_str()));
+            }
+        };
+        thread::scope(|scope| (0..job_count).for_each(|_| drop(scope.spawn(job))));
+    }
+
+    let missed = missed.into_inner().unwrap();
+    println!("{} of {} events have met their goals", events.len() - missed.len(), events.len());
+    if !missed.is_empty() {
+        println!("missed: {}", missed.join(" "));
+    }
+    Ok(missed.is_empty())
+}
+
+/// Runs an event on a runtime of its own, and prints its figures. Returns whether it has met its goals.
+fn run_event(event: &Event, options: &Options) -> anyhow::Result<bool> {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let mut cluster = runtime.block_on(WatchedCluster::start(event.layout))?;
+    let span = Duration::from_secs(options.seconds);
+    let figures = runtime.block_on(event.action.clone().run(&mut cluster, span))?;
+
+    let mut text = event.name.clone();
+    for Figure { name, result, goal, is_met } in &figures {
+        let verdict = if *is_met { "ok" } else { "MISSED" };
+        write!(text, "\n  {verdict:<7} {name}: {result} (goal: {goal})")?;
+    }
+    let is_met = figures.iter().all(|figure| figure.is_met);
+    if !is_met {
+        write!(text, "\n          the logs are in {}", cluster.cluster.keep_directory().display())?;
+    }
+    println!("{text}");
+
+    if let Some(path) = &options.results {
+        let interval_ms = CHART_INTERVAL.as_millis();
+        let result =
+            json!({ "figures": figures, "interval_ms": interval_ms, "unserved": cluster.chart });
+        store_result(path, &event.name, result)?;
+    }
+    Ok(is_met)
+}
+
+/// Replaces the line of one event in a JSON file.
+fn store_result(path: &Path, name: &str, result: Value) -> anyhow::Result<()> {
+    static WRITING: Mutex<()> = Mutex::new(());
+    let _writing = WRITING.lock().unwrap();
+
+    let mut results: BTreeMap<String, Value> = match path.exists() {
+        true => serde_json::from_slice(&fs::read(path)?)?,
+        false => BTreeMap::new(),
+    };
+    results.insert(name.to_owned(), result);
+
+    let lines =
+        Vec::from_iter(results.iter().map(|(name, result)| format!("\"{name}\": {result}")));
+    Ok(fs::write(path, format!("{{\n{}\n}}\n", lines.join(",\n")))?)
+}

@@ -1,0 +1,86 @@
+//! Proxies in front of the controllers that can lose the responses to one worker's heartbeats. That worker then keeps
+//! its session, and loses its lease.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI32};
+
+use quorate::NodeId;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::processes::PROXIED_PORT;
+
+const BROKER_HEARTBEAT_KEY: i16 = 63;
+
+#[derive(Clone)]
+pub struct Proxies {
+    muted_worker: Arc<AtomicI32>,
+}
+
+impl Proxies {
+    /// Listens at the addresses of the controllers, until the runtime ends.
+    pub async fn start(controllers: &str) -> io::Result<Proxies> {
+        let proxies = Proxies { muted_worker: Arc::new(AtomicI32::new(-1)) };
+        for address in controllers.split(',') {
+            let (listener, proxies) = (TcpListener::bind(address).await?, proxies.clone());
+            let target = SocketAddr::new(listener.local_addr()?.ip(), PROXIED_PORT);
+            tokio::spawn(async move {
+                while let Ok((socket, _)) = listener.accept().await {
+                    tokio::spawn(proxies.clone().forward(socket, target));
+                }
+            });
+        }
+        Ok(proxies)
+    }
+
+    pub fn drop_heartbeat_responses_to(&self, worker: NodeId) {
+        self.muted_worker.store(worker.0, Relaxed);
+    }
+
+    async fn forward(self, mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
+        let mut server = TcpStream::connect(target).await?;
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
+            (client.split(), server.split());
+        let is_muted = AtomicBool::new(false);
+
+        let requests = async {
+            loop {
+                let size = from_client.read_u32().await?;
+                let mut frame = vec![0; size as usize];
+                from_client.read_exact(&mut frame).await?;
+                if heartbeat_sender(&frame) == Some(self.muted_worker.load(Relaxed)) {
+                    is_muted.store(true, Relaxed);
+                }
+                to_server.write_all(&[&size.to_be_bytes(), &frame[..]].concat()).await?;
+            }
+        };
+        let responses = async {
+            let mut buffer = vec![0; 1 << 16];
+            while let size @ 1.. = from_server.read(&mut buffer).await? {
+                if !is_muted.load(Relaxed) {
+                    to_client.write_all(&buffer[..size]).await?;
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            result = requests => result,
+            result = responses => result,
+        }
+    }
+}
+
+/// The broker id of a heartbeat. It follows the key, the version, the correlation id, the client id and an empty list
+/// of tags.
+fn heartbeat_sender(frame: &[u8]) -> Option<i32> {
+    if i16::from_be_bytes(*frame.first_chunk()?) != BROKER_HEARTBEAT_KEY {
+        return None;
+    }
+    let client_id_size = i16::from_be_bytes(*frame.get(8..)?.first_chunk()?).max(0) as usize;
+    Some(i32::from_be_bytes(*frame.get(11 + client_id_size..)?.first_chunk()?))
+}

@@ -1,0 +1,122 @@
+//! Clients that send requests at a fixed rate, however many shards are down.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate::shards::Routes;
+use quorate::types::Rng;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+/// The shards of a cluster are numbered through topics of this size.
+pub const TOPIC_SHARDS_MAX: usize = 10_000;
+
+const WEIGHT_MAX: u64 = 3;
+const TICKS_PER_SECOND: u32 = 50;
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub fn topic_name(number: usize) -> String {
+    format!("load{number}")
+}
+
+/// The index of a shard in its topic.
+pub fn index_of(shard: usize) -> i32 {
+    (shard % TOPIC_SHARDS_MAX) as i32
+}
+
+/// The share of the requests that the shard with this index gets.
+pub fn weight_of(index: i32) -> u64 {
+    1 + index as u64 % WEIGHT_MAX
+}
+
+#[derive(Default)]
+struct ShardClient {
+    /// A shard has one request at a time, which is retried until it succeeds.
+    is_busy: AtomicBool,
+    is_failing: AtomicBool,
+}
+
+pub struct Traffic {
+    routes: Routes,
+    shards: Vec<ShardClient>,
+    idle_connections: Mutex<BTreeMap<String, Vec<BufReader<TcpStream>>>>,
+}
+
+impl Traffic {
+    /// Starts as many reads as writes. They end with the runtime.
+    pub fn start(routes: &Routes, shard_count: usize, requests_per_second: u32) -> Arc<Traffic> {
+        let traffic = Arc::new(Traffic {
+            routes: routes.clone(),
+            shards: (0..shard_count).map(|_| ShardClient::default()).collect(),
+            idle_connections: Mutex::default(),
+        });
+        tokio::spawn(traffic.clone().generate(requests_per_second / TICKS_PER_SECOND));
+        traffic
+    }
+
+    /// Whether a request for the shard has failed, and no retry has succeeded yet.
+    pub fn is_failing(&self, shard: usize) -> bool {
+        self.shards[shard].is_failing.load(Relaxed)
+    }
+
+    async fn generate(self: Arc<Self>, requests_per_tick: u32) {
+        let (mut rng, mut ticks) =
+            (Rng::new(1), interval(Duration::from_secs(1) / TICKS_PER_SECOND));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            ticks.tick().await;
+            for _ in 0..requests_per_tick {
+                let shard = loop {
+                    let shard = rng.index(self.shards.len());
+                    if rng.below(WEIGHT_MAX) < weight_of(index_of(shard)) {
+                        break shard;
+                    }
+                };
+                if !self.shards[shard].is_busy.swap(true, Relaxed) {
+                    let verb = if rng.one_in(2) { "PUT" } else { "GET" };
+                    tokio::spawn(self.clone().send(verb, shard));
+                }
+            }
+        }
+    }
+
+    async fn send(self: Arc<Self>, verb: &str, shard: usize) {
+        let (topic, index) = (topic_name(shard / TOPIC_SHARDS_MAX), index_of(shard));
+        let (request, client) = (format!("{verb} {topic} {index}\n"), &self.shards[shard]);
+
+        while let Ok(route) = self.routes.owner(&topic, index).await {
+            match timeout(ATTEMPT_TIMEOUT, self.send_once(&route.address, &request)).await {
+                Ok(Ok(response)) if response == "OK" => {
+                    client.is_failing.store(false, Relaxed);
+                    return client.is_busy.store(false, Relaxed);
+                }
+                Ok(Ok(_)) => {}
+                // The other connections to a process that has ended are of no use either.
+                _ => drop(self.idle_connections.lock().unwrap().remove(&route.address)),
+            }
+            client.is_failing.store(true, Relaxed);
+            self.routes.wait_before_retry(&route).await;
+        }
+        client.is_failing.store(true, Relaxed);
+    }
+
+    async fn send_once(&self, address: &str, request: &str) -> io::Result<String> {
+        let idle = self.idle_connections.lock().unwrap().get_mut(address).and_then(Vec::pop);
+        let mut socket = match idle {
+            Some(socket) => socket,
+            None => BufReader::new(TcpStream::connect(address).await?),
+        };
+
+        socket.write_all(request.as_bytes()).await?;
+        let response = (&mut socket).lines().next_line().await?;
+        let response = response.ok_or(io::ErrorKind::UnexpectedEof)?;
+
+        self.idle_connections.lock().unwrap().entry(address.to_owned()).or_default().push(socket);
+        Ok(response)
+    }
+}

@@ -1,0 +1,232 @@
+//! A worker whose storage can be broken while it runs. It keeps no data, so that many clusters fit on one machine.
+//!
+//! A request is the line `GET TOPIC INDEX` or `PUT TOPIC INDEX`, and the response is `OK` or `REFUSED`.
+
+use std::collections::BTreeSet;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use quorate::shards::{
+    CloseReason, Grant, ShardError, ShardInfo, ShardOwner, WorkerHandle, WorkerSpec,
+};
+use quorate::types::Rng;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::traffic::weight_of;
+
+/// The error of a read-only storage.
+pub const READ_ONLY: &str = "the storage is read-only";
+
+/// A worker that a shard kills adds a line with the shard's index to this file.
+pub const DEATHS_FILE: &str = "deaths";
+
+/// What one `open` needs of a [`Fault::SlowDisk`].
+const DISK_TIME: Duration = Duration::from_millis(170);
+
+/// What is wrong with a worker.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub enum Fault {
+    #[default]
+    None,
+    /// `prepare` succeeds, and `open` fails.
+    ReadOnly,
+    /// `open` succeeds too. The first write fails, and releases the shard.
+    FailingWrites,
+    /// `prepare` succeeds, and `open` hangs until the repair.
+    HangingWrites,
+    /// `prepare` hangs too.
+    Hanging,
+    /// Concurrent opens share one disk evenly.
+    SlowDisk,
+    /// The process ends when it opens one of these shards.
+    DeadlyShards(Vec<i32>),
+}
+
+/// What the shards report as their load.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub enum Loads {
+    #[default]
+    None,
+    Zero,
+    /// The requests of the last second.
+    Requests,
+    /// A rate that varies by half around 100 times the shard's weight. No client could load 200,000 shards like that.
+    SimulatedRequests,
+}
+
+/// The content of a worker's file of settings. Only the fault may change while it runs.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Settings {
+    pub controllers: String,
+    pub address: String,
+    pub warm_up: Duration,
+    pub loads: Loads,
+    pub fault: Fault,
+}
+
+struct Owner {
+    settings: Settings,
+    fault: watch::Receiver<Fault>,
+    prepared: Mutex<BTreeSet<String>>,
+    /// Each `open` that uses the disk holds a clone.
+    disk: Arc<()>,
+    rng: Mutex<Rng>,
+}
+
+struct Shard {
+    index: i32,
+    requests: AtomicU64,
+}
+
+impl Owner {
+    async fn read(&self) -> Result<(), ShardError> {
+        self.fault.clone().wait_for(|it| *it != Fault::Hanging).await?;
+        if !self.settings.warm_up.is_zero() {
+            sleep(self.settings.warm_up).await;
+        }
+        Ok(())
+    }
+
+    /// Waits while writes hang, and returns the fault after that.
+    async fn write(&self) -> Result<Fault, ShardError> {
+        let mut fault = self.fault.clone();
+        let fault =
+            fault.wait_for(|it| !matches!(it, Fault::Hanging | Fault::HangingWrites)).await?;
+        Ok(fault.clone())
+    }
+
+    async fn use_disk(&self) {
+        let (user, mut left) = (self.disk.clone(), DISK_TIME);
+        while !left.is_zero() {
+            let (user_count, start) = (Arc::strong_count(&user) as u32 - 1, Instant::now());
+            sleep((left * user_count).min(Duration::from_millis(50))).await;
+            left = left.saturating_sub(start.elapsed() / user_count);
+        }
+    }
+
+    fn take_prepared(&self, shard: &ShardInfo) -> bool {
+        self.prepared.lock().unwrap().remove(&shard.to_string())
+    }
+}
+
+impl ShardOwner for Owner {
+    type Shard = Shard;
+
+    async fn prepare(&self, shard: &ShardInfo) -> Result<(), ShardError> {
+        self.read().await?;
+        self.prepared.lock().unwrap().insert(shard.to_string());
+        Ok(())
+    }
+
+    async fn discard(&self, shard: &ShardInfo) {
+        self.take_prepared(shard);
+    }
+
+    async fn open(&self, shard: &ShardInfo, _: Grant) -> Result<Shard, ShardError> {
+        if !self.take_prepared(shard) {
+            self.read().await?;
+        }
+
+        match self.write().await? {
+            Fault::ReadOnly => return Err(READ_ONLY.into()),
+            Fault::SlowDisk => self.use_disk().await,
+            Fault::DeadlyShards(indices) if indices.contains(&shard.index()) => {
+                let mut file = OpenOptions::new().create(true).append(true).open(DEATHS_FILE)?;
+                file.write_all(format!("{}\n", shard.index()).as_bytes())?;
+                std::process::exit(1);
+            }
+            _ => {}
+        }
+        Ok(Shard { index: shard.index(), requests: AtomicU64::new(0) })
+    }
+
+    async fn close(&self, _: Shard, _: CloseReason) -> Result<(), ShardError> {
+        Ok(())
+    }
+
+    fn load(&self, shard: &Shard) -> Option<u64> {
+        match self.settings.loads {
+            Loads::None => None,
+            Loads::Zero => Some(0),
+            Loads::Requests => Some(shard.requests.swap(0, Relaxed)),
+            Loads::SimulatedRequests => {
+                Some(weight_of(shard.index) * (50 + self.rng.lock().unwrap().below(101)))
+            }
+        }
+    }
+}
+
+/// `None` if the request is refused.
+async fn handle(worker: &WorkerHandle<Owner>, request: &str) -> Option<()> {
+    let [verb, topic, index] = Vec::from_iter(request.split(' '))[..] else {
+        return None;
+    };
+    let shard = worker.shard(topic, index.parse().ok()?).ok()?;
+    shard.requests.fetch_add(1, Relaxed);
+
+    if verb == "PUT"
+        && let Fault::ReadOnly | Fault::FailingWrites = worker.owner().write().await.ok()?
+    {
+        shard.grant().release(READ_ONLY);
+    }
+    shard.grant().check().ok()
+}
+
+async fn serve(worker: WorkerHandle<Owner>, socket: TcpStream) -> io::Result<()> {
+    let mut lines = BufReader::new(socket).lines();
+    while let Some(request) = lines.next_line().await? {
+        let response = if handle(&worker, &request).await.is_some() { "OK\n" } else { "REFUSED\n" };
+        lines.get_mut().write_all(response.as_bytes()).await?;
+    }
+    Ok(())
+}
+
+fn read_settings(path: &Path) -> anyhow::Result<Settings> {
+    Ok(serde_json::from_slice(&fs::read(path)?)?)
+}
+
+/// Runs a worker with the [`Settings`] in a file. It leaves on SIGTERM.
+pub async fn run(path: PathBuf) -> anyhow::Result<()> {
+    let settings = read_settings(&path)?;
+    let (fault_sender, fault) = watch::channel(settings.fault.clone());
+    tokio::spawn(async move {
+        while let Ok(settings) = read_settings(&path) {
+            fault_sender.send_if_modified(|it| {
+                std::mem::replace(it, settings.fault.clone()) != settings.fault
+            });
+            sleep(Duration::from_millis(100)).await;
+        }
+    });
+
+    let listener = TcpListener::bind(&settings.address).await?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let spec = WorkerSpec::new(&settings.controllers)?
+        .with_address(&settings.address)
+        .with_label("disk", "ssd");
+    let rng = Mutex::new(Rng::new(std::process::id().into()));
+    let owner = Owner { settings, fault, prepared: Mutex::default(), disk: Arc::default(), rng };
+    let worker = spec.start(owner).await?;
+
+    let handle = worker.handle();
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            tokio::spawn(serve(handle.clone(), socket));
+        }
+    });
+
+    tokio::select! {
+        _ = terminate.recv() => {}
+        () = worker.stopped() => {}
+    }
+    Ok(worker.leave().await?)
+}
