@@ -13,6 +13,9 @@ use quorate_protocol::messages::BrokerHeartbeatRequest;
 /// ones for most of an hour.
 const SPIKE_FACTOR_MAX: f64 = 1000.0;
 
+/// Smaller averages are sent as this one. They come from a few requests a minute, so their differences are chance.
+const AVERAGE_MIN: f64 = 0.1;
+
 /// The average of a shard's load since it was opened here, as [`ShardLoad::WINDOW`] defines it.
 #[derive(Debug, Clone, Copy, Default)]
 struct Average {
@@ -64,7 +67,7 @@ impl MeasuredLoads {
             loads.push(ShardLoad {
                 topic_id: id.topic.0,
                 index: id.index,
-                load: average.load.round() as i64,
+                load: (average.load.max(AVERAGE_MIN) * ShardLoad::SCALE as f64).round() as i64,
                 measurement_count: average.count,
                 ..Default::default()
             });
@@ -101,19 +104,24 @@ mod tests {
     #[test]
     fn work_that_comes_in_bursts_is_sent_as_its_average() {
         let bursts = (0..600).map(|second| if second % 10 == 5 { 1000 } else { 0 });
-        assert!((90..=110).contains(&sent_load(bursts)));
+        assert!((90_000..=110_000).contains(&sent_load(bursts)));
     }
 
     #[test]
     fn the_average_begins_with_the_first_whole_second_and_follows_a_lasting_change() {
-        assert_eq!(sent_load([3, 100, 200]), 150);
-        assert!((190..=200).contains(&sent_load([[100; 180], [200; 180]].concat())));
+        assert_eq!(sent_load([3, 100, 200]), 150_000);
+        assert!((190_000..=200_000).contains(&sent_load([[100; 180], [200; 180]].concat())));
+    }
+
+    #[test]
+    fn a_rate_below_one_is_not_rounded_away() {
+        assert_eq!(sent_load([0, 1, 0, 0, 0]), 250);
     }
 
     #[test]
     fn one_false_measurement_is_forgotten_within_minutes() {
         let loads = [&[100; 60][..], &[u64::MAX], &[100; 300]].concat();
-        assert!((100..=120).contains(&sent_load(loads)));
+        assert!((100_000..=120_000).contains(&sent_load(loads)));
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub trait ShardOwner: Send + Sync + 'static {
     ///
     /// It is called once a second for each shard. Return a present value, such as bytes in memory, or the work since the
     /// last call, such as `shard.requests.swap(0, Relaxed)`. Do not average: the library does that over about a minute,
-    /// and keeps the average when the shard moves. Averages are rounded, so choose a unit in which they are well above 1.
+    /// and keeps the average when the shard moves. An average below 0.1 counts as 0.1.
     fn load(&self, shard: &Self::Shard) -> Option<u64> {
         let _ = shard;
         None

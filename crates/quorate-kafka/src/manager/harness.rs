@@ -282,7 +282,7 @@ impl<M: Manager> ManagerHarness<M> {
     fn due_loads(&self, worker: NodeId) -> ShardLoads {
         let known = &self.node.soft_state().managers.loads;
         let due = self.image().topics().leaders_on(worker).filter_map(|(id, _)| {
-            let load = (*self.loads.get(&id)?).min(i64::MAX as u64);
+            let load = self.loads.get(&id)?.saturating_mul(ShardLoad::SCALE).min(i64::MAX as u64);
             let entry = ShardLoad {
                 topic_id: id.topic.0,
                 index: id.index,

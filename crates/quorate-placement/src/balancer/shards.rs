@@ -28,8 +28,8 @@ const STOP: Tolerance = Tolerance { difference_percent: 4, size_percent: 75 };
 /// How many moves are planned beyond the limit of the cluster, to find some between workers that are not busy.
 const SPARE_MOVES: usize = 2048;
 
-/// Larger loads count as this one, so that the sum of millions of shards cannot overflow.
-const LOAD_MAX: u64 = 1 << 40;
+/// Larger loads count as this one, so that thousands of false ones do not saturate the sum of a worker.
+const LOAD_MAX: u64 = 1 << 50;
 
 /// An idle shard still costs memory, and has to be opened if its worker dies. So no shard counts less than a typical
 /// one divided by this.

@@ -117,7 +117,7 @@ pub struct ShardView {
     pub owner: NodeId,
     /// The worker that it is moving to, if a move is in flight.
     pub target: Option<NodeId>,
-    /// Its load in the unit of the application, averaged over about a minute and across its moves.
+    /// Its load in thousandths of the application's unit, averaged over about a minute and across its moves.
     pub load: Option<u64>,
     /// Whether a move may start now. If not, the shard counts as load only.
     pub is_movable: bool,

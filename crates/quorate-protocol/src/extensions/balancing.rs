@@ -34,7 +34,7 @@ pub struct ShardLoad {
     pub topic_id: Uuid,
     /// The shard's index.
     pub index: i32,
-    /// Its average load on this owner, in a unit that all workers share; not negative.
+    /// Its average load on this owner, in thousandths of a unit that all workers share; not negative.
     pub load: i64,
     /// The number of measurements in that average, one for each second; at most [`COUNT_MAX`](Self::COUNT_MAX).
     pub measurement_count: i16,
@@ -43,6 +43,9 @@ pub struct ShardLoad {
 }
 
 impl ShardLoad {
+    /// The [`load`](Self::load) for measurements of 1. Many shards have less than one request a second.
+    pub const SCALE: u64 = 1000;
+
     /// The average is exponential: a measurement has the weight 1/60, or 1/n if it is the nth and n is less than 60.
     pub const WINDOW: i16 = 60;
 

@@ -55,7 +55,7 @@ pub struct ReportedLoads {
 }
 
 impl ReportedLoads {
-    /// The load of a shard.
+    /// The load of a shard, in thousandths of the application's unit.
     pub fn get(&self, shard: PartitionId) -> Option<u64> {
         let history = self.by_topic.get(&shard.topic)?.get(usize::try_from(shard.index).ok()?)?;
         Some(history.as_ref()?.average.load)
