@@ -71,7 +71,10 @@ pub enum Action {
         count: usize,
     },
     SlowDisk,
-    WorkerJoins,
+    /// A fifth worker joins, and all are to be even within that time.
+    WorkerJoins {
+        time_max: Duration,
+    },
     Outage(Outage),
 }
 
@@ -89,7 +92,7 @@ impl Action {
             Action::CrashLoop { period } => crash_in_a_loop(cluster, period, span).await,
             Action::DeadlyShards { count } => make_shards_deadly(cluster, count).await,
             Action::SlowDisk => open_on_slow_disk(cluster).await,
-            Action::WorkerJoins => join_worker(cluster, span).await,
+            Action::WorkerJoins { time_max } => join_worker(cluster, time_max, span).await,
             Action::Outage(outage) => check_health(cluster, outage).await,
         }
     }
@@ -271,7 +274,7 @@ fn fewest_moves(cluster: &WatchedCluster) -> usize {
     moves
 }
 
-async fn join_worker(cluster: &mut WatchedCluster, span: Duration) -> Figures {
+async fn join_worker(cluster: &mut WatchedCluster, time_max: Duration, span: Duration) -> Figures {
     let epoch_sum =
         |it: &WatchedCluster| it.shards.iter().map(|it| it.epoch as usize).sum::<usize>();
     let before = epoch_sum(cluster);
@@ -291,7 +294,7 @@ async fn join_worker(cluster: &mut WatchedCluster, span: Duration) -> Figures {
     cluster.watch_until(5 * SECOND, is_even).await?;
     let (moves, fewest) = (epoch_sum(cluster) - before, fewest_moves(cluster));
     Ok(vec![
-        Figure::time("until the workers are even", time, 60 * SECOND),
+        Figure::time("until the workers are even", time, time_max),
         Figure::count("deviation at the end, %", deviation_percent(cluster).ceil() as usize, 10),
         Figure {
             result: format!("{moves}, {:.2} times the fewest", moves as f64 / fewest as f64),

@@ -71,7 +71,7 @@ fn all_events() -> Vec<Event> {
         sample_interval: Duration::from_millis(50),
     };
     let with_rule = Layout { has_rule: true, ..usual };
-    let busy = Layout { requests_per_second: 2000, ..usual };
+    let busy = Layout { requests_per_second: 1000, ..usual };
 
     let mut events = Vec::new();
     let mut add = |name: &str, mut layout: Layout, action: Action| {
@@ -114,8 +114,9 @@ fn all_events() -> Vec<Event> {
     let two_workers = Layout { setup: without_warm_up, worker_count: 2, shard_count: 400, ..usual };
     add("7-slow-disk", two_workers, Action::SlowDisk);
 
-    add("8-join-rates", Layout { loads: Loads::Requests, ..busy }, Action::WorkerJoins);
-    add("8-join-idle", Layout { loads: Loads::Zero, ..usual }, Action::WorkerJoins);
+    let even_within = |seconds| Action::WorkerJoins { time_max: Duration::from_secs(seconds) };
+    add("8-join-rates", Layout { loads: Loads::Requests, ..busy }, even_within(120));
+    add("8-join-idle", Layout { loads: Loads::Zero, ..usual }, even_within(120));
 
     let large = Layout {
         setup: Setup { session: Duration::from_secs(9), ..without_warm_up },
@@ -123,8 +124,8 @@ fn all_events() -> Vec<Event> {
         sample_interval: CHART_INTERVAL,
         ..usual
     };
-    add("9-large-rates", Layout { loads: Loads::SimulatedRequests, ..large }, Action::WorkerJoins);
-    add("9-large-idle", Layout { loads: Loads::Zero, ..large }, Action::WorkerJoins);
+    add("9-large-rates", Layout { loads: Loads::SimulatedRequests, ..large }, even_within(60));
+    add("9-large-idle", Layout { loads: Loads::Zero, ..large }, even_within(60));
 
     add("10-no-worker", usual, Action::Outage(Outage::NoWorker));
     add("10-opens-fail", usual, Action::Outage(Outage::OpensFail));

@@ -11,7 +11,7 @@ use quorate::shards::Routes;
 use quorate::types::Rng;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{interval, timeout};
 
 /// The shards of a cluster are numbered through topics of this size.
 pub const TOPIC_SHARDS_MAX: usize = 10_000;
@@ -67,7 +67,8 @@ impl Traffic {
     async fn generate(self: Arc<Self>, requests_per_tick: u32) {
         let (mut rng, mut ticks) =
             (Rng::new(1), interval(Duration::from_secs(1) / TICKS_PER_SECOND));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
+        // Ticks that a busy machine has delayed are made up for, so the rate stays the same.
         loop {
             ticks.tick().await;
             for _ in 0..requests_per_tick {
