@@ -3,31 +3,20 @@
 //! A move has failed if its shard does not reach the target, or leaves it within [`SETTLE_TIME`]. The shard then
 //! gets a pause, which doubles with each further failure. If the cause is the worker, the controller ejects it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::{MonoTime, NodeId};
 
-/// How long a shard stays after a move, and keeps the load that it had before. Its new owner starts to measure at zero,
-/// and would attract ever more shards.
+/// How long a shard stays after a move.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 
 /// A failure is forgotten when such a pause has passed without another.
 const PAUSE_MAX: Duration = Duration::from_secs(640);
-
-/// Why a shard does not move now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum HeldShard {
-    /// It is moving or has just moved, and had this load before. A drain may move it again.
-    Moved {
-        load: Option<u64>,
-    },
-    Failed,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct RecentMoves {
@@ -38,7 +27,6 @@ pub(super) struct RecentMoves {
 #[derive(Debug)]
 struct RecentMove {
     target: NodeId,
-    load: Option<u64>,
     opened_at: Option<MonoTime>,
 }
 
@@ -49,8 +37,8 @@ struct Pause {
 }
 
 impl RecentMoves {
-    pub(super) fn add(&mut self, shard: PartitionId, target: NodeId, load: Option<u64>) {
-        self.moves.insert(shard, RecentMove { target, load, opened_at: None });
+    pub(super) fn add(&mut self, shard: PartitionId, target: NodeId) {
+        self.moves.insert(shard, RecentMove { target, opened_at: None });
     }
 
     /// Looks at what has become of the moves. Returns how many have failed since the last call.
@@ -88,10 +76,10 @@ impl RecentMoves {
         self.moves.values().filter(|recent| recent.opened_at.is_none()).count()
     }
 
-    pub(super) fn held_shards(&self, now: MonoTime) -> BTreeMap<PartitionId, HeldShard> {
-        let moved = self.moves.iter().map(|(id, it)| (*id, HeldShard::Moved { load: it.load }));
+    /// The shards that do not move now.
+    pub(super) fn held_shards(&self, now: MonoTime) -> BTreeSet<PartitionId> {
         let failed = self.shard_pauses.iter().filter(|(_, pause)| now < pause.until);
-        moved.chain(failed.map(|(id, _)| (*id, HeldShard::Failed))).collect()
+        self.moves.keys().chain(failed.map(|(id, _)| id)).copied().collect()
     }
 
     /// A sentence about the pauses, if there are any.

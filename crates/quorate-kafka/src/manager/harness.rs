@@ -154,7 +154,7 @@ impl<M: Manager> ManagerHarness<M> {
         started(self) - before
     }
 
-    /// Lets the owner of a shard report this load from now on.
+    /// Lets the owner of a shard report this average load from now on.
     ///
     /// # Panics
     /// If there is no such topic.
@@ -288,11 +288,12 @@ impl<M: Manager> ManagerHarness<M> {
     fn due_loads(&self, worker: NodeId) -> ShardLoads {
         let known = &self.node.soft_state().managers.loads;
         let due = self.image().topics().leaders_on(worker).filter_map(|(id, _)| {
-            let load = (*self.loads.get(&id)?).min(i64::MAX as u64);
+            let load = self.loads.get(&id)?.saturating_mul(ShardLoad::SCALE).min(i64::MAX as u64);
             let entry = ShardLoad {
                 topic_id: id.topic.0,
                 index: id.index,
                 load: load as i64,
+                measurement_count: ShardLoad::COUNT_MAX,
                 ..Default::default()
             };
             (known.get(id) != Some(load)).then_some(entry)
