@@ -393,9 +393,21 @@ struct Args {
 #[derive(Subcommand)]
 enum Command {
     /// Runs the controller with this id
-    Controller { id: i32, directory: PathBuf },
+    Controller {
+        id: i32,
+        directory: PathBuf,
+        /// Listens here instead of at its address in --controllers, for example behind a proxy
+        #[arg(long)]
+        listen: Option<String>,
+    },
     /// Runs a worker, which leaves on SIGTERM
-    Worker { address: String, shared_directory: PathBuf },
+    Worker {
+        address: String,
+        shared_directory: PathBuf,
+        /// Keeps serving while no controller responds, so reads can be stale
+        #[arg(long)]
+        without_lease: bool,
+    },
     /// Creates a store
     Create { name: String, shards: i32 },
     /// Moves a shard to the worker at an address
@@ -438,14 +450,20 @@ async fn main() -> anyhow::Result<()> {
     };
 
     match command {
-        Command::Controller { id, directory } => {
-            let spec = ControllerSpec::new(NodeId(id), directory, &controllers)?;
+        Command::Controller { id, directory, listen } => {
+            let mut spec = ControllerSpec::new(NodeId(id), directory, &controllers)?;
+            if let Some(address) = listen {
+                spec = spec.with_socket(std::net::TcpListener::bind(&address).context(address)?);
+            }
             run_controller(spec.with_broker_session_timeout(Duration::from_secs(3))).await?;
         }
-        Command::Worker { address, shared_directory } => {
+        Command::Worker { address, shared_directory, without_lease } => {
+            let mut spec = WorkerSpec::new(&controllers)?;
+            if without_lease {
+                spec = spec.without_lease();
+            }
             fs::create_dir_all(&shared_directory)?;
-            run_worker(WorkerSpec::new(&controllers)?, &address, Directory(shared_directory))
-                .await?;
+            run_worker(spec, &address, Directory(shared_directory)).await?;
         }
 
         Command::Create { name, shards } => catalog.call(&Request::Create { name, shards }).await?,

@@ -38,8 +38,19 @@ jobs:
         with:
           distribution: temurin
           java-version: "17"
+      - uses: actions/setup-go@v5
+        if: matrix.group == 'rust'
+        with:
+          go-version: stable
+          cache-dependency-path: interop/linearizability/checker/go.sum
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - run: .ci/run --no-skip ${{ matrix.group }}
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: linearizability-${{ matrix.group }}
+          path: target/linearizability
+          if-no-files-found: ignore
 
   # `.ci/platforms` checks only the Rust code. This also compiles the C code of the dependencies, and links.
   platforms:

@@ -33,8 +33,8 @@ def parse(argv):
     parser.add_argument("--list", action="store_true", help="list suites and steps")
     parser.add_argument("--requests", type=int, default=5000, metavar="N", help="number of requests in `verdicts` and `batches`")
     parser.add_argument("--files", type=int, default=1000, metavar="N", help="number of properties files in `files`")
-    parser.add_argument("--minutes", type=float, default=1, metavar="M", help="duration of `torture`, and of each load of `attack`")
-    parser.add_argument("--seed", help="repeats the requests of `verdicts` and `batches`, the files of `files`, or the faults of `torture`")
+    parser.add_argument("--minutes", type=float, default=1, metavar="M", help="duration of `torture` and `linearizability`, and of each load of `attack`")
+    parser.add_argument("--seed", help="repeats the requests of `verdicts` and `batches`, the files of `files`, or the faults of `torture` and `linearizability`")
     parser.add_argument("--keep", action="store_true", help="keep the servers' files and logs")
     return parser.parse_args(argv)
 
@@ -67,7 +67,8 @@ def run_one(suite, version, options, clients, selection, report):
     workspace = pathlib.Path(tempfile.mkdtemp(prefix=f"interop-{suite.NAME}-"))
     print(f"== {suite.NAME}: {suite.__doc__.splitlines()[0]} Kafka {version}, {options.controllers} controllers", flush=True)
     try:
-        context = TestContext(Kafka(version).fetch(), options, clients.install() if getattr(suite, "NEEDS_CLIENTS", True) else None, workspace)
+        kafka = Kafka(version).fetch() if getattr(suite, "NEEDS_KAFKA", True) else None
+        context = TestContext(kafka, options, clients.install() if getattr(suite, "NEEDS_CLIENTS", True) else None, workspace)
     except Failed as failure:
         report.fail(f"{suite.NAME}.fetch", "stock Kafka and its clients", failure, time.monotonic() - began)
         return

@@ -8,9 +8,13 @@ from .procs import free_ports
 
 
 class Proxy:
-    """Accepts connections at `address`, and forwards them to `target`. Both are free ports."""
+    """Accepts connections at `address`, and forwards them to `target`. Both are free ports.
 
-    def __init__(self):
+    Before it forwards data or a close, it calls `wait_for_link` with the ports of the client and the proxy.
+    """
+
+    def __init__(self, wait_for_link=lambda ports: None):
+        self._wait_for_link = wait_for_link
         port = free_ports(2)
         self._ports = port, port + 1
         self.address, self.target = (f"127.0.0.1:{port}" for port in self._ports)
@@ -34,26 +38,29 @@ class Proxy:
     def _accept(self, listener):
         with contextlib.suppress(OSError):
             while True:
-                client, _ = listener.accept()
+                client, (_, client_port) = listener.accept()
                 self.accepted_count += 1
-                self._connect(client)
+                self._connect(client, client_port)
 
-    def _connect(self, client):
+    def _connect(self, client, client_port):
         try:
             server = socket.create_connection(("127.0.0.1", self._ports[1]))
         except OSError:
             return _close(client)
 
         self._sockets += [client, server]
+        wait_for_link = lambda: self._wait_for_link((client_port, self._ports[0]))
         for ends in ((client, server), (server, client)):
-            threading.Thread(target=_forward, args=ends, daemon=True).start()
+            threading.Thread(target=_forward, args=[*ends, wait_for_link], daemon=True).start()
 
 
-def _forward(source, sink):
+def _forward(source, sink, wait_for_link):
     with contextlib.suppress(OSError):
         sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while data := source.recv(1 << 16):
+            wait_for_link()
             sink.sendall(data)
+    wait_for_link()
     _close(source)
     _close(sink)
 

@@ -9,6 +9,7 @@ from .crashed_brokers import CrashedBrokersSuite
 from .crashes import CrashesSuite
 from .files import FilesSuite
 from .diverged_logs import DivergedLogsSuite
+from .linearizability import LinearizabilitySuite
 from .malformed import MalformedSuite
 from .mixed import MixedSuite
 from .monitoring import MonitoringSuite
@@ -28,5 +29,5 @@ SUITES = [
     BrokerSuite, MixedSuite, DivergedLogsSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, CrashedBrokersSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
-    AttackSuite, BatchesSuite,
+    AttackSuite, BatchesSuite, LinearizabilitySuite,
 ]  # fmt: skip

@@ -1,0 +1,127 @@
+"""The example `sharded_store` under faults, judged by Porcupine, a checker that is not ours."""
+
+import collections
+import random
+import time
+
+from harness.steps import check, step
+from linearizability import porcupine
+from linearizability.clients import Attempt, Clients
+from linearizability.cluster import StoreCluster
+from linearizability.faults import Faults
+
+WORKERS = 3
+SHARDS = 6
+KEYS = [f"k{n}" for n in range(SHARDS)]
+
+# Each key needs so many successful reads, and as many writes. A run on two cores has about 500.
+OPERATIONS_PER_KEY_MIN = 40
+
+
+class LinearizabilitySuite:
+    """No read of the sharded store is stale, and no acknowledged write is lost."""
+
+    NAME = "linearizability"
+    CONTROLLER_KINDS = ("quorate",)
+    RUNS_BY_DEFAULT = False
+    NEEDS_KAFKA = False
+    NEEDS_CLIENTS = False
+
+    def __init__(self, context):
+        self.context = context
+        self.cluster = None
+
+    def stop(self):
+        if self.cluster:
+            self.cluster.network.close()
+
+    @step("Porcupine is built, and three controllers run", setup=True)
+    def start(self):
+        porcupine.build()
+        self.cluster = StoreCluster(self.context)
+        self.cluster.start_controllers()
+
+    @step("a write without a response may take effect late or never, and a refused one must not", needs=["start"])
+    def model(self):
+        def verdict(outcome, reads):
+            """The second of two writes has this outcome, and then a client reads these values."""
+            steps = [("PUT", "1", "ok"), ("PUT", "2", outcome), *[("GET", value, "ok") for value in reads]]
+            history = [Attempt(verb, "k", value, end, "a", 2 * n, 2 * n + 1) for n, (verb, value, end) in enumerate(steps)]
+            return porcupine.judge(history, self.context.directory("histories"), "model")[0].split()[0]
+
+        accepted = [("ok", "22"), ("unknown", "11"), ("unknown", "12"), ("refused", "11")]
+        rejected = [("ok", "12"), ("unknown", "21"), ("refused", "12")]
+        verdicts = {case: verdict(*case) for case in accepted + rejected}
+        check(list(verdicts.values()) == ["Ok"] * len(accepted) + ["Illegal"] * len(rejected), verdicts)
+
+    @step("Porcupine rejects the history of a worker without a lease that is cut off, and writes its view", needs=["start"])
+    def without_lease(self):
+        # One worker and one client, so that nothing depends on timing.
+        worker = self.cluster.add_worker("--without-lease")
+        clients = Clients(self.cluster, self.cluster.create_store("control", 1), KEYS[:1])
+        clients.write(KEYS[0])
+
+        with self.cluster.network.partition(self.cluster.workers[worker]):
+            self.cluster.add_worker()
+            Faults(self.cluster, clients, rng=None).outlast(worker)
+        self.cluster.remove_worker(worker)
+        self.cluster.command("delete", "control")
+
+        output, view = porcupine.judge(clients.history, self.context.directory("histories"), "without-lease")
+        check(output.startswith("Illegal ") and view.exists(), f"{output}: {clients.history[-3:]}")
+        return output
+
+    @step("the history under kills, pauses, partitions and rolling replacements is linearizable", needs=["start"])
+    def faults(self):
+        self.add_workers()
+        self.clients = Clients(self.cluster, self.cluster.create_store("users", SHARDS), KEYS)
+        seed = self.context.seed or str(random.randrange(10**9))
+        print(f"   faults with the seed {seed}", flush=True)
+
+        # A violation is the more important result, so the history is judged also if a fault has failed.
+        try:
+            with self.clients.running():
+                count = self.inject_faults(random.Random(seed))
+            for key in KEYS:
+                self.clients.read_with_router(key)
+        finally:
+            output = porcupine.check_linearizable(self.clients.history, "faults")
+        return f"{output}, after {count} faults"
+
+    @step("each key was written and read often, and at several owners; some writes have an unknown outcome", needs=["faults"])
+    def coverage(self):
+        history = self.clients.history
+        for key in KEYS:
+            served = [attempt for attempt in history if attempt.key == key and attempt.outcome == "ok"]
+            verbs = collections.Counter(attempt.verb for attempt in served)
+            owners = {attempt.worker for attempt in served if attempt.verb == "PUT"}
+            check(min(verbs["GET"], verbs["PUT"]) >= OPERATIONS_PER_KEY_MIN and len(owners) > 1, f"{key}: {verbs} at {owners}")
+
+        outcomes = collections.Counter(f"{attempt.verb} {attempt.outcome}" for attempt in history)
+        check(all(outcomes[kind] for kind in ("PUT unknown", "PUT refused", "GET refused")), outcomes)
+        return ", ".join(f"{count} {kind}" for kind, count in sorted(outcomes.items()))
+
+    def add_workers(self):
+        while len(self.cluster.workers) < WORKERS:
+            self.cluster.add_worker()
+
+    def inject_faults(self, rng):
+        """Injects each fault once, in random order, and more until the time is over; returns their number."""
+        faults = Faults(self.cluster, self.clients, rng)
+        end = time.monotonic() + self.context.minutes * 60
+
+        count, remaining = 0, []
+        while count < len(Faults.ALL) or time.monotonic() < end:
+            remaining = remaining or rng.sample(Faults.ALL, len(Faults.ALL))
+            fault, began = remaining.pop(), time.monotonic()
+            fault(faults)
+            count += 1
+
+            # The next fault begins with a store that works.
+            self.cluster.wait_for_quorum()
+            for key in KEYS:
+                self.clients.write(key)
+            self.clients.read_with_router(rng.choice(KEYS))
+            self.cluster.check_all_run()
+            print(f"   {fault.__name__.replace('_', ' ')} ({time.monotonic() - began:.1f} s)", flush=True)
+        return count
