@@ -10,9 +10,17 @@ default:
 quick:
     .ci/run quick
 
-# Everything that CI runs, also against stock Kafka. It takes about an hour on two cores.
-full:
+# What CI runs for every change, also against stock Kafka. It takes about 45 minutes on two cores.
+ci:
     .ci/run
+
+# The long checks, which run every night. They take about 50 minutes on two cores, with their builds.
+long:
+    .ci/run long
+
+# Both.
+full:
+    .ci/run rust interop long
 
 # Single groups or phases of the full check, such as `just check lints documentation`; `--list` shows them.
 check +names:

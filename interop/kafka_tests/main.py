@@ -26,7 +26,7 @@ def parse(argv):
         description=f"Runs the integration tests of Apache Kafka {build.KAFKA} with quorate as the controller.",
     )
     parser.add_argument("tests", nargs="*", metavar="CLASS[#METHOD]", help="by default, all of classes.txt")
-    parser.add_argument("--ci", action="store_true", help="only the classes that CI runs")
+    parser.add_argument("--ci", action="store_true", help="only the classes that `.ci/run long` runs")
     parser.add_argument("--controllers", choices=("quorate", "jvm"), default="quorate", help="jvm runs Kafka's own")
     parser.add_argument("--quorate", type=pathlib.Path, default=BINARY, metavar="PATH", help="path of the `quorate` binary")
     parser.add_argument("--jobs", type=int, default=default_jobs(), metavar="N", help="JVMs side by side, of 2 GiB each")

@@ -1,0 +1,38 @@
+# The checks that take too long for every change. `.ci/run --list` shows them.
+name: Long checks
+
+on:
+  schedule:
+    - cron: "43 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  RUSTUP_TOOLCHAIN: "1.95"
+
+jobs:
+  long:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: "17"
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache-dependency-path: interop/linearizability/checker/go.sum
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - run: .ci/run --no-skip long
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: linearizability
+          path: target/linearizability
+          if-no-files-found: ignore
