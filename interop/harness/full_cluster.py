@@ -44,13 +44,13 @@ class FullCluster(Controllers):
         for n, rack in zip(BROKERS, "abc"):
             self.add_broker(n, rack, ExampleBroker if n in example_brokers else StockBroker)
 
-    def add_broker(self, node_id, rack, kind=StockBroker):
+    def add_broker(self, node_id, rack, kind=StockBroker, entries=None):
         """Adds a broker that is not formatted yet, and returns it.
 
         All brokers need the same settings: the one that a client happens to ask first creates the internal topics.
         """
         self.brokers[node_id] = kind(
-            self.context, self, node_id, log_dirs=2, sasl=self._sasl, broker_rack=rack,
+            self.context, self, node_id, log_dirs=2, sasl=self._sasl, entries=entries, broker_rack=rack,
             offsets_topic_replication_factor=3, transaction_state_log_replication_factor=3,
             transaction_state_log_min_isr=2, **self._broker_entries,
         )  # fmt: skip

@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+import socket
 
 from harness.controllers import in_parallel
 from harness.full_cluster import FullCluster, FullClusterSuite
@@ -13,6 +14,7 @@ from harness.topic_admin import TopicAdmin
 
 PARTITIONS = 90
 NEW_BROKER = 7
+CANNOT_FETCH, SILENT = 8, 9
 PLAIN = "org.apache.kafka.common.security.plain.PlainLoginModule"
 AUTHORIZER = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
@@ -102,7 +104,7 @@ class RebalanceSuite(FullClusterSuite):
         check(code == 0, output)
         return output
 
-    def wait_for_topic(self, topic, fits, what):
+    def wait_for_topic(self, topic, fits, what, seconds=90):
         """Waits until all replicas are in sync, and the lists of leaders and of replicas fit; returns the latter."""
         admin = TopicAdmin(self.kafka, self.cluster.brokers)
 
@@ -115,7 +117,7 @@ class RebalanceSuite(FullClusterSuite):
             leaders, replicas, isrs = seen
             return replicas and list(map(sorted, replicas)) == list(map(sorted, isrs)) and fits(leaders, replicas)
 
-        return wait_for_value(read, is_complete, 90, what)[1]
+        return wait_for_value(read, is_complete, seconds, what)[1]
 
     @step("three brokers hold 90 partitions of factor 3; a fourth broker joins", setup=True)
     def start(self):
@@ -360,5 +362,53 @@ class RebalanceSuite(FullClusterSuite):
 
         produced, replicas = self.cluster.during("produces", "ledger", work)
         read = self.cluster.stream("reads", "ledger", "ledger")
+        check(produced["errors"] == [] and read["distinct"] == read["count"] == produced["acknowledged"], f"{produced} {read}")
+        return f"{read['count']} records, replicas {replicas}"
+
+    @step(
+        "under load, --continuous replaces a dead broker beside one that cannot fetch and one that does not respond; it "
+        "names both, cancels the moves that stall, and no record is lost",
+        needs=["start"],
+    )
+    def broken_brokers(self):
+        self.cluster.start_brokers(NEW_BROKER)
+        self.cluster.assign("vault", *["4:5", "5:6", "6:7", "7:4"] * 3)
+
+        wrong_password = {
+            "inter.broker.listener.name": "SASL",
+            "sasl.mechanism.inter.broker.protocol": "PLAIN",
+            "listener.name.sasl.plain.sasl.jaas.config": f'{PLAIN} required username="alice" password="wrong";',
+        }
+        words = ["--continuous", "--topics", "vault", "--interval", 1, "--timeout", 5, "--throttle", "50MB"]
+        is_repaired = lambda _, replicas: all(len(on) == 2 and set(on) <= {4, 5, 6} for on in replicas)
+
+        def work():
+            self.cluster.start_brokers(CANNOT_FETCH, SILENT)
+            command = self.start_rebalance(*words, "--replace-after", 1, "--cancel-after", 25)
+            # The broker dies while moves to the one that cannot fetch are in progress.
+            admin = TopicAdmin(self.kafka, self.cluster.brokers)
+            request = {"topics": [{"name": "vault"}], "allowAutoTopicCreation": False}
+            partitions = lambda: admin.call("Metadata", 9, request)["topics"][0]["partitions"]
+            wait_until(lambda: any(CANNOT_FETCH in it["replicaNodes"] for it in partitions()), 90, "move that stalls")
+            self.cluster.brokers[NEW_BROKER].server.kill()
+
+            replicas = self.wait_for_topic("vault", is_repaired, "replacement of the dead broker", seconds=240)
+            command.wait_for(f"Broker {CANNOT_FETCH} gets no replicas for now", 60)
+            for text in (f"Broker {SILENT} gets no replicas until it responds", "; cancelled the move of vault-"):
+                check(text in command.text(), command.text())
+            check(command.terminate(60) == 0, command.text())
+            return replicas
+
+        # Connections to this address are established, and never get a response.
+        with socket.create_server(("127.0.0.1", 0), backlog=1024) as silent:
+            wrong_address = {"advertised.listeners": f"PLAINTEXT://127.0.0.1:{silent.getsockname()[1]}"}
+            broken = [self.cluster.add_broker(CANNOT_FETCH, "e", entries=wrong_password)]
+            broken.append(self.cluster.add_broker(SILENT, "f", entries=wrong_address))
+            in_parallel(*[broker.format for broker in broken])
+            produced, replicas = self.cluster.during("produces", "vault", work)
+
+        for broker in broken:
+            broker.server.terminate(60)
+        read = self.cluster.stream("reads", "vault", "vault")
         check(produced["errors"] == [] and read["distinct"] == read["count"] == produced["acknowledged"], f"{produced} {read}")
         return f"{read['count']} records, replicas {replicas}"

@@ -23,6 +23,7 @@ use super::source::ClusterSource;
 use super::throttle::{
     BROKER_RESOURCE, THROTTLE_RATE_KEYS, ThrottleRates, describe_configs_resource,
 };
+use crate::output::error_with_causes;
 
 /// Larger clusters are rejected, since the planner compares all pairs of brokers.
 const BROKERS_MAX: usize = 10_000;
@@ -61,6 +62,16 @@ pub struct Broker {
     pub hidden_replicas: Vec<String>,
     /// The limits of its replication; `None` if the caller may not read the broker's configuration.
     pub throttle_rates: Option<ThrottleRates>,
+    pub ejection: Option<Ejection>,
+}
+
+/// Why `--continuous` gives a running broker no replicas, and does not elect it.
+#[derive(Clone)]
+pub enum Ejection {
+    /// It has not described its directories or settings, with this error.
+    NoResponse(String),
+    /// The moves to it have stalled.
+    NoProgress,
 }
 
 #[derive(Clone)]
@@ -160,26 +171,56 @@ impl Partition {
 impl ClusterLayout {
     pub fn read_cluster(source: &ClusterSource) -> anyhow::Result<ClusterLayout> {
         let mut cluster = ClusterLayout::read_replicas(source)?;
-        cluster.read_directories(&source.client)?;
+        for id in Vec::from_iter(cluster.brokers.keys().copied()) {
+            cluster.read_directories(&source.client, id)?;
+        }
         Ok(cluster)
     }
 
-    /// Asks each running broker for its directories and sizes.
-    pub fn read_directories(&mut self, client: &ClientArgs) -> anyhow::Result<()> {
-        let ids: Vec<i32> = self.brokers.keys().copied().collect();
-        for id in ids {
-            let configs = read_broker_configs(client, id)?;
-            match describe_log_dirs(client, id, None) {
-                Ok(described) => self.add_directories(id, configs.as_deref(), described.results),
-                Err(error)
-                    if matches!(error.downcast_ref(), Some(ClientError::Unsupported { .. })) =>
-                {
-                    self.add_broker_without_sizes(id, configs.as_deref());
-                }
-                Err(error) => return Err(error),
+    /// Asks each running broker for its directories and sizes, and ejects those that fail.
+    ///
+    /// If most of them fail, that is an error. The cause is then more likely this command's network or permissions,
+    /// and the few other brokers would get all replicas.
+    pub fn read_directories_or_eject(&mut self, client: &ClientArgs) -> anyhow::Result<()> {
+        let mut failures = 0;
+        for id in Vec::from_iter(self.brokers.keys().copied()) {
+            let Err(error) = self.read_directories(client, id) else { continue };
+            failures += 1;
+            if failures > self.brokers.len() / 2 {
+                return Err(error.context("most brokers do not describe their log directories"));
             }
+            self.eject(id, Ejection::NoResponse(error_with_causes(&error)));
         }
         Ok(())
+    }
+
+    fn read_directories(&mut self, client: &ClientArgs, id: i32) -> anyhow::Result<()> {
+        let configs = read_broker_configs(client, id)?;
+        match describe_log_dirs(client, id, None) {
+            Ok(described) => self.add_directories(id, configs.as_deref(), described.results),
+            Err(error) if matches!(error.downcast_ref(), Some(ClientError::Unsupported { .. })) => {
+                self.add_broker_without_sizes(id, configs.as_deref());
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Ejects a running broker, unless it is ejected already.
+    pub fn eject(&mut self, id: i32, reason: Ejection) {
+        if let Some(broker) = self.brokers.get_mut(&id) {
+            broker.ejection.get_or_insert(reason);
+        }
+    }
+
+    pub fn is_ejected(&self, id: i32) -> bool {
+        self.brokers.get(&id).is_some_and(|broker| broker.ejection.is_some())
+    }
+
+    /// The running brokers whose directories and settings are known.
+    pub fn responding_brokers(&self) -> impl Iterator<Item = (&i32, &Broker)> {
+        let brokers = self.brokers.iter();
+        brokers.filter(|(_, broker)| !matches!(broker.ejection, Some(Ejection::NoResponse(_))))
     }
 
     /// Gives a broker one directory, with the replicas that Metadata lists.
@@ -452,17 +493,23 @@ pub fn read_broker_configs(
     }
 }
 
-/// Sends a request to the broker that is the controller of a ZooKeeper cluster. In other clusters, Metadata names any
-/// broker as the controller, and every broker forwards such requests. `error` is the error code of a response.
+/// Sends a request that only the controller can handle. `error` is the error code of a response.
+///
+/// With KRaft every broker forwards it, and Metadata names a random broker as the controller, which may be one that
+/// does not respond. So the named one is asked only after a refusal, which comes from the other brokers of a ZooKeeper
+/// cluster.
 pub fn send_to_controller<R: ApiRequest>(
     client: &ClientArgs,
     request: &R,
     error: impl Fn(&R::Response) -> ErrorCode,
 ) -> anyhow::Result<R::Response> {
     client.retry_until_success(|client| {
-        let controller = client.metadata()?.controller;
-        let unknown = || RemoteError::Retriable(anyhow!("there is no active controller"));
-        let response = client.send_to(controller.ok_or_else(unknown)?, request)?;
+        let mut response = client.send(request)?;
+        if error(&response) == ErrorCode::NotController {
+            let controller = client.metadata()?.controller;
+            let unknown = || RemoteError::Retriable(anyhow!("there is no active controller"));
+            response = client.send_to(controller.ok_or_else(unknown)?, request)?;
+        }
         reject_retriable_error(error(&response))?;
         Ok(response)
     })

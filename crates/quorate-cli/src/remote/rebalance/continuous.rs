@@ -3,7 +3,12 @@
 //! A plan can run for hours, so the observations continue meanwhile. If the decision changes, the plan is left and a new
 //! one is made. The reassignments in progress continue, as after Ctrl-C.
 //!
-//! Only the delays are in memory. A new process begins them again, and takes the rest from the cluster.
+//! A broker can send heartbeats and serve nothing. It must not keep the replicas of a dead one from being replaced:
+//! 1. A broker that does not respond, or whose moves have stalled, is ejected: the plan gives it nothing.
+//! 2. The partitions of dead brokers have a plan of their own, which comes first and waits for no other move.
+//! 3. Moves without progress are cancelled.
+//!
+//! Only the delays and ejections are in memory. A new process begins them again, and takes the rest from the cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -15,10 +20,11 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 use quorate::kafka::Plugins;
 use quorate::types::MonoTime;
 
-use super::cluster::{ClusterLayout, Partition};
+use super::cluster::{ClusterLayout, Ejection, Partition};
 use super::decision::{Decider, DeciderConfig, Decision, Observation};
 use super::plan::{PlanOptions, RebalancePlan, join_ids};
 use super::source::NO_CONTROLLERS;
+use super::stall::Stalled;
 use super::throttle::ThrottleRates;
 use super::volumes::Volumes;
 use super::{Rebalance, report};
@@ -50,6 +56,22 @@ pub struct ContinuousArgs {
     /// Replace no broker while more than this many are down.
     #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "continuous")]
     max_down_brokers: usize,
+    /// Cancel the moves to a broker that has copied nothing for this long, and choose other brokers.
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 300,
+        value_parser = clap::value_parser!(u32).range(1..),
+        requires = "continuous"
+    )]
+    cancel_after: u32,
+}
+
+impl ContinuousArgs {
+    /// `None` for a single run, whose operator decides about stalled moves.
+    pub fn cancel_after(&self) -> Option<Duration> {
+        self.continuous.then(|| Duration::from_secs(self.cancel_after.into()))
+    }
 }
 
 /// The error with which a plan is left because of a signal or another decision.
@@ -114,7 +136,7 @@ impl<'a> ContinuousRun<'a> {
 
     /// Returns the time until the next round.
     fn run_round(&self) -> Duration {
-        let cluster = match ClusterLayout::read_replicas(&self.command.source) {
+        let cluster = match self.read_replicas() {
             Ok(cluster) => cluster,
             Err(error) => {
                 let pause = self.decider.borrow_mut().on_unreadable_cluster(self.now());
@@ -146,6 +168,9 @@ impl<'a> ContinuousRun<'a> {
                         return Duration::ZERO;
                     }
                     Err(error) => {
+                        if let Some(stalled) = error.downcast_ref::<Stalled>() {
+                            self.decider.borrow_mut().on_stall(self.now(), stalled);
+                        }
                         let pause = self.decider.borrow_mut().on_failure(self.now());
                         self.report_failure(&error, pause);
                     }
@@ -153,6 +178,13 @@ impl<'a> ContinuousRun<'a> {
             }
         }
         self.config.interval
+    }
+
+    /// A failure begins the delays of dead brokers again, which one silent broker must not cause. The client leaves a
+    /// broker after a timeout, so the second attempt asks another one.
+    fn read_replicas(&self) -> anyhow::Result<ClusterLayout> {
+        let read = || ClusterLayout::read_replicas(&self.command.source);
+        read().or_else(|_| read())
     }
 
     fn decide(&self, cluster: &ClusterLayout) -> Decision {
@@ -174,21 +206,16 @@ impl<'a> ContinuousRun<'a> {
         dead: &BTreeSet<i32>,
         draining: &BTreeSet<i32>,
     ) -> anyhow::Result<()> {
-        cluster.read_directories(&self.command.source.client)?;
+        cluster.read_directories_or_eject(&self.command.source.client)?;
         let removed = Vec::from_iter(dead.union(draining).copied());
         let options = PlanOptions { removed: &removed, ..self.command.plan_options(self.plugins) };
-        let mut plan = RebalancePlan::new(&mut cluster, &options)?;
-
-        // The controller returns the leadership to a broker that has restarted, at the pace of its settings.
-        plan.without_preferred_leader.clear();
-        let has_all_replicas =
-            |at: &usize| !cluster.partitions[*at].replicas.iter().any(|id| dead.contains(id));
-        plan.changed_partitions.sort_by_key(has_all_replicas);
+        let plan = plan_round(&mut cluster, &options, dead, &self.decider.borrow())?;
 
         let mut rates = cluster.brokers.values().filter_map(|broker| broker.throttle_rates);
-        let has_old_limits = self.command.throttle.is_some() && rates.any(ThrottleRates::is_own);
-        let is_idle = plan.changed_partitions.is_empty() && plan.cancelled_reassignments.is_empty();
-        if is_idle && !has_old_limits {
+        let has_old_limits = rates.any(ThrottleRates::is_own);
+        // Moves of another tool are only watched, and keep their own limits.
+        let rate = self.command.throttle.filter(|_| plan.has_changes() || has_old_limits);
+        if !plan.has_changes() && plan.moving_partitions.is_empty() && rate.is_none() {
             self.report(report::verdict_text(&cluster, &plan, &options).trim_end());
             return Ok(());
         }
@@ -202,7 +229,7 @@ impl<'a> ContinuousRun<'a> {
         volumes.check_plan(self.command.batch_size())?;
 
         let check_interrupt = || self.check_interrupt(decision);
-        if !self.command.execute_plan(&cluster, &plan, &volumes, &check_interrupt)? {
+        if !self.command.execution(&cluster, &plan, &volumes, &check_interrupt).run(rate)? {
             bail!("some partitions are not moved as planned");
         }
         Ok(())
@@ -218,7 +245,7 @@ impl<'a> ContinuousRun<'a> {
         }
 
         // The next round reads the cluster again, and handles the error if it lasts.
-        let cluster = ClusterLayout::read_replicas(&self.command.source).context(Interrupted)?;
+        let cluster = self.read_replicas().context(Interrupted)?;
         match (decision, self.decide(&cluster)) {
             // A dead broker is no longer down when its last replica has moved, which is what the plan is for.
             (
@@ -246,6 +273,35 @@ impl<'a> ContinuousRun<'a> {
         output::print_failure(error);
         output::print_error(format_args!("trying again in {} s", pause.as_secs()));
     }
+}
+
+/// Plans the repair of the partitions of dead brokers, or if none of them can move, everything else. As with
+/// [`RebalancePlan::new`], `cluster` gets the state after the plan's cancellations.
+pub fn plan_round(
+    cluster: &mut ClusterLayout,
+    options: &PlanOptions<'_>,
+    dead: &BTreeSet<i32>,
+    decider: &Decider,
+) -> anyhow::Result<RebalancePlan> {
+    for id in decider.ejected_brokers() {
+        cluster.eject(id, Ejection::NoProgress);
+    }
+
+    let repaired = Vec::from_iter(dead.iter().copied());
+    let mut plan = RebalancePlan::new(cluster, &PlanOptions { repaired: &repaired, ..*options })?;
+    if !dead.is_empty() && !plan.has_changes() {
+        plan = RebalancePlan::new(cluster, options)?;
+    }
+
+    // The controller returns the leadership to a broker that has restarted, at the pace of its settings.
+    plan.without_preferred_leader.clear();
+
+    // A move that stalls delays all later batches, so the likely ones come last.
+    plan.changed_partitions.sort_by_cached_key(|at| {
+        let has_ejected_leader = cluster.is_ejected(cluster.partitions[*at].leader);
+        (decider.stalled_at(&cluster.partition_name(*at)), has_ejected_leader)
+    });
+    Ok(plan)
 }
 
 /// Returns a channel that the first SIGTERM or SIGINT disconnects. A second one ends the process at once.

@@ -12,11 +12,19 @@
 //!
 //! The delay of a broker begins again when it runs, while too many are down, and when the cluster cannot be read. A
 //! broker that was cut off needs time to return, and one that nobody has watched may have run meanwhile.
+//!
+//! A broker whose moves have [stalled](super::stall) is *ejected* for a while, so that the next plan chooses other
+//! receivers. The cause can also be the leader of a partition, so the stalled partitions come last in that plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate::types::MonoTime;
+
+use super::stall::Stalled;
+
+/// How long a broker gets no replicas after its moves have stalled.
+const EJECTION_TIME: Duration = Duration::from_secs(600);
 
 /// The pause after failures grows up to this, or stays at the interval if that is longer.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
@@ -59,6 +67,9 @@ pub struct Decider {
     /// The pause after the last failure, or zero after a success.
     retry_pause: Duration,
     retry_at: MonoTime,
+    ejected_until: BTreeMap<i32, MonoTime>,
+    /// When the move of a partition has last stalled, by its name.
+    stalled_at: BTreeMap<String, MonoTime>,
 }
 
 impl Decider {
@@ -69,12 +80,16 @@ impl Decider {
             decision: None,
             retry_pause: Duration::ZERO,
             retry_at: MonoTime::ZERO,
+            ejected_until: BTreeMap::new(),
+            stalled_at: BTreeMap::new(),
         }
     }
 
     /// Handles an observation.
     pub fn decide(&mut self, now: MonoTime, observed: Observation) -> Decision {
         let Observation { is_paused, down, draining } = observed;
+        self.ejected_until.retain(|_, until| now < *until);
+
         let has_too_many = down.len() > self.config.down_brokers_max;
         self.down_since.retain(|id, _| down.contains(id) && !has_too_many);
 
@@ -112,6 +127,28 @@ impl Decider {
     /// Handles a plan that has run to its end.
     pub fn on_success(&mut self) {
         self.retry_pause = Duration::ZERO;
+
+        // A plan without the ejected brokers may have left the stalled partitions out.
+        if self.ejected_until.is_empty() {
+            self.stalled_at.clear();
+        }
+    }
+
+    /// Handles moves that were given up.
+    pub fn on_stall(&mut self, now: MonoTime, stalled: &Stalled) {
+        self.ejected_until
+            .extend(stalled.ejected_brokers.iter().map(|id| (*id, now + EJECTION_TIME)));
+        self.stalled_at.extend(stalled.partitions.iter().map(|name| (name.clone(), now)));
+    }
+
+    /// The brokers that are ejected because of stalled moves, as of the last observation.
+    pub fn ejected_brokers(&self) -> impl Iterator<Item = i32> {
+        self.ejected_until.keys().copied()
+    }
+
+    /// When the move of a partition has last stalled.
+    pub fn stalled_at(&self, partition: &str) -> Option<MonoTime> {
+        self.stalled_at.get(partition).copied()
     }
 
     /// Handles a plan that has failed, and returns the pause before the next one.
@@ -222,6 +259,20 @@ mod tests {
         decider.decide(at(0), down([7]));
         decider.on_unreadable_cluster(at(10));
         assert_eq!(decider.decide(at(100), down([7])), WaitForRestart([7].into()));
+    }
+
+    #[test]
+    fn an_ejection_ends_by_itself() {
+        let mut decider = decider(1);
+        let (description, partitions) = (String::new(), vec!["a-0".to_owned()]);
+        decider.on_stall(at(0), &Stalled { description, ejected_brokers: [7].into(), partitions });
+
+        for (time, ejected, stalled_at) in [(599, vec![7], Some(at(0))), (600, vec![], None)] {
+            decider.decide(at(time), down([]));
+            decider.on_success();
+            assert_eq!(Vec::from_iter(decider.ejected_brokers()), ejected);
+            assert_eq!(decider.stalled_at("a-0"), stalled_at);
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! 1. Cancel the reassignments that the plan replaces, and print each.
 //! 2. Limit the replication rate of the moved replicas, if requested ([`throttle`](super::throttle)).
-//! 3. Wait for the moves of the selected topics that are in progress, for example those of an interrupted run.
+//! 3. [Wait](super::wait) for the moves of the selected topics that are in progress, for example those of an interrupted run.
 //! 4. For each batch: wait for disk space, skip partitions that have changed, choose directories, reassign the
 //!    partitions, wait until all new replicas are in sync, check the result, and elect the preferred leaders. Kafka
 //!    removes a replica only after its successor is in sync, so no partition has fewer in-sync replicas than before.
@@ -17,32 +17,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use quorate::protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
 use quorate::protocol::messages::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic,
 };
-use quorate::protocol::messages::describe_log_dirs::DescribableLogDirTopic;
 use quorate::protocol::messages::elect_leaders::TopicPartitions;
-use quorate::protocol::messages::metadata::MetadataRequestTopic;
+use quorate::protocol::messages::metadata::{MetadataRequestTopic, MetadataResponsePartition};
 use quorate::protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterReplicaLogDirsRequest, ElectLeadersRequest,
-    MetadataRequest,
+    ElectLeadersResponse, MetadataRequest,
 };
 use quorate::types::ErrorCode;
 
 use super::super::{ClientArgs, error_text};
-use super::cluster::{ClusterLayout, describe_log_dirs, list_reassignments, send_to_controller};
+use super::cluster::{ClusterLayout, list_reassignments, send_to_controller};
 use super::plan::RebalancePlan;
-use super::progress::{CopyProgress, CopyState, PROGRESS_INTERVAL, advice_to_remove};
+use super::progress::CopyProgress;
 use super::report::{cancellation_text, format_bytes, name_partitions};
 use super::throttle::{ReplicationThrottle, ThrottledReplicas};
 use super::volumes::Volumes;
+use super::wait::MoveWait;
 use crate::output;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How many partitions one request elects leaders for. Kafka rejects requests that lead to more than 10,000 records.
 const ELECTIONS_PER_REQUEST: usize = 1000;
@@ -59,6 +59,8 @@ pub struct PlanExecution<'a> {
     pub volumes: &'a Volumes<'a>,
     /// How many partitions move at a time; at least 1.
     pub batch_size: usize,
+    /// The moves to a broker are cancelled if it copies nothing for this long. `None` waits without a limit.
+    pub cancel_after: Option<Duration>,
     /// It is called before each batch and during each wait. An error ends the run; the moves in progress continue.
     pub check_interrupt: &'a dyn Fn() -> anyhow::Result<()>,
 }
@@ -82,8 +84,9 @@ impl PlanExecution<'_> {
 
         self.cancel_reassignments()?;
         let result = self.move_replicas(Some(&mut throttle));
-        // After an error, the limits stay only for the sake of moves that continue.
-        if result.is_err() && self.may_be_moving() {
+        // The limits stay only for the sake of moves that continue.
+        if (result.is_err() || !self.plan.background_partitions.is_empty()) && self.may_be_moving()
+        {
             return result.context(LIMITS_ARE_SET);
         }
         match (result, throttle.remove_throttle()) {
@@ -93,7 +96,10 @@ impl PlanExecution<'_> {
     }
 
     fn may_be_moving(&self) -> bool {
-        let mut planned = self.plan.changed_partitions.iter().chain(&self.plan.moving_partitions);
+        let RebalancePlan { changed_partitions, moving_partitions, background_partitions, .. } =
+            self.plan;
+        let mut planned =
+            changed_partitions.iter().chain(moving_partitions).chain(background_partitions);
         self.read_reassigning().map_or(true, |moving| planned.any(|at| moving.contains(at)))
     }
 
@@ -122,10 +128,10 @@ impl PlanExecution<'_> {
         ]))
     }
 
-    /// The replicas of partitions that are copied, and their sources.
+    /// The replicas of partitions that are copied, and their sources. Moves in the background keep their limits.
     fn replicas_to_throttle(&self, partitions: &[usize]) -> ThrottledReplicas {
         let mut topics = ThrottledReplicas::new();
-        for at in partitions {
+        for at in partitions.iter().chain(&self.plan.background_partitions) {
             let partition = &self.cluster.partitions[*at];
             let mut brokers: BTreeSet<i32> =
                 self.plan.receiving_brokers(self.cluster, *at).collect();
@@ -160,7 +166,7 @@ impl PlanExecution<'_> {
         }
         if !moving.is_empty() {
             output::print_progress("waiting for reassignments in progress");
-            self.wait_for_reassignments(moving, &mut progress)?;
+            MoveWait::new(self, moving).run(&mut progress)?;
             progress.complete_batch(moving.len(), self.bytes_to_copy(moving));
         }
 
@@ -210,7 +216,7 @@ impl PlanExecution<'_> {
         self.alter_replica_log_dirs(&batch, problems)?;
         let refusals = self.reassign_partitions(&batch)?;
         batch.retain(|at| !refusals.contains_key(at));
-        self.wait_for_reassignments(&batch, progress)?;
+        MoveWait::new(self, &batch).run(progress)?;
 
         // A reassignment also ends if another tool cancels or replaces it.
         let is_planned = |at: usize, replicas: &[i32]| self.plan.replicas[at] == replicas;
@@ -219,8 +225,9 @@ impl PlanExecution<'_> {
             let name = self.cluster.partition_name(at);
             problems.add_problem("another tool has cancelled or changed the reassignment", name);
         }
-        let is_marked = |id: &i32| self.cluster.mark(*id).is_some();
-        moved.retain(|at| !self.plan.replicas[*at].first().is_some_and(is_marked));
+        let is_avoided =
+            |id: &i32| self.cluster.mark(*id).is_some() || self.cluster.is_ejected(*id);
+        moved.retain(|at| !self.plan.replicas[*at].first().is_some_and(is_avoided));
         self.elect_leaders(&moved)?;
         self.check_refusals(&refusals)
     }
@@ -235,7 +242,7 @@ impl PlanExecution<'_> {
     }
 
     /// The partitions by the names of their topics.
-    fn group_by_topic(
+    pub fn group_by_topic(
         &self,
         partitions: impl Iterator<Item = usize>,
     ) -> BTreeMap<String, Vec<usize>> {
@@ -247,12 +254,12 @@ impl PlanExecution<'_> {
         topics
     }
 
-    fn partition_indices(&self, partitions: &[usize]) -> Vec<i32> {
+    pub fn partition_indices(&self, partitions: &[usize]) -> Vec<i32> {
         partitions.iter().map(|at| self.cluster.partitions[*at].index).collect()
     }
 
     /// The partitions that are being reassigned now.
-    fn read_reassigning(&self) -> anyhow::Result<BTreeSet<usize>> {
+    pub fn read_reassigning(&self) -> anyhow::Result<BTreeSet<usize>> {
         let topics = list_reassignments(self.client)?.topics;
         let moving = topics.iter().flat_map(|topic| {
             let partitions = topic.partitions.iter();
@@ -277,9 +284,9 @@ impl PlanExecution<'_> {
         // Brokers learn of the last change later than the controller, so other replicas count only after a while.
         let until = Instant::now() + self.client.timeout();
         while !open.is_empty() {
-            let current = self.read_current_replicas(&open)?;
+            let current = self.read_partitions(&open)?;
             open.retain(|at| current.contains_key(at));
-            expected.extend(open.extract_if(.., |at| is_expected(*at, &current[at])));
+            expected.extend(open.extract_if(.., |at| is_expected(*at, &current[at].replica_nodes)));
             if open.is_empty() || Instant::now() > until {
                 break;
             }
@@ -289,11 +296,11 @@ impl PlanExecution<'_> {
         Ok([expected, others])
     }
 
-    /// The replicas of the existing partitions of the same topics.
-    fn read_current_replicas(
+    /// The current state of the existing partitions of the same topics.
+    pub fn read_partitions(
         &self,
         partitions: &[usize],
-    ) -> anyhow::Result<BTreeMap<usize, Vec<i32>>> {
+    ) -> anyhow::Result<BTreeMap<usize, MetadataResponsePartition>> {
         let topics = self
             .group_by_topic(partitions.iter().copied())
             .into_keys()
@@ -317,7 +324,7 @@ impl PlanExecution<'_> {
             for partition in topic.partitions {
                 if let Some(at) = self.cluster.partition_position(&name, partition.partition_index)
                 {
-                    current.insert(at, partition.replica_nodes);
+                    current.insert(at, partition);
                 }
             }
         }
@@ -386,7 +393,7 @@ impl PlanExecution<'_> {
 
     /// Reassigns partitions, or cancels their reassignments if they get no replicas. Calls `on_success` for each
     /// partition that has changed, also if another one is refused.
-    fn alter_reassignments(
+    pub fn alter_reassignments(
         &self,
         partitions: &[usize],
         replicas: impl Fn(usize) -> Option<Vec<i32>>,
@@ -440,111 +447,6 @@ impl PlanExecution<'_> {
         Ok(refusals)
     }
 
-    /// Waits until no partition of a batch moves any more.
-    fn wait_for_reassignments(
-        &self,
-        batch: &[usize],
-        progress: &mut CopyProgress,
-    ) -> anyhow::Result<()> {
-        let partitions: BTreeSet<usize> = batch.iter().copied().collect();
-        let mut receivers: BTreeSet<i32> = BTreeSet::new();
-        for at in batch {
-            receivers.extend(self.plan.receiving_brokers(self.cluster, *at));
-            receivers.extend(self.plan.directories_of(*at).map(|(broker, _)| broker));
-            let future = self.cluster.partitions[*at].locations.iter().filter(|it| it.is_future);
-            receivers.extend(future.map(|location| location.broker));
-        }
-
-        loop {
-            let pause = match self.check_reassignments(&partitions, &receivers, progress) {
-                Ok(true) => return Ok(()),
-                Ok(false) => POLL_INTERVAL,
-                // The brokers continue to copy, so the next attempt finds out.
-                Err(error) => {
-                    let error = output::error_with_causes(&error);
-                    output::print_error(format_args!("still waiting: {error}"));
-                    PROGRESS_INTERVAL
-                }
-            };
-            (self.check_interrupt)()?;
-            std::thread::sleep(pause);
-        }
-    }
-
-    /// Whether all reassignments are complete. Otherwise prints the progress if it is time.
-    fn check_reassignments(
-        &self,
-        partitions: &BTreeSet<usize>,
-        receivers: &BTreeSet<i32>,
-        progress: &mut CopyProgress,
-    ) -> anyhow::Result<bool> {
-        let moving = self.read_reassigning()?.intersection(partitions).count();
-        let is_due = progress.is_due();
-        if moving > 0 && !is_due {
-            return Ok(false);
-        }
-        let state = self.read_copy_state(partitions, receivers)?;
-        let is_complete = moving == 0 && state.has_no_future_replicas;
-        if is_due && !is_complete {
-            let complete = progress.completed_partitions + partitions.len() - moving;
-            progress.print_copy_progress(&state, complete);
-        }
-        Ok(is_complete)
-    }
-
-    /// What the receivers have of these partitions.
-    fn read_copy_state(
-        &self,
-        partitions: &BTreeSet<usize>,
-        receivers: &BTreeSet<i32>,
-    ) -> anyhow::Result<CopyState> {
-        let topics: Vec<DescribableLogDirTopic> = self
-            .group_by_topic(partitions.iter().copied())
-            .into_iter()
-            .map(|(topic, partitions)| DescribableLogDirTopic {
-                topic,
-                partitions: self.partition_indices(&partitions),
-                ..Default::default()
-            })
-            .collect();
-
-        let mut state = CopyState {
-            copied_bytes: 0,
-            has_no_future_replicas: true,
-            broker_with_failed_disk: None,
-        };
-        for id in receivers {
-            if self.cluster.brokers.get(id).is_none_or(|broker| broker.is_without_sizes) {
-                continue;
-            }
-
-            let described =
-                describe_log_dirs(self.client, *id, Some(topics.clone())).map_err(|error| {
-                    let error = output::error_with_causes(&error);
-                    anyhow!("{error}. Start the broker, or {}", advice_to_remove(*id))
-                })?;
-            if described.results.iter().any(|directory| directory.error_code != ErrorCode::None) {
-                state.broker_with_failed_disk = Some(*id);
-            }
-
-            for topic in described.results.iter().flat_map(|directory| &directory.topics) {
-                for replica in &topic.partitions {
-                    let at = self.cluster.partition_position(&topic.name, replica.partition_index);
-                    let Some(at) = at.filter(|at| partitions.contains(at)) else {
-                        continue;
-                    };
-                    state.has_no_future_replicas &= !replica.is_future_key;
-                    if self.plan.receiving_brokers(self.cluster, at).any(|receiver| receiver == *id)
-                    {
-                        let bytes = u64::try_from(replica.partition_size).unwrap_or(0);
-                        state.copied_bytes = state.copied_bytes.saturating_add(bytes);
-                    }
-                }
-            }
-        }
-        Ok(state)
-    }
-
     fn elect_leaders(&self, partitions: &[usize]) -> anyhow::Result<()> {
         let mut batches = partitions.chunks(ELECTIONS_PER_REQUEST);
         batches.try_for_each(|batch| self.elect_leaders_in_batch(batch))
@@ -565,7 +467,7 @@ impl PlanExecution<'_> {
             ..Default::default()
         };
 
-        let response = send_to_controller(self.client, &request, |response| response.error_code)?;
+        let response = send_to_controller(self.client, &request, election_error)?;
         let mut problems = PartitionProblems::default();
         for topic in response.replica_election_results {
             for partition in topic.partition_result {
@@ -586,6 +488,15 @@ impl PlanExecution<'_> {
         problems.print_problems();
         Ok(())
     }
+}
+
+/// The error of a whole request. With ZooKeeper, a broker that is not the controller says so for each partition.
+fn election_error(response: &ElectLeadersResponse) -> ErrorCode {
+    let mut results = response.replica_election_results.iter().flat_map(|it| &it.partition_result);
+    if results.any(|result| result.error_code == ErrorCode::NotController) {
+        return ErrorCode::NotController;
+    }
+    response.error_code
 }
 
 /// The partitions that have a problem, by its description. There may be thousands, so only one of them is printed.

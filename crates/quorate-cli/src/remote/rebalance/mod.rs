@@ -4,13 +4,13 @@
 //! 2. [`plan`] computes the new replicas and writes them in the format of `kafka-reassign-partitions`.
 //! 3. [`report`] shows the brokers before and after.
 //! 4. [`volumes`] checks the free space.
-//! 5. [`execute`] runs the plan in batches.
+//! 5. [`execute`] runs the plan in batches, and [`wait`] waits for each.
 //! 6. [`removal`] checks that removed brokers are empty.
 //!
 //! Everything that can refuse the command comes before the first change. Only the controller's refusal of a move comes
 //! later: Kafka's protocol has no way to try a reassignment.
 //!
-//! [`continuous`] repeats these steps, and [`decision`] says when.
+//! [`continuous`] repeats these steps, and [`decision`] says when. It cancels moves that [`stall`].
 
 mod cluster;
 mod continuous;
@@ -21,10 +21,12 @@ mod progress;
 mod removal;
 mod report;
 mod source;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod throttle;
 mod volumes;
+mod wait;
 
 use std::fs;
 use std::path::PathBuf;
@@ -149,7 +151,8 @@ impl Rebalance {
             return Ok(true);
         }
 
-        let is_complete = self.execute_plan(&cluster, &plan, &volumes, &|| Ok(()))?;
+        let is_complete =
+            self.execution(&cluster, &plan, &volumes, &|| Ok(())).run(self.throttle)?;
         removal::check_removed_brokers(&self.source, &options)?;
         if !is_complete {
             bail!(
@@ -168,6 +171,7 @@ impl Rebalance {
             measure,
             added: &self.add_brokers,
             removed: &self.remove_brokers,
+            repaired: &[],
             topics: self.topics.as_ref(),
             plugins: Some(plugins),
             // One topic must not keep the others short of a replica while nobody is there to help.
@@ -179,17 +183,16 @@ impl Rebalance {
         self.batch_size.max(1)
     }
 
-    /// See [`PlanExecution::run`].
-    fn execute_plan(
-        &self,
-        cluster: &ClusterLayout,
-        plan: &RebalancePlan,
-        volumes: &Volumes<'_>,
-        check_interrupt: &dyn Fn() -> anyhow::Result<()>,
-    ) -> anyhow::Result<bool> {
+    fn execution<'a>(
+        &'a self,
+        cluster: &'a ClusterLayout,
+        plan: &'a RebalancePlan,
+        volumes: &'a Volumes<'a>,
+        check_interrupt: &'a dyn Fn() -> anyhow::Result<()>,
+    ) -> PlanExecution<'a> {
         let (client, batch_size) = (&self.source.client, self.batch_size());
-        PlanExecution { client, cluster, plan, volumes, batch_size, check_interrupt }
-            .run(self.throttle)
+        let cancel_after = self.continuous.cancel_after();
+        PlanExecution { client, cluster, plan, volumes, batch_size, cancel_after, check_interrupt }
     }
 }
 

@@ -28,6 +28,9 @@ pub struct PlanOptions<'a> {
     pub added: &'a [i32],
     /// The brokers to drain.
     pub removed: &'a [i32],
+    /// Dead brokers among the removed ones. If there are any, only their partitions change, and the plan waits for no
+    /// other move.
+    pub repaired: &'a [i32],
     /// The topics that may change; `None` for all.
     pub topics: Option<&'a Regex>,
     /// Their placer has the rules, which apply if the cluster was read with the controllers.
@@ -47,7 +50,7 @@ impl PlanOptions<'_> {
     }
 
     fn goal(&self) -> Goal {
-        if self.is_replacement() {
+        if self.is_replacement() || !self.repaired.is_empty() {
             Goal::DrainOnly
         } else if self.topics.is_some() {
             Goal::EachTopic
@@ -67,6 +70,17 @@ impl PlanOptions<'_> {
     /// Whether a broker is one of those that replicas should be moved to.
     fn is_target(&self, broker: i32) -> bool {
         !self.removed.contains(&broker) && (self.added.is_empty() || self.added.contains(&broker))
+    }
+
+    /// Whether the plan may change a partition with these replicas.
+    fn may_change(&self, cluster: &ClusterLayout, replicas: &[i32]) -> bool {
+        if !self.repaired.is_empty() {
+            return replicas.iter().any(|id| self.repaired.contains(id));
+        }
+        // Balancing could make an ejected broker the preferred leader, or move a replica that is in sync while the
+        // ejected one is not.
+        replicas.iter().any(|id| self.removed.contains(id))
+            || !replicas.iter().any(|id| cluster.is_ejected(*id))
     }
 
     /// Refuses brokers that do not exist, or cannot do what the options ask for.
@@ -116,6 +130,8 @@ impl PlanOptions<'_> {
     fn advice_for(&self, cluster: &ClusterLayout, id: i32) -> String {
         if cluster.brokers[&id].is_cordoned() {
             format!("Broker {id} could take it, but is cordoned: change its cordoned.log.dirs")
+        } else if cluster.is_ejected(id) {
+            format!("Broker {id} could take it, but does not respond or copy: repair it")
         } else if cluster.mark(id).is_some() {
             format!("Broker {id} could take it, but is marked: run `quorate brokers restore {id}`")
         } else {
@@ -144,6 +160,8 @@ pub struct RebalancePlan {
     pub cancelled_reassignments: BTreeMap<usize, Vec<i32>>,
     /// The selected partitions that are moving already. The plan starts after that.
     pub moving_partitions: Vec<usize>,
+    /// The same in a repair, which does not wait for them.
+    pub background_partitions: Vec<usize>,
     /// The partitions that change.
     pub changed_partitions: Vec<usize>,
     /// Other partitions that are not led by their preferred leader.
@@ -172,6 +190,7 @@ impl RebalancePlan {
             selected[partition.topic]
                 && partition.leader >= 0
                 && (!partition.is_moving || is_continued)
+                && options.may_change(cluster, &partition.replicas)
         };
         (plan.replicas, plan.stuck_reasons) = balance_brokers(cluster, options, is_movable)?;
         plan.check_racks(cluster, options)?;
@@ -181,8 +200,10 @@ impl RebalancePlan {
             if !selected[partition.topic] {
                 continue;
             }
-            if partition.is_moving {
+            if partition.is_moving && options.repaired.is_empty() {
                 plan.moving_partitions.push(at);
+            } else if partition.is_moving {
+                plan.background_partitions.push(at);
             }
             if partition.replicas != plan.replicas[at] || plan.directories_of(at).next().is_some() {
                 plan.changed_partitions.push(at);
@@ -191,6 +212,11 @@ impl RebalancePlan {
             }
         }
         Ok(plan)
+    }
+
+    /// Whether the plan starts or cancels a move.
+    pub fn has_changes(&self) -> bool {
+        !self.changed_partitions.is_empty() || !self.cancelled_reassignments.is_empty()
     }
 
     /// Plans to cancel the reassignments that copy to a removed broker, or may wait forever for a stopped one.
@@ -238,7 +264,10 @@ impl RebalancePlan {
                 continue;
             }
 
-            let mut remaining = cluster.brokers.keys().filter(|id| !options.removed.contains(id));
+            // A replica in a worse rack is better than none. A later plan moves it, when the ejected broker works.
+            let is_remaining =
+                |id: &&i32| !options.removed.contains(id) && !cluster.is_ejected(**id);
+            let mut remaining = cluster.brokers.keys().filter(is_remaining);
             if let Some(id) = remaining.find(|id| !after.contains(&rack(id))) {
                 bail!(
                     "a replica of {} would move to a rack that has one already. {}",
@@ -266,7 +295,7 @@ impl RebalancePlan {
             }
         }
 
-        let brokers = cluster.brokers.iter();
+        let brokers = cluster.brokers.iter().filter(|(_, it)| it.ejection.is_none());
         for (id, broker) in
             brokers.filter(|(id, it)| it.directories.len() > 1 && options.is_target(**id))
         {
@@ -403,7 +432,8 @@ fn balance_brokers(
         used.clone().map(|(id, _)| cluster.usable_broker(*id)).collect();
     let receivers: Vec<NodeId> = used
         .filter(|(id, broker)| {
-            options.is_target(**id) && !broker.is_cordoned() && cluster.mark(**id).is_none()
+            let is_usable = !broker.is_cordoned() && broker.ejection.is_none();
+            options.is_target(**id) && is_usable && cluster.mark(**id).is_none()
         })
         .map(|(id, _)| NodeId(*id))
         .collect();

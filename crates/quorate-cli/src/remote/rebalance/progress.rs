@@ -1,15 +1,18 @@
 //! Prints how far a plan has got.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use super::plan::join_ids;
 use super::report::format_bytes;
+use super::stall::PendingCopies;
 use crate::output;
 
 /// The time between two lines about the progress.
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// After this time without progress, a line says so.
-const STALL_TIME: Duration = Duration::from_secs(20);
+pub const STALL_TIME: Duration = Duration::from_secs(20);
 
 /// How much has been copied.
 pub struct CopyProgress {
@@ -28,11 +31,12 @@ pub struct CopyProgress {
 }
 
 /// What the receivers of partitions have.
+#[derive(Default)]
 pub struct CopyState {
     /// The size of the new replicas.
     pub copied_bytes: u64,
-    /// Whether no replica is moving to another directory.
-    pub has_no_future_replicas: bool,
+    /// The brokers that moves are waiting for, also moves between their directories.
+    pub pending: BTreeMap<i32, PendingCopies>,
     /// A receiver with a failed log directory, which may be the one that a replica was copied to.
     pub broker_with_failed_disk: Option<i32>,
 }
@@ -86,16 +90,21 @@ impl CopyProgress {
         }
 
         let unchanged = self.last_progress_at.elapsed();
+        let brokers = if state.pending.is_empty() {
+            String::new()
+        } else {
+            format!(" on broker {}", join_ids(state.pending.keys()))
+        };
         if copied == self.total_bytes {
-            line += ", waiting until the new replicas are in sync";
+            line += &format!(", waiting until the replicas{brokers} are in sync");
         } else if unchanged >= STALL_TIME {
-            line += &format!(", nothing copied for {} s", unchanged.as_secs());
+            line += &format!(", nothing copied{brokers} for {} s", unchanged.as_secs());
             if let Some(id) = state.broker_with_failed_disk {
                 line += &format!(
                     ". Broker {id} has a failed log directory: replace the disk, or {}",
                     advice_to_remove(id)
                 );
-            } else if self.is_throttled {
+            } else if self.is_throttled && state.copied_bytes > 0 {
                 line += ". The limit may be lower than what producers write to these partitions: stop, and run the \
                          command again with a larger --throttle";
             }

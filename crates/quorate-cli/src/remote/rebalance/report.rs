@@ -7,7 +7,7 @@ use quorate::placement::rebalance::Measure;
 use serde::Serialize;
 
 use super::super::format_table;
-use super::cluster::{Broker, ClusterLayout};
+use super::cluster::{Broker, ClusterLayout, Ejection};
 use super::plan::{PlanOptions, ReassignmentFile, RebalancePlan, join_ids};
 use super::removal::RemainingReplicas;
 use super::throttle::ThrottleRates;
@@ -189,6 +189,12 @@ fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_
         notes
             .push(format!("{moving} partitions are being reassigned; the plan starts after that."));
     }
+    if !plan.background_partitions.is_empty() {
+        let moving = plan.background_partitions.len();
+        notes.push(format!(
+            "{moving} other partitions are being reassigned; the plan does not wait for them."
+        ));
+    }
     if !plan.without_preferred_leader.is_empty() {
         let count = plan.without_preferred_leader.len();
         notes.push(format!(
@@ -196,8 +202,20 @@ fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_
         ));
     }
 
+    for (id, broker) in &cluster.brokers {
+        notes.extend(broker.ejection.as_ref().map(|ejection| match ejection {
+            Ejection::NoResponse(error) => {
+                format!("Broker {id} gets no replicas until it responds: {error}.")
+            }
+            Ejection::NoProgress => format!(
+                "Broker {id} gets no replicas for now, because the moves to it have stalled."
+            ),
+        }));
+    }
+
     let mut note_brokers = |fits: fn(&Broker) -> bool, note: &str| {
-        let ids = join_ids(cluster.brokers.iter().filter(|(_, it)| fits(it)).map(|(id, _)| id));
+        let ids =
+            join_ids(cluster.responding_brokers().filter(|(_, it)| fits(it)).map(|(id, _)| id));
         notes.extend((!ids.is_empty()).then(|| format!("Brokers {ids}: {note}.")));
     };
     note_brokers(
@@ -217,7 +235,7 @@ fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_
         "DescribeLogDirs is not supported, so the sizes and the free space are not known",
     );
 
-    for id in cluster.brokers.keys().filter(|id| !options.removed.contains(id)) {
+    for (id, _) in cluster.responding_brokers().filter(|(id, _)| !options.removed.contains(id)) {
         let partitions = cluster.partitions.iter().filter(|partition| !partition.is_moving);
         let offline = partitions.filter(|partition| partition.is_offline(*id)).count();
         if offline > 0 {

@@ -1,5 +1,7 @@
 //! The decisions of the command, for clusters in memory.
 
+use std::time::Duration;
+
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber, UsableBroker,
 };
@@ -7,11 +9,14 @@ use quorate::protocol::messages::describe_configs::DescribeConfigsResourceResult
 use quorate::protocol::messages::describe_log_dirs::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
-use quorate::types::{NodeId, Rng};
+use quorate::types::{MonoTime, NodeId, Rng};
 use serde_json::json;
 
-use super::cluster::{Broker, LogDirectory, Partition, ReplicaLocation, VolumeSpace};
+use super::cluster::{Broker, Ejection, LogDirectory, Partition, ReplicaLocation, VolumeSpace};
+use super::continuous::plan_round;
+use super::decision::{Decider, DeciderConfig};
 use super::removal::{Obstacle, RemainingReplicas};
+use super::stall::Stalled;
 use super::*;
 
 const GB: u64 = 1_000_000_000;
@@ -509,5 +514,120 @@ fn a_topic_that_needs_all_brokers_does_not_stop_a_continuous_replacement() -> an
     let plan = RebalancePlan::new(&mut cluster_with(&[1, 2], &topics), &skipping)?;
     let on_3 = Vec::from_iter(plan.replicas.iter().map(|it| it.contains(&3)));
     assert_eq!((on_3, plan.stuck_reasons.len()), (vec![true, true, false, false], 1));
+    Ok(())
+}
+
+/// Broker 3 is dead, and has a replica of the four partitions of `a`. The brokers 4 and 5 are empty.
+fn cluster_with_dead_broker() -> ClusterLayout {
+    let topics = [("a", repeat(&[&[1, 3], &[2, 3]], 4)), ("b", repeat(&[&[1, 2], &[2, 1]], 8))];
+    cluster_with(&[1, 2, 4, 5], &topics)
+}
+
+fn set_silent(cluster: &mut ClusterLayout, id: i32) {
+    let rack = broker(cluster, id).rack.take();
+    *broker(cluster, id) = Broker { rack, ..Default::default() };
+    cluster.partitions.iter_mut().for_each(|it| it.locations.retain(|it| it.broker != id));
+    cluster.eject(id, Ejection::NoResponse("timeout".into()));
+}
+
+/// The plan of `--continuous` after the moves of these partitions to these brokers have stalled.
+fn continuous_plan(
+    cluster: &mut ClusterLayout,
+    dead: &[i32],
+    (brokers, partitions): (&[i32], &[&str]),
+) -> anyhow::Result<RebalancePlan> {
+    let (interval, replace_after) = (Duration::ZERO, Duration::ZERO);
+    let mut decider = Decider::new(DeciderConfig { interval, replace_after, down_brokers_max: 1 });
+    let stalled = Stalled {
+        description: String::new(),
+        ejected_brokers: brokers.iter().copied().collect(),
+        partitions: partitions.iter().map(ToString::to_string).collect(),
+    };
+    decider.on_stall(MonoTime::ZERO, &stalled);
+
+    let options = PlanOptions { skips_stuck_partitions: true, ..options(dead, &[]) };
+    plan_round(cluster, &options, &dead.iter().copied().collect(), &decider)
+}
+
+const NO_STALL: (&[i32], &[&str]) = (&[], &[]);
+
+fn count_on(plan: &RebalancePlan, id: i32) -> usize {
+    plan.replicas.iter().filter(|replicas| replicas.contains(&id)).count()
+}
+
+#[test]
+fn a_repair_comes_before_other_moves_and_waits_for_none() -> anyhow::Result<()> {
+    let mut cluster = cluster_with_dead_broker();
+    start_move(&mut cluster.partitions[4], 2, 5);
+    let plan = continuous_plan(&mut cluster, &[3], NO_STALL)?;
+    assert_eq!((count_on(&plan, 3), plan.changed_partitions), (0, vec![0, 1, 2, 3]));
+    assert_eq!((plan.moving_partitions, plan.background_partitions), (vec![], vec![4]));
+    Ok(())
+}
+
+#[test]
+fn a_repair_in_progress_is_awaited_so_that_its_stall_is_noticed() -> anyhow::Result<()> {
+    let mut cluster = cluster_with_dead_broker();
+    cluster.partitions[..4].iter_mut().for_each(|partition| start_move(partition, 3, 5));
+    assert_eq!(continuous_plan(&mut cluster, &[3], NO_STALL)?.moving_partitions, [0, 1, 2, 3]);
+    Ok(())
+}
+
+#[test]
+fn a_repair_avoids_silent_and_stalled_brokers_and_names_them() -> anyhow::Result<()> {
+    let mut cluster = cluster_with_dead_broker();
+    set_silent(&mut cluster, 4);
+    let plan = continuous_plan(&mut cluster, &[3], (&[5], &[]))?;
+    assert_eq!([3, 4, 5].map(|id| count_on(&plan, id)), [0; 3]);
+
+    let text = report::plan_text(&cluster, &plan, &options(&[3], &[]));
+    assert!(text.contains("Broker 4 gets no replicas until it responds: timeout."), "{text}");
+    assert!(text.contains("Broker 5 gets no replicas for now"), "{text}");
+    assert!(!text.contains("this user may not"), "{text}");
+    Ok(())
+}
+
+#[test]
+fn partitions_that_have_stalled_or_have_a_silent_leader_come_last() -> anyhow::Result<()> {
+    let mut cluster = cluster_with_dead_broker();
+    set_silent(&mut cluster, 1);
+    let plan = continuous_plan(&mut cluster, &[3], (&[], &["a-1"]))?;
+    assert_eq!(plan.changed_partitions, [3, 0, 2, 1]);
+    Ok(())
+}
+
+#[test]
+fn a_repair_uses_another_rack_until_the_ejected_broker_works() -> anyhow::Result<()> {
+    let with_racks = |replicas: Vec<Vec<i32>>| {
+        let mut cluster = cluster_with(&[1, 2, 4], &[("a", replicas)]);
+        set_racks(&mut cluster, "aab");
+        cluster
+    };
+    let repair = continuous_plan(&mut with_racks(vec![vec![1, 3]]), &[3], (&[4], &[]))?;
+    assert_eq!(repair.replicas, [[1, 2]]);
+    assert_eq!(count_on(&continuous_plan(&mut with_racks(repair.replicas), &[], NO_STALL)?, 4), 1);
+    Ok(())
+}
+
+#[test]
+fn a_partition_that_only_an_ejected_broker_could_take_is_named() -> anyhow::Result<()> {
+    let mut cluster =
+        cluster_with(&[1, 2, 4], &[("a", vec![vec![1, 2, 3]]), ("b", vec![vec![1]; 4])]);
+    let plan = continuous_plan(&mut cluster, &[3], (&[4], &[]))?;
+    assert!(
+        plan.stuck_reasons[0].contains("a-0. Broker 4 could take it, but does not respond or copy")
+    );
+    assert!(count_on(&plan, 2) > 1, "the other partitions are balanced");
+    Ok(())
+}
+
+#[test]
+fn a_new_broker_is_filled_beside_an_ejected_one_which_gains_no_leader() -> anyhow::Result<()> {
+    let topics = [("a", repeat(&[&[1, 3]], 4)), ("b", repeat(&[&[1, 2]], 8))];
+    let mut cluster = cluster_with(&[1, 2, 3, 4], &topics);
+    set_silent(&mut cluster, 3);
+    let plan = continuous_plan(&mut cluster, &[], NO_STALL)?;
+    assert!(count_on(&plan, 4) >= 6 && plan.replicas.iter().all(|replicas| replicas[0] != 3));
+    assert!(!report::plan_text(&cluster, &plan, &options(&[], &[])).contains("offline"));
     Ok(())
 }

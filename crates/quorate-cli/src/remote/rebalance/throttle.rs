@@ -134,7 +134,9 @@ impl<'a> ReplicationThrottle<'a> {
             changes.insert(topic, changed);
         }
         throttle.write_lists(changes, AlterMode::Validate)?;
-        cluster.brokers.keys().try_for_each(|id| throttle.write_rates(*id, AlterMode::Validate))?;
+        cluster
+            .responding_brokers()
+            .try_for_each(|(id, _)| throttle.write_rates(*id, AlterMode::Validate))?;
         Ok(throttle)
     }
 
@@ -142,9 +144,11 @@ impl<'a> ReplicationThrottle<'a> {
         self.rate
     }
 
-    /// Sets the rates of all brokers.
+    /// Sets the rates of all brokers that respond. A copy from another one is limited by its receiver.
     pub fn set_rates(&self) -> anyhow::Result<()> {
-        self.cluster.brokers.keys().try_for_each(|id| self.write_rates(*id, AlterMode::Apply))
+        self.cluster
+            .responding_brokers()
+            .try_for_each(|(id, _)| self.write_rates(*id, AlterMode::Apply))
     }
 
     /// Limits these replicas instead of the previous ones.
@@ -176,7 +180,7 @@ impl<'a> ReplicationThrottle<'a> {
                 "another tool limits the replication of {topic} now, so the limits of the brokers stay"
             ));
         }
-        for id in self.cluster.brokers.keys() {
+        for (id, _) in self.cluster.responding_brokers() {
             result = result.and(self.remove_rates(*id, new_topic.is_some()));
         }
         result
@@ -248,7 +252,7 @@ impl AlterMode {
 /// Refuses to replace the rates of others, and prints the commands that remove them.
 fn check_no_foreign_rates(client: &ClientArgs, cluster: &ClusterLayout) -> anyhow::Result<()> {
     let mut commands = Vec::new();
-    for (id, broker) in &cluster.brokers {
+    for (id, broker) in cluster.responding_brokers() {
         let Some(rates) = broker.throttle_rates else {
             bail!("--throttle needs the permission DescribeConfigs on the cluster");
         };
