@@ -31,7 +31,8 @@ def request_line(store, verb, key, value):
     hashed = 0
     for byte in key.encode():
         hashed = (hashed * 31 + byte) % 2**32
-    return f"{verb} {store.name} {hashed % store.shard_count} {key} {value}\n"
+    shard = f"{hashed % store.shard_count}/{store.shard_count}/{store.topic_id}"
+    return f"{verb} {store.name} {shard} {key} {value}\n"
 
 
 class Clients:
@@ -49,7 +50,10 @@ class Clients:
         self._began_ns = time.monotonic_ns()
 
     def send(self, verb, key, worker, seconds=ATTEMPT_SECONDS, store=None):
-        """Sends a request, and returns a function that waits for the response and returns the recorded attempt."""
+        """Sends a request, and returns a function that waits for the response and returns the recorded attempt.
+
+        `store` replaces what these clients know, for a router that is out of date.
+        """
         value = str(next(self._values)) if verb == "PUT" else ""
         start_ns = self._now_ns()
         try:

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import shutil
 from collections import namedtuple
 
@@ -16,7 +17,7 @@ CONTROLLERS = (1, 2, 3)
 WAIT_SECONDS = 90
 
 # What a router knows of a store.
-Store = namedtuple("Store", "name shard_count")
+Store = namedtuple("Store", "name shard_count topic_id")
 
 
 class StoreCluster:
@@ -93,8 +94,13 @@ class StoreCluster:
         return wait_for_value(attempt, lambda result: result[0] == 0, WAIT_SECONDS, f"success of {words}")[1].strip()
 
     def create_store(self, name, shard_count):
+        """Creates a store, and returns what the routes say about it."""
         self.command("create", name, shard_count)
-        return Store(name, shard_count)
+
+        find = lambda: re.search(rf"^{name} \d+/(\d+)/(\S+) ", self.command("routes"), re.MULTILINE)
+        route = wait_until(find, WAIT_SECONDS, f"route of {name}")
+        check(int(route[1]) == shard_count, route[0])
+        return Store(name, shard_count, route[2])
 
     def check_all_run(self):
         for server in [*self.workers.values(), *self.controllers.values()]:

@@ -1,13 +1,14 @@
 """The example `sharded_store` under faults, judged by Porcupine, a checker that is not ours."""
 
 import collections
+import itertools
 import random
 import time
 
 from harness.steps import check, step
 from linearizability import porcupine
 from linearizability.clients import Attempt, Clients
-from linearizability.cluster import StoreCluster
+from linearizability.cluster import WAIT_SECONDS, StoreCluster
 from linearizability.faults import Faults
 
 WORKERS = 3
@@ -71,6 +72,27 @@ class LinearizabilitySuite:
         check(output.startswith("Illegal ") and view.exists(), f"{output}: {clients.history[-3:]}")
         return output
 
+    @step("no write is lost through a router that has missed the deletion and creation of its store", needs=["start"])
+    def outdated_router(self):
+        self.add_workers()
+        store = self.cluster.create_store("orders", 2)
+
+        # Another number of shards, and then only another topic id.
+        for shard_count in (3, 3):
+            self.cluster.command("delete", "orders")
+            outdated, store = store, self.cluster.create_store("orders", shard_count)
+
+            clients, attempts = Clients(self.cluster, store, KEYS), []
+            for key in KEYS:
+                clients.write(key)
+                for verb, worker in itertools.product(["GET", "PUT"], self.cluster.workers):
+                    attempts.append(clients.send(verb, key, worker, WAIT_SECONDS, store=outdated)())
+                clients.read_with_router(key)
+
+            porcupine.check_linearizable(clients.history, "outdated-router")
+            check(all(attempt.outcome == "refused" for attempt in attempts), attempts)
+        self.cluster.command("delete", "orders")
+
     @step("the history under kills, pauses, partitions and rolling replacements is linearizable", needs=["start"])
     def faults(self):
         self.add_workers()
@@ -103,7 +125,7 @@ class LinearizabilitySuite:
 
     def add_workers(self):
         while len(self.cluster.workers) < WORKERS:
-            self.cluster.add_worker()
+            self.cluster.wait_for_worker(self.cluster.add_worker())
 
     def inject_faults(self, rng):
         """Injects each fault once, in random order, and more until the time is over; returns their number."""
