@@ -16,7 +16,6 @@ use clap::{Parser, Subcommand};
 use quorate::manager::{
     ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, TopicSpec, Tx,
 };
-use quorate::placement::LabelPlacer;
 use quorate::shards::{
     CloseReason, Grant, OpenShard, Route, Routes, ShardError, ShardInfo, ShardOwner, WorkerHandle,
     WorkerSpec,
@@ -75,7 +74,7 @@ fn create_store(tx: &mut Tx<'_>, name: &str, shards: i32) -> Result<(), ApiError
     }
 
     // A name can be used again, so the files have the id too.
-    let id = tx.create_topic(&TopicSpec::single_owner(name, shards), &LabelPlacer)?;
+    let id = tx.create_topic(&TopicSpec::single_owner(name, shards))?;
     tx.put_for_topic(FILE_PREFIXES, id, &name.to_owned(), &format!("{name:.100}-{id}"))
 }
 

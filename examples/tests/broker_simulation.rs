@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use quorate::broker::replicas::conformance::check_replica_storage;
 use quorate::manager::{ApiError, Manager, Plugins, Table, TopicSpec, Tx};
 use quorate::metadata::MetadataImage;
-use quorate::placement::StripedPlacer;
 use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::CreatableTopic;
 use quorate::storage::vfs::{Crash, MemVfs, replace_file};
@@ -77,7 +76,7 @@ impl Manager for Toggle {
         if tx.get(SCHEMAS, &name)?.is_some() {
             return tx.delete_topic(&name);
         }
-        let topic = tx.create_topic(&TopicSpec::new(&name, 1, 2), &StripedPlacer)?;
+        let topic = tx.create_topic(&TopicSpec::new(&name, 1, 2))?;
         tx.put_for_topic(SCHEMAS, topic, &name, &"schema".to_owned())
     }
 }

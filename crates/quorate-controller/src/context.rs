@@ -53,7 +53,7 @@ pub trait ControllerContext: CommandHandler {
         TopicRules::from_image(Self::image(state), topic)
     }
 
-    /// The placer that chooses the next worker of a shard.
+    /// The placer that chooses the first and all later workers of a shard.
     ///
     /// A cluster has single-owner topics only if it has finalized the feature for tables. Its controller must then run
     /// [`run_shard_maintenance`](crate::cluster::ClusterControlManager::run_shard_maintenance) as a periodic

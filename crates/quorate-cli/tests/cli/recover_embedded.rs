@@ -38,7 +38,7 @@ impl Manager for Collections {
         if tx.get(SCHEMAS, &name)?.is_some() {
             return Ok(());
         }
-        let topic = tx.create_topic(&TopicSpec::new(&name, 1, 1), &LowestId)?;
+        let topic = tx.create_topic(&TopicSpec::new(&name, 1, 1))?;
         tx.put_for_topic(SCHEMAS, topic, &name, &"schema".to_owned())
     }
 }

@@ -66,7 +66,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 };
                 let (name, configs) = (&request.name, BTreeMap::new());
                 if added.is_single_owner {
-                    self.place_new_shards(proposal, placer, name, &configs, spec)?
+                    self.place_new_shards(proposal, name, &configs, spec)?
                 } else {
                     self.place_partitions(proposal, placer, name, &configs, spec)?
                 }

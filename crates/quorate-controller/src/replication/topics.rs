@@ -76,6 +76,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Chooses the replicas of a new topic, and pushes no records. A controller can then apply its
     /// policies and quotas, before it calls [`write_topic`](Self::write_topic).
     ///
+    /// `placer` chooses replicas. The owners of shards are always chosen by [`ControllerContext::placer`].
+    ///
     /// It does not look for similar names; [`check_new_topic_name`] does.
     ///
     /// # Errors
@@ -95,7 +97,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let partitions = if is_single_owner {
             check_single_owner_topic(proposal.image(), topic)?;
             let spec = PlacementSpec { replication_factor: 1, ..self.placement_spec(topic)? };
-            self.place_new_shards(proposal, placer, &topic.name, &configs, spec)?
+            self.place_new_shards(proposal, &topic.name, &configs, spec)?
         } else if topic.assignments.is_empty() {
             let spec = self.placement_spec(topic)?;
             self.place_partitions(proposal, placer, &topic.name, &configs, spec)?

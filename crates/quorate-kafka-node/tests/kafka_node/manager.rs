@@ -12,7 +12,6 @@ use quorate_kafka::manager::*;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::PartitionId;
 use quorate_node::events::NodeEvent;
-use quorate_placement::StripedPlacer;
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, CallManagerRequest, Response};
 use quorate_sim::kafka::SourceDisk;
 use quorate_types::{NodeId, Offset};
@@ -35,17 +34,14 @@ impl Manager for Search {
             "report" => *tx.leader_state::<usize>() += 1,
             "create" if tx.get(SCHEMAS, &name)?.is_some() => {}
             "create" => {
-                let topic = tx.create_topic(&TopicSpec::new(&name, 1, 3), &StripedPlacer)?;
+                let topic = tx.create_topic(&TopicSpec::new(&name, 1, 3))?;
                 tx.put_for_topic(SCHEMAS, topic, &name, &"schema".to_owned())?;
             }
             // Only the log knows that these exceed the size of a batch.
             "exceed" => {
                 for number in 0..300 {
                     let topic = TopicSpec::new(format!("{name}-{number}"), 1, 1);
-                    tx.create_topic(
-                        &topic.with_config(NOTE.name, "x".repeat(30_000)),
-                        &StripedPlacer,
-                    )?;
+                    tx.create_topic(&topic.with_config(NOTE.name, "x".repeat(30_000)))?;
                 }
             }
             "note" => tx.put(SCHEMAS, &name, &"note".to_owned())?,

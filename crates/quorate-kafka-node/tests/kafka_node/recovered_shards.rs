@@ -9,7 +9,6 @@ use quorate_kafka_node::recovery::recovered_snapshot;
 use quorate_metadata::directory::StoredMetadata;
 use quorate_metadata::{MetadataImage, MetadataStateMachine};
 use quorate_node::recovery::{RecoveryPlan, SourceSummary, write_directory};
-use quorate_placement::StripedPlacer;
 use quorate_protocol::records::{PartitionRecord, VersionedRecord};
 use quorate_sim::kafka::SourceDisk;
 use quorate_storage::MetaProperties;
@@ -33,8 +32,8 @@ impl Manager for Shards {
     fn handle(&self, tx: &mut Tx<'_>, count: i32) -> Result<(), ApiError> {
         match tx.image().topics().by_name("t") {
             _ if count == 0 => Ok(()),
-            Some(_) => tx.add_partitions("t", count, &StripedPlacer),
-            None => tx.create_topic(&TopicSpec::single_owner("t", count), &StripedPlacer).map(drop),
+            Some(_) => tx.add_partitions("t", count),
+            None => tx.create_topic(&TopicSpec::single_owner("t", count)).map(drop),
         }
     }
 }

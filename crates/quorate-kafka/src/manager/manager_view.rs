@@ -55,7 +55,7 @@ impl<'a> ManagerView<'a> {
             for record in &self.proposal.records()[start..] {
                 // The proposal has accepted the record, so it fails here only if it is about a hidden topic.
                 let _ = MetadataStateMachine::apply(copy, record, offset);
-                offset = offset + 1;
+                offset += 1;
             }
             copy.remove_topics_being_deleted();
         }

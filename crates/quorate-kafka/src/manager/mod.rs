@@ -6,7 +6,6 @@
 //!
 //! ```
 //! use quorate_kafka::manager::{ApiError, Manager, ManagerHarness, Table, TopicSpec, Tx};
-//! use quorate_placement::StripedPlacer;
 //!
 //! const SCHEMAS: Table<String, String> = Table::new("schemas");
 //!
@@ -24,7 +23,7 @@
 //!         }
 //!
 //!         // The topic and its schema are committed together, and deleted together.
-//!         let topic = tx.create_topic(&TopicSpec::new(&name, 8, 3), &StripedPlacer)?;
+//!         let topic = tx.create_topic(&TopicSpec::new(&name, 8, 3))?;
 //!         tx.put_for_topic(SCHEMAS, topic, &name, &schema)
 //!     }
 //! }

@@ -12,7 +12,6 @@ use quorate_metadata::balancing::{
 };
 use quorate_metadata::shards::{RESERVED_TABLE_PREFIX, SINGLE_OWNER_CONFIG};
 use quorate_metadata::{ConfigResource, MetadataImage, Table, Topic};
-use quorate_placement::ReplicaPlacer;
 use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
@@ -49,8 +48,7 @@ impl TopicSpec {
 
     /// A topic with that many shards, each of which one worker owns at a time.
     ///
-    /// It can be created while no worker runs. The placer of [`Tx::create_topic`] chooses the first owners, and that of
-    /// the [plugins](crate::Plugins::with_placer) all later ones.
+    /// It can be created while no worker runs. The controller's [placer](crate::Plugins::with_placer) chooses all owners.
     pub fn single_owner(name: impl Into<String>, shards: i32) -> TopicSpec {
         TopicSpec::new(name, shards, 1).with_config(SINGLE_OWNER_CONFIG, "true")
     }
@@ -251,21 +249,17 @@ impl Tx<'_> {
 /// Topics. Configurations are validated, and policies apply, as for Kafka's requests. The client's ACLs on topics and
 /// its mutation quota do not apply.
 impl Tx<'_> {
-    /// Creates a topic whose replicas `placer` chooses, and returns its id.
+    /// Creates a topic whose replicas or owners the controller's [placer](crate::Plugins::with_placer) chooses, and returns its id.
     ///
     /// # Errors
     /// `TOPIC_ALREADY_EXISTS` if the name is taken, and `INVALID_REPLICATION_FACTOR` if there are too few brokers.
     /// `REASSIGNMENT_IN_PROGRESS` while workers still delete an earlier topic of that name.
     /// Also if the name, a number, a configuration or the placer's result is invalid, or a policy rejects the topic.
-    pub fn create_topic(
-        &mut self,
-        topic: &TopicSpec,
-        placer: &dyn ReplicaPlacer,
-    ) -> Result<TopicId, ApiError> {
+    pub fn create_topic(&mut self, topic: &TopicSpec) -> Result<TopicId, ApiError> {
         check_new_topic_name(self.image_with_deleted_topics(), &topic.0.name)?;
 
         self.view.change(|proposal| {
-            let (plan, _) = topics::plan_topic(self.controller, proposal, &topic.0, placer)?;
+            let (plan, _) = topics::plan_topic(self.controller, proposal, &topic.0)?;
             let written = self.controller.replication().write_topic(proposal, plan);
             written.map_err(|halt| to_api_error(halt.into()))
         })
@@ -275,12 +269,7 @@ impl Tx<'_> {
     ///
     /// # Errors
     /// If the topic does not exist or has more, there are too few brokers, or the placer's result is invalid.
-    pub fn add_partitions(
-        &mut self,
-        topic: &str,
-        total: i32,
-        placer: &dyn ReplicaPlacer,
-    ) -> Result<(), ApiError> {
+    pub fn add_partitions(&mut self, topic: &str, total: i32) -> Result<(), ApiError> {
         if usize::try_from(total) == Ok(self.topic(topic)?.partition_count()) {
             return Ok(());
         }
@@ -292,6 +281,7 @@ impl Tx<'_> {
             ..Default::default()
         };
         let replication = self.controller.replication();
+        let placer = self.controller.config().plugins.placer();
         self.view
             .change(|proposal| replication.create_partitions(proposal, &request, placer))
             .map_err(to_api_error)

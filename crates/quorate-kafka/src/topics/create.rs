@@ -22,7 +22,6 @@ use quorate_controller::{ApiError, ItemError};
 use quorate_engine::EarlyReturn;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{AclOperation, ConfigResource};
-use quorate_placement::ReplicaPlacer;
 use quorate_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
     CreateTopicsResponse,
@@ -152,8 +151,7 @@ fn create_topic(
     topic: &CreatableTopic,
     quota: &mut ControllerMutationQuota,
 ) -> Result<CreatableTopicResult, ItemError> {
-    let placer = &*controller.config().plugins.placer;
-    let (plan, config) = plan_topic(controller, proposal, topic, placer)?;
+    let (plan, config) = plan_topic(controller, proposal, topic)?;
     let (partitions, factor) = (plan.partition_count(), plan.replication_factor());
 
     // The quota comes last, so that a topic that is rejected costs no tokens.
@@ -176,7 +174,6 @@ pub(crate) fn plan_topic(
     controller: &KafkaController,
     proposal: &mut Proposal<'_>,
     topic: &CreatableTopic,
-    placer: &dyn ReplicaPlacer,
 ) -> Result<(TopicPlan, BTreeMap<String, String>), ApiError> {
     let config = new_topic_configs(topic)?;
     if config.contains_key(SINGLE_OWNER_CONFIG) {
@@ -184,6 +181,7 @@ pub(crate) fn plan_topic(
     }
     validate_topic_config(controller, proposal, &topic.name, &config)?;
 
+    let placer = controller.config().plugins.placer();
     let plan = controller.replication().plan_topic(proposal, topic, placer)?;
     check_create_topic_policy(controller, topic, &config, &plan)?;
     Ok((plan, config))

@@ -37,7 +37,7 @@ impl Manager for Operator {
     fn handle(&self, tx: &mut Tx<'_>, request: Request) -> Result<(), ApiError> {
         match request {
             Request::Create(name, shards) => {
-                tx.create_topic(&TopicSpec::single_owner(name, shards), &LabelPlacer).map(|_| ())
+                tx.create_topic(&TopicSpec::single_owner(name, shards)).map(|_| ())
             }
             Request::SetPool(pool) => {
                 tx.set_topic_config("t", LabelPlacer::POOL_CONFIG, Some(&pool))

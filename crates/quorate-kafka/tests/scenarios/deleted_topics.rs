@@ -7,7 +7,6 @@ use quorate_controller::records::feature_level_record;
 use quorate_kafka::manager::{ApiError, ErrorCode, Manager, ManagerHarness, Table, TopicSpec, Tx};
 use quorate_metadata::Features;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
-use quorate_placement::StripedPlacer;
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_types::{NodeId, TopicId, Uuid};
 
@@ -33,22 +32,22 @@ impl Manager for Search {
             "create by topic" if tx.image().topics().by_name("t").is_some() => Ok(()),
             "create by phase" if tx.image().shard_phase("t", 0).is_some() => Ok(()),
             _ if request.starts_with("create") => {
-                let topic = tx.create_topic(&TopicSpec::single_owner("t", 2), &StripedPlacer)?;
+                let topic = tx.create_topic(&TopicSpec::single_owner("t", 2))?;
                 tx.put_for_topic(SCHEMAS, topic, "t", &schema)
             }
 
             "delete" => tx.delete_topic("t"),
             "remove entry" => tx.remove(SCHEMAS, "t"),
-            "keep shards" => tx.add_partitions("t", 2, &StripedPlacer),
-            "add shards" => tx.add_partitions("t", 3, &StripedPlacer),
+            "keep shards" => tx.add_partitions("t", 2),
+            "add shards" => tx.add_partitions("t", 3),
             "configure" => tx.set_topic_config("t", "retention.ms", Some("1")),
             "move" => tx.move_shard("t", 0, NodeId(1)),
 
             "change others" => {
                 assert!(tx.image().topics().is_empty());
-                let other = tx.create_topic(&TopicSpec::single_owner("u", 1), &StripedPlacer)?;
+                let other = tx.create_topic(&TopicSpec::single_owner("u", 1))?;
                 tx.put_for_topic(SCHEMAS, other, "u", &schema)?;
-                tx.add_partitions("u", 4, &StripedPlacer)?;
+                tx.add_partitions("u", 4)?;
                 assert_eq!(tx.image().topics().by_name("u").unwrap().partition_count(), 4);
                 assert_eq!(SCHEMAS.iter(tx.image()).count(), 1);
 

@@ -65,7 +65,10 @@ fn script(
 fn harness(
     body: impl Fn(&mut Tx<'_>, &str) -> Result<String, ApiError> + Send + Sync + 'static,
 ) -> ManagerHarness<Script> {
-    let plugins = Plugins::default().with_manager(script(body)).with_topic_config(HOME);
+    let plugins = Plugins::default()
+        .with_placer(PlacerByName)
+        .with_manager(script(body))
+        .with_topic_config(HOME);
     ManagerHarness::with_plugins(plugins, 3)
 }
 
@@ -75,7 +78,7 @@ fn call(cluster: &mut ManagerHarness<Script>, request: &str) -> Result<String, A
 
 /// Creates a topic with a note.
 fn create(tx: &mut Tx<'_>, name: &str) -> Result<String, ApiError> {
-    let topic = tx.create_topic(&TopicSpec::new(name, 2, 3), &StripedPlacer)?;
+    let topic = tx.create_topic(&TopicSpec::new(name, 2, 3))?;
     tx.put_for_topic(NOTES, topic, name, &"new".to_owned())?;
     Ok(String::new())
 }
@@ -86,22 +89,25 @@ fn replicas(cluster: &ManagerHarness<Script>, topic: &str) -> Vec<Vec<i32>> {
 }
 
 /// Puts each partition on the broker that a closure chooses.
-struct PlaceOn<F>(F);
+/// Makes the mistake that the name of a topic asks for, and places the topics `default` and `own` on their home.
+struct PlacerByName;
 
-impl<F: Fn(&dyn TopicDescriber) -> i32 + Send + Sync> ReplicaPlacer for PlaceOn<F> {
+impl ReplicaPlacer for PlacerByName {
     fn place(
         &self,
-        _: &mut Rng,
+        rng: &mut Rng,
         topic: &dyn TopicDescriber,
         spec: PlacementSpec,
-        _: &[UsableBroker],
+        brokers: &[UsableBroker],
     ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
-        Ok(vec![vec![NodeId(self.0(topic))]; spec.partitions as usize])
+        let broker = match topic.name() {
+            "panics" => panic!("a bug in the placer"),
+            "misplaced" => 9,
+            "default" | "own" => home(topic),
+            _ => return StripedPlacer.place(rng, topic, spec, brokers),
+        };
+        Ok(vec![vec![NodeId(broker)]; spec.partitions as usize])
     }
-}
-
-fn place_on(choose: impl Fn(&dyn TopicDescriber) -> i32 + Send + Sync) -> impl ReplicaPlacer {
-    PlaceOn(choose)
 }
 
 fn home(topic: &dyn TopicDescriber) -> i32 {
@@ -132,14 +138,13 @@ fn a_request_sees_its_own_changes_and_entries_go_with_their_topic() {
 fn every_mistake_costs_one_request_and_changes_nothing() {
     let mut cluster = harness(|tx, request| {
         create(tx, request)?;
-        let topic = TopicSpec::new("second", 1, 1);
         let text = "x".repeat(PAYLOAD_BYTES_MAX - 2);
         match request {
             "error" => return Err(ErrorCode::InvalidRecord.into()),
             "no-code" => return Err(ErrorCode::None.into()),
             "panic" => panic!("a bug in the manager"),
-            "placer" => drop(tx.create_topic(&topic, &place_on(|_| panic!("a bug in the placer")))),
-            "placement" => drop(tx.create_topic(&topic, &place_on(|_| 9))?),
+            "placer" => drop(tx.create_topic(&TopicSpec::new("panics", 1, 1))),
+            "placement" => drop(tx.create_topic(&TopicSpec::new("misplaced", 1, 1))?),
             "owner" => tx.put_for_topic(NOTES, TopicId(fixed_uuid(1, 1)), "a", &String::new())?,
             "entry" => tx.put(NOTES, "a", &text.repeat(2))?,
             "response" => return Ok(text + "x"),
@@ -316,18 +321,19 @@ fn the_manager_knows_the_principal_and_the_time() {
 }
 
 #[test]
-fn each_call_has_its_placer_which_sees_the_users_configurations() {
+fn the_placer_sees_the_users_configurations() {
     let mut cluster = harness(|tx, _| {
-        tx.create_topic(&TopicSpec::new("default", 1, 1), &place_on(home))?;
-        tx.create_topic(&TopicSpec::new("own", 1, 1).with_config(HOME.name, "3"), &place_on(home))?;
-        tx.add_partitions("own", 2, &place_on(|_| 1))?;
+        tx.create_topic(&TopicSpec::new("default", 1, 1))?;
+        tx.create_topic(&TopicSpec::new("own", 1, 1).with_config(HOME.name, "3"))?;
+        tx.set_topic_config("own", HOME.name, Some("1"))?;
+        tx.add_partitions("own", 2)?;
         tx.set_topic_config("own", HOME.name, Some("2"))?;
-        tx.add_partitions("own", 3, &place_on(home))?;
+        tx.add_partitions("own", 3)?;
         tx.reassign("default", 0, &[NodeId(1)])?;
 
         let invalid = TopicSpec::new("invalid", 1, 1).with_config(HOME.name, "0");
         for refused in [
-            tx.create_topic(&invalid, &StripedPlacer).map(drop),
+            tx.create_topic(&invalid).map(drop),
             tx.set_topic_config("own", HOME.name, Some("0")),
             tx.set_topic_config("own", "index.unknown", Some("1")),
         ] {
@@ -391,7 +397,7 @@ fn a_tick_that_reconciles_writes_each_change_once() {
         if request != "tick" {
             return create(tx, request);
         }
-        tx.add_partitions("books", 5, &StripedPlacer)?;
+        tx.add_partitions("books", 5)?;
         tx.set_topic_config("books", "min.insync.replicas", Some("2"))?;
         tx.put(NOTES, "books", &"new".to_owned())?;
         tx.remove(NOTES, "missing")?;
@@ -419,11 +425,11 @@ fn a_failing_tick_writes_nothing_backs_off_and_does_not_stop_fencing() {
             }
 
             left.fetch_sub(1, Ordering::Relaxed);
-            tx.create_topic(&TopicSpec::new("a", 1, 1), &StripedPlacer)?;
+            tx.create_topic(&TopicSpec::new("a", 1, 1))?;
             match mistake {
                 "error" => Err(ErrorCode::InvalidRecord.into()),
                 "panic" => panic!("a bug in the tick"),
-                _ => tx.add_partitions("a", 21, &StripedPlacer).map(|()| String::new()),
+                _ => tx.add_partitions("a", 21).map(|()| String::new()),
             }
         });
         let mut limits = quorate_engine::EngineConfig::default();

@@ -59,7 +59,7 @@ impl Manager for Creator {
         if tx.get(CREATORS, &name)?.is_some() {
             return Ok(());
         }
-        let topic = tx.create_topic(&TopicSpec::new(&name, 1, 1), &HighestIds)?;
+        let topic = tx.create_topic(&TopicSpec::new(&name, 1, 1))?;
         let creator = tx.principal().unwrap().name.clone();
         tx.put_for_topic(CREATORS, topic, &name, &creator)
     }

@@ -110,7 +110,8 @@ async fn addresses_of_two_clusters_are_refused_with_an_error_that_names_both() {
     ];
     let names = ["ours", "theirs", &ours.address, &theirs.address];
     let wrong = errors.iter().filter(|(_, error)| !names.iter().all(|it| error.contains(it)));
-    assert_eq!(Vec::from_iter(wrong), [&("", String::new()); 0]);
+    let wrong = Vec::from_iter(wrong);
+    assert!(wrong.is_empty(), "{wrong:?}");
     assert!(!ours.has_topic("t") && !theirs.has_topic("t") && !directory.join("broker").exists());
 }
 

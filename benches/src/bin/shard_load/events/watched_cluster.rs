@@ -309,5 +309,5 @@ impl WatchedCluster {
 }
 
 fn is_quarantined(image: &MetadataImage, shard: PartitionId) -> bool {
-    image.shard_failure(shard).is_some_and(|it| it.is_set_aside)
+    image.shard_failure(shard).is_some_and(|it| it.is_quarantined())
 }

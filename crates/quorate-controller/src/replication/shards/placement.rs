@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_engine::Proposal;
 use quorate_metadata::PartitionId;
-use quorate_placement::{PlacementSpec, ReplicaPlacer};
+use quorate_placement::PlacementSpec;
 use quorate_types::{ErrorCode, Rng};
 
 use super::candidates::{
@@ -43,7 +43,6 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     pub(in crate::replication) fn place_new_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
-        placer: &dyn ReplicaPlacer,
         topic: &str,
         new_configs: &BTreeMap<String, String>,
         spec: PlacementSpec,
@@ -62,6 +61,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         }
 
         let (rng, state) = proposal.rng_and_state();
+        let placer = self.controller.placer();
         let described = TopicToPlace::new(self.controller, state, topic, new_configs);
         let first =
             ShardToPlace { placer, topic: &described, index: spec.start_partition, failed_on: &[] };
