@@ -89,7 +89,7 @@ fn replicas(cluster: &ManagerHarness<Script>, topic: &str) -> Vec<Vec<i32>> {
 }
 
 /// Puts each partition on the broker that a closure chooses.
-/// Makes the mistake that the name of a topic asks for, and places the topics `default` and `own` on their home.
+/// Makes the mistake that the name of a topic asks for, and places the topics `default`, `own` and `t` on their home.
 struct PlacerByName;
 
 impl ReplicaPlacer for PlacerByName {
@@ -103,7 +103,7 @@ impl ReplicaPlacer for PlacerByName {
         let broker = match topic.name() {
             "panics" => panic!("a bug in the placer"),
             "misplaced" => 9,
-            "default" | "own" => home(topic),
+            "default" | "own" | "t" => home(topic),
             _ => return StripedPlacer.place(rng, topic, spec, brokers),
         };
         Ok(vec![vec![NodeId(broker)]; spec.partitions as usize])
@@ -509,7 +509,7 @@ fn describe(cluster: &Cluster, keys: &TopicConfigKeys, name: &str) -> Option<(St
 fn kafkas_requests_handle_the_users_configurations() {
     let plugins = Plugins::default().with_topic_config(HOME).with_topic_config(LANGUAGES);
     let keys = plugins.topic_config_keys().clone();
-    let mut cluster = Cluster::with_plugins(plugins.with_placer(place_on(home)));
+    let mut cluster = Cluster::with_plugins(plugins.with_placer(PlacerByName));
     cluster.start_brokers(3);
 
     let configs = vec![topic_config(LANGUAGES.name, Some("en"))];
