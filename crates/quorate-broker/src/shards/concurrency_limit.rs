@@ -19,12 +19,21 @@ pub(super) struct ConcurrencyLimit {
     max: usize,
     /// The calls that had started before the last timeout say nothing about the present limit.
     last_timeout: Option<MonoTime>,
+    last_success: Option<MonoTime>,
+    /// The rounds of calls in a row that have timed out while no call has succeeded.
+    fruitless_rounds: u32,
 }
 
 impl ConcurrencyLimit {
     pub(super) fn new(max: usize) -> ConcurrencyLimit {
         let max = max.max(1);
-        ConcurrencyLimit { current: max, max, last_timeout: None }
+        ConcurrencyLimit {
+            current: max,
+            max,
+            last_timeout: None,
+            last_success: None,
+            fruitless_rounds: 0,
+        }
     }
 
     pub(super) fn current(&self) -> usize {
@@ -35,20 +44,34 @@ impl ConcurrencyLimit {
         self.max
     }
 
-    pub(super) fn on_success(&mut self, elapsed: Duration, timeout: Duration) {
-        if elapsed < timeout / 3 {
+    pub(super) fn on_success(&mut self, now: MonoTime, started_at: MonoTime, timeout: Duration) {
+        self.last_success = Some(now);
+        self.fruitless_rounds = 0;
+
+        if now.since(started_at) < timeout / 3 {
             self.current = self.max.min(self.current + 1);
         }
     }
 
-    /// A call that has started at `started_at` has timed out. It is one of `running_count`.
-    pub(super) fn on_timeout(&mut self, now: MonoTime, started_at: MonoTime, running_count: usize) {
+    /// A call that has started at `started_at` has timed out. It is one of `running_count`. For the first
+    /// call of its round, returns how many rounds in a row have passed without any success; else zero.
+    pub(super) fn on_timeout(
+        &mut self,
+        now: MonoTime,
+        started_at: MonoTime,
+        running_count: usize,
+    ) -> u32 {
         if self.last_timeout.is_some_and(|last| started_at < last) {
-            return;
+            return 0;
         }
 
         self.last_timeout = Some(now);
         let is_alone = running_count.min(self.current) <= 1;
         self.current = if is_alone { self.max } else { running_count.div_ceil(4) };
+
+        if self.last_success.is_none_or(|last| last <= started_at) {
+            self.fruitless_rounds = self.fruitless_rounds.saturating_add(1);
+        }
+        self.fruitless_rounds
     }
 }

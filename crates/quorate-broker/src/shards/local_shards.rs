@@ -228,9 +228,9 @@ impl LocalShards {
             self.queue_of(call.lane).running_count -= 1;
         }
         if result.is_ok() {
-            let elapsed = self.lease.now().since(call.started_at);
+            let now = self.lease.now();
             let timeout = self.timeout_of(call.step);
-            self.limit_of(call.lane).on_success(elapsed, timeout);
+            self.limit_of(call.lane).on_success(now, call.started_at, timeout);
         }
 
         let result =
@@ -410,14 +410,42 @@ impl LocalShards {
         if !std::mem::replace(&mut call.has_timed_out, true) {
             let timed_out_at = self.lease.now();
             let running_count = self.running_count(lane);
-            self.limit_of(lane).on_timeout(timed_out_at, started_at, running_count);
+            let fruitless_rounds =
+                self.limit_of(lane).on_timeout(timed_out_at, started_at, running_count);
             self.queue_of(lane).running_count -= 1;
+
+            if lane != Lane::Prepare && fruitless_rounds > 0 {
+                self.give_up_waiting_calls(fruitless_rounds);
+            }
         }
 
         let reason =
             format!("{} has not returned within {:?}", method_name(step), self.timeout_of(step));
         let outcome = self.shards.get_mut(&id).and_then(|shard| shard.on_timeout(reason));
         self.report(id, outcome);
+    }
+
+    /// Fails the calls that have not started. If the storage hangs, each would wait for the timeouts of all before it, while
+    /// another worker could serve its shard. A close gets a second chance with fewer calls at a time, because it flushes.
+    fn give_up_waiting_calls(&mut self, fruitless_rounds: u32) {
+        let waiting = self.other_calls.waiting.iter().chain(&self.retries.waiting);
+        for id in Vec::from_iter(waiting.copied()) {
+            let Some(shard) = self.shards.get_mut(&id) else {
+                continue;
+            };
+            let step = match shard.next_step() {
+                Some(step @ Step::Open(_)) => step,
+                Some(step @ Step::Close(_)) if fruitless_rounds > 1 => step,
+                _ => continue,
+            };
+
+            let reason = format!(
+                "{} was not started, because earlier calls have timed out",
+                method_name(step)
+            );
+            let outcome = shard.on_timeout(reason);
+            self.report(id, outcome);
+        }
     }
 
     fn report(&mut self, id: PartitionId, outcome: Option<Outcome>) {

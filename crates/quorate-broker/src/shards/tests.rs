@@ -348,3 +348,16 @@ fn opens_that_share_a_slow_disk_all_finish_although_they_first_time_out_together
         }
     }
 }
+
+#[test]
+fn shards_that_wait_behind_hanging_opens_are_given_back_at_the_first_timeout() {
+    let mut worker = Worker::new(1);
+    for index in 0..3 {
+        worker.set_phase(index, ShardPhase::Opening { owner: ME });
+    }
+    let _hanging = worker.next_call().unwrap();
+
+    worker.pass_ms(WorkerConfig::default().call_timeout.as_millis() as u64);
+    assert_eq!(worker.heartbeat(0), [ShardReport::FAILED; 3]);
+    assert!(worker.next_call().is_none());
+}

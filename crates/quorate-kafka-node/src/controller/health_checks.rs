@@ -229,6 +229,8 @@ impl ControllerNode {
             report.is_current = silent_brokers.is_some();
             report.notes = outage_notes(image, without, silent_brokers, default_min_isr);
 
+            report.notes.extend(self.unproven_worker_notes(now, without));
+
             let is_silent = |id| silent_brokers.is_some_and(|silent| silent.contains(&id));
             let active = image.brokers().filter(|broker| broker.is_active()).map(|it| it.id);
             let candidates = OwnerCandidates::new(image, |id| {
@@ -257,6 +259,23 @@ impl ControllerNode {
     fn worker_rank(&self, now: Now, id: NodeId) -> WorkerRank {
         let soft_state = self.replica.engine.soft_state();
         soft_state.map_or(WorkerRank::Proven, |state| state.managers.worker_rank(id, now.mono))
+    }
+
+    /// Sentences about the workers that may get the shards of `without`, and have never shown that they can open one.
+    fn unproven_worker_notes(&self, now: Now, without: NodeId) -> Vec<String> {
+        let image = &self.published_image;
+        let others =
+            image.brokers().filter(|it| it.worker.is_some() && it.is_active() && it.id != without);
+        let unproven = others.filter(|it| {
+            image.worker(without).is_some() && self.worker_rank(now, it.id) == WorkerRank::Unproven
+        });
+
+        let note = |id| {
+            format!(
+                "Worker {id} counts, but has not opened a shard yet; `quorate shards move` can try it first."
+            )
+        };
+        unproven.take(EXAMPLES_MAX).map(|it| note(it.id)).collect()
     }
 
     fn finish_scan(

@@ -349,7 +349,7 @@ fn missing_successor(
 
     let state = match successor.rank {
         WorkerRank::Proven | WorkerRank::Unproven => return None,
-        WorkerRank::Failing => "has just failed, or takes long to open its first shard",
+        WorkerRank::Failing => "has just failed, or takes long to open a shard",
         WorkerRank::Ejected => "is ejected",
     };
     Some(format!("the best other worker is {}, which {state}", successor.worker))

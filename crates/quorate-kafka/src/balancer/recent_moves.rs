@@ -55,9 +55,10 @@ impl RecentMoves {
                 return true;
             }
 
-            // A target that has stopped, or a topic that is deleted, says nothing about the next attempt.
-            let is_active = image.broker(recent.target).is_some_and(|worker| worker.is_active());
-            if is_active && !image.is_being_deleted(id.topic) {
+            // A target that has left, or a topic that is deleted, says nothing about the next attempt. The death of a
+            // target does, because the shard may have killed it.
+            let has_left = image.broker(recent.target).is_none_or(|it| it.in_controlled_shutdown);
+            if !has_left && !image.is_being_deleted(id.topic) {
                 failed.push(*id);
             }
             false

@@ -93,6 +93,7 @@ fn one_plan_starts_hundreds_of_moves_to_a_new_worker() {
     cluster.add_worker(NodeId(5), &[]);
 
     let mut steps = (0..1000).map(|_| cluster.run_balancer(SECOND / 100));
+    assert_eq!(steps.find(|moves| *moves > 0), Some(1), "its trial");
     let first_moves = steps.find(|moves| *moves > 0);
     assert!(first_moves > Some(300), "{first_moves:?}");
 }

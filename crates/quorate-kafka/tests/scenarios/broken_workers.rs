@@ -41,6 +41,7 @@ struct Site {
     next_id: i32,
     /// The shards that kill a worker, and how long after the start of their `open`.
     killers: BTreeMap<i32, Duration>,
+    killers_in_prepare: BTreeSet<i32>,
     corrupt: BTreeSet<i32>,
     /// The leader epoch of each shard, and when its owner has first seen it.
     grants: BTreeMap<i32, (i32, MonoTime)>,
@@ -56,6 +57,7 @@ impl Site {
             workers: [(1, Worker { behaviour: Behaviour::Good, address: String::new() })].into(),
             next_id: 2,
             killers: BTreeMap::new(),
+            killers_in_prepare: BTreeSet::new(),
             corrupt: BTreeSet::new(),
             grants: BTreeMap::new(),
             deaths: BTreeMap::new(),
@@ -127,6 +129,11 @@ impl Site {
         for (index, phase) in Vec::from_iter(shards.map(|(id, it)| (id.index, ShardPhase::of(&it))))
         {
             if phase.target() == Some(NodeId(id)) && phase.serving_owner().is_some() {
+                if self.killers_in_prepare.contains(&index) {
+                    *self.deaths.entry(index).or_default() += 1;
+                    self.restart(id);
+                    return;
+                }
                 reports.push(self.cluster.new_report(index, ShardReport::PREPARED));
             }
             if phase.owner() != Some(NodeId(id)) {
@@ -417,4 +424,63 @@ fn a_marked_worker_keeps_its_shards_while_the_only_other_one_is_broken() {
     site.set(other, Behaviour::Good);
     site.run(2 * MINUTE);
     assert_eq!(site.shards_of(other), 8);
+}
+
+#[test]
+fn a_drain_reaches_a_demoted_worker_that_has_never_had_a_shard() {
+    let mut site = Site::new(8, 1);
+    let other = site.add(Behaviour::Good);
+    site.set_config(&other.to_string(), "quorate.mark", "demote");
+    site.set_config("1", "quorate.mark", "drain");
+    site.run(10 * SECOND);
+    assert_eq!(site.shards_of(other), 8);
+}
+
+#[test]
+fn a_shard_that_kills_in_prepare_does_not_kill_one_successor_after_the_other() {
+    let mut site = Site::new(12, 4);
+    site.killers_in_prepare.insert(0);
+    let owner = site.owner_of(0);
+    site.set(owner, Behaviour::Leaves);
+    site.run(2 * SESSION);
+    assert!(!site.workers.contains_key(&owner) && site.deaths[&0] == 1, "{:?}", site.deaths);
+}
+
+#[test]
+fn corrupt_shards_do_not_keep_a_new_worker_from_its_share() {
+    let mut site = Site::new(40, 2);
+    site.corrupt.extend(0..40);
+    site.restart(2);
+    site.run(SESSION + SECOND);
+    site.corrupt = BTreeSet::from_iter(site.unserved_shards());
+    site.run(MINUTE);
+
+    let new = site.add(Behaviour::Good);
+    site.run(MINUTE);
+    assert!(site.shards_of(new) >= 5, "{}", site.shards_of(new));
+}
+
+#[test]
+fn a_proven_worker_that_has_begun_to_hang_gets_no_further_shards() {
+    let mut site = Site::new(40, 4);
+    site.set(2, Behaviour::HangsInOpen);
+    site.workers.remove(&3);
+    site.run(SESSION + 2 * SECOND);
+    let held = site.shards_of(2);
+
+    site.workers.remove(&4);
+    site.run(SESSION + 2 * SECOND);
+    assert_eq!(site.shards_of(2), held);
+}
+
+#[test]
+fn the_only_worker_gets_no_shard_quarantined_by_its_crash_loop() {
+    let mut site = Site::new(8, 1);
+    site.set(1, Behaviour::Leaves);
+    let mut flaky = site.add(Behaviour::Good);
+    for _ in 0..40 {
+        site.run(4 * SECOND);
+        flaky = site.restart(flaky);
+        assert_eq!(site.quarantined(), [0; 0]);
+    }
 }

@@ -30,7 +30,7 @@ pub enum WorkerRank {
     Proven,
     /// It has not opened a shard yet.
     Unproven,
-    /// Several shards have just failed on it, or its first shard takes long to open. The cause may be elsewhere.
+    /// Several shards have just failed on it, or it takes long to open a shard. The cause may be elsewhere.
     Failing,
     /// It is [ejected](MetadataImage::worker_ejection).
     Ejected,
@@ -80,8 +80,8 @@ impl std::error::Error for NoOwner {}
 pub(super) struct Tier {
     failure_count: usize,
     is_demoted: bool,
-    rank: WorkerRank,
     has_failed_last: bool,
+    rank: WorkerRank,
 }
 
 /// What the order of a worker depends on.
@@ -333,16 +333,18 @@ impl OwnerCandidates {
 /// A bad worker counts as if the shard had failed there. So a shard returns to a good worker on which it has failed once,
 /// and still tries the bad ones in the end.
 fn tier_of(worker: NodeId, standing: Standing, failed_on: &[NodeId]) -> Tier {
-    let handicap = match standing.rank {
-        WorkerRank::Proven | WorkerRank::Unproven => 0,
-        WorkerRank::Failing => 1,
-        WorkerRank::Ejected => 2,
+    let own_failures = failed_on.iter().filter(|id| **id == worker).count();
+    let assumed_failures = match standing.rank {
+        WorkerRank::Ejected => 3,
+        // Otherwise the same failure could count twice.
+        WorkerRank::Failing if own_failures == 0 => 2,
+        _ => 0,
     };
     Tier {
-        failure_count: handicap + failed_on.iter().filter(|id| **id == worker).count(),
+        failure_count: own_failures + assumed_failures,
         is_demoted: standing.is_demoted,
-        rank: standing.rank,
         has_failed_last: failed_on.last() == Some(&worker),
+        rank: standing.rank,
     }
 }
 

@@ -20,7 +20,7 @@ use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_types::NodeId;
 
-use super::candidates::{Candidate, OwnerCandidates, WorkerRank};
+use super::candidates::{Candidate, ChosenOwner, OwnerCandidates, WorkerRank};
 use super::placement::current_candidates;
 use super::worker_history::TRIAL_WAIT;
 use super::{ShardEvent, push_shard_event};
@@ -133,6 +133,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         id: PartitionId,
     ) -> Decision {
         let attempts = proposal.managers().shards.attempts.get(&id);
+        let has_lost_target = attempts.is_some_and(|it| it.has_lost_target);
         if !drain.is_leaving && attempts.is_some_and(|it| it.retry_time > proposal.now()) {
             return Decision::Wait;
         }
@@ -149,8 +150,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         };
 
         let is_safe = drain.is_leaving || successor.rank == WorkerRank::Proven;
+        if is_safe && has_lost_target {
+            return Decision::Start(ShardEvent::CloseRequested);
+        }
         if (drain.waits_for_trials || !is_safe)
-            && let Some(decision) = self.decide_trial(proposal, drain, id)
+            && let Some(decision) = self.decide_trial(proposal, drain, id, successor)
         {
             return decision;
         }
@@ -167,13 +171,17 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         proposal: &mut Proposal<'_, C>,
         drain: &mut Drain,
         id: PartitionId,
+        successor: ChosenOwner,
     ) -> Option<Decision> {
         if !drain.candidates.standings().any(|(_, it)| it.rank == WorkerRank::Unproven) {
             return None;
         }
 
-        let is_new =
-            |it: Candidate<'_>| it.standing.rank == WorkerRank::Unproven && !it.standing.is_demoted;
+        let may_be_demoted =
+            drain.candidates.standing(successor.worker).is_some_and(|it| it.is_demoted);
+        let is_new = |it: Candidate<'_>| {
+            it.standing.rank == WorkerRank::Unproven && (may_be_demoted || !it.standing.is_demoted)
+        };
         let is_idle = |it: Candidate<'_>| is_new(it) && it.broker.replica_count == 0;
         let candidates = &mut drain.candidates;
         if let Ok(idle) = self.ask_candidates(proposal, candidates, id, |it, rng, shard| {

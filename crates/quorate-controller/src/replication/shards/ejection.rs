@@ -18,7 +18,7 @@ use quorate_types::{MonoTime, NodeId};
 
 use super::candidates::{Candidate, OwnerCandidates};
 use super::placement::current_candidates;
-use super::worker_history::{RecentFailures, TRIAL_WAIT};
+use super::worker_history::RecentFailures;
 use super::{ShardEvent, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::version_0_record;
@@ -139,10 +139,7 @@ pub(crate) fn review_workers<C: ControllerContext>(
     }
 
     for worker in image.brokers().filter(|it| it.worker.is_some() && !it.fenced) {
-        let has_shards = image.topics().broker_counts(worker.id).replicas > 0;
-        let history = proposal.managers_mut().shards.worker_mut(worker.id);
-        history.trial_deadline = (has_shards && !history.has_opened_shard)
-            .then(|| history.trial_deadline.unwrap_or(now + TRIAL_WAIT));
+        proposal.managers_mut().shards.worker_mut(worker.id).check_progress(&image, worker.id, now);
 
         let current = image.worker_ejection(worker.id).map(|ejection| ejection.cause);
         let due = due_cause(proposal, worker, current);
@@ -296,7 +293,15 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let start = proposal.rng().index(count.max(1)) as i32;
             let shards = topic.partitions_from(start).chain(topic.partitions());
 
-            for (index, shard) in shards.take(TRIAL_SAMPLES.min(count)) {
+            let mut samples = Vec::from_iter(shards.take(TRIAL_SAMPLES.min(count)));
+
+            // An idle shard would stay open on a read-only storage.
+            let loads = &proposal.managers().loads;
+            samples.sort_by_key(|(index, _)| {
+                loads.get(PartitionId::new(topic.id(), *index)).is_none_or(|it| it == 0)
+            });
+
+            for (index, shard) in samples {
                 let (id, phase) = (PartitionId::new(topic.id(), index), ShardPhase::of(&shard));
                 if !matches!(phase, ShardPhase::Open { owner } if owner != worker)
                     || image.shard_failure(id).is_some()

@@ -51,6 +51,11 @@ pub(super) struct Attempts {
     failure_count: u32,
     /// The worker of each failure, the last one last.
     pub(super) failed_on: Vec<NodeId>,
+    /// Whether a worker has died while it prepared the shard. A drain then moves it without a warm-up, or it could kill
+    /// one worker after the other. Only deaths in `open` lead to a quarantine.
+    pub(super) has_lost_target: bool,
+    /// Whether a worker has served it since its last failure.
+    is_healthy: bool,
     /// The failures that wait for a witness.
     accusations: Vec<Accusation>,
 }
@@ -70,6 +75,8 @@ impl Attempts {
             retry_time: now,
             failure_count: 0,
             failed_on: Vec::new(),
+            has_lost_target: false,
+            is_healthy: true,
             accusations: Vec::new(),
         }
     }
@@ -142,24 +149,28 @@ pub(super) fn accuse_worker<C: ControllerContext>(
     fail_trial(proposal, worker);
 
     let state = &mut proposal.managers_mut().shards;
-    let is_trial = is_only_shard && !state.worker_mut(worker).has_settled_shard;
+    let has_settled_shard = state.worker_mut(worker).has_settled_shard;
+    let attempts = state.attempts.entry(id).or_insert_with(|| Attempts::new(now));
+
+    // A shard that no worker has served since its last failure says little about this worker. It prefers empty ones, so
+    // corrupt shards would fail the trials of every new worker.
+    let is_trial = attempts.is_healthy && is_only_shard && !has_settled_shard;
     let weight = if is_trial { FAILURES_MAX } else { 1 };
+    let is_first_failure = attempts.failed_on.is_empty();
 
     // One shard accuses a worker once, however often it fails there.
-    let attempts = state.attempts.entry(id).or_insert_with(|| Attempts::new(now));
-    let was_healthy = attempts.failed_on.is_empty();
     if is_trial || !attempts.failed_on.contains(&worker) {
         let reason = ShardReport::shorten_reason(reason).to_owned();
-        attempts.accusations.retain(|it| it.worker != worker);
         push_bounded(&mut attempts.accusations, Accusation { worker, weight, reason });
     }
+    attempts.is_healthy = false;
     push_bounded(&mut attempts.failed_on, worker);
 
     attempts.failure_count = attempts.failure_count.max(logged_count).saturating_add(1);
     attempts.last_failure = Some(now);
     attempts.retry_time = now + retry_delay(attempts.failure_count);
 
-    if was_healthy || is_trial {
+    if is_first_failure || is_trial {
         state.worker_mut(worker).failures.add(weight, now);
     }
 }
@@ -175,6 +186,7 @@ pub(super) fn judge_failures<C: ControllerContext>(
         return Ok(());
     };
     let accusations = std::mem::take(&mut attempts.accusations);
+    attempts.is_healthy = true;
 
     // If the witness has failed too, the cause has simply ended.
     let has_failed = attempts.failed_on.contains(&witness)

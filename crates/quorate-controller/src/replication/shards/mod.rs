@@ -154,6 +154,11 @@ fn push_shard_event<C: ControllerContext>(
     phase: ShardPhase,
     event: ShardEvent,
 ) -> Result<(), EarlyReturn> {
+    if let Some(ShardPhase::Opening { owner }) = next_phase(phase, event) {
+        let now = proposal.now();
+        proposal.managers_mut().shards.worker_mut(owner).expect_open(now);
+    }
+
     let record = shard_event_record(proposal.image(), id, phase, event);
     push_partition_change(proposal, record)?;
     Ok(())

@@ -76,7 +76,12 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 ApiError::new(ErrorCode::InvalidReplicationFactor, message)
             })?;
 
-        Ok(placed?.iter().map(|owner| NewPartition::shard(owner.first().copied())).collect())
+        let owners = Vec::from_iter(placed?.iter().map(|owner| owner.first().copied()));
+        let now = proposal.now();
+        for owner in owners.iter().flatten() {
+            proposal.managers_mut().shards.worker_mut(*owner).expect_open(now);
+        }
+        Ok(owners.into_iter().map(NewPartition::shard).collect())
     }
 
     /// Calls `choose` for an existing shard.

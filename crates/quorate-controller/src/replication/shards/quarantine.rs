@@ -3,7 +3,7 @@
 //! The controller sees only that a session has ended. Dozens of shards may have been opening then, so it narrows them down:
 //!
 //! 1. A death counts against the shards that the worker was opening, or had opened within [`SETTLE_TIME`].
-//! 2. A shard becomes a *suspect* at its second death. If few workers are left, the first is enough.
+//! 2. A shard becomes a *suspect* at its second death. If few workers are left and few shards were opening, the first is enough.
 //! 3. A suspect goes to a worker that is opening nothing else. The innocent ones stay open, and are cleared.
 //! 4. A suspect that dies with that worker too is *quarantined*: it gets no worker for [`FIRST_QUARANTINE`].
 //! 5. One shard at a time is released. If it kills again, its next quarantine is twice as long.
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::{ShardFailure, ShardPhase};
+use quorate_metadata::shards::{EjectionCause, ShardFailure, ShardPhase};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::{MonoTime, NodeId, WallTime};
 
@@ -38,6 +38,12 @@ const QUARANTINE_DOUBLINGS_MAX: u32 = 10;
 
 /// With this many workers left, a third death would leave none.
 const FEW_WORKERS: usize = 2;
+
+/// Suspects open one after the other, so one death makes no more than these a suspect. It is most likely an ordinary crash.
+const FEW_SHARDS: usize = 16;
+
+/// A worker in a crash loop gets no suspect for this long. If it dies by itself meanwhile, its later deaths are no evidence.
+const CRASH_LOOP_IDLE_TIME: Duration = Duration::from_secs(10);
 
 /// A suspect that has killed after its `open` takes seconds to clear. So if more shards than this have died twice together,
 /// further deaths split them up first. The smaller number applies if a shard that was opening is the likelier cause.
@@ -115,10 +121,13 @@ pub(super) fn record_session_loss<C: ControllerContext>(
     let mut death = Death::new(&image, id, history);
     let location = WorkerLocation::of(worker);
     let earlier = state.session_losses.get(&location).copied();
-    let is_idle = death.opening_count == 0 && death.survived.is_empty();
+    let counts = image.topics().broker_counts(id);
+    let is_preparing = counts.replicas > counts.leaders;
+    let is_idle = death.opening_count == 0 && death.survived.is_empty() && !is_preparing;
     let losses = SessionLosses {
         last: now,
-        is_crash_loop: earlier.is_some(),
+        // The earlier loss may have been under another controller.
+        is_crash_loop: earlier.is_some() || is_ejected_for_crash_loop(&image, id),
         last_idle: if is_idle { Some(now) } else { earlier.and_then(|it| it.last_idle) },
     };
 
@@ -170,13 +179,14 @@ pub(super) fn record_death<C: ControllerContext>(
 
     let open_suspects_max =
         if death.opening_count > 0 { OPEN_SUSPECTS_BESIDE_OPENING_MAX } else { OPEN_SUSPECTS_MAX };
-    let deaths_of_suspect = if is_opening && remaining_workers <= FEW_WORKERS {
-        1
-    } else if is_opening || death.repeat_count <= open_suspects_max {
-        2
-    } else {
-        SUSPECT_DEATHS
-    };
+    let deaths_of_suspect =
+        if is_opening && remaining_workers <= FEW_WORKERS && death.opening_count <= FEW_SHARDS {
+            1
+        } else if is_opening || death.repeat_count <= open_suspects_max {
+            2
+        } else {
+            SUSPECT_DEATHS
+        };
     failure.is_suspect |= failure.death_count >= deaths_of_suspect;
     if let Some(survived) = survived.filter(|_| !is_opening) {
         failure.probation = failure.probation.max(survived + PROBATION_MARGIN);
@@ -235,13 +245,16 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         failure: &ShardFailure,
     ) -> Result<Option<NodeId>, NoOwner> {
         let (image, state) = (proposal.image(), &proposal.managers().shards);
-        let waited = state.attempts.get(&id).map(|it| proposal.now().since(it.since));
-        let is_patient = waited.is_some_and(|waited| waited < QUIET_WAIT_MAX);
+        let since = state.attempts.get(&id).map_or(state.active_since, |it| it.since);
+        let is_patient = proposal.now().since(since) < QUIET_WAIT_MAX;
 
         let mut free = Vec::new();
         for (worker, standing) in candidates.standings_mut().filter(|(_, it)| !it.has_suspect) {
             let mut is_quiet = || {
-                state.workers.get(&worker).is_none_or(|it| has_survived(it, failure.probation))
+                state
+                    .workers
+                    .get(&worker)
+                    .is_none_or(|it| has_survived(image, worker, it, failure.probation))
                     && !*standing.is_receiving.get_or_insert_with(|| is_receiving(image, worker))
             };
             if !is_patient || is_quiet() {
@@ -269,9 +282,22 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 }
 
-/// Whether a worker has survived its last `open` for `probation`.
-fn has_survived(history: &WorkerHistory, probation: Duration) -> bool {
+/// Whether a worker has survived its last `open` for `probation`, and has had time to die by itself.
+fn has_survived(
+    image: &MetadataImage,
+    worker: NodeId,
+    history: &WorkerHistory,
+    probation: Duration,
+) -> bool {
+    let is_young = history.last_heartbeat.since(history.session_start) < CRASH_LOOP_IDLE_TIME;
+    if is_young && is_ejected_for_crash_loop(image, worker) {
+        return false;
+    }
     history.recent_opens.back().is_none_or(|(at, _)| history.last_heartbeat >= *at + probation)
+}
+
+fn is_ejected_for_crash_loop(image: &MetadataImage, worker: NodeId) -> bool {
+    image.worker_ejection(worker).is_some_and(|it| it.cause == EjectionCause::CrashLoop)
 }
 
 /// Whether a worker opens or prepares a shard.

@@ -6,12 +6,12 @@ use quorate_metadata::shards::ShardPhase;
 use quorate_protocol::extensions::ShardReport;
 use quorate_types::{NodeId, TopicId};
 
-use super::candidates::OwnerCandidates;
+use super::candidates::{OwnerCandidates, WorkerRank};
 use super::failures::{
     accuse_worker, clear_failure, current_failure, judge_failures, record_failure,
 };
 use super::placement::current_candidates;
-use super::worker_history::SETTLE_TIME;
+use super::worker_history::{SETTLE_TIME, STALL_TIME};
 use super::{ShardEvent, is_single_owner, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::replication::ReplicationControlManager;
@@ -43,7 +43,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             if phase.owner() == Some(worker) && report.epoch == shard.leader_epoch.0 {
                 self.apply_owner_report(proposal, &mut candidates, id, phase, worker, report)?;
             } else if phase.target() == Some(worker) && report.epoch == shard.partition_epoch.0 {
-                apply_target_report(proposal, id, phase, worker, report)?;
+                apply_target_report(proposal, &candidates, id, phase, worker, report)?;
             }
         }
         settle_shards(proposal, worker)
@@ -138,6 +138,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
 fn apply_target_report<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
+    candidates: &OwnerCandidates,
     id: PartitionId,
     phase: ShardPhase,
     target: NodeId,
@@ -147,15 +148,22 @@ fn apply_target_report<C: ControllerContext>(
         return Ok(());
     };
 
+    let is_leaving = proposal.image().broker(owner).is_some_and(|it| it.in_controlled_shutdown);
+
+    // The target may have turned out bad since these moves began. Only the last one goes on, as a trial.
+    let counts = proposal.image().topics().broker_counts(target);
+    let is_doomed = counts.replicas > counts.leaders + 1
+        && candidates.standing(target).is_some_and(|it| it.rank >= WorkerRank::Failing)
+        && (!is_leaving || candidates.standings().any(|(_, it)| it.rank == WorkerRank::Proven));
+
     let event = match report.kind {
+        ShardReport::PREPARED if is_doomed => ShardEvent::TargetDropped,
         ShardReport::PREPARED => ShardEvent::Prepared,
         ShardReport::PREPARE_FAILED => {
             accuse_worker(proposal, id, target, &report.reason);
             judge_failures(proposal, id, owner)?;
 
             // An owner that leaves would start the next move at once, and never leave if no worker can prepare.
-            let is_leaving =
-                proposal.image().broker(owner).is_some_and(|it| it.in_controlled_shutdown);
             if is_leaving { ShardEvent::CloseRequested } else { ShardEvent::TargetDropped }
         }
         _ => return Ok(()),
@@ -174,6 +182,8 @@ fn record_open<C: ControllerContext>(
 
     let history = proposal.managers_mut().shards.worker_mut(owner);
     history.has_opened_shard = true;
+    history.is_stalled = false;
+    history.stall_check = Some(now + STALL_TIME);
     history.recent_opens.push_back((now, id));
     if history.next_trial.is_some() {
         history.open_trial = Some((now, id));

@@ -9,6 +9,7 @@
 //! | unproven | it opens a shard | proven |
 //! | unproven | its trial has taken [`TRIAL_WAIT`] | failing, until the trial ends |
 //! | unproven, proven | its trial fails, or [`FAILURES_MAX`] shards that were healthy | failing, for [`FAILING_TIME`] |
+//! | proven | it has shards to open, and opens none for [`STALL_TIME`] | failing, until it opens one or has none left |
 //! | any | another worker serves those shards | [ejected](super::ejection) |
 //!
 //! A new active controller takes each worker with an open shard for proven.
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{BrokerRegistration, MetadataImage, PartitionId};
-use quorate_types::MonoTime;
+use quorate_types::{MonoTime, NodeId};
 
 use super::candidates::WorkerRank;
 use super::quarantine::Death;
@@ -29,6 +30,10 @@ pub(super) const TRIAL_WAIT: Duration = Duration::from_secs(5);
 /// A shard that has been open this long works on its worker, and has not killed it. On a read-only storage `open` succeeds,
 /// and only the first write fails.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// A worker that opens none of its new shards for this long probably hangs. It takes a whole timeout until it says so.
+pub(super) const STALL_TIME: Duration = Duration::from_secs(10);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// So many failures are no coincidence. A failed trial counts as many.
 pub(super) const FAILURES_MAX: u32 = 3;
@@ -76,6 +81,9 @@ pub(super) struct WorkerHistory {
     pub(super) has_settled_shard: bool,
     /// Until when others wait for its first trial, while that runs.
     pub(super) trial_deadline: Option<MonoTime>,
+    /// When to check whether it is stalled, unless it opens a shard before.
+    pub(super) stall_check: Option<MonoTime>,
+    pub(super) is_stalled: bool,
     /// The shards that it has opened and that have not settled, in that order.
     pub(super) recent_opens: VecDeque<(MonoTime, PartitionId)>,
 
@@ -118,16 +126,25 @@ impl WorkerHistory {
             has_settled_shard: is_proven,
             // The trial may have run for long already.
             trial_deadline: (has_shards && !is_proven).then_some(now),
+            stall_check: has_shards.then_some(now + STALL_TIME),
             ..Default::default()
         };
 
         // The previous controller may have acknowledged their reports.
         if image.has_shard_failures() {
-            for (id, shard) in shards().filter(|(id, _)| image.shard_failure(*id).is_some()) {
+            for (id, shard) in shards() {
+                let Some(failure) = image.shard_failure(id) else {
+                    continue;
+                };
                 if is_opening(&shard) {
                     history.announced.insert(id);
                 } else {
                     history.recent_opens.push_back((now, id));
+                }
+
+                // Suspects that are open already have mostly passed their probation.
+                if failure.is_suspect && (is_opening(&shard) || history.suspect.is_none()) {
+                    history.suspect = Some(id);
                 }
             }
         }
@@ -138,7 +155,7 @@ impl WorkerHistory {
     pub(super) fn rank(&self, now: MonoTime) -> WorkerRank {
         let has_just_failed = self.failures.count >= FAILURES_MAX
             && self.failures.last.is_some_and(|last| now.since(last) < FAILING_TIME);
-        if has_just_failed {
+        if has_just_failed || self.is_stalled {
             return WorkerRank::Failing;
         }
 
@@ -146,6 +163,24 @@ impl WorkerHistory {
             _ if self.has_opened_shard => WorkerRank::Proven,
             Some(deadline) if now >= deadline => WorkerRank::Failing,
             _ => WorkerRank::Unproven,
+        }
+    }
+
+    /// Notes that it has got a shard to open.
+    pub(super) fn expect_open(&mut self, now: MonoTime) {
+        self.stall_check.get_or_insert(now + STALL_TIME);
+    }
+
+    /// Looks whether its first trial or its opens take long.
+    pub(super) fn check_progress(&mut self, image: &MetadataImage, id: NodeId, now: MonoTime) {
+        let has_shards = image.topics().broker_counts(id).replicas > 0;
+        self.trial_deadline = (has_shards && !self.has_opened_shard)
+            .then(|| self.trial_deadline.unwrap_or(now + TRIAL_WAIT));
+
+        if self.stall_check.is_some_and(|at| now >= at) {
+            let mut phases = image.topics().leaders_on(id).map(|(_, shard)| ShardPhase::of(&shard));
+            self.is_stalled = phases.any(|phase| phase == ShardPhase::Opening { owner: id });
+            self.stall_check = self.is_stalled.then_some(now + STALL_CHECK_INTERVAL);
         }
     }
 
