@@ -118,13 +118,15 @@ impl ObserverSpec {
     /// If a controller rejects this client, an address is that of a broker, or the directory cannot be used. Also if the
     /// addresses belong to different clusters and no id says which one is right, or all belong to another one.
     pub async fn start(self) -> Result<Observer, ObserverError> {
-        let expected = match (&self.cluster_id, self.log_dir.clone()) {
-            (None, Some(path)) => {
+        // A configured id that contradicts the directory is refused when the directory is opened.
+        let stored = match self.log_dir.clone() {
+            Some(path) => {
                 let stored = run_blocking(move || read_cluster_id(&OsVfs, &path)).await;
                 stored.map_err(StartError::from)?.map_err(StartError::from)?
             }
-            (configured, _) => configured.clone(),
+            None => None,
         };
+        let expected = stored.or(self.cluster_id.clone());
 
         let cluster_id = self.wait_for_cluster_id("observer", expected.as_deref()).await?;
         let tokio = Handle::current();
