@@ -8,7 +8,7 @@ use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, deleted_topic_record};
 use quorate_metadata::{ConfigResource, Features, MetadataImage, check_topic_name};
 use quorate_placement::{PlacementSpec, ReplicaPlacer};
 use quorate_protocol::messages::create_topics::CreatableTopic;
-use quorate_types::{ErrorCode, NodeId, TopicId};
+use quorate_types::{ErrorCode, LeaderEpoch, NodeId, TopicId};
 
 use super::ReplicationControlManager;
 use super::active_brokers::ActiveBrokers;
@@ -76,6 +76,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Chooses the replicas of a new topic, and pushes no records. A controller can then apply its
     /// policies and quotas, before it calls [`write_topic`](Self::write_topic).
     ///
+    /// `placer` chooses replicas. The owners of shards are always chosen by [`ControllerContext::placer`].
+    ///
     /// It does not look for similar names; [`check_new_topic_name`] does.
     ///
     /// # Errors
@@ -95,7 +97,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let partitions = if is_single_owner {
             check_single_owner_topic(proposal.image(), topic)?;
             let spec = PlacementSpec { replication_factor: 1, ..self.placement_spec(topic)? };
-            self.place_new_shards(proposal, placer, &topic.name, &configs, spec)?
+            self.place_new_shards(proposal, &topic.name, &configs, spec)?
         } else if topic.assignments.is_empty() {
             let spec = self.placement_spec(topic)?;
             self.place_partitions(proposal, placer, &topic.name, &configs, spec)?
@@ -138,7 +140,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let version = proposal.image().features().metadata_version();
         for (index, partition) in (0..).zip(&plan.partitions) {
-            proposal.push_metadata(partition_record(partition, id, index, version))?;
+            let record = partition_record(partition, id, index, LeaderEpoch(0), version);
+            proposal.push_metadata(record)?;
         }
         Ok(id)
     }
@@ -146,7 +149,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Deletes a topic. One record removes it with its partitions and its configuration.
     ///
     /// A single-owner topic is only marked as deleted. It is removed when the owners have deleted its shards. A further
-    /// call gives up on those that are set aside or have failed five times, and leaves their data behind.
+    /// call gives up on those that are quarantined or have failed five times, and leaves their data behind.
     ///
     /// # Errors
     /// If it does not exist.
@@ -218,11 +221,13 @@ fn check_name_is_available(image: &MetadataImage, name: &str) -> Result<(), ApiE
     }
 
     if let Some(topic) = image.topics().by_name(name) {
-        let message = if topic.is_single_owner() && image.is_being_deleted(topic.id()) {
-            format!("Topic '{name}' is being deleted; retry when its workers have done that.")
-        } else {
-            format!("Topic '{name}' already exists.")
-        };
+        // Clients take TOPIC_ALREADY_EXISTS for the success of an earlier attempt, and this topic is about to vanish.
+        if image.is_being_deleted(topic.id()) {
+            let message =
+                format!("Topic '{name}' is being deleted; retry when its workers have done that.");
+            return Err(ApiError::new(ErrorCode::ReassignmentInProgress, message));
+        }
+        let message = format!("Topic '{name}' already exists.");
         return Err(ApiError::new(ErrorCode::TopicAlreadyExists, message));
     }
 

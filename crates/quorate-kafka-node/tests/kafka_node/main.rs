@@ -21,6 +21,7 @@ mod metrics;
 mod node_permissions;
 mod peer_contacts;
 mod recordings;
+mod recovered_shards;
 mod recovery;
 mod request_limits;
 mod shutdown;
