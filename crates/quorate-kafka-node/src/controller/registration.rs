@@ -89,6 +89,12 @@ impl ControllerRegistrationManager {
         let mut features: Vec<_> = controller.feature_ranges().into_iter().collect();
         Features::sort_supported_like_kafka(&mut features, |(name, _)| name);
 
+        // A registration names no cluster. Without a manager or shards, controllers still send only Kafka's bytes.
+        let mut pool = ConnectionPool::new(node.to_string(), Duration::from_millis(50), conn_ids);
+        if controller.supports_tables() {
+            pool = pool.with_cluster_id(&quorum.cluster_id);
+        }
+
         ControllerRegistrationManager {
             request: ControllerRegistrationRequest {
                 controller_id: node.0,
@@ -100,8 +106,7 @@ impl ControllerRegistrationManager {
                     .collect(),
                 ..Default::default()
             },
-            pool: ConnectionPool::new(node.to_string(), Duration::from_millis(50), conn_ids)
-                .with_cluster_id(&quorum.cluster_id),
+            pool,
             state: RegistrationState::Idle,
             failures: Backoff::new(MIN_REGISTRATION_BACKOFF, MAX_REGISTRATION_BACKOFF),
             predecessor: None,
