@@ -202,7 +202,11 @@ fn a_controller_of_another_cluster_is_rejected_and_reports_it() {
     assert!(cluster.process(3).wait_for_log("INCONSISTENT_CLUSTER_ID"), "{}", cluster.logs());
     assert_eq!(current_value(&cluster, 3), None, "it has none of their metadata");
     change_config(&cluster, &[1, 2], "2");
-    let after = cluster.status();
+
+    // The addresses now belong to two clusters.
+    let ours = crate::process_cluster::CLUSTER_ID;
+    let (_, status, errors) = cluster.run(&["quorum", "status", "--json", "--cluster-id", ours]);
+    let after: serde_json::Value = serde_json::from_str(&status).expect(&errors);
     if before["leaderId"] != 3 {
         assert_eq!(before["leaderEpoch"], after["leaderEpoch"]);
     }
