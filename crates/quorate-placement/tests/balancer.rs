@@ -214,37 +214,10 @@ fn a_worker_with_twice_the_weight_gets_twice_the_shards() {
 }
 
 #[test]
-fn adding_all_new_workers_and_then_draining_the_old_ones_moves_a_shard_less_than_one_and_a_half_times()
- {
-    for workers in [4, 10] {
-        let mut cluster = Cluster::new(workers, vec![None; 1000]);
-        let mut moves = 0;
-        for _ in 0..workers {
-            cluster.add_worker();
-            moves += cluster.settle();
-        }
-        for old in 0..workers as usize {
-            cluster.workers[old].state = BrokerAvailability::Draining;
-            moves += cluster.settle();
-        }
-        println!("{workers} workers: {moves} moves");
-        assert!(moves <= 1500 && cluster.deviation() <= 0.1, "{moves} moves");
-    }
-}
-
-#[test]
-fn replacing_one_worker_at_a_time_within_the_fill_delay_moves_a_shard_once() {
+fn a_new_worker_gets_nothing_before_the_fill_delay() {
     let mut cluster = Cluster::new(10, vec![None; 1000]);
-    let mut moves = 0;
-    for old in 0..10 {
-        cluster.add_worker().in_sync_for = Duration::ZERO;
-        moves += cluster.settle();
-        cluster.workers[old].state = BrokerAvailability::Draining;
-        moves += cluster.settle();
-        cluster.workers[10 + old].in_sync_for = FILL_DELAY;
-        moves += cluster.settle();
-    }
-    assert_eq!(moves, 1000);
+    cluster.add_worker().in_sync_for = Duration::ZERO;
+    assert_eq!(cluster.settle(), 0);
 }
 
 #[test]
@@ -255,20 +228,6 @@ fn few_or_large_shards_stay_and_the_plan_says_why() {
         assert!(plan.obstacles[0].contains("too few or too large"), "{plan:?}");
     }
     assert_eq!(Cluster::new(3, vec![None; 6]).plan(), BalancerPlan::default());
-}
-
-#[test]
-fn a_drain_that_the_rules_forbid_is_reported() {
-    let mut cluster = Cluster::new(1, vec![None; 3]);
-    cluster.topic = cluster.topic.with_config(LabelPlacer::POOL_CONFIG, "disk=ssd");
-    cluster.workers[0].broker = UsableBroker::new(0, None).with_label("disk", "ssd");
-    cluster.workers[0].state = BrokerAvailability::Draining;
-    cluster.add_worker();
-
-    let plan = cluster.plan();
-    assert_eq!(plan.moves, []);
-    let expected = "3 shard(s) cannot leave their workers, such as shards-0 on worker 0. Broker 1 does not match";
-    assert!(plan.obstacles.iter().any(|it| it.starts_with(expected)), "{plan:?}");
 }
 
 /// Prints the time of the next 1,000 moves for a million partitions on 1,000 brokers in three racks, with the time to

@@ -118,7 +118,7 @@ fn leaders_go_to_a_broker_that_is_down() {
 
 /// redpanda-data/redpanda#7355: a node stays in `draining`, and the planned reallocations are empty.
 #[test]
-fn a_drain_only_stops_new_shards() {
+fn a_drain_only_stops_new_work() {
     let wrong = misreading(|view| {
         replace_state(view, BrokerAvailability::Draining, BrokerAvailability::Cordoned)
     });
@@ -130,7 +130,7 @@ fn a_drain_only_stops_new_shards() {
 fn a_drain_ignores_the_limits() {
     assert_caught(Property::Limits, |view, mut limits| {
         if view.brokers.iter().any(|it| it.state.is_leaving()) {
-            (limits.moves_max, limits.worker_moves_max) = (1000, 1000);
+            limits.leader_moves_max = 1000;
         }
         DefaultBalancer.next_moves(&view, &limits)
     });

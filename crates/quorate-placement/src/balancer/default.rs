@@ -13,10 +13,9 @@ use crate::rebalance::Weighted;
 
 /// The balancer of a controller that is given no other one.
 ///
-/// It moves shards with the planner of [`rebalance`](crate::rebalance), for three reasons:
-/// 1. The owner is draining or demoted. The shard goes to the least loaded worker that the rules allow.
-/// 2. The shard violates a rule, and would do so less on another worker.
-/// 3. The load of a worker, divided by its weight, is more than 10 % off the mean of the workers that may own the same
+/// It moves shards with the planner of [`rebalance`](crate::rebalance), for two reasons:
+/// 1. The shard violates a rule, and would do so less on another worker.
+/// 2. The load of a worker, divided by its weight, is more than 10 % off the mean of the workers that may own the same
 ///    topic. Shards then move until the loads differ by at most 4 %, or no shard is small enough to help. A shard without
 ///    a reported load counts as a typical one, so shards are balanced by count if no load is known. An idle shard counts
 ///    as a tenth of a typical one, and at least as 1. A huge shard gets a worker to itself, and the others are balanced.

@@ -26,9 +26,9 @@ pub use self::view::{
 ///
 /// A balancer has no state, since another controller may become active between two calls.
 ///
-/// A rolling replacement that adds one worker and then stops one moves each shard once only if two things hold. The
-/// worker stops within the [`fill_delay`](ClusterView::fill_delay), and its shards go to the least loaded worker. So
-/// show a stopping worker as [`BrokerAvailability::Draining`], and leave its shards to the balancer.
+/// The controller moves the shards of draining and demoted workers itself, to the emptiest worker. A rolling replacement
+/// then moves each shard once, provided that the balancer does not fill a new worker before the
+/// [`fill_delay`](ClusterView::fill_delay).
 pub trait Balancer: Send + Sync {
     /// Returns the next moves, the most urgent first. With the moves in flight, they must stay within `limits`.
     ///
@@ -75,7 +75,7 @@ pub struct Move {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum MoveReason {
-    /// The owner or leader is draining or demoted.
+    /// The leader is draining or demoted.
     Drain,
     /// The owner violates a rule of the placer.
     Rule,

@@ -14,8 +14,8 @@ use super::{
 };
 use crate::placer::UsableBroker;
 use crate::rebalance::{
-    AssignedPartition, BalanceLoads, Measure, PlacementRules, Planner, RebalanceError,
-    RebalanceOptions, ReplicaBalancer, ReplicaMove, Tolerance, Weighted,
+    AssignedPartition, BalanceLoads, Measure, PlacementRules, Planner, RebalanceOptions,
+    ReplicaBalancer, ReplicaMove, Tolerance, Weighted,
 };
 
 /// Balancing starts only if a move is possible at this tolerance. The size is smaller than that of [`STOP`], so that noise
@@ -38,12 +38,7 @@ const IDLE_LOAD_DIVISOR: u64 = 10;
 pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> BalancerPlan {
     let mut plan = BalancerPlan::default();
     let shards = Shards::new(view);
-    let has_leaving = shards.partitions.iter().any(|it| shards.position(it.replicas[0]).is_none());
     if shards.active.is_empty() {
-        if has_leaving {
-            plan.obstacles
-                .push("Shards cannot leave their workers: no other worker is active.".to_owned());
-        }
         return plan;
     }
 
@@ -62,7 +57,7 @@ pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> Balance
 
     // Most rounds end here.
     let has_violations = shards.report_violations(&mut plan.obstacles);
-    if !has_leaving && !has_violations && !should_balance {
+    if !has_violations && !should_balance {
         return plan;
     }
 
@@ -81,12 +76,11 @@ pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> Balance
     plan
 }
 
-/// The shards of active and leaving workers. Cordoned and fenced workers take no part.
+/// The shards of active workers. The others take no part: the controller drains workers itself.
 struct Shards<'a> {
     view: &'a ClusterView<'a>,
     /// The active workers, sorted by id as in the planner.
     active: Vec<&'a BrokerView>,
-    leaving: Vec<UsableBroker>,
     /// The load of each active worker.
     loads: Vec<Weighted>,
     /// The shards for the planner. Their topic numbers are positions in the view.
@@ -97,24 +91,18 @@ struct Shards<'a> {
 
 impl<'a> Shards<'a> {
     fn new(view: &'a ClusterView<'a>) -> Shards<'a> {
-        let workers = view.brokers.iter().filter(|it| it.is_worker);
-        let mut active: Vec<_> =
-            workers.clone().filter(|it| it.state == BrokerAvailability::Active).collect();
+        let is_active = |it: &&BrokerView| it.is_worker && it.state == BrokerAvailability::Active;
+        let mut active = Vec::from_iter(view.brokers.iter().filter(is_active));
         active.sort_by_key(|it| it.broker.id);
         let mut this = Shards {
             view,
             loads: active.iter().map(|it| Weighted::new(0, it.broker.weight.into())).collect(),
             active,
-            leaving: workers
-                .filter(|it| it.state.is_leaving())
-                .map(|it| it.broker.clone())
-                .collect(),
             partitions: Vec::new(),
             indices: Vec::new(),
         };
 
         let typical_loads = this.typical_loads();
-        let leaving: BTreeSet<NodeId> = this.leaving.iter().map(|it| it.id).collect();
         for (topic_number, topic) in view.topics.iter().enumerate() {
             let typical = typical_loads[topic_number];
             let idle = (typical / IDLE_LOAD_DIVISOR).max(1);
@@ -122,11 +110,9 @@ impl<'a> Shards<'a> {
                 let load = shard.load.unwrap_or(typical).clamp(idle, LOAD_MAX);
                 let worker = shard.target.unwrap_or(shard.owner);
                 let is_movable = shard.is_movable && shard.target.is_none();
-                match this.position(worker) {
-                    Some(at) => this.loads[at].amount = this.loads[at].amount.saturating_add(load),
-                    None if is_movable && leaving.contains(&worker) => {}
-                    None => continue,
-                }
+                let Some(at) = this.position(worker) else { continue };
+                this.loads[at].amount = this.loads[at].amount.saturating_add(load);
+
                 let replicas = vec![worker];
                 this.partitions.push(AssignedPartition {
                     topic_number,
@@ -234,8 +220,7 @@ impl<'a> Shards<'a> {
     ) -> (Vec<ReplicaMove>, usize) {
         let workers: Vec<UsableBroker> = self.active.iter().map(|it| it.broker.clone()).collect();
         let topics: Vec<_> = self.view.topics.iter().map(|topic| topic.describer).collect();
-        let rules =
-            PlacementRules { placer: self.view.placer, topics: &topics, removed: &self.leaving };
+        let rules = PlacementRules { placer: self.view.placer, topics: &topics, removed: &[] };
         let options =
             RebalanceOptions { measure: Measure::Bytes, rules: Some(rules), ..Default::default() };
         let planner = Planner::new(&workers, options);
@@ -244,20 +229,8 @@ impl<'a> Shards<'a> {
         let mut replicas = ReplicaBalancer::new(&planner, &self.partitions);
         replicas.ignore_means();
         replicas.limit_moves(moves_max);
-        // No other error is possible with one replica and an active worker.
-        if let Err(RebalanceError::Undrainable { partitions }) = replicas.move_where_necessary()
-            && let Some(first) = partitions.first()
-        {
-            let shard = &self.partitions[first.partition];
-            plan.obstacles.push(format!(
-                "{} shard(s) cannot leave their workers, such as {}-{} on worker {}. {}",
-                partitions.len(),
-                topics[shard.topic_number].name(),
-                self.indices[first.partition],
-                shard.replicas[0],
-                first.reason
-            ));
-        }
+        // Only a drain can fail, and all these shards are on active workers.
+        let _ = replicas.move_where_necessary();
         let necessary = replicas.moves().len();
 
         if should_balance {
@@ -293,29 +266,26 @@ impl<'a> Shards<'a> {
         for (number, &ReplicaMove { partition, from, to }) in moves.iter().enumerate() {
             let shard = &self.partitions[partition];
             let load = shard.replica_bytes;
-            let reason = match from {
-                None => MoveReason::Drain,
-                Some(_) if number < necessary => MoveReason::Rule,
-                // The move may rely on an earlier one that has to wait. Alone it could make things worse.
-                Some(from) if load >= loads[from].gap_to(loads[to]) => continue,
-                Some(_) => MoveReason::Load,
-            };
+            let Some(from) = from else { continue };
+
+            // The move may rely on an earlier one that has to wait. Alone it could make things worse.
+            if number >= necessary && load >= loads[from].gap_to(loads[to]) {
+                continue;
+            }
 
             let next = Move {
                 topic: self.view.topics[shard.topic_number].id,
                 partition: self.indices[partition],
-                from: from.map_or(shard.replicas[0], |at| self.active[at].broker.id),
+                from: self.active[from].broker.id,
                 to: self.active[to].broker.id,
-                reason,
+                reason: if number < necessary { MoveReason::Rule } else { MoveReason::Load },
             };
             if let Err(invalid) = checker.admit(&next) {
                 is_limited |= invalid == InvalidMove::OverLimit;
                 continue;
             }
 
-            if let Some(from) = from {
-                loads[from].amount = loads[from].amount.saturating_sub(load);
-            }
+            loads[from].amount = loads[from].amount.saturating_sub(load);
             loads[to].amount = loads[to].amount.saturating_add(load);
             plan.moves.push(next);
         }

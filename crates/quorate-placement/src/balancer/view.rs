@@ -89,7 +89,7 @@ pub enum BrokerAvailability {
 }
 
 impl BrokerAvailability {
-    /// Whether a balancer should move all shards and leaderships away.
+    /// Whether a balancer should move all leaderships away. The controller moves the shards.
     pub fn is_leaving(self) -> bool {
         matches!(self, BrokerAvailability::Demoted | BrokerAvailability::Draining)
     }

@@ -116,9 +116,13 @@ impl Cluster {
             .collect();
         for shard in &self.shards {
             let load = shard.view.load.filter(|_| !self.is_awaiting_loads);
-            topics[if shard.needs_ssd { SSD } else { ANY_DISK }]
-                .shards
-                .push(ShardView { load, ..shard.view });
+            let is_movable =
+                shard.view.is_movable && !self.node(shard.view.owner).state.is_leaving();
+            topics[if shard.needs_ssd { SSD } else { ANY_DISK }].shards.push(ShardView {
+                load,
+                is_movable,
+                ..shard.view
+            });
         }
         topics[REPLICATED].partitions.clone_from(&self.partitions);
         topics.retain(|topic| !topic.shards.is_empty() || !topic.partitions.is_empty());
@@ -186,6 +190,22 @@ impl Cluster {
             }
             shard.view.is_movable =
                 self.workers[shard.view.owner.0 as usize].state != BrokerAvailability::Fenced;
+        }
+    }
+
+    /// Moves the shards of draining and demoted workers to the emptiest ones, as a controller does without a balancer.
+    pub(super) fn drain_workers(&mut self) {
+        for at in 0..self.shards.len() {
+            let shard = &self.shards[at];
+            if shard.view.target.is_some() || !self.node(shard.view.owner).state.is_leaving() {
+                continue;
+            }
+
+            let allowed = self.active_workers().filter(|it| shard.is_allowed_on(it));
+            if let Some(next) = allowed.min_by(|a, b| self.level(a).total_cmp(&self.level(b))) {
+                self.shards[at].view.owner = next.broker.id;
+                self.move_count += 1;
+            }
         }
     }
 

@@ -52,8 +52,7 @@ pub enum BalancerProperty {
     Limits,
     /// The cluster comes to rest after each event. Required.
     Converges,
-    /// At rest, a draining or demoted broker has nothing that another one could take. One move that never ends does not
-    /// prevent that.
+    /// At rest, a draining or demoted broker leads no partition that another one could lead.
     Drains,
     /// At rest, no shard violates a rule that an active worker would meet.
     RepairsRules,

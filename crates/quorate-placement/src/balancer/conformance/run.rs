@@ -119,6 +119,7 @@ impl Run<'_> {
 
     /// Asks for a plan, and starts its allowed moves. Returns all proposed moves.
     fn run_round(&mut self) -> Outcome<Vec<Move>> {
+        self.cluster.drain_workers();
         let view = self.cluster.view();
         let ask = || catch_panic(|| self.balancer.next_moves(&view, &self.limits));
         let plan = match ask() {
@@ -210,14 +211,12 @@ impl Run<'_> {
             else {
                 continue;
             };
-            let property = match owner.state {
-                state if state.is_leaving() => Property::Drains,
-                BrokerAvailability::Active if !shard.is_allowed_on(owner) => Property::RepairsRules,
-                _ => continue,
-            };
+            if owner.state != BrokerAvailability::Active || shard.is_allowed_on(owner) {
+                continue;
+            }
             let (index, owner, other) = (shard.view.index, owner.broker.id, other.broker.id);
             self.report(
-                property,
+                Property::RepairsRules,
                 format_args!("shard {index} stays on worker {owner}, but {other} could take it"),
             )?;
         }
