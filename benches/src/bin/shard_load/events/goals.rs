@@ -328,7 +328,7 @@ async fn check_health(cluster: &mut WatchedCluster, outage: Outage) -> Figures {
             "no worker"
         }
         Outage::OpensFail => cluster.set_fault_of_all(&Fault::ReadOnly).map(|()| READ_ONLY)?,
-        Outage::OpensHang => cluster.set_fault_of_all(&Fault::HangingWrites).map(|()| "opening")?,
+        Outage::OpensHang => cluster.set_fault_of_all(&Fault::HangingOpens).map(|()| "opening")?,
         Outage::NoLease => "lease",
     };
     match &cluster.proxies {

@@ -80,7 +80,7 @@ fn all_events() -> Vec<Event> {
     };
 
     // Row 3 is the second half of each of these.
-    let faults = [("read-only", Fault::ReadOnly), ("open-hangs", Fault::HangingWrites)];
+    let faults = [("read-only", Fault::ReadOnly), ("open-hangs", Fault::HangingOpens)];
     let join = |fault: &Fault, has_failover| Action::BrokenWorkersJoin {
         fault: fault.clone(),
         has_failover,

@@ -43,7 +43,7 @@ pub enum Fault {
     /// `open` succeeds too. The first write fails, and releases the shard.
     FailingWrites,
     /// `prepare` succeeds, and `open` hangs until the repair.
-    HangingWrites,
+    HangingOpens,
     /// `prepare` hangs too.
     Hanging,
     /// Concurrent opens share one disk evenly.
@@ -97,11 +97,11 @@ impl Owner {
         Ok(())
     }
 
-    /// Waits while writes hang, and returns the fault after that.
-    async fn write(&self) -> Result<Fault, ShardError> {
+    /// Waits while opens hang, and returns the fault after that.
+    async fn wait_for_storage(&self) -> Result<Fault, ShardError> {
         let mut fault = self.fault.clone();
         let fault =
-            fault.wait_for(|it| !matches!(it, Fault::Hanging | Fault::HangingWrites)).await?;
+            fault.wait_for(|it| !matches!(it, Fault::Hanging | Fault::HangingOpens)).await?;
         Ok(fault.clone())
     }
 
@@ -137,7 +137,7 @@ impl ShardOwner for Owner {
             self.read().await?;
         }
 
-        match self.write().await? {
+        match self.wait_for_storage().await? {
             Fault::ReadOnly => return Err(READ_ONLY.into()),
             Fault::SlowDisk => self.use_disk().await,
             Fault::DeadlyShards(indices) if indices.contains(&shard.index()) => {
@@ -167,7 +167,7 @@ impl ShardOwner for Owner {
 }
 
 /// `None` if the request is refused.
-async fn handle(worker: &WorkerHandle<Owner>, request: &str) -> Option<()> {
+fn handle(worker: &WorkerHandle<Owner>, request: &str) -> Option<()> {
     let [verb, topic, index] = Vec::from_iter(request.split(' '))[..] else {
         return None;
     };
@@ -175,7 +175,7 @@ async fn handle(worker: &WorkerHandle<Owner>, request: &str) -> Option<()> {
     shard.requests.fetch_add(1, Relaxed);
 
     if verb == "PUT"
-        && let Fault::ReadOnly | Fault::FailingWrites = worker.owner().write().await.ok()?
+        && let Fault::ReadOnly | Fault::FailingWrites = *worker.owner().fault.borrow()
     {
         shard.grant().release(READ_ONLY);
     }
@@ -185,7 +185,7 @@ async fn handle(worker: &WorkerHandle<Owner>, request: &str) -> Option<()> {
 async fn serve(worker: WorkerHandle<Owner>, socket: TcpStream) -> io::Result<()> {
     let mut lines = BufReader::new(socket).lines();
     while let Some(request) = lines.next_line().await? {
-        let response = if handle(&worker, &request).await.is_some() { "OK\n" } else { "REFUSED\n" };
+        let response = if handle(&worker, &request).is_some() { "OK\n" } else { "REFUSED\n" };
         lines.get_mut().write_all(response.as_bytes()).await?;
     }
     Ok(())
