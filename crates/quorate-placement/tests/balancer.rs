@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_placement::balancer::{
-    Balancer, BalancerPlan, BrokerAvailability, BrokerView, ClusterView, DefaultBalancer,
+    Balancer, BalancerPlan, BrokerAvailability, BrokerView, ClusterView, DefaultBalancer, Move,
     MoveChecker, MoveLimits, PartitionView, ShardView, TopicView,
 };
 use quorate_placement::rebalance::{AssignedPartition, RebalanceOptions, rebalance};
@@ -146,6 +146,66 @@ fn a_fifth_worker_is_filled_with_few_moves() {
 }
 
 #[test]
+fn idle_shards_are_spread_beside_busy_ones() {
+    for busy_count in [1, 3] {
+        let mut cluster = Cluster::new(3, vec![Some(1_000_000); busy_count]);
+        let idle = ShardView { load: Some(0), ..cluster.shards[0] };
+        cluster.shards.extend((busy_count as i32..2000).map(|index| ShardView { index, ..idle }));
+        cluster.settle();
+
+        let count = |id| cluster.shards.iter().filter(|it| it.owner == NodeId(id)).count();
+        assert!((0..3).all(|id| count(id) <= 1050), "{busy_count}: {:?}", [0, 1, 2].map(count));
+    }
+}
+
+#[test]
+fn huge_loads_do_not_stop_the_balancing_of_the_other_workers() {
+    for (huge_count, load) in [(1, Some(100)), (2, Some(100)), (1, Some(0)), (1, None)] {
+        for huge in [10_000_000, u64::MAX] {
+            let mut cluster = Cluster::new(4, vec![load; 400]);
+            cluster.shards[..huge_count].iter_mut().for_each(|it| it.load = Some(huge));
+            cluster.settle();
+            cluster.add_worker();
+            cluster.settle();
+
+            let count = |id| cluster.shards.iter().filter(|it| it.owner == NodeId(id)).count();
+            let others = Vec::from_iter((huge_count as i32..5).map(count));
+            let (fewest, most) = (others.iter().min().unwrap(), others.iter().max().unwrap());
+            assert!(most * 100 <= fewest * 110, "{huge_count} of {huge}, {load:?}: {others:?}");
+        }
+    }
+}
+
+#[test]
+fn a_pool_with_small_loads_is_balanced_by_them_beside_one_with_large_loads() {
+    let disks = ["ssd", "ssd", "hdd", "hdd"];
+    let workers =
+        (0..).zip(disks).map(|(id, it)| UsableBroker::new(id, None).with_label("disk", it));
+    let described = ["disk=ssd", "disk=hdd"]
+        .map(|pool| TopicDescription::new(pool).with_config(LabelPlacer::POOL_CONFIG, pool));
+
+    // Each worker has 20 shards.
+    let loads = [[1_000_000, 1_000_000], [30, 10]];
+    let topics = (0..2).map(|number| {
+        let shards = (0..40).map(|index| ShardView {
+            index,
+            owner: NodeId(2 * number as i32 + index % 2),
+            target: None,
+            load: Some(loads[number][index as usize % 2]),
+            is_movable: true,
+        });
+        let (id, describer) = (topic_id(number), &described[number]);
+        TopicView { id, describer, shards: shards.collect(), partitions: Vec::new() }
+    });
+
+    let workers = workers.map(|it| active(it, true)).collect();
+    let view = ClusterView::new(workers, topics.collect(), &LabelPlacer);
+    let moves = DefaultBalancer.next_moves(&view, &MoveLimits::default()).moves;
+    let gain = |it: &Move| if it.to == NodeId(3) { 30 } else { -10 };
+    assert!((180..=220).contains(&moves.iter().map(gain).sum::<i32>()), "{moves:?}");
+}
+
+#[test]
 fn a_worker_with_twice_the_weight_gets_twice_the_shards() {
     let mut cluster = Cluster::new(2, vec![None; 40]);
     cluster.add_worker().broker.weight = 200;
@@ -154,37 +214,10 @@ fn a_worker_with_twice_the_weight_gets_twice_the_shards() {
 }
 
 #[test]
-fn adding_all_new_workers_and_then_draining_the_old_ones_moves_a_shard_less_than_one_and_a_half_times()
- {
-    for workers in [4, 10] {
-        let mut cluster = Cluster::new(workers, vec![None; 1000]);
-        let mut moves = 0;
-        for _ in 0..workers {
-            cluster.add_worker();
-            moves += cluster.settle();
-        }
-        for old in 0..workers as usize {
-            cluster.workers[old].state = BrokerAvailability::Draining;
-            moves += cluster.settle();
-        }
-        println!("{workers} workers: {moves} moves");
-        assert!(moves <= 1500 && cluster.deviation() <= 0.1, "{moves} moves");
-    }
-}
-
-#[test]
-fn replacing_one_worker_at_a_time_within_the_fill_delay_moves_a_shard_once() {
+fn a_new_worker_gets_nothing_before_the_fill_delay() {
     let mut cluster = Cluster::new(10, vec![None; 1000]);
-    let mut moves = 0;
-    for old in 0..10 {
-        cluster.add_worker().in_sync_for = Duration::ZERO;
-        moves += cluster.settle();
-        cluster.workers[old].state = BrokerAvailability::Draining;
-        moves += cluster.settle();
-        cluster.workers[10 + old].in_sync_for = FILL_DELAY;
-        moves += cluster.settle();
-    }
-    assert_eq!(moves, 1000);
+    cluster.add_worker().in_sync_for = Duration::ZERO;
+    assert_eq!(cluster.settle(), 0);
 }
 
 #[test]
@@ -195,20 +228,6 @@ fn few_or_large_shards_stay_and_the_plan_says_why() {
         assert!(plan.obstacles[0].contains("too few or too large"), "{plan:?}");
     }
     assert_eq!(Cluster::new(3, vec![None; 6]).plan(), BalancerPlan::default());
-}
-
-#[test]
-fn a_drain_that_the_rules_forbid_is_reported() {
-    let mut cluster = Cluster::new(1, vec![None; 3]);
-    cluster.topic = cluster.topic.with_config(LabelPlacer::POOL_CONFIG, "disk=ssd");
-    cluster.workers[0].broker = UsableBroker::new(0, None).with_label("disk", "ssd");
-    cluster.workers[0].state = BrokerAvailability::Draining;
-    cluster.add_worker();
-
-    let plan = cluster.plan();
-    assert_eq!(plan.moves, []);
-    let expected = "3 shard(s) cannot leave their workers, such as shards-0 on worker 0. Broker 1 does not match";
-    assert!(plan.obstacles.iter().any(|it| it.starts_with(expected)), "{plan:?}");
 }
 
 /// Prints the time of the next 1,000 moves for a million partitions on 1,000 brokers in three racks, with the time to

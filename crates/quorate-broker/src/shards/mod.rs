@@ -12,12 +12,14 @@
 //! in virtual time.
 
 mod call;
+mod concurrency_limit;
 mod lease;
 mod loads;
 mod local_shard;
 mod local_shards;
 mod owner;
 mod runner;
+mod shard_ref;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +32,7 @@ pub(crate) use local_shards::LocalShards;
 pub use owner::{CloseReason, ShardError, ShardInfo, ShardOwner};
 use quorate_protocol::extensions::{WorkerLabel, WorkerRegistration};
 pub use runner::{OpenShard, ShardRunner};
+pub use shard_ref::{InvalidShardRef, ShardRef};
 
 /// The settings of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +51,8 @@ pub struct WorkerConfig {
     /// How long `prepare` may take; two minutes by default.
     pub prepare_timeout: Duration,
     /// The most calls of `prepare` at a time, and the most other calls; 256 by default. They have separate limits,
-    /// so that a shard that nobody serves never waits for a warm-up.
+    /// so that a shard that nobody serves never waits for a warm-up. A worker lowers a limit while calls time out, and
+    /// raises it again when they succeed.
     pub concurrent_calls_max: usize,
 }
 

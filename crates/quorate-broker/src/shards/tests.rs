@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_metadata::shards::{ShardPhase, deleted_topic_record};
+use quorate_metadata::shards::{
+    ShardFailure, ShardPhase, deleted_topic_record, shard_failure_record,
+};
 use quorate_metadata::{Delta, Features, MetadataImage, MetadataVersion};
 use quorate_protocol::extensions::{
     Extension, LeaseRenewal, ShardReport, ShardReports, WorkerRegistration,
@@ -44,7 +46,7 @@ impl Worker {
 
         let clock_ms = Arc::new(AtomicU64::new(0));
         let clock = clock_ms.clone();
-        let clock = Arc::new(move || MonoTime(clock.load(Ordering::Relaxed) * 1000));
+        let clock = Arc::new(move || MonoTime(clock.load(Ordering::Relaxed).saturating_mul(1000)));
         let config = WorkerConfig { concurrent_calls_max: calls_max, ..WorkerConfig::default() };
         let mut shards = LocalShards::new(ME, config, clock);
         shards.on_registered(BrokerEpoch(log.broker_epoch(ME.0)));
@@ -56,7 +58,7 @@ impl Worker {
     }
 
     fn now(&self) -> MonoTime {
-        MonoTime(self.clock_ms.load(Ordering::Relaxed) * 1000)
+        MonoTime(self.clock_ms.load(Ordering::Relaxed).saturating_mul(1000))
     }
 
     fn pass_ms(&mut self, ms: u64) {
@@ -95,6 +97,12 @@ impl Worker {
             .iter()
             .map(|it| it.kind)
             .collect()
+    }
+
+    fn write_failure(&mut self, index: i32, death_count: u32) {
+        let mut failure = ShardFailure::default();
+        failure.death_count = death_count;
+        self.log.push_record(shard_failure_record(partition_id(1, index), Some(&failure)).into());
     }
 
     fn next_call(&mut self) -> Option<ShardCall> {
@@ -136,6 +144,32 @@ fn the_lease_counts_from_the_sending_and_is_a_tenth_shorter_than_the_session() {
     worker.heartbeat(0);
     assert_eq!(grant.check(), Ok(()));
     assert!(worker.next_call().is_none());
+}
+
+#[test]
+fn an_open_shard_follows_the_number_of_shards_and_the_deletion_of_its_topic() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    assert_eq!(grant.shard_count(), 3);
+
+    worker.log.add_partition(1, 3, &[OTHER.0], &[OTHER.0]);
+    worker.publish();
+    assert_eq!(grant.shard_count(), 4);
+
+    worker.log.push_record(deleted_topic_record(topic_id(1)).into());
+    worker.publish();
+    assert_eq!(grant.shard_count(), 0);
+}
+
+#[test]
+fn a_heartbeat_that_was_sent_while_the_clock_could_not_be_read_renews_nothing() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    worker.clock_ms.store(u64::MAX, Ordering::Relaxed);
+    worker.heartbeat(0);
+
+    worker.clock_ms.store(SESSION_MS, Ordering::Relaxed);
+    assert_eq!(grant.check(), Err(NotOwner::LeaseExpired));
 }
 
 #[test]
@@ -247,5 +281,83 @@ fn a_new_registration_ends_all_grants_and_opens_nothing_of_the_old_one() {
     assert_eq!(grant.check(), Err(NotOwner::NotOpen));
     assert!(matches!(worker.complete_call(), Method::Close(CloseReason::Lost)));
     worker.heartbeat(0);
+    assert!(worker.next_call().is_none());
+}
+
+#[test]
+fn a_release_is_reported_before_the_close_has_returned() {
+    let mut worker = Worker::new(8);
+    worker.open(0).release("the disk hangs");
+    worker.pass_ms(0);
+
+    let close = worker.next_call().unwrap();
+    assert_eq!(worker.heartbeat(0), [ShardReport::FAILED]);
+    worker.finish(&close);
+    assert!(worker.heartbeat(0).is_empty());
+}
+
+#[test]
+fn a_shard_with_earlier_deaths_opens_only_after_the_controller_knows() {
+    let mut worker = Worker::new(8);
+    worker.write_failure(0, 1);
+    worker.set_phase(0, ShardPhase::Opening { owner: ME });
+
+    assert!(worker.next_call().is_none());
+    assert_eq!(worker.heartbeat(0), [ShardReport::OPENING]);
+    assert!(matches!(worker.complete_call(), Method::Open(_)));
+}
+
+#[test]
+fn opens_that_share_a_slow_disk_all_finish_although_they_first_time_out_together() {
+    const SHARDS: i32 = 200;
+    const DISK_MS_PER_OPEN: f64 = 170.0;
+    const STEP_MS: u64 = 500;
+
+    let mut worker = Worker::new(256);
+    for index in 0..SHARDS {
+        if index >= 3 {
+            worker.log.add_partition(1, index, &[OTHER.0], &[OTHER.0]);
+        }
+        worker.write_phase(index, ShardPhase::Opening { owner: ME });
+    }
+    worker.publish();
+
+    // Each running call with the disk time that it still needs.
+    let mut running: Vec<(ShardCall, f64)> = Vec::new();
+    let mut open_count = 0;
+    while open_count < SHARDS {
+        assert!(worker.now() < MonoTime::ZERO + Duration::from_secs(80), "{open_count} are open");
+        running.extend(std::iter::from_fn(|| worker.next_call()).map(|it| (it, DISK_MS_PER_OPEN)));
+        let share = STEP_MS as f64 / running.len() as f64;
+        worker.heartbeat(STEP_MS);
+
+        for (call, left) in std::mem::take(&mut running) {
+            let shard = call.shard.id;
+            if call.cancellation.poll(std::task::Waker::noop()) {
+                worker
+                    .shards
+                    .on_call_done(ShardCallResult { shard, result: Err("dropped".into()) });
+                worker.write_failure(shard.index, 0);
+                worker.set_phase(shard.index, ShardPhase::Opening { owner: ME });
+            } else if left <= share {
+                worker.finish(&call);
+                open_count += 1;
+            } else {
+                running.push((call, left - share));
+            }
+        }
+    }
+}
+
+#[test]
+fn shards_that_wait_behind_hanging_opens_are_given_back_at_the_first_timeout() {
+    let mut worker = Worker::new(1);
+    for index in 0..3 {
+        worker.set_phase(index, ShardPhase::Opening { owner: ME });
+    }
+    let _hanging = worker.next_call().unwrap();
+
+    worker.pass_ms(WorkerConfig::default().call_timeout.as_millis() as u64);
+    assert_eq!(worker.heartbeat(0), [ShardReport::FAILED; 3]);
     assert!(worker.next_call().is_none());
 }

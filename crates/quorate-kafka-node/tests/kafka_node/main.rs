@@ -1,6 +1,7 @@
 //! Tests of whole controllers and brokers. Most run a cluster of them in the simulator, step by step.
 
 mod audit;
+mod audit_floods;
 mod authorization;
 mod broker_requests;
 mod controller_requests;
@@ -10,6 +11,7 @@ mod diverged_logs;
 mod events;
 mod extreme_values;
 mod fixtures;
+mod foreign_controllers;
 mod health;
 mod health_property;
 mod malformed_requests;
@@ -19,6 +21,7 @@ mod metrics;
 mod node_permissions;
 mod peer_contacts;
 mod recordings;
+mod recovered_shards;
 mod recovery;
 mod request_limits;
 mod shutdown;

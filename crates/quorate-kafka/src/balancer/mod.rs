@@ -11,13 +11,18 @@
 //!
 //! - **The balancer's code never runs on the event loop.** A plan for a large cluster takes longer than a heartbeat may
 //!   wait, and a user's balancer may hang.
-//! - **Moves that fail are repeated ever more rarely.** The view shows their shards as not movable and their targets as
-//!   cordoned, so every balancer turns to others.
+//! - **Moves that fail are repeated ever more rarely.** The view shows their shards as not movable, so every balancer
+//!   turns to others.
+//! - **A worker earns its shards.** The view shows a worker as cordoned while it is on trial, failing or ejected. Of the moves
+//!   to a new worker only the first is started, as its trial.
+//! - **The controller drains workers itself,** so that a worker can leave whatever the balancer does. The view shows their
+//!   shards as not movable.
 //! - **Nothing here is replicated.** Marks, settings and moves in flight are in the log, so a new controller plans anew.
 
 mod plan;
 mod recent_moves;
 mod status;
+mod steady_loads;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -35,6 +40,7 @@ pub use self::plan::PlanJob;
 use self::plan::{CheckedPlan, Conditions, PlanInput};
 use self::recent_moves::RecentMoves;
 pub use self::status::{BalancerEvent, BalancerStatus};
+use self::steady_loads::SteadyLoads;
 use crate::controller::{KafkaController, Proposal};
 
 /// The longest time between two runs of the task, so that a changed setting takes effect soon.
@@ -71,6 +77,7 @@ pub struct BalancerState {
     is_balancing: bool,
     /// Since when each worker has been active, or each broker in sync.
     in_sync_since: BTreeMap<(NodeId, BrokerEpoch), MonoTime>,
+    loads: SteadyLoads,
     recent_moves: RecentMoves,
     status: BalancerStatus,
 }
@@ -196,10 +203,7 @@ impl BalancerState {
             return None;
         }
 
-        // A worker that may be dead would hold up each move until its session ends.
-        let is_excluded = |id: &NodeId| {
-            managers.sessions.is_overdue(*id, now) || self.recent_moves.is_excluded(*id, now)
-        };
+        let is_excluded = |id: &NodeId| !managers.accepts_shard_moves(image, *id, now);
         let in_sync_for: BTreeMap<_, _> =
             self.in_sync_since.iter().map(|((id, _), since)| (*id, now.since(*since))).collect();
         let delay_of = |id| match image.worker(id) {
@@ -216,12 +220,12 @@ impl BalancerState {
             },
             has_partitions: moves_leaders && is_leader_round,
             is_balancing: self.is_balancing,
-            is_awaiting_loads: workers().any(|id| leads(id) && !managers.loads.has_all_of(id)),
+            is_awaiting_loads: self.loads.is_awaiting,
             excluded_workers: workers().filter(is_excluded).collect(),
             held_shards: self.recent_moves.held_shards(now),
             settled_count: in_sync_for.iter().filter(|(id, time)| **time >= delay_of(**id)).count(),
         };
-        let (image, loads) = (image.clone(), managers.loads.clone());
+        let (image, loads) = (image.clone(), self.loads.loads.clone());
         Some(PlanInput { image, loads, settings, in_sync_for, conditions })
     }
 }
@@ -273,6 +277,11 @@ fn begin_plan_if_due(
     } else {
         state.in_sync_since.clear();
     }
+
+    let reported = &soft.managers.loads;
+    let workers = image.brokers().filter(|it| it.worker.is_some()).map(|it| it.id);
+    let mut owners = workers.filter(|id| image.topics().broker_counts(*id).leaders > 0);
+    state.loads.update(reported, owners.any(|id| !reported.has_all_of(id)), now);
 
     // A shorter interval takes effect at once.
     state.next_plan = state.next_plan.min(now + settings.interval.max(state.status.last_plan_time));
@@ -331,7 +340,7 @@ fn start_moves(
         let is_shard = proposal.state().worker(planned.to).is_some();
         let soft = proposal.soft_state_mut();
         if is_shard {
-            soft.balancer.recent_moves.add(id, planned.to, soft.managers.loads.get(id));
+            soft.balancer.recent_moves.add(id, planned.to);
         } else {
             soft.balancer.next_leader_moves = now + settings.interval;
         }

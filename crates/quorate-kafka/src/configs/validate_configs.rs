@@ -256,8 +256,12 @@ fn check_resource_exists(
     voters: &[NodeId],
     resource: &ConfigResource,
 ) -> Result<(), ApiError> {
+    // A change of a topic that is being deleted would be acknowledged, and vanish with it.
+    let has_topic =
+        |name| image.topics().by_name(name).is_some_and(|it| !image.is_being_deleted(it.id()));
+
     match resource.kind {
-        ConfigKind::TOPIC if image.topics().by_name(&resource.name).is_none() => {
+        ConfigKind::TOPIC if !has_topic(&resource.name) => {
             let message = format!("The topic '{}' does not exist.", resource.name);
             Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message))
         }
@@ -267,7 +271,9 @@ fn check_resource_exists(
             let config = controller.config();
             let is_controller =
                 id == config.node_id || voters.contains(&id) || image.controller(id).is_some();
-            if is_controller || image.broker(id).is_some() {
+
+            // The settings of a worker that has left apply when it returns, so an operator must be able to change them.
+            if is_controller || image.broker(id).is_some() || image.has_operator_settings(id) {
                 return Ok(());
             }
 

@@ -14,8 +14,8 @@ use super::{
 };
 use crate::placer::UsableBroker;
 use crate::rebalance::{
-    AssignedPartition, BalanceLoads, Measure, PlacementRules, Planner, RebalanceError,
-    RebalanceOptions, ReplicaBalancer, ReplicaMove, Tolerance, Weighted,
+    AssignedPartition, BalanceLoads, Measure, PlacementRules, Planner, RebalanceOptions,
+    ReplicaBalancer, ReplicaMove, Tolerance, Weighted,
 };
 
 /// Balancing starts only if a move is possible at this tolerance. The size is smaller than that of [`STOP`], so that noise
@@ -28,18 +28,17 @@ const STOP: Tolerance = Tolerance { difference_percent: 4, size_percent: 75 };
 /// How many moves are planned beyond the limit of the cluster, to find some between workers that are not busy.
 const SPARE_MOVES: usize = 2048;
 
-/// Larger loads count as this one, so that the sum of millions of shards cannot overflow.
-const LOAD_MAX: u64 = 1 << 40;
+/// Larger loads count as this one, so that thousands of false ones do not saturate the sum of a worker.
+const LOAD_MAX: u64 = 1 << 50;
+
+/// An idle shard still costs memory, and has to be opened if its worker dies. So no shard counts less than a typical
+/// one divided by this.
+const IDLE_LOAD_DIVISOR: u64 = 10;
 
 pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> BalancerPlan {
     let mut plan = BalancerPlan::default();
     let shards = Shards::new(view);
-    let has_leaving = shards.partitions.iter().any(|it| shards.position(it.replicas[0]).is_none());
     if shards.active.is_empty() {
-        if has_leaving {
-            plan.obstacles
-                .push("Shards cannot leave their workers: no other worker is active.".to_owned());
-        }
         return plan;
     }
 
@@ -58,7 +57,7 @@ pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> Balance
 
     // Most rounds end here.
     let has_violations = shards.report_violations(&mut plan.obstacles);
-    if !has_leaving && !has_violations && !should_balance {
+    if !has_violations && !should_balance {
         return plan;
     }
 
@@ -77,12 +76,11 @@ pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> Balance
     plan
 }
 
-/// The shards of active and leaving workers. Cordoned and fenced workers take no part.
+/// The shards of active workers. The others take no part: the controller drains workers itself.
 struct Shards<'a> {
     view: &'a ClusterView<'a>,
     /// The active workers, sorted by id as in the planner.
     active: Vec<&'a BrokerView>,
-    leaving: Vec<UsableBroker>,
     /// The load of each active worker.
     loads: Vec<Weighted>,
     /// The shards for the planner. Their topic numbers are positions in the view.
@@ -93,40 +91,28 @@ struct Shards<'a> {
 
 impl<'a> Shards<'a> {
     fn new(view: &'a ClusterView<'a>) -> Shards<'a> {
-        let workers = view.brokers.iter().filter(|it| it.is_worker);
-        let mut active: Vec<_> =
-            workers.clone().filter(|it| it.state == BrokerAvailability::Active).collect();
+        let is_active = |it: &&BrokerView| it.is_worker && it.state == BrokerAvailability::Active;
+        let mut active = Vec::from_iter(view.brokers.iter().filter(is_active));
         active.sort_by_key(|it| it.broker.id);
         let mut this = Shards {
             view,
             loads: active.iter().map(|it| Weighted::new(0, it.broker.weight.into())).collect(),
             active,
-            leaving: workers
-                .filter(|it| it.state.is_leaving())
-                .map(|it| it.broker.clone())
-                .collect(),
             partitions: Vec::new(),
             indices: Vec::new(),
         };
 
-        let known = view.shards().filter_map(|(_, shard)| shard.load);
-        let (count, total) = known.fold((0, 0u64), |(count, total), load| {
-            (count + 1, total.saturating_add(load.min(LOAD_MAX)))
-        });
-        let average = total.div_ceil(u64::max(count, 1));
-
-        let leaving: BTreeSet<NodeId> = this.leaving.iter().map(|it| it.id).collect();
+        let typical_loads = this.typical_loads();
         for (topic_number, topic) in view.topics.iter().enumerate() {
+            let typical = typical_loads[topic_number];
+            let idle = (typical / IDLE_LOAD_DIVISOR).max(1);
             for shard in &topic.shards {
-                // If no shard has a load, all count the same.
-                let load = if total == 0 { 1 } else { shard.load.unwrap_or(average).min(LOAD_MAX) };
+                let load = shard.load.unwrap_or(typical).clamp(idle, LOAD_MAX);
                 let worker = shard.target.unwrap_or(shard.owner);
                 let is_movable = shard.is_movable && shard.target.is_none();
-                match this.position(worker) {
-                    Some(at) => this.loads[at].amount = this.loads[at].amount.saturating_add(load),
-                    None if is_movable && leaving.contains(&worker) => {}
-                    None => continue,
-                }
+                let Some(at) = this.position(worker) else { continue };
+                this.loads[at].amount = this.loads[at].amount.saturating_add(load);
+
                 let replicas = vec![worker];
                 this.partitions.push(AssignedPartition {
                     topic_number,
@@ -138,6 +124,27 @@ impl<'a> Shards<'a> {
             }
         }
         this
+    }
+
+    /// For each topic, the typical load of the shards that have the same rules. Another pool may be far busier.
+    fn typical_loads(&self) -> Vec<u64> {
+        let mut pools: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (number, counts) in self.violations() {
+            pools.entry(counts).or_default().push(number);
+        }
+
+        let typical_of = |numbers: &[usize]| {
+            let shards = numbers.iter().flat_map(|number| &self.view.topics[*number].shards);
+            winsorized_mean(shards.filter_map(|shard| shard.load).collect(), self.active.len())
+        };
+        let overall = typical_of(&Vec::from_iter(0..self.view.topics.len())).unwrap_or(0);
+
+        let mut typical_loads = vec![overall; self.view.topics.len()];
+        for numbers in pools.values() {
+            let typical = typical_of(numbers).unwrap_or(overall);
+            numbers.iter().for_each(|number| typical_loads[*number] = typical);
+        }
+        typical_loads
     }
 
     fn position(&self, id: NodeId) -> Option<usize> {
@@ -213,29 +220,17 @@ impl<'a> Shards<'a> {
     ) -> (Vec<ReplicaMove>, usize) {
         let workers: Vec<UsableBroker> = self.active.iter().map(|it| it.broker.clone()).collect();
         let topics: Vec<_> = self.view.topics.iter().map(|topic| topic.describer).collect();
-        let rules =
-            PlacementRules { placer: self.view.placer, topics: &topics, removed: &self.leaving };
+        let rules = PlacementRules { placer: self.view.placer, topics: &topics, removed: &[] };
         let options =
             RebalanceOptions { measure: Measure::Bytes, rules: Some(rules), ..Default::default() };
         let planner = Planner::new(&workers, options);
 
         let moves_max = limits.moves_max.saturating_add(SPARE_MOVES);
         let mut replicas = ReplicaBalancer::new(&planner, &self.partitions);
+        replicas.ignore_means();
         replicas.limit_moves(moves_max);
-        // No other error is possible with one replica and an active worker.
-        if let Err(RebalanceError::Undrainable { partitions }) = replicas.move_where_necessary()
-            && let Some(first) = partitions.first()
-        {
-            let shard = &self.partitions[first.partition];
-            plan.obstacles.push(format!(
-                "{} shard(s) cannot leave their workers, such as {}-{} on worker {}. {}",
-                partitions.len(),
-                topics[shard.topic_number].name(),
-                self.indices[first.partition],
-                shard.replicas[0],
-                first.reason
-            ));
-        }
+        // Only a drain can fail, and all these shards are on active workers.
+        let _ = replicas.move_where_necessary();
         let necessary = replicas.moves().len();
 
         if should_balance {
@@ -271,29 +266,26 @@ impl<'a> Shards<'a> {
         for (number, &ReplicaMove { partition, from, to }) in moves.iter().enumerate() {
             let shard = &self.partitions[partition];
             let load = shard.replica_bytes;
-            let reason = match from {
-                None => MoveReason::Drain,
-                Some(_) if number < necessary => MoveReason::Rule,
-                // The move may rely on an earlier one that has to wait. Alone it could make things worse.
-                Some(from) if load >= loads[from].gap_to(loads[to]) => continue,
-                Some(_) => MoveReason::Load,
-            };
+            let Some(from) = from else { continue };
+
+            // The move may rely on an earlier one that has to wait. Alone it could make things worse.
+            if number >= necessary && load >= loads[from].gap_to(loads[to]) {
+                continue;
+            }
 
             let next = Move {
                 topic: self.view.topics[shard.topic_number].id,
                 partition: self.indices[partition],
-                from: from.map_or(shard.replicas[0], |at| self.active[at].broker.id),
+                from: self.active[from].broker.id,
                 to: self.active[to].broker.id,
-                reason,
+                reason: if number < necessary { MoveReason::Rule } else { MoveReason::Load },
             };
             if let Err(invalid) = checker.admit(&next) {
                 is_limited |= invalid == InvalidMove::OverLimit;
                 continue;
             }
 
-            if let Some(from) = from {
-                loads[from].amount = loads[from].amount.saturating_sub(load);
-            }
+            loads[from].amount = loads[from].amount.saturating_sub(load);
             loads[to].amount = loads[to].amount.saturating_add(load);
             plan.moves.push(next);
         }
@@ -302,4 +294,15 @@ impl<'a> Shards<'a> {
             plan.obstacles.push("More shards move when the moves in flight have ended.".to_owned());
         }
     }
+}
+
+/// The mean if the largest loads count as the next smaller one. They may be huge or false, and can have all workers but
+/// one to themselves.
+fn winsorized_mean(mut loads: Vec<u64>, worker_count: usize) -> Option<u64> {
+    let outlier_count = worker_count.saturating_sub(1).min(loads.len() / 2);
+    let position = loads.len().checked_sub(outlier_count + 1)?;
+    let limit = LOAD_MAX.min(*loads.select_nth_unstable(position).1);
+
+    let total = loads.iter().map(|load| limit.min(*load)).fold(0, u64::saturating_add);
+    Some(total.div_ceil(loads.len() as u64))
 }

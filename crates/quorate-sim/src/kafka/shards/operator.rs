@@ -36,7 +36,7 @@ pub(super) struct Shard<'a> {
     pub(super) topic: &'a str,
     pub(super) epoch: LeaderEpoch,
     pub(super) phase: ShardPhase,
-    pub(super) is_set_aside: bool,
+    pub(super) is_quarantined: bool,
 }
 
 impl fmt::Display for Shard<'_> {
@@ -51,10 +51,10 @@ pub(super) fn all_shards(image: &MetadataImage) -> Vec<Shard<'_>> {
     for topic in image.topics().iter().filter(|topic| topic.is_single_owner()) {
         for (index, partition) in topic.partitions() {
             let (id, phase) = (PartitionId::new(topic.id(), index), ShardPhase::of(&partition));
-            let is_set_aside = phase == ShardPhase::Unowned
-                && image.shard_failure(id).is_some_and(|failure| failure.is_set_aside);
+            let is_quarantined = phase == ShardPhase::Unowned
+                && image.shard_failure(id).is_some_and(|failure| failure.is_quarantined());
             let epoch = partition.leader_epoch;
-            shards.push(Shard { id, topic: topic.name(), epoch, phase, is_set_aside });
+            shards.push(Shard { id, topic: topic.name(), epoch, phase, is_quarantined });
         }
     }
     shards
@@ -84,8 +84,8 @@ impl Operator {
                 let request = UnregisterBrokerRequest { broker_id: worker.0, ..Default::default() };
                 (request.into(), format!("unregisters {worker}"))
             }
-            // The end of the run counts the shards that are set aside, and retries them.
-            3 if !shard.is_set_aside => (retry_request(shard), format!("elects {}", name(shard))),
+            // The end of the run counts the shards that are quarantined, and retries them.
+            3 if !shard.is_quarantined => (retry_request(shard), format!("elects {}", name(shard))),
             4..=7 => {
                 let moving = Vec::from_iter(shards.iter().filter(|it| it.phase.target().is_some()));
                 let shard = choose(rng, &moving)?;
@@ -95,7 +95,7 @@ impl Operator {
                 let mark = [BrokerMark::Drain, BrokerMark::Demote][rng.index(2)];
                 marks::random_request(rng, worker, mark)
             }
-            _ if shard.is_set_aside => return None,
+            _ if shard.is_quarantined => return None,
             _ => (move_request(shard, Some(worker)), format!("moves {} to {worker}", name(shard))),
         })
     }
@@ -161,7 +161,7 @@ fn move_request(shard: &Shard<'_>, target: Option<NodeId>) -> Request {
     AlterPartitionReassignmentsRequest { topics, timeout_ms, ..Default::default() }.into()
 }
 
-/// The request that gives an unowned shard to a worker, also if it is set aside.
+/// The request that gives an unowned shard to a worker, also if it is quarantined.
 pub(super) fn retry_request(shard: &Shard<'_>) -> Request {
     let (topic, partitions) = (shard.topic.to_owned(), vec![shard.id.index]);
     let request = ElectLeadersRequest {

@@ -42,7 +42,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// How often that is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A shard that is set aside gets a worker again if its last owner returns. The operator waits for that.
+/// A shard that is quarantined gets a worker again if its last owner returns. The operator waits for that.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// How long marks stay after the faults while a shard is not open.
@@ -59,7 +59,7 @@ pub struct ShardStats {
     /// The number of requests that have succeeded.
     pub requests: u64,
     /// The number of shards that the operator had to retry, because their owners had died while they opened them.
-    pub set_aside: u64,
+    pub quarantined: u64,
     /// How well the shards were served in the liveness phase, if the run has reached it.
     pub availability: Option<Availability>,
 }
@@ -212,7 +212,7 @@ impl<W: ShardWorkload> Workload for ShardSimulation<W> {
             opens: invariants.open_count(),
             planned_closes: invariants.planned_closes,
             requests: invariants.requests,
-            set_aside: retried_shards.len() as u64,
+            quarantined: retried_shards.len() as u64,
             availability,
         };
         (nodes, stats)
@@ -351,7 +351,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
                 }
             }
             for shard in all_shards(&image) {
-                if shard.is_set_aside && waited > RETRY_DELAY {
+                if shard.is_quarantined && waited > RETRY_DELAY {
                     self.retried_shards.insert(shard.id);
                     self.nodes.send_to_controller(retry_request(&shard))?;
                 }

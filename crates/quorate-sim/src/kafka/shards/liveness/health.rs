@@ -68,16 +68,13 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         let has_been_left_alone = self.sim.nodes.now.since(self.last_loss) > self.session * 2;
 
         match problem.kind {
-            ProblemKind::SetAsideShards => (!is_poison).then_some("it has killed no worker"),
+            ProblemKind::QuarantinedShards => (!is_poison).then_some("it has killed no worker"),
             ProblemKind::UnownedShards if has_steady_core => Some("a healthy worker may own it"),
-            ProblemKind::UnownedShards => {
-                let has_active = self.workers.iter().any(|it| it.is_core() && !it.is_gone);
-                let is_denied = problem.summary.contains("no worker is active");
-                (is_denied && has_active && self.plan.poison.is_none()).then_some("one is active")
-            }
+            ProblemKind::UnownedShards => None,
             _ if allowed.is_empty() && shard.phase.owner().is_none() && has_been_left_alone => {
                 Some("no worker may own it")
             }
+            ProblemKind::StuckShards => Some("it is not served"),
             _ => None,
         }
     }

@@ -186,7 +186,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
                     let detail = format!("{shard} after {gap:.1?}, with the failure {failure:?}");
                     self.fail("a shard that a healthy worker may own is served", detail);
                 }
-                if shard.is_set_aside && topic != POISON_TOPIC {
+                if shard.is_quarantined && topic != POISON_TOPIC {
                     self.fail("only a shard that kills workers is quarantined", shard.to_string());
                 }
             }
