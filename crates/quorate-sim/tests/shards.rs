@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_broker::shards::ShardError;
+use quorate_broker::shards::{CloseReason, Grant, ShardError, ShardInfo, ShardOwner};
 use quorate_kafka::manager::{Manager, Tx};
 use quorate_kafka::{ApiError, Plugins};
 use quorate_sim::kafka::RunOptions;
@@ -24,6 +24,7 @@ fn workers_under_faults_violate_no_invariant() {
 
     let (mut planned_closes, mut requests) = (0, 0);
     for seed in 1..=3 {
+        options.has_operator_errors = seed == 3;
         let report = run(seed, options, Counters::default());
         assert!(report.violation.is_none(), "{report}");
         planned_closes += report.stats.planned_closes;
@@ -62,6 +63,74 @@ fn a_seed_repeats_its_run() {
         (second.history_hash, second.stats.requests)
     );
     assert_eq!(first.lines, second.lines);
+}
+
+fn only_liveness_phase() -> RunOptions {
+    let mut options = RunOptions::default();
+    (options.steps, options.has_liveness_phase) = (0, true);
+    options
+}
+
+#[test]
+fn shards_are_served_while_workers_stay_broken() {
+    for seed in 1..=3 {
+        let report = run(seed, only_liveness_phase(), Counters::default());
+        assert!(report.violation.is_none(), "{report}");
+
+        let availability = report.stats.availability.unwrap();
+        assert!(availability.total_time > Duration::from_secs(60), "{report}");
+    }
+}
+
+/// After some requests in the liveness phase, the first shard of each topic breaks on all workers.
+#[derive(Clone, Default)]
+struct BreakingShards(Arc<AtomicU64>);
+
+impl BreakingShards {
+    fn is_broken(&self, index: i32) -> bool {
+        index == 0 && self.0.load(Ordering::Relaxed) > 300
+    }
+}
+
+impl ShardOwner for BreakingShards {
+    type Shard = ();
+
+    async fn open(&self, shard: &ShardInfo, _: Grant) -> Result<(), ShardError> {
+        if self.is_broken(shard.index()) { Err("its index is corrupt".into()) } else { Ok(()) }
+    }
+
+    async fn close(&self, (): (), _: CloseReason) -> Result<(), ShardError> {
+        Ok(())
+    }
+}
+
+impl ShardWorkload for BreakingShards {
+    type Owner = BreakingShards;
+
+    fn new_owner(&self, _: WorkerContext) -> BreakingShards {
+        self.clone()
+    }
+
+    async fn request(
+        &self,
+        worker: &SimulatedWorker<BreakingShards>,
+        topic: &str,
+        index: i32,
+    ) -> Result<(), ShardError> {
+        self.0.fetch_add(u64::from(worker.context().is_liveness_phase()), Ordering::Relaxed);
+        if self.is_broken(index) {
+            worker.shard(topic, index)?.grant().release("its index is corrupt");
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn the_liveness_phase_catches_an_owner_that_cannot_serve_a_shard() {
+    let report = run(1, only_liveness_phase(), BreakingShards::default());
+    let violation = report.violation.unwrap();
+    assert_eq!(violation.invariant, "a shard that a healthy worker may own is served");
+    assert!(report.stats.availability.unwrap().longest_gap > Duration::from_secs(30));
 }
 
 /// Its requests fail, or else panic.
