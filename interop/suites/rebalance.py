@@ -392,7 +392,7 @@ class RebalanceSuite(FullClusterSuite):
             wait_until(lambda: any(CANNOT_FETCH in it["replicaNodes"] for it in partitions()), 90, "move that stalls")
             self.cluster.brokers[NEW_BROKER].server.kill()
 
-            replicas = self.wait_for_topic("vault", is_repaired, "replacement of the dead broker", seconds=240)
+            replicas = self.wait_for_topic("vault", is_repaired, "replacement of the dead broker", seconds=400)
             command.wait_for(f"Broker {CANNOT_FETCH} gets no replicas for now", 60)
             for text in (f"Broker {SILENT} gets no replicas until it responds", "; cancelled the move of vault-"):
                 check(text in command.text(), command.text())

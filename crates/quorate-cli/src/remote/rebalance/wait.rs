@@ -11,7 +11,7 @@ use quorate::protocol::messages::describe_log_dirs::{
 };
 use quorate::types::{ErrorCode, MonoTime};
 
-use super::cluster::describe_log_dirs;
+use super::cluster::{Ejection, describe_log_dirs};
 use super::execute::{POLL_INTERVAL, PlanExecution};
 use super::plan::join_ids;
 use super::progress::{CopyProgress, CopyState, PROGRESS_INTERVAL, STALL_TIME, advice_to_remove};
@@ -211,10 +211,15 @@ impl<'a> MoveWait<'a> {
         // Without sizes, a long copy looks like a stalled one.
         idle_times.retain(|id, _| self.reports_sizes(*id));
 
-        let mut stalled = BTreeSet::new();
+        let cluster = self.execution.cluster;
+        let has_stalled_before =
+            |id| matches!(cluster.brokers[&id].ejection, Some(Ejection::NoProgress));
+        let (mut stalled, mut longest) = (BTreeSet::new(), Duration::ZERO);
         for (id, idle_time) in idle_times {
-            if idle_time >= limit {
+            // A broker that has stalled once must not delay the next plan for the whole time too.
+            if idle_time >= limit || (idle_time >= STALL_TIME && has_stalled_before(id)) {
                 stalled.insert(id);
+                longest = longest.max(idle_time);
             } else if idle_time >= STALL_TIME {
                 output::print_progress(format_args!(
                     "broker {id} has copied nothing for {} s; the moves to it are cancelled after {} s",
@@ -235,7 +240,6 @@ impl<'a> MoveWait<'a> {
             cancelled.retain(|at| !refusals.contains_key(at));
         }
 
-        let cluster = self.execution.cluster;
         let partitions = Vec::from_iter(cancelled.iter().map(|at| cluster.partition_name(*at)));
         let outcome = if partitions.is_empty() {
             "no move can be cancelled".to_owned()
@@ -245,7 +249,7 @@ impl<'a> MoveWait<'a> {
         let description = format!(
             "broker {} has copied nothing for {} s; {outcome}. Look for errors of the replica fetchers in its log",
             join_ids(&stalled),
-            limit.as_secs()
+            longest.as_secs()
         );
 
         stalled.retain(|id| !self.detector.has_progressed(*id));
