@@ -4,18 +4,19 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::balancing::{LABELS_CONFIG, WEIGHT_CONFIG, broker_resource, check_config};
+use quorate_metadata::balancing::check_config;
 use quorate_metadata::shards::WorkerInfo;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
-use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerRegistration};
+use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::messages::{BrokerRegistrationRequest, BrokerRegistrationResponse};
-use quorate_types::{BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
+use quorate_types::{Address, BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
 
 use super::ClusterControlManager;
+use super::broker_settings::{push_registered_settings, registered_configs};
 use super::listeners::check_listener;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
-use crate::records::{RegistrationRecordFields, config_record, register_broker_record};
+use crate::records::{RegistrationRecordFields, register_broker_record};
 use crate::replication::IsrRemovalReason;
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
@@ -28,7 +29,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// 2. No other process with this broker id has an active session.
     /// 3. The broker does not migrate from ZooKeeper.
     /// 4. Its directory ids are valid and unique, also among all brokers. A worker has none; it needs the feature for
-    ///    tables, and an id that has no replicas.
+    ///    tables, an id that has no replicas, and an address that is no wildcard.
     /// 5. Its listeners are complete, and its own labels and weight are valid.
     /// 6. Its range for each feature includes the finalized level, and there is one for
     ///    `metadata.version`.
@@ -94,13 +95,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let metadata_version = proposal.image().features().metadata_version();
         let broker_epoch = fields.epoch.0;
         proposal.push_metadata(register_broker_record(request, fields, metadata_version))?;
-
-        let resource = broker_resource(id);
-        for (key, value) in own_configs(request) {
-            if proposal.image().configs().get(&resource, key) != Some(&value) {
-                proposal.push_metadata(config_record(&resource, key, Some(&value)))?;
-            }
-        }
+        push_registered_settings(proposal, request)?;
         Ok(BrokerRegistrationResponse { broker_epoch, ..Default::default() })
     }
 
@@ -136,8 +131,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             return Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message));
         }
 
-        if WorkerRegistration::find_in(&request.unknown_tags).is_some() {
-            check_worker(image, request)?;
+        if let Some(worker) = WorkerRegistration::find_in(&request.unknown_tags) {
+            check_worker(image, request, &worker)?;
         } else if image.features().metadata_version().has_directories() {
             check_log_dirs(image, request)?;
         }
@@ -145,7 +140,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             let protocol = listener.security_protocol;
             check_listener(&listener.name, &listener.host, listener.port, protocol)?;
         }
-        for (key, value) in own_configs(request) {
+        for (key, value) in registered_configs(request) {
+            let Some(value) = value else { continue };
             check_config(Some(id), key, &value).map_err(|error| {
                 ApiError::new(ErrorCode::InvalidRegistration, format!("{key}: {error}"))
             })?;
@@ -154,18 +150,10 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     }
 }
 
-/// The labels and the weight that a broker sets for itself, as dynamic configurations.
-fn own_configs(
-    request: &BrokerRegistrationRequest,
-) -> impl Iterator<Item = (&'static str, String)> {
-    let own = BrokerLabels::find_in(&request.unknown_tags).unwrap_or_default();
-    let weight = (own.weight != 0).then(|| (WEIGHT_CONFIG, own.weight.to_string()));
-    own.labels.map(|labels| (LABELS_CONFIG, labels)).into_iter().chain(weight)
-}
-
 fn check_worker(
     image: &MetadataImage,
     request: &BrokerRegistrationRequest,
+    worker: &WorkerRegistration,
 ) -> Result<(), ApiError> {
     // Kafka's controllers would take it for a broker, and honour no lease.
     if !image.features().has_tables() {
@@ -177,6 +165,12 @@ fn check_worker(
     let has_replicas = image.worker(id).is_none() && image.topics().broker_counts(id).replicas > 0;
     if has_replicas || !request.log_dirs.is_empty() {
         let message = format!("broker {id} has replicas or directories, so it cannot be a worker");
+        return Err(ApiError::new(ErrorCode::InvalidRegistration, message));
+    }
+
+    // A router that connects to a wildcard reaches its own machine.
+    if Address::is_wildcard(&worker.address) {
+        let message = format!("the address of worker {id} is a wildcard");
         return Err(ApiError::new(ErrorCode::InvalidRegistration, message));
     }
     Ok(())

@@ -112,8 +112,14 @@ impl<M: Manager> ManagerHarness<M> {
 
     /// Lets the workers prepare, close, open and delete shards until none has anything left to do. No time passes, so
     /// [advance](Self::advance_time) it by a second before and after, for what the controller does periodically, such as
-    /// deleting a topic.
+    /// deleting a topic. The exception is the second in which unowned shards wait for more workers after the first.
     pub fn run_workers(&mut self) {
+        while self.image().topics().leaderless_count() > 0
+            && self.node.soft_state().managers.is_waiting_for_workers()
+        {
+            self.advance_time(BALANCER_STEP);
+        }
+
         loop {
             let end = self.log_end();
             let workers = self.image().brokers().filter(|it| it.worker.is_some() && !it.fenced);
@@ -148,7 +154,7 @@ impl<M: Manager> ManagerHarness<M> {
         started(self) - before
     }
 
-    /// Lets the owner of a shard report this load from now on.
+    /// Lets the owner of a shard report this average load from now on.
     ///
     /// # Panics
     /// If there is no such topic.
@@ -282,11 +288,12 @@ impl<M: Manager> ManagerHarness<M> {
     fn due_loads(&self, worker: NodeId) -> ShardLoads {
         let known = &self.node.soft_state().managers.loads;
         let due = self.image().topics().leaders_on(worker).filter_map(|(id, _)| {
-            let load = (*self.loads.get(&id)?).min(i64::MAX as u64);
+            let load = self.loads.get(&id)?.saturating_mul(ShardLoad::SCALE).min(i64::MAX as u64);
             let entry = ShardLoad {
                 topic_id: id.topic.0,
                 index: id.index,
                 load: load as i64,
+                measurement_count: ShardLoad::COUNT_MAX,
                 ..Default::default()
             };
             (known.get(id) != Some(load)).then_some(entry)

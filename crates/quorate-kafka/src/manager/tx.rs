@@ -12,7 +12,6 @@ use quorate_metadata::balancing::{
 };
 use quorate_metadata::shards::{RESERVED_TABLE_PREFIX, SINGLE_OWNER_CONFIG};
 use quorate_metadata::{ConfigResource, MetadataImage, Table, Topic};
-use quorate_placement::ReplicaPlacer;
 use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
@@ -49,8 +48,7 @@ impl TopicSpec {
 
     /// A topic with that many shards, each of which one worker owns at a time.
     ///
-    /// It can be created while no worker runs. The placer of [`Tx::create_topic`] chooses the first owners, and that of
-    /// the [plugins](crate::Plugins::with_placer) all later ones.
+    /// It can be created while no worker runs. The controller's [placer](crate::Plugins::with_placer) chooses all owners.
     pub fn single_owner(name: impl Into<String>, shards: i32) -> TopicSpec {
         TopicSpec::new(name, shards, 1).with_config(SINGLE_OWNER_CONFIG, "true")
     }
@@ -251,21 +249,17 @@ impl Tx<'_> {
 /// Topics. Configurations are validated, and policies apply, as for Kafka's requests. The client's ACLs on topics and
 /// its mutation quota do not apply.
 impl Tx<'_> {
-    /// Creates a topic whose replicas `placer` chooses, and returns its id.
+    /// Creates a topic whose replicas or owners the controller's [placer](crate::Plugins::with_placer) chooses, and returns its id.
     ///
     /// # Errors
     /// `TOPIC_ALREADY_EXISTS` if the name is taken, and `INVALID_REPLICATION_FACTOR` if there are too few brokers.
     /// `REASSIGNMENT_IN_PROGRESS` while workers still delete an earlier topic of that name.
     /// Also if the name, a number, a configuration or the placer's result is invalid, or a policy rejects the topic.
-    pub fn create_topic(
-        &mut self,
-        topic: &TopicSpec,
-        placer: &dyn ReplicaPlacer,
-    ) -> Result<TopicId, ApiError> {
+    pub fn create_topic(&mut self, topic: &TopicSpec) -> Result<TopicId, ApiError> {
         check_new_topic_name(self.image_with_deleted_topics(), &topic.0.name)?;
 
         self.view.change(|proposal| {
-            let (plan, _) = topics::plan_topic(self.controller, proposal, &topic.0, placer)?;
+            let (plan, _) = topics::plan_topic(self.controller, proposal, &topic.0)?;
             let written = self.controller.replication().write_topic(proposal, plan);
             written.map_err(|halt| to_api_error(halt.into()))
         })
@@ -275,12 +269,7 @@ impl Tx<'_> {
     ///
     /// # Errors
     /// If the topic does not exist or has more, there are too few brokers, or the placer's result is invalid.
-    pub fn add_partitions(
-        &mut self,
-        topic: &str,
-        total: i32,
-        placer: &dyn ReplicaPlacer,
-    ) -> Result<(), ApiError> {
+    pub fn add_partitions(&mut self, topic: &str, total: i32) -> Result<(), ApiError> {
         if usize::try_from(total) == Ok(self.topic(topic)?.partition_count()) {
             return Ok(());
         }
@@ -292,6 +281,7 @@ impl Tx<'_> {
             ..Default::default()
         };
         let replication = self.controller.replication();
+        let placer = self.controller.config().plugins.placer();
         self.view
             .change(|proposal| replication.create_partitions(proposal, &request, placer))
             .map_err(to_api_error)
@@ -346,7 +336,7 @@ impl Tx<'_> {
     /// Starts to move a shard of a single-owner topic: `worker` prepares, the owner closes, and `worker` opens. It does
     /// nothing if the shard is there or on its way. The move is cancelled if `worker` fails to prepare.
     ///
-    /// An unowned shard opens at once, also one that was set aside.
+    /// An unowned shard opens at once, also one that is quarantined.
     ///
     /// The balancer may move the shard again if the workers are uneven. To keep a shard on certain workers, give the
     /// placer a rule; to decide all moves yourself, [pause](Self::set_balancer_paused) the balancer.
@@ -366,7 +356,7 @@ impl Tx<'_> {
     /// Deletes a topic with its partitions, its configuration and its [entries](Self::put_for_topic).
     ///
     /// The manager no longer sees it. But a single-owner topic keeps its name, and [stays](Self::image_with_deleted_topics)
-    /// for its workers, until they have deleted its shards. A further call gives up on those that are set aside or have
+    /// for its workers, until they have deleted its shards. A further call gives up on those that are quarantined or have
     /// failed five times, and leaves their data behind.
     ///
     /// # Errors
@@ -391,9 +381,10 @@ impl Tx<'_> {
 
 /// Brokers and workers. To list them, use [`brokers`](MetadataImage::brokers),
 /// [`broker_settings`](MetadataImage::broker_settings) and [`drain_progress`](MetadataImage::drain_progress) of the
-/// [image](Tx::image). Policies apply as for IncrementalAlterConfigs, and a call that changes nothing writes nothing.
+/// [image](Tx::image). Policies apply as for IncrementalAlterConfigs, and a call that changes nothing writes nothing. A
+/// worker that has left counts as registered as long as it has a label, a weight or a mark of an operator.
 impl Tx<'_> {
-    /// Sets a label, or removes it if there is no value. A label from a worker's registration can only be overridden.
+    /// Sets a label, or removes it if there is no value. A label from a registration can only be overridden.
     ///
     /// # Errors
     /// If the broker is not registered, or the name or the value is empty or contains `,` or `=`.
@@ -450,8 +441,8 @@ impl Tx<'_> {
         self.set_broker_config(id, MARK_CONFIG, None)
     }
 
-    /// Removes the registration of a broker, with its labels, its weight and its mark. Stop its process first. It does
-    /// nothing if the broker is not registered.
+    /// Removes the registration of a broker, with its labels, its weight and its mark. Stop its process first. If
+    /// the broker is not registered, it removes only the settings that are left.
     ///
     /// # Errors
     /// If it still has replicas or shards.
@@ -476,7 +467,7 @@ impl Tx<'_> {
         key: &str,
         value: Option<&str>,
     ) -> Result<(), ApiError> {
-        if self.image().broker(id).is_none() {
+        if self.image().broker(id).is_none() && !self.image().has_operator_settings(id) {
             let message = format!("Broker {id} is not registered.");
             return Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message));
         }

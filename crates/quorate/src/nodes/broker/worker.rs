@@ -10,12 +10,13 @@ use quorate_broker::shards::{
 };
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::events::PublishedMetadata;
+use quorate_metadata::shards::FIRST_DRAWN_ID;
 use quorate_protocol::codec::Message;
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_runtime::{
     ClientSecurity, MessageSender, NodeError, StartError, message_channel, os_seeded_rng,
 };
-use quorate_types::{ErrorCode, MonoTime, NodeId};
+use quorate_types::{Address, ErrorCode, MonoTime, NodeId};
 use tokio::runtime::Handle;
 
 use super::hosted_node::{BrokerMessage, UserCode};
@@ -24,9 +25,6 @@ use super::socket_thread::SocketThread;
 use super::start::{NodeParts, failed_start, wait_until_started};
 use super::{BrokerHandle, BrokerSpec, RunningBroker};
 use crate::nodes::{MetadataWatch, run_blocking};
-
-/// Drawn ids begin here, far from those that people choose.
-const FIRST_DRAWN_ID: i32 = 1 << 30;
 
 /// How long a worker that leaves waits for controllers that do not respond. It outlasts a failover, and leaves time to
 /// close the shards before Docker kills the process after ten seconds.
@@ -52,7 +50,7 @@ impl WorkerSpec {
     /// # Errors
     /// If an address is invalid or repeated.
     pub fn new(controllers: &str) -> Result<WorkerSpec, StartError> {
-        let id = FIRST_DRAWN_ID + os_seeded_rng().index(FIRST_DRAWN_ID as usize - 1) as i32;
+        let id = FIRST_DRAWN_ID.0 + os_seeded_rng().index(FIRST_DRAWN_ID.0 as usize - 1) as i32;
         let broker =
             BrokerSpec::new(NodeId(id), "", controllers)?.with_shutdown_timeout(LEAVE_TIMEOUT);
 
@@ -62,26 +60,35 @@ impl WorkerSpec {
     }
 
     /// Sets where clients reach this worker. [Routes](crate::shards::Routes) return the text as it is.
+    /// [`start`](Self::start) refuses a wildcard, such as `0.0.0.0:7000`, `[::]:7000`, `:7000` or port 0.
     pub fn with_address(mut self, address: impl Into<String>) -> WorkerSpec {
         self.config.address = address.into();
         self
     }
 
-    /// Adds a label, which placers see, and a manager in [`MetadataImage::worker`](quorate_metadata::MetadataImage::worker). The
-    /// address and the labels have at most 8 KiB together.
+    /// Joins only the cluster with this id, and ignores the controllers of others. Without an id, the worker refuses
+    /// addresses of different clusters.
+    pub fn with_cluster_id(mut self, cluster_id: &str) -> WorkerSpec {
+        self.broker = self.broker.with_cluster_id(cluster_id);
+        self
+    }
+
+    /// Adds a label, which placers see, and a manager in [`broker_settings`](quorate_metadata::MetadataImage::broker_settings).
+    /// An operator's label of the same name wins. The address and the labels have at most 8 KiB together.
     pub fn with_label(mut self, name: impl Into<String>, value: impl Into<String>) -> WorkerSpec {
         self.config.labels.insert(name.into(), value.into());
         self
     }
 
-    /// Sets this worker's share of the load, relative to the default of 100: from 1 to 1,000,000.
+    /// Sets this worker's share of the load, relative to the default of 100: from 1 to 1,000,000. An operator's weight wins.
     pub fn with_weight(mut self, weight: u32) -> WorkerSpec {
         self.broker = self.broker.with_weight(weight);
         self
     }
 
     /// Sets the id, in place of a random one. A new process with the same id waits for the session of the previous one,
-    /// and the registration of a dead one stays until it is unregistered.
+    /// and the registration of a dead one stays until it is unregistered. Choose an id below 2³⁰: what operators set for
+    /// a larger one is removed a day after the worker has left, as for a drawn id.
     pub fn with_id(mut self, id: NodeId) -> WorkerSpec {
         (self.broker.node, self.config.is_ephemeral) = (id, false);
         self
@@ -132,7 +139,8 @@ impl WorkerSpec {
     /// It waits for controllers without a time limit, and logs why. Dropping the future stops the worker.
     ///
     /// # Errors
-    /// If the settings are invalid, or the controllers do not allow workers or this client.
+    /// If the settings are invalid, if the controllers belong to different clusters or to the wrong one, or if they do
+    /// not allow workers or this client.
     pub async fn start<O: ShardOwner>(mut self, owner: O) -> Result<Worker<O>, StartError> {
         self.check()?;
         self.broker.cluster_id = self.broker.request_cluster_id().await?;
@@ -166,6 +174,14 @@ impl WorkerSpec {
         }
         if self.broker.node.0 < 0 {
             return Err(StartError::invalid_config("the id of a worker must not be negative"));
+        }
+
+        if Address::is_wildcard(&self.config.address) {
+            return Err(StartError::invalid_config(format!(
+                "the address {} of the worker is a wildcard, which tells a router nothing; pass the host and the \
+                 port at which clients reach this worker to WorkerSpec::with_address",
+                self.config.address
+            )));
         }
 
         // The rest of the limit is for the listeners and features in the same request.
