@@ -24,6 +24,8 @@ Attempt = namedtuple("Attempt", "verb key value outcome worker start_ns end_ns")
 WRITERS = 4
 PAUSE_SECONDS = 0.015
 ATTEMPT_SECONDS = 0.5
+# A shard that is not served for this long may be quarantined.
+UNSERVED_SECONDS = 10
 
 
 def request_line(store, verb, key, value):
@@ -71,7 +73,14 @@ class Clients:
     def write(self, key, avoid=None):
         """Tries the workers other than `avoid` until one acknowledges a write; returns that worker."""
 
+        retry_at = time.monotonic() + UNSERVED_SECONDS
+
         def attempt():
+            nonlocal retry_at
+            if time.monotonic() > retry_at:
+                self.cluster.end_quarantines(self.store)
+                retry_at = time.monotonic() + UNSERVED_SECONDS
+
             workers = [worker for worker in self.cluster.workers if worker != avoid]
             return next((worker for worker in workers if self.send("PUT", key, worker, 2)().outcome == "ok"), None)
 

@@ -7,7 +7,7 @@ import shutil
 from collections import namedtuple
 
 from harness.procs import Server, free_ports, run, wait_for_value, wait_until
-from harness.steps import check
+from harness.steps import check, one_line
 from harness.wire import Connection
 
 from .network import Network
@@ -101,6 +101,12 @@ class StoreCluster:
         route = wait_until(find, WAIT_SECONDS, f"route of {name}")
         check(int(route[1]) == shard_count, route[0])
         return Store(name, shard_count, route[2])
+
+    def end_quarantines(self, store):
+        """Faults in quick succession can hit three owners of one shard, which then looks like the cause."""
+        words = ["shards", "retry", store.name, "--timeout", "5", "--bootstrap-controller", self.addresses]
+        _, output = run([str(self.context.quorate), *words])
+        print(f"   a shard is not served; quorate shards retry: {one_line(output)}", flush=True)
 
     def check_all_run(self):
         for server in [*self.workers.values(), *self.controllers.values()]:
