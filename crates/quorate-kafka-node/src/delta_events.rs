@@ -52,6 +52,7 @@ pub fn delta_events(delta: &Delta) -> DeltaEvents {
     if delta.has_changed(ImageSection::Topics) {
         topic_events(delta, &mut changes.events);
         leader_events(delta, &mut changes);
+        quarantine_events(delta, &mut changes.events);
     }
     changes
 }
@@ -92,6 +93,28 @@ fn ejection_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
         let epoch_in = |image: &MetadataImage| image.broker(worker).map(|it| it.epoch);
         if after.worker_ejection(worker).is_none() && epoch_in(before) == epoch_in(after) {
             events.push(KafkaEvent::WorkerReadmitted { worker });
+        }
+    }
+}
+
+fn quarantine_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
+    let image = delta.after();
+    if !image.has_shard_failures() {
+        return;
+    }
+
+    // A shard is quarantined before it loses its dead owner.
+    for change in delta.partitions() {
+        let has_lost_owner = change.before.is_some_and(|it| it.leader.is_some())
+            && change.after.is_some_and(|it| it.leader.is_none());
+        if has_lost_owner
+            && image.shard_failure(change.key).is_some_and(|failure| failure.is_quarantined())
+            && let Some(topic) = image.topics().by_id(change.key.topic)
+        {
+            events.push(KafkaEvent::ShardQuarantined {
+                topic: topic.name().to_string(),
+                shard: change.key.index,
+            });
         }
     }
 }

@@ -50,6 +50,13 @@ pub enum KafkaEvent {
         /// Why.
         cause: EjectionCause,
     },
+    /// A shard gets no worker for now, because it kills its owners.
+    ShardQuarantined {
+        /// Its topic.
+        topic: String,
+        /// Its index.
+        shard: i32,
+    },
     /// The ejection of a worker has ended.
     WorkerReadmitted {
         /// The worker.
@@ -147,6 +154,9 @@ impl fmt::Display for KafkaEvent {
             KafkaEvent::BrokerFenced { broker, .. } => write!(f, "broker {broker} fenced"),
             KafkaEvent::WorkerEjected { worker, cause } => {
                 write!(f, "worker {worker} ejected: {cause}")
+            }
+            KafkaEvent::ShardQuarantined { topic, shard } => {
+                write!(f, "shard {topic}-{shard} quarantined: its workers die when they open it")
             }
             KafkaEvent::WorkerReadmitted { worker } => {
                 write!(f, "worker {worker} is no longer ejected")

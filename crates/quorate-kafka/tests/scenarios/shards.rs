@@ -554,3 +554,17 @@ fn a_worker_that_has_closed_its_connections_gets_no_shards() {
     cluster.run(STEP * 3, &[3]);
     assert!((0..8).all(|shard| cluster.phase(shard) == opening(3)));
 }
+
+#[test]
+fn the_death_of_a_worker_that_was_only_cut_off_does_not_count_after_it_has_left() {
+    let mut cluster = Shards::new(1, 2);
+    cluster.run(SESSION + STEP, &[2]);
+    assert_eq!(cluster.failure(0).unwrap().death_count, 1, "worker 1 has died soon after the open");
+
+    cluster.heartbeat(1, Vec::new(), |_| {});
+    assert!(cluster.heartbeat(1, Vec::new(), |it| it.want_shut_down = true).should_shut_down);
+
+    cluster.report(2, 0, ShardReport::OPENING);
+    cluster.run(SESSION + STEP, &[]);
+    assert_eq!(cluster.failure(0).unwrap().death_count, 1);
+}

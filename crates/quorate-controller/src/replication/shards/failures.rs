@@ -54,6 +54,8 @@ pub(super) struct Attempts {
     /// Whether a worker has died while it prepared the shard. A drain then moves it without a warm-up, or it could kill
     /// one worker after the other. Only deaths in `open` lead to a quarantine.
     pub(super) has_lost_target: bool,
+    /// Whether an owner whose death was counted against it has returned since. That worker may be gone again by now.
+    pub(super) is_excused: bool,
     /// Whether a worker has served it since its last failure.
     is_healthy: bool,
     /// The failures that wait for a witness.
@@ -76,6 +78,7 @@ impl Attempts {
             failure_count: 0,
             failed_on: Vec::new(),
             has_lost_target: false,
+            is_excused: false,
             is_healthy: true,
             accusations: Vec::new(),
         }
@@ -274,7 +277,8 @@ pub(super) fn current_failure<C: ControllerContext>(
 
     let active = ActiveBrokers::from_proposal(proposal);
     let is_alive = |(worker, epoch)| active.get(worker).is_some_and(|it| it.epoch == epoch);
-    if failure.worker.is_some_and(is_alive) {
+    let is_excused = proposal.managers().shards.attempts.get(&id).is_some_and(|it| it.is_excused);
+    if is_excused || failure.worker.is_some_and(is_alive) {
         failure.death_count = 0;
         failure.is_suspect = false;
         failure.probation = Duration::ZERO;

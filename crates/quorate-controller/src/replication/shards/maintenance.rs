@@ -10,6 +10,7 @@ use quorate_types::{NodeId, TopicId};
 use super::ejection::review_workers;
 use super::failures::Assignment;
 use super::placement::current_candidates;
+use super::quarantine::revoke_death;
 use super::{ShardEvent, count_active_workers, is_single_owner, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::remove_topic_record;
@@ -94,7 +95,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         worker: NodeId,
     ) -> Result<(), EarlyReturn> {
         let now = proposal.now();
-        proposal.managers_mut().shards.worker_mut(worker).session_start = now;
+        let state = &mut proposal.managers_mut().shards;
+        state.worker_mut(worker).session_start = now;
+        revoke_death(state, worker);
         update_workers(proposal)?;
 
         self.assign_shards(proposal, SelectionPosition::default(), &mut false).map(|_| ())

@@ -24,6 +24,7 @@ use quorate_metadata::shards::{EjectionCause, ShardFailure, ShardPhase};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::{MonoTime, NodeId, WallTime};
 
+use super::ShardLeaderState;
 use super::candidates::{Candidate, NoOwner, OwnerCandidates};
 use super::ejection::{SessionLosses, WorkerLocation, review_workers};
 use super::failures::{Attempts, current_failure, next_failure, push_failure};
@@ -70,6 +71,8 @@ pub(super) struct Death {
     repeat_count: usize,
     opening_count: usize,
     has_excuse: bool,
+    /// The shards that it was counted against.
+    accused: Vec<PartitionId>,
 }
 
 impl Death {
@@ -93,6 +96,7 @@ impl Death {
             opening_count: opening.count(),
             survived,
             has_excuse: false,
+            accused: Vec::new(),
         }
     }
 
@@ -193,9 +197,22 @@ pub(super) fn record_death<C: ControllerContext>(
     }
 
     let now = proposal.now();
-    let attempts = proposal.managers_mut().shards.attempts.entry(id);
-    attempts.or_insert_with(|| Attempts::new(now)).since = now;
+    let state = &mut proposal.managers_mut().shards;
+    let attempts = state.attempts.entry(id).or_insert_with(|| Attempts::new(now));
+    attempts.since = now;
+    attempts.is_excused = false;
+    if let Some(death) = &mut state.worker_mut(worker).death {
+        death.accused.push(id);
+    }
     push_failure(proposal, id, &failure)
+}
+
+/// Takes back the death of a worker that has returned with its registration. It was only cut off.
+pub(super) fn revoke_death(state: &mut ShardLeaderState, worker: NodeId) {
+    let accused = state.worker_mut(worker).death.take().map(|death| death.accused);
+    for id in accused.into_iter().flatten() {
+        state.attempts.entry(id).and_modify(|attempts| attempts.is_excused = true);
+    }
 }
 
 /// Whether the worker may have been running `open` for a shard in `phase`.

@@ -205,6 +205,9 @@ fn log_event(event: &KafkaEvent) {
         KafkaEvent::WorkerEjected { worker, cause } => {
             warn!(target: BROKERS, event = "worker_ejected", broker = worker.0, cause = cause.name(), "{event}");
         }
+        KafkaEvent::ShardQuarantined { topic, shard } => {
+            warn!(target: BROKERS, event = "shard_quarantined", topic = topic.as_str(), shard, "{event}");
+        }
         KafkaEvent::WorkerReadmitted { worker } => {
             info!(target: BROKERS, event = "worker_readmitted", broker = worker.0, "{event}");
         }
