@@ -92,7 +92,8 @@ struct LivenessPhase<'a, W> {
 pub(super) fn run<W: ShardWorkload>(sim: &mut ShardSimulation<W>) -> CheckResult {
     let spec = &sim.nodes.cluster.spec;
     let session = spec.other_session_timeouts.values().fold(spec.session_timeout, |a, b| a.max(*b));
-    let plan = Plan::random(&mut sim.nodes.rng, session, sim.options.call_timeout);
+    let mut plan = Plan::random(&mut sim.nodes.rng, session, sim.options.call_timeout);
+    plan.poison.take_if(|_| !sim.options.has_poison_shards);
     sim.nodes.note(None, || format!("the liveness phase is set up: {plan:?}"));
 
     let mut phase = LivenessPhase {
@@ -284,7 +285,10 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
 
         let moves = self.meter.totals.moves - before.moves;
         let unserved = self.meter.totals.unserved_time - before.unserved_time;
-        if moves > u64::from(trials) * 2 || unserved > self.attempt_time_max() * trials {
+
+        // A move counts when it begins, so an earlier one can end in this time.
+        let unserved_max = self.attempt_time_max() * trials + self.sim.options.call_timeout;
+        if moves > u64::from(trials) * 2 || unserved > unserved_max {
             let detail = format!(
                 "{moves} moves and {unserved:.1?} without service in {CONVERGED_TIME:?}, with at most {trials} trials"
             );
