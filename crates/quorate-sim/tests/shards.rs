@@ -48,8 +48,10 @@ fn a_worker_without_a_lease_is_caught() {
     let mut options = RunOptions::default();
     options.has_lease = false;
 
-    let violation = (1..20).find_map(|seed| run(seed, options, Counters::default()).violation);
-    assert_eq!(violation.unwrap().invariant, "two grants for one shard are never valid at once");
+    let mut reports = (1..20).map(|seed| run(seed, options, Counters::default()));
+    let report = reports.find(|report| report.violation.is_some()).unwrap();
+    let invariant = report.violation.as_ref().unwrap().invariant;
+    assert_eq!(invariant, "two grants for one shard are never valid at once", "{report}");
 }
 
 #[test]

@@ -52,7 +52,7 @@ async fn use_storage(context: &WorkerContext) -> Result<(), ShardError> {
     let most = Duration::from_millis([0, 5, 30, 300][rng.index(4)]);
     sleep(rng.duration(Duration::ZERO, most)).await;
     match rng.below(40) {
-        _ if context.is_liveness_phase() => Ok(()),
+        _ if !context.allows_random_failures() => Ok(()),
         0 => std::future::pending().await,
         1..=3 => Err("the storage has failed".into()),
         _ => Ok(()),
@@ -110,7 +110,7 @@ impl ShardWorkload for Counters {
         let (epoch, stored) = storage.get_mut(&counter.id).ok_or("the counter is not stored")?;
         let mut value = counter.value.lock();
         match rng.below(400) {
-            0 if !worker.context().is_liveness_phase() => {
+            0 if worker.context().allows_random_failures() => {
                 counter.grant().release("its memory is full")
             }
             1..200 if *epoch > counter.grant().epoch() => return Err(NotOwner::NotOpen.into()),

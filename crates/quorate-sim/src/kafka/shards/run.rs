@@ -330,9 +330,11 @@ impl<W: ShardWorkload> ShardSimulation<W> {
             self.run_for(POLL_INTERVAL)?;
 
             let Some(missing) = self.find_unfinished_work() else {
+                self.faults.lock().is_recovery_late = false;
                 return Ok(());
             };
             let waited = self.nodes.now.since(start);
+            self.faults.lock().is_recovery_late = waited > RETRY_DELAY;
             if waited > RECOVERY_TIMEOUT {
                 let detail = format!("after {RECOVERY_TIMEOUT:?}: {missing}");
                 return Err(InvariantViolation::new(invariant, detail));

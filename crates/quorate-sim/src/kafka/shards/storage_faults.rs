@@ -67,6 +67,8 @@ pub(super) struct StorageFaults {
     pub(super) attempts: BTreeMap<NodeId, u64>,
     /// Whether the user's code has to stop injecting faults of its own.
     pub(super) is_liveness_phase: bool,
+    /// Whether the wait for all shards to open has lasted long. Random failures could prolong it without end.
+    pub(super) is_recovery_late: bool,
 }
 
 /// The user's owner on a machine whose storage can have a fault.

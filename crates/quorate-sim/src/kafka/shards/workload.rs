@@ -143,6 +143,12 @@ impl WorkerContext {
         self.faults.lock().is_liveness_phase
     }
 
+    /// Whether the simulator's own workload may fail at random now.
+    pub(super) fn allows_random_failures(&self) -> bool {
+        let faults = self.faults.lock();
+        !faults.is_liveness_phase && !faults.is_recovery_late
+    }
+
     /// The newest metadata that the worker has, with a manager's tables.
     pub fn image(&self) -> MetadataImage {
         self.shared.lock().image.clone()
