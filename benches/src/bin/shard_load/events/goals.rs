@@ -197,7 +197,9 @@ async fn crash_in_a_loop(
 
 /// The shards become deadly while they are open. They open again, among hundreds of others, when their owner crashes.
 async fn make_shards_deadly(cluster: &mut WatchedCluster, count: usize) -> Figures {
-    let deadly = Vec::from_iter(cluster.shards_of(0).into_iter().skip(10).step_by(50).take(count));
+    let owned = cluster.shards_of(0);
+    let deadly =
+        Vec::from_iter(owned.iter().copied().skip(1).step_by(owned.len() / count).take(count));
     cluster
         .set_fault_of_all(&Fault::DeadlyShards(deadly.iter().copied().map(index_of).collect()))?;
     cluster.restarts_workers = true;

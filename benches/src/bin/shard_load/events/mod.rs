@@ -40,6 +40,9 @@ pub struct Options {
     /// How long a lasting fault is watched. The goals are for the default
     #[arg(long, default_value_t = 120)]
     seconds: u64,
+    /// Divides the shards and the requests by this, to try the events with a debug build. The goals are for 1
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=20))]
+    shrink: u8,
     /// Prints the names of the events
     #[arg(long)]
     list: bool,
@@ -175,9 +178,13 @@ pub fn run(options: &Options) -> anyhow::Result<bool> {
 
 /// Runs an event on a runtime of its own, and prints its figures. Returns whether it has met its goals.
 fn run_event(event: &Event, options: &Options) -> anyhow::Result<bool> {
+    let mut layout = event.layout;
+    layout.shard_count /= usize::from(options.shrink);
+    layout.requests_per_second /= u32::from(options.shrink);
+
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let mut cluster = runtime.block_on(WatchedCluster::start(event.layout))?;
+    let mut cluster = runtime.block_on(WatchedCluster::start(layout))?;
     let span = Duration::from_secs(options.seconds);
     let figures = runtime.block_on(event.action.clone().run(&mut cluster, span))?;
 

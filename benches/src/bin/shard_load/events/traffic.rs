@@ -11,6 +11,7 @@ use quorate::shards::Routes;
 use quorate::types::Rng;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
 /// The shards of a cluster are numbered through topics of this size.
@@ -19,6 +20,9 @@ pub const TOPIC_SHARDS_MAX: usize = 10_000;
 const WEIGHT_MAX: u64 = 3;
 const TICKS_PER_SECOND: u32 = 50;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// On a busy machine, more attempts at a time would all time out together, and open ever more connections.
+const ATTEMPTS_MAX: usize = 16;
 
 pub fn topic_name(number: usize) -> String {
     format!("load{number}")
@@ -44,6 +48,7 @@ struct ShardClient {
 pub struct Traffic {
     routes: Routes,
     shards: Vec<ShardClient>,
+    attempts: Semaphore,
     idle_connections: Mutex<BTreeMap<String, Vec<BufReader<TcpStream>>>>,
 }
 
@@ -53,9 +58,10 @@ impl Traffic {
         let traffic = Arc::new(Traffic {
             routes: routes.clone(),
             shards: (0..shard_count).map(|_| ShardClient::default()).collect(),
+            attempts: Semaphore::new(ATTEMPTS_MAX),
             idle_connections: Mutex::default(),
         });
-        tokio::spawn(traffic.clone().generate(requests_per_second / TICKS_PER_SECOND));
+        tokio::spawn(traffic.clone().generate(requests_per_second.div_ceil(TICKS_PER_SECOND)));
         traffic
     }
 
@@ -91,7 +97,11 @@ impl Traffic {
         let (request, client) = (format!("{verb} {topic} {index}\n"), &self.shards[shard]);
 
         while let Ok(route) = self.routes.owner(&topic, index).await {
-            match timeout(ATTEMPT_TIMEOUT, self.send_once(&route.address, &request)).await {
+            let permit = self.attempts.acquire().await;
+            let result = timeout(ATTEMPT_TIMEOUT, self.send_once(&route.address, &request)).await;
+            drop(permit);
+
+            match result {
                 Ok(Ok(response)) if response == "OK" => {
                     client.is_failing.store(false, Relaxed);
                     return client.is_busy.store(false, Relaxed);
