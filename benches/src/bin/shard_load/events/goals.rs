@@ -331,12 +331,11 @@ async fn check_health(cluster: &mut WatchedCluster, outage: Outage) -> Figures {
         }
         Outage::OpensFail => cluster.set_fault_of_all(&Fault::ReadOnly).map(|()| READ_ONLY)?,
         Outage::OpensHang => cluster.set_fault_of_all(&Fault::HangingOpens).map(|()| "opening")?,
-        Outage::NoLease => "lease",
+        // If another worker had a lease, the shards would move there.
+        Outage::NoLease => "no lease",
     };
     match &cluster.proxies {
-        Some(proxies) => {
-            proxies.drop_heartbeat_responses_to(cluster.active_id(0).context("it has no session")?);
-        }
+        Some(proxies) => proxies.drop_heartbeat_responses(),
         None => cluster.signal(0, "KILL")?,
     }
 

@@ -1,13 +1,12 @@
-//! Proxies in front of the controllers that can lose the responses to one worker's heartbeats. That worker then keeps
-//! its session, and loses its lease.
+//! Proxies in front of the controllers that can lose the responses to heartbeats. Workers then keep their sessions, and
+//! lose their leases.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI32};
 
-use quorate::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -17,13 +16,13 @@ const BROKER_HEARTBEAT_KEY: i16 = 63;
 
 #[derive(Clone)]
 pub struct Proxies {
-    muted_worker: Arc<AtomicI32>,
+    drops_responses: Arc<AtomicBool>,
 }
 
 impl Proxies {
     /// Listens at the addresses of the controllers, until the runtime ends.
     pub async fn start(controllers: &str) -> io::Result<Proxies> {
-        let proxies = Proxies { muted_worker: Arc::new(AtomicI32::new(-1)) };
+        let proxies = Proxies { drops_responses: Arc::default() };
         for address in controllers.split(',') {
             let (listener, proxies) = (TcpListener::bind(address).await?, proxies.clone());
             let target = SocketAddr::new(listener.local_addr()?.ip(), PROXIED_PORT);
@@ -36,8 +35,8 @@ impl Proxies {
         Ok(proxies)
     }
 
-    pub fn drop_heartbeat_responses_to(&self, worker: NodeId) {
-        self.muted_worker.store(worker.0, Relaxed);
+    pub fn drop_heartbeat_responses(&self) {
+        self.drops_responses.store(true, Relaxed);
     }
 
     async fn forward(self, mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
@@ -53,7 +52,9 @@ impl Proxies {
                 let size = from_client.read_u32().await?;
                 let mut frame = vec![0; size as usize];
                 from_client.read_exact(&mut frame).await?;
-                if heartbeat_sender(&frame) == Some(self.muted_worker.load(Relaxed)) {
+                if frame.starts_with(&BROKER_HEARTBEAT_KEY.to_be_bytes())
+                    && self.drops_responses.load(Relaxed)
+                {
                     is_muted.store(true, Relaxed);
                 }
                 to_server.write_all(&[&size.to_be_bytes(), &frame[..]].concat()).await?;
@@ -73,14 +74,4 @@ impl Proxies {
             result = responses => result,
         }
     }
-}
-
-/// The broker id of a heartbeat. It follows the key, the version, the correlation id, the client id and an empty list
-/// of tags.
-fn heartbeat_sender(frame: &[u8]) -> Option<i32> {
-    if i16::from_be_bytes(*frame.first_chunk()?) != BROKER_HEARTBEAT_KEY {
-        return None;
-    }
-    let client_id_size = i16::from_be_bytes(*frame.get(8..)?.first_chunk()?).max(0) as usize;
-    Some(i32::from_be_bytes(*frame.get(11 + client_id_size..)?.first_chunk()?))
 }

@@ -94,9 +94,10 @@ impl Traffic {
 
     async fn send(self: Arc<Self>, verb: &str, shard: usize) {
         let (topic, index) = (topic_name(shard / TOPIC_SHARDS_MAX), index_of(shard));
-        let (request, client) = (format!("{verb} {topic} {index}\n"), &self.shards[shard]);
+        let client = &self.shards[shard];
 
         while let Ok(route) = self.routes.owner(&topic, index).await {
+            let request = format!("{verb} {topic} {}\n", route.shard());
             let permit = self.attempts.acquire().await;
             let result = timeout(ATTEMPT_TIMEOUT, self.send_once(&route.address, &request)).await;
             drop(permit);

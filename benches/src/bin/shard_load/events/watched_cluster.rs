@@ -127,6 +127,7 @@ impl WatchedCluster {
 
         // The first workers are no longer new after this.
         this.watch(Duration::from_secs(5)).await?;
+        this.watch_until(Duration::from_secs(5), are_served).await?.context("requests fail")?;
         this.begin_event();
         Ok(this)
     }

@@ -1,6 +1,6 @@
 //! A worker whose storage can be broken while it runs. It keeps no data, so that many clusters fit on one machine.
 //!
-//! A request is the line `GET TOPIC INDEX` or `PUT TOPIC INDEX`, and the response is `OK` or `REFUSED`.
+//! A request is the line `GET TOPIC SHARD` or `PUT TOPIC SHARD`, and the response is `OK` or `REFUSED`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -168,10 +168,10 @@ impl ShardOwner for Owner {
 
 /// `None` if the request is refused.
 fn handle(worker: &WorkerHandle<Owner>, request: &str) -> Option<()> {
-    let [verb, topic, index] = Vec::from_iter(request.split(' '))[..] else {
+    let [verb, topic, routed] = Vec::from_iter(request.split(' '))[..] else {
         return None;
     };
-    let shard = worker.shard(topic, index.parse().ok()?).ok()?;
+    let shard = worker.shard(topic, routed.parse().ok()?).ok()?;
     shard.requests.fetch_add(1, Relaxed);
 
     if verb == "PUT"
