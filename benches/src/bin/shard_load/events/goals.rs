@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use quorate::health::{ClusterHealth, Problem};
 use serde::Serialize;
 
@@ -136,6 +136,7 @@ async fn stop_good_worker(cluster: &mut WatchedCluster, fault: &Fault, signal: &
     cluster.watch(15 * SECOND).await?;
 
     let (shards, id) = (cluster.shards_of(0), cluster.active_id(0).context("it has no session")?);
+    ensure!(!shards.is_empty(), "the good worker has lost its shards already");
     cluster.signal(0, signal)?;
     let name = if signal == "KILL" {
         let has_ended = |it: &WatchedCluster| !it.has_session(id);
@@ -198,6 +199,7 @@ async fn crash_in_a_loop(
 /// The shards become deadly while they are open. They open again, among hundreds of others, when their owner crashes.
 async fn make_shards_deadly(cluster: &mut WatchedCluster, count: usize) -> Figures {
     let owned = cluster.shards_of(0);
+    ensure!(owned.len() > count, "the first worker has too few shards");
     let deadly =
         Vec::from_iter(owned.iter().copied().skip(1).step_by(owned.len() / count).take(count));
     cluster
