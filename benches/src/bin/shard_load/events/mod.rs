@@ -188,6 +188,9 @@ fn run_event(event: &Event, options: &Options) -> anyhow::Result<bool> {
     let span = Duration::from_secs(options.seconds);
     let figures = runtime.block_on(event.action.clone().run(&mut cluster, span))?;
 
+    // The chart goes on until after the end.
+    runtime.block_on(cluster.watch(2 * CHART_INTERVAL))?;
+
     let mut text = event.name.clone();
     for Figure { name, result, goal, is_met } in &figures {
         let verdict = if *is_met { "ok" } else { "MISSED" };

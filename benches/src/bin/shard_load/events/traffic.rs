@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
 /// The shards of a cluster are numbered through topics of this size.
-pub const TOPIC_SHARDS_MAX: usize = 10_000;
+pub const TOPIC_SHARDS_MAX: usize = 5000;
 
 const WEIGHT_MAX: u64 = 3;
 const TICKS_PER_SECOND: u32 = 50;
