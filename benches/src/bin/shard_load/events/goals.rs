@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use quorate::health::{ClusterHealth, Problem};
 use serde::Serialize;
 
@@ -136,6 +136,7 @@ async fn stop_good_worker(cluster: &mut WatchedCluster, fault: &Fault, signal: &
     cluster.watch(15 * SECOND).await?;
 
     let (shards, id) = (cluster.shards_of(0), cluster.active_id(0).context("it has no session")?);
+    ensure!(!shards.is_empty(), "the good worker has lost its shards already");
     cluster.signal(0, signal)?;
     let name = if signal == "KILL" {
         let has_ended = |it: &WatchedCluster| !it.has_session(id);
@@ -197,7 +198,10 @@ async fn crash_in_a_loop(
 
 /// The shards become deadly while they are open. They open again, among hundreds of others, when their owner crashes.
 async fn make_shards_deadly(cluster: &mut WatchedCluster, count: usize) -> Figures {
-    let deadly = Vec::from_iter(cluster.shards_of(0).into_iter().skip(10).step_by(50).take(count));
+    let owned = cluster.shards_of(0);
+    ensure!(owned.len() > count, "the first worker has too few shards");
+    let deadly =
+        Vec::from_iter(owned.iter().copied().skip(1).step_by(owned.len() / count).take(count));
     cluster
         .set_fault_of_all(&Fault::DeadlyShards(deadly.iter().copied().map(index_of).collect()))?;
     cluster.restarts_workers = true;
@@ -329,12 +333,11 @@ async fn check_health(cluster: &mut WatchedCluster, outage: Outage) -> Figures {
         }
         Outage::OpensFail => cluster.set_fault_of_all(&Fault::ReadOnly).map(|()| READ_ONLY)?,
         Outage::OpensHang => cluster.set_fault_of_all(&Fault::HangingOpens).map(|()| "opening")?,
-        Outage::NoLease => "lease",
+        // If another worker had a lease, the shards would move there.
+        Outage::NoLease => "no lease",
     };
     match &cluster.proxies {
-        Some(proxies) => {
-            proxies.drop_heartbeat_responses_to(cluster.active_id(0).context("it has no session")?);
-        }
+        Some(proxies) => proxies.drop_heartbeat_responses(),
         None => cluster.signal(0, "KILL")?,
     }
 
