@@ -400,6 +400,9 @@ impl Broker {
     }
 
     fn begin_controlled_shutdown(&mut self, now: MonoTime) {
+        if let Some(shards) = &mut self.shards {
+            shards.begin_leaving(now);
+        }
         self.replicas.on_shutdown_started();
         self.lifecycle.handle(now, LifecycleInput::BeginControlledShutdown);
     }
@@ -472,7 +475,7 @@ impl Broker {
 
     /// Reports the stop when the storage has closed, or has taken too long.
     fn finish_closing(&mut self, now: MonoTime) {
-        if self.shards.as_ref().is_some_and(|shards| !shards.is_closed()) {
+        if self.shards.as_ref().is_some_and(|it| !it.is_closed() && !it.has_leave_expired()) {
             return;
         }
 

@@ -61,8 +61,8 @@ use quorate_types::ErrorCode;
 
 #[doc(inline)]
 pub use quorate_broker::shards::{
-    CloseReason, Grant, InvalidShardRef, NotOwner, OpenShard, ShardError, ShardInfo, ShardOwner,
-    ShardRef,
+    CloseReason, ConfirmError, Grant, InvalidShardRef, NotOwner, OpenShard, ShardError, ShardInfo,
+    ShardOwner, ShardRef,
 };
 #[doc(no_inline)]
 pub use quorate_metadata::shards::ShardPhase;

@@ -65,6 +65,12 @@ impl Broker {
         }
     }
 
+    /// The shards that were still open at the end of a worker's [leave timeout](WorkerConfig::leave_timeout), each as its
+    /// name and what it was waiting for.
+    pub fn unclosed_shards(&self) -> &[String] {
+        self.shards.as_ref().map_or(&[], LocalShards::unclosed_shards)
+    }
+
     pub(super) fn apply_delta_to_shards(&mut self, now: MonoTime, delta: &Delta, end: Offset) {
         if let Some(shards) = &mut self.shards {
             shards.apply_delta(delta, end);
@@ -104,6 +110,9 @@ impl Broker {
 
         shards.tick(now);
         self.outputs.extend(shards.take_warnings().into_iter().map(BrokerOutput::Warning));
+        if shards.has_leave_expired() {
+            self.lifecycle.give_up_controlled_shutdown();
+        }
         if shards.take_new_reports() {
             self.lifecycle.schedule_request_immediately(now);
         }

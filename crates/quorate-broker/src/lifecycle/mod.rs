@@ -257,6 +257,11 @@ impl BrokerLifecycleManager {
         (self.config.heartbeat_interval, self.request_timeout) = (interval, timeout);
     }
 
+    /// Stops, because the worker's leave timeout has passed.
+    pub(crate) fn give_up_controlled_shutdown(&mut self) {
+        self.stop(ShutdownReason::ControlledShutdownTimedOut);
+    }
+
     fn start(&mut self, now: MonoTime) {
         if self.state == BrokerState::NotRunning {
             self.set_state(BrokerState::Starting);
@@ -402,7 +407,7 @@ impl BrokerLifecycleManager {
                     return self.stop(ShutdownReason::Controlled);
                 }
 
-                // The handover of each shard has deadlines of its own, and their sum can be long.
+                // While a controller responds, only the leave timeout limits the handover.
                 if self.config.worker.is_some() {
                     self.shutdown_deadline = Some(now + self.config.controlled_shutdown_timeout);
                 }

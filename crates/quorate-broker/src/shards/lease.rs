@@ -10,6 +10,7 @@
 //! 3. **A renewal counts only when the log is applied up to the end that it names,** and the grants that were lost
 //!    there have ended. A fresh lease with an old image would revive them.
 //! 4. **An expired lease only suspends the grants.** After an outage of the controllers they are valid again.
+//!    Meanwhile the storage can [confirm](Grant::confirm) them.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -21,6 +22,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_metadata::PartitionId;
 use quorate_types::{LeaderEpoch, MonoTime, Offset};
+
+use super::confirmation::{ConfirmError, StorageChecks};
+use super::waiters::Waiters;
 
 /// The renewals that wait for the log. Each active controller adds at most one.
 const PENDING_RENEWALS_MAX: usize = 8;
@@ -55,6 +59,7 @@ pub(super) struct Release {
 /// What all grants of a worker share.
 struct SharedLease {
     clock: LeaseClock,
+    is_required: bool,
     /// A time of `clock`. The maximum for a worker without a lease.
     deadline: AtomicU64,
     releases: Mutex<(Vec<Release>, Option<Waker>)>,
@@ -70,6 +75,12 @@ struct GrantState {
     shard: PartitionId,
     epoch: LeaderEpoch,
     has_ended: AtomicBool,
+    is_closing: AtomicBool,
+    /// The tasks in [`Grant::closing`].
+    closing_waiters: Waiters,
+    /// Whether the last request has dropped the shard, so that the owner's `close` runs.
+    is_drained: AtomicBool,
+    storage_checks: StorageChecks,
     /// The shards of the topic in the worker's newest metadata; 0 if it is being deleted.
     shard_count: AtomicI32,
     lease: Arc<SharedLease>,
@@ -101,12 +112,70 @@ impl Grant {
         Ok(())
     }
 
+    /// Like [`check`](Self::check), but without a valid lease it asks the storage. So a worker can keep serving while the
+    /// controllers are down. It is safe only if every `open` fences the storage durably before it reads.
+    ///
+    /// Call it **after** the read or the durable write, and before every response that reveals state, which includes
+    /// "not found" and a failed compare-and-set. Never acknowledge a write that is only in a buffer.
+    ///
+    /// `is_newest_fence` reads the storage, bypassing every cache, and returns whether the newest fence there is the one
+    /// that `open` wrote for this grant. Missing or shortened data is `false`, which [releases](Self::release) the grant.
+    /// Give the read a timeout, because concurrent requests share it and wait for it. It is not called while the lease is
+    /// valid. A worker that is configured without a lease always asks the storage.
+    ///
+    /// # Errors
+    /// If the grant has ended, or the storage has not confirmed it. After a durable write, the outcome of that write is
+    /// then unknown: the next owner may have read it. Do not report it as a refusal.
+    pub async fn confirm<F, E>(
+        &self,
+        is_newest_fence: impl FnOnce() -> F,
+    ) -> Result<(), ConfirmError>
+    where
+        F: Future<Output = Result<bool, E>>,
+        E: fmt::Display,
+    {
+        match self.check() {
+            Ok(()) if self.0.lease.is_required => return Ok(()),
+            Ok(()) | Err(NotOwner::LeaseExpired) => {}
+            Err(refusal) => return Err(refusal.into()),
+        }
+
+        let check = async {
+            let is_newest = is_newest_fence().await;
+            if !is_newest.map_err(|error| ConfirmError::Storage(error.to_string()))? {
+                self.release("the storage does not show its fence as the newest");
+            }
+            Ok(())
+        };
+        self.0.storage_checks.run_or_share(check).await?;
+
+        // The storage has denied it, or a write has failed meanwhile and left the memory in doubt.
+        if self.has_ended() {
+            return Err(NotOwner::NotOpen.into());
+        }
+        Ok(())
+    }
+
+    /// Completes when the shard begins to close, or the grant ends. It is cancel safe.
+    ///
+    /// A shard is closed only after its last request, and nobody serves it meanwhile. So a request that can take long,
+    /// such as a download or a subscription, selects on this and ends early.
+    pub async fn closing(&self) {
+        self.0.closing_waiters.wait_for(|| self.is_closing().then_some(())).await;
+    }
+
+    /// Whether [`closing`](Self::closing) has completed. Running requests may still finish, but new ones are refused.
+    pub fn is_closing(&self) -> bool {
+        self.0.is_closing.load(Ordering::Acquire)
+    }
+
     /// Gives up a shard that this worker cannot serve any more, for example after a failed write. The grant ends, the
     /// shard is closed as [lost](super::CloseReason::Lost), and the controller tries another worker.
     pub fn release(&self, reason: impl fmt::Display) {
         if self.0.has_ended.swap(true, Ordering::AcqRel) {
             return;
         }
+        self.begin_closing();
 
         let release =
             Release { shard: self.0.shard, epoch: self.0.epoch, reason: reason.to_string() };
@@ -132,6 +201,20 @@ impl Grant {
 
     pub(super) fn end(&self) {
         self.0.has_ended.store(true, Ordering::Release);
+        self.begin_closing();
+    }
+
+    pub(super) fn begin_closing(&self) {
+        self.0.is_closing.store(true, Ordering::Release);
+        self.0.closing_waiters.wake_all();
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        self.0.is_drained.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_drained(&self) {
+        self.0.is_drained.store(true, Ordering::Release);
     }
 }
 
@@ -152,7 +235,6 @@ struct Renewal {
 /// The lease of a worker. See the [module](self).
 pub(super) struct Lease {
     shared: Arc<SharedLease>,
-    is_required: bool,
     pending_renewals: VecDeque<Renewal>,
 }
 
@@ -160,8 +242,9 @@ impl Lease {
     /// A lease that has expired, or one that never does unless it `is_required`.
     pub(super) fn new(clock: LeaseClock, is_required: bool) -> Lease {
         let deadline = AtomicU64::new(if is_required { 0 } else { u64::MAX });
-        let shared = Arc::new(SharedLease { clock, deadline, releases: Mutex::default() });
-        Lease { shared, is_required, pending_renewals: VecDeque::new() }
+        let shared =
+            Arc::new(SharedLease { clock, is_required, deadline, releases: Mutex::default() });
+        Lease { shared, pending_renewals: VecDeque::new() }
     }
 
     pub(super) fn now(&self) -> MonoTime {
@@ -178,9 +261,17 @@ impl Lease {
         epoch: LeaderEpoch,
         shard_count: i32,
     ) -> Grant {
-        let (has_ended, lease) = (AtomicBool::new(false), self.shared.clone());
-        let shard_count = AtomicI32::new(shard_count);
-        Grant(Arc::new(GrantState { shard, epoch, has_ended, shard_count, lease }))
+        Grant(Arc::new(GrantState {
+            shard,
+            epoch,
+            has_ended: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
+            closing_waiters: Waiters::default(),
+            is_drained: AtomicBool::new(false),
+            storage_checks: StorageChecks::default(),
+            shard_count: AtomicI32::new(shard_count),
+            lease: self.shared.clone(),
+        }))
     }
 
     /// The controller has renewed the lease for a heartbeat that was sent at `sent_at`.
@@ -212,7 +303,7 @@ impl Lease {
     /// Ends the lease, because the session of a new registration does not cover it.
     pub(super) fn reset(&mut self) {
         self.pending_renewals.clear();
-        if self.is_required {
+        if self.shared.is_required {
             self.shared.deadline.store(0, Ordering::Release);
         }
     }

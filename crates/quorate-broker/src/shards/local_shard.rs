@@ -7,6 +7,8 @@
 //! | close | opened it | `close` | closed, deleted, or failed |
 //! | anything | opened it, with a grant that has ended | `close` as lost | failed, before the call, if the grant was released |
 //! | nothing | prepared | `discard` | |
+//! | own, while the worker stops | opened it | `close` | closed, or failed |
+//! | own or close, while the worker stops | not opened it | none; a running `open` is cancelled | closed |
 //!
 //! A grant always ends before the report that lets the controller give the shard to another worker.
 
@@ -107,6 +109,7 @@ pub(super) struct LocalShard {
     prepared_for: Option<PartitionEpoch>,
     /// The duty whose last report is made. The metadata shows it until the controller has acted on that.
     finished: Option<Duty>,
+    is_stopping: bool,
     pub(super) call: Option<RunningCall>,
 }
 
@@ -119,6 +122,7 @@ impl LocalShard {
             announced: None,
             prepared_for: None,
             finished: None,
+            is_stopping: false,
             call: None,
         }
     }
@@ -129,6 +133,20 @@ impl LocalShard {
             Some(call) => call.has_timed_out,
             None => self.grant.is_none() && self.prepared_for.is_none(),
         }
+    }
+
+    /// Whether `open` has returned, and `close` has not.
+    pub(super) fn is_open(&self) -> bool {
+        self.grant.is_some() && !self.is_opening()
+    }
+
+    /// Whether the last request has dropped the shard.
+    pub(super) fn is_drained(&self) -> bool {
+        self.grant.as_ref().is_some_and(Grant::is_drained)
+    }
+
+    fn is_opening(&self) -> bool {
+        matches!(self.call, Some(RunningCall { step: Step::Open(_), .. }))
     }
 
     /// Whether the entry can be dropped.
@@ -163,11 +181,28 @@ impl LocalShard {
 
     /// The worker stops, and takes no further part in moves.
     pub(super) fn stop(&mut self) {
-        self.set_duty(match (self.duty, &self.grant) {
-            (Duty::Own(epoch), Some(_)) => Duty::Close(epoch, CloseReason::WorkerStops),
-            (Duty::Close(..), Some(_)) => self.duty,
-            _ => Duty::None,
+        self.is_stopping = true;
+        self.set_duty(match self.duty {
+            Duty::Own(epoch) => Duty::Close(epoch, CloseReason::WorkerStops),
+            Duty::Close(..) => self.duty,
+            Duty::None | Duty::Prepare(_) | Duty::Wait => Duty::None,
         });
+
+        if let Some(grant) = &self.grant {
+            grant.begin_closing();
+        }
+        // The shard has served nobody, so it has nothing to flush.
+        if let Some(call) = self.call.as_ref().filter(|_| self.is_opening()) {
+            call.cancellation.cancel();
+        }
+    }
+
+    /// A worker that stops opens nothing, and gives the shard back instead. Returns what to report.
+    pub(super) fn decline_open(&mut self) -> Option<Outcome> {
+        if !self.is_stopping || !matches!(self.next_step(), Some(Step::Open(_))) {
+            return None;
+        }
+        self.finish(ShardReport::CLOSED, String::new())
     }
 
     /// The worker crashes.
@@ -236,7 +271,10 @@ impl LocalShard {
             }
             Step::Discard => Method::Discard,
             Step::Open(epoch) => Method::Open(self.grant.insert(new_grant(epoch)).clone()),
-            Step::Close(reason) => Method::Close(reason),
+            Step::Close(reason) => {
+                self.grant.iter().for_each(Grant::begin_closing);
+                Method::Close(reason)
+            }
         };
 
         let cancellation = Cancellation::default();
@@ -277,6 +315,10 @@ impl LocalShard {
                 match (step, result) {
                     // The release or the timeout that has ended the grant is reported already.
                     (Step::Close(CloseReason::Lost), _) => self.fail(String::new()),
+                    // It was cancelled, which is not the shard's fault.
+                    (Step::Open(_), _) if self.is_stopping => {
+                        self.finish(ShardReport::CLOSED, String::new())
+                    }
                     (_, Err(reason)) => self.fail(reason),
                     (Step::Close(CloseReason::Deleted), Ok(())) => {
                         self.finish(ShardReport::DELETED, String::new())

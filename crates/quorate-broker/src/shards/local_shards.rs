@@ -2,6 +2,8 @@
 //!
 //! A report is sent with the next heartbeat, and again until a response acknowledges it.
 
+mod leave;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::task::Waker;
@@ -18,6 +20,7 @@ use super::loads::MeasuredLoads;
 use super::local_shard::{Duty, Lane, LocalShard, Outcome, RunningCall, Step};
 use super::{CloseReason, LeaseClock, ShardCall, ShardCallResult, ShardInfo, WorkerConfig};
 use crate::outbound_requests::RequestNumber;
+use leave::{Leave, LeaveStage};
 
 /// The calls of one lane.
 #[derive(Debug, Default)]
@@ -59,6 +62,7 @@ pub(crate) struct LocalShards {
     has_new_reports: bool,
     loads: MeasuredLoads,
     heartbeat: Option<SentHeartbeat>,
+    leave: Option<Leave>,
     is_stopped: bool,
     warnings: Vec<String>,
 }
@@ -84,6 +88,7 @@ impl LocalShards {
             has_new_reports: false,
             loads: MeasuredLoads::default(),
             heartbeat: None,
+            leave: None,
             is_stopped: false,
             warnings: Vec::new(),
         }
@@ -157,7 +162,8 @@ impl LocalShards {
         self.has_new_reports = false;
 
         let lacks_lease = !self.lease.is_valid();
-        ShardReports { reports, lacks_lease, ..Default::default() }
+        let skips_trials = self.has_reached(LeaveStage::SkippingTrials);
+        ShardReports { reports, lacks_lease, skips_trials, ..Default::default() }
             .add_to(&mut request.unknown_tags);
         self.loads.add_to_heartbeat(request);
     }
@@ -200,6 +206,10 @@ impl LocalShards {
 
     /// The next call that the limits allow.
     pub(crate) fn poll_call(&mut self, now: MonoTime) -> Option<ShardCall> {
+        if self.has_leave_expired() {
+            return None;
+        }
+
         loop {
             let lane = self.next_lane()?;
             let id = self.queue_of(lane).waiting.pop_front()?;
@@ -245,9 +255,10 @@ impl LocalShards {
         self.schedule(id);
     }
 
-    /// Handles released grants, and calls that take too long.
+    /// Handles released grants, calls that take too long, and the leave timeout.
     pub(crate) fn tick(&mut self, now: MonoTime) {
         self.handle_releases();
+        self.tick_leave(now);
 
         while let Some(&(deadline, id)) = self.deadlines.first()
             && deadline <= now
@@ -263,10 +274,11 @@ impl LocalShards {
         if self.lease.has_releases() || self.has_new_reports {
             return Some(MonoTime::ZERO);
         }
-        self.deadlines.first().map(|(deadline, _)| *deadline)
+        let of_calls = self.deadlines.first().map(|(deadline, _)| *deadline);
+        of_calls.into_iter().chain(self.leave_deadline()).min()
     }
 
-    /// Closes all shards without the controller.
+    /// Closes all shards without waiting for the controller.
     pub(crate) fn stop(&mut self) {
         self.is_stopped = true;
         for id in Vec::from_iter(self.shards.keys().copied()) {
@@ -313,16 +325,16 @@ impl LocalShards {
         };
         let duty = shard.map_or(Duty::None, |shard| Duty::of(shard, self.worker, close_reason));
 
+        if duty != Duty::None
+            && let Some(topic) = self.image.topics().by_id(id.topic)
+        {
+            self.shards.entry(id).or_insert_with(|| LocalShard::new(topic.name().clone()));
+        }
         if let Some(local) = self.shards.get_mut(&id) {
             local.set_duty(duty);
             if self.is_stopped {
                 local.stop();
             }
-        } else if duty != Duty::None
-            && !self.is_stopped
-            && let Some(topic) = self.image.topics().by_id(id.topic)
-        {
-            self.shards.entry(id).or_insert(LocalShard::new(topic.name().clone())).set_duty(duty);
         }
         self.schedule(id);
     }
@@ -362,6 +374,9 @@ impl LocalShards {
 
     /// Queues the next call of a shard that has changed, or forgets the shard.
     fn schedule(&mut self, id: PartitionId) {
+        let declined = self.shards.get_mut(&id).and_then(LocalShard::decline_open);
+        self.report(id, declined);
+
         let Some(shard) = self.shards.get(&id) else {
             return;
         };
@@ -452,12 +467,16 @@ impl LocalShards {
             let has_room = self.prepares.running_count < self.prepare_limit.current();
             return has_room.then_some(Lane::Prepare);
         }
-        if self.running_count(Lane::Regular) >= self.call_limit.max() {
+        if self.running_count(Lane::Regular) >= self.call_limit.max()
+            && !self.has_reached(LeaveStage::ClosingWithoutLimit)
+        {
             return None;
         }
 
+        // A worker that stops has no time to raise a lowered limit again.
         let is_due = |queue: &CallQueue| {
-            !queue.waiting.is_empty() && queue.running_count < self.call_limit.current()
+            !queue.waiting.is_empty()
+                && (self.is_stopped || queue.running_count < self.call_limit.current())
         };
         if is_due(&self.other_calls) {
             return Some(Lane::Regular);

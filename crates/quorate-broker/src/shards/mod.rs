@@ -13,6 +13,7 @@
 
 mod call;
 mod concurrency_limit;
+mod confirmation;
 mod lease;
 mod loads;
 mod local_shard;
@@ -22,11 +23,13 @@ mod runner;
 mod shard_ref;
 #[cfg(test)]
 mod tests;
+mod waiters;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub use call::{ShardCall, ShardCallResult};
+pub use confirmation::ConfirmError;
 pub use lease::{Grant, LeaseClock, NotOwner};
 pub(crate) use local_shards::LocalShards;
 pub use owner::{CloseReason, ShardError, ShardInfo, ShardOwner};
@@ -50,6 +53,9 @@ pub struct WorkerConfig {
     pub call_timeout: Duration,
     /// How long `prepare` may take; two minutes by default.
     pub prepare_timeout: Duration,
+    /// How long the worker may take to leave; 25 seconds by default. After half of it, the worker closes its remaining
+    /// shards without a handover.
+    pub leave_timeout: Duration,
     /// The most calls of `prepare` at a time, and the most other calls; 256 by default. They have separate limits,
     /// so that a shard that nobody serves never waits for a warm-up. A worker lowers a limit while calls time out, and
     /// raises it again when they succeed.
@@ -65,6 +71,7 @@ impl Default for WorkerConfig {
             is_ephemeral: false,
             call_timeout: Duration::from_secs(30),
             prepare_timeout: Duration::from_secs(120),
+            leave_timeout: Duration::from_secs(25),
             concurrent_calls_max: 256,
         }
     }

@@ -43,7 +43,22 @@ impl<O: ShardOwner> ShardRunner<O> {
     /// If it is not open here, has begun to close, or the lease has expired. Also if the router had another topic id or
     /// number of shards.
     pub fn shard(&self, topic: &str, routed: ShardRef) -> Result<OpenShard<O::Shard>, NotOwner> {
-        let shard = self.shard_without_route_check(topic, routed.index)?;
+        let shard = self.unconfirmed_shard(topic, routed)?;
+        shard.grant().check()?;
+        Ok(shard)
+    }
+
+    /// Like [`shard`](Self::shard), but also when the lease has expired. The request must [confirm](Grant::confirm) the
+    /// grant before it responds.
+    ///
+    /// # Errors
+    /// If the shard is not open here, or has begun to close. Also if the router had another topic id or number of shards.
+    pub fn unconfirmed_shard(
+        &self,
+        topic: &str,
+        routed: ShardRef,
+    ) -> Result<OpenShard<O::Shard>, NotOwner> {
+        let shard = self.find(topic, routed.index)?;
         if shard.0.topic != routed.topic_id || shard.grant().shard_count() != routed.shard_count {
             return Err(NotOwner::RouteMismatch);
         }
@@ -59,16 +74,20 @@ impl<O: ShardOwner> ShardRunner<O> {
         topic: &str,
         index: i32,
     ) -> Result<OpenShard<O::Shard>, NotOwner> {
+        let shard = self.find(topic, index)?;
+        shard.grant().check()?;
+        Ok(shard)
+    }
+
+    fn find(&self, topic: &str, index: i32) -> Result<OpenShard<O::Shard>, NotOwner> {
         let shards = self.shards.read();
         let mut found = shards.get(topic).and_then(|topic| topic.get(&index)).into_iter().flatten();
-        let shard = found.find(|shard| !shard.grant().has_ended()).ok_or(NotOwner::NotOpen)?;
+        let shard = found.find(|shard| !shard.grant().is_closing()).ok_or(NotOwner::NotOpen)?;
 
         // The topic is being deleted, and the controller has not reached this shard yet.
         if shard.grant().shard_count() == 0 {
             return Err(NotOwner::NotOpen);
         }
-
-        shard.grant().check()?;
         Ok(shard.clone())
     }
 
@@ -137,14 +156,17 @@ impl<O: ShardOwner> ShardRunner<O> {
         reason: CloseReason,
     ) -> Result<(), ShardError> {
         // A request that is still running may change the shard, and the flush must include that.
-        let handback = open.0.handback.clone();
+        let (handback, grant) = (open.0.handback.clone(), open.grant().clone());
         drop(open);
         let value = poll_fn(|context| {
             let mut handback = handback.lock();
             handback.waker = Some(context.waker().clone());
             handback.value.take().map_or(Poll::Pending, Poll::Ready)
         });
-        self.owner.close(value.await, reason).await
+        let value = value.await;
+
+        grant.set_drained();
+        self.owner.close(value, reason).await
     }
 
     fn remove(&self, shard: &ShardInfo) -> Option<OpenShard<O::Shard>> {
@@ -191,7 +213,8 @@ async fn run_contained(
 
 /// An open shard, for the time of one request. It dereferences to your [`ShardOwner::Shard`].
 ///
-/// The shard is closed only when all of these are dropped, so do not keep one.
+/// The shard is closed only when all of these are dropped, so do not keep one. A long request ends when
+/// [`Grant::closing`] completes.
 pub struct OpenShard<S>(Arc<SharedShard<S>>);
 
 struct SharedShard<S> {

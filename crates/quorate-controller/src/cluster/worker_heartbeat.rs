@@ -42,7 +42,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let (id, epoch) = (worker.id, worker.epoch);
         let reports = ShardReports::find_in(&request.unknown_tags);
         let reports = reports.filter(|it| it.reports.len() <= ShardReports::REPORTS_MAX);
-        let Some(ShardReports { reports, lacks_lease, .. }) = reports else {
+        let Some(ShardReports { reports, lacks_lease, skips_trials, .. }) = reports else {
             let error_code = ErrorCode::InvalidRequest;
             return Ok(BrokerHeartbeatResponse { error_code, ..Default::default() });
         };
@@ -78,7 +78,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         proposal.managers_mut().loads.on_heartbeat(&image, request);
         drop(image);
 
-        self.replication.drain_worker(proposal, id)?;
+        self.replication.drain_worker(proposal, id, skips_trials)?;
 
         let mut response = BrokerHeartbeatResponse { is_caught_up, ..Default::default() };
         if request.want_shut_down {

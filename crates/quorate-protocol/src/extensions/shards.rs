@@ -58,8 +58,10 @@ impl Extension for SingleOwnerTopic {
 pub struct ShardReports {
     /// At most [`REPORTS_MAX`](Self::REPORTS_MAX) reports, in the order in which they were made.
     pub reports: Vec<ShardReport>,
-    /// Whether the worker needs a lease and has none, so that it serves no shard.
+    /// Whether the worker needs a lease and has none, so that it serves no shard unless its storage confirms it.
     pub lacks_lease: bool,
+    /// Whether the worker leaves, and has no more time to wait for the trial of a new worker.
+    pub skips_trials: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

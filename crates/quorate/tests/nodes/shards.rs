@@ -27,6 +27,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 const SESSION: Duration = Duration::from_secs(3);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(6);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The calls of all workers in the order of their ends: the worker, the call and the shard.
@@ -39,6 +40,7 @@ enum Fault {
     OpenPanics(i32),
     OpenHangs(i32),
     CloseHangs(i32),
+    PrepareHangs,
 }
 
 struct Recorder {
@@ -62,6 +64,9 @@ impl ShardOwner for Recorder {
     }
 
     async fn prepare(&self, shard: &ShardInfo) -> Result<(), ShardError> {
+        if self.fault == Fault::PrepareHangs {
+            std::future::pending::<()>().await;
+        }
         sleep(Duration::from_millis(20)).await;
         self.record("prepare", shard.index());
         Ok(())
@@ -148,6 +153,13 @@ impl Cluster {
         spec.with_call_timeout(Duration::from_secs(2)).start(owner).await.unwrap()
     }
 
+    /// A worker whose calls time out only after its leave timeout.
+    async fn start_hurried_worker(&self, fault: Fault, calls_max: usize) -> Worker<Recorder> {
+        let spec = WorkerSpec::new(&self.address).unwrap().with_address("a");
+        let spec = spec.with_leave_timeout(LEAVE_TIMEOUT).with_concurrent_calls_max(calls_max);
+        spec.start(Recorder { name: "a", calls: self.calls.clone(), fault }).await.unwrap()
+    }
+
     /// Creates the topic `t`, and waits until its shards are open.
     async fn open_topic(&self, shards: i32) {
         create_topic(&self.client, "t", shards).await.unwrap();
@@ -191,6 +203,53 @@ async fn a_worker_that_leaves_closes_each_shard_between_its_prepare_and_its_open
         let expected = ["a open", "b prepare", "a close Moved", "b open", "b close WorkerStops"];
         assert_eq!(cluster.calls_for(shard), expected);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_closes_its_shards_in_time_although_their_successor_never_prepares() {
+    let cluster = Cluster::start().await;
+    let a = cluster.start_hurried_worker(Fault::None, 256).await;
+    cluster.open_topic(300).await;
+    let _b = cluster.start_worker("b", Fault::PrepareHangs).await;
+
+    let request = a.shard_without_route_check("t", 0).unwrap();
+    let download = tokio::spawn(async move { request.grant().closing().await });
+    let id = a.id();
+    timeout(PATIENCE, a.leave()).await.unwrap().unwrap();
+    download.await.unwrap();
+
+    cluster.wait_for_all_on("b", 300).await;
+    wait_until("it is unregistered", || cluster.routes.image().broker(id).is_none()).await;
+    for shard in 0..300 {
+        assert_eq!(cluster.calls_for(shard), ["a open", "a close WorkerStops", "b open"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leave_names_the_shards_that_are_open_at_its_timeout_and_closes_the_others() {
+    let cluster = Cluster::start().await;
+    let a = cluster.start_hurried_worker(Fault::CloseHangs(0), 1).await;
+    cluster.open_topic(3).await;
+
+    let request = a.shard_without_route_check("t", 1).unwrap();
+    let error = timeout(LEAVE_TIMEOUT * 3, a.leave()).await.unwrap().unwrap_err().to_string();
+    assert!(error.contains(": t-0 (close is running), t-1 (a request still uses it)."), "{error}");
+    assert_eq!(cluster.calls_for(2), ["a open", "a close WorkerStops"]);
+    assert_eq!(request.grant().check(), Err(NotOwner::NotOpen));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_leaves_gives_back_the_shards_that_it_has_not_opened() {
+    let cluster = Cluster::start().await;
+    let a = cluster.start_hurried_worker(Fault::OpenHangs(1), 1).await;
+    create_topic(&cluster.client, "t", 3).await.unwrap();
+    cluster.wait_for_all_on("a", 1).await;
+    let _b = cluster.start_worker("b", Fault::None).await;
+
+    timeout(PATIENCE, a.leave()).await.unwrap().unwrap();
+    cluster.wait_for_all_on("b", 3).await;
+    assert!(cluster.calls_for(0).iter().any(|call| call.starts_with("a close")));
+    assert_eq!([cluster.calls_for(1), cluster.calls_for(2)], [["b open"]; 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -371,7 +430,7 @@ async fn a_deleted_topic_is_removed_after_an_owner_has_deleted_each_shard() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_controllers_only_a_worker_without_a_lease_keeps_serving() {
+async fn without_controllers_a_worker_with_a_lease_serves_only_what_its_storage_confirms() {
     let cluster = Cluster::start().await;
     let with_lease = WorkerSpec::new(&cluster.address).unwrap().start(()).await.unwrap();
     let without_lease =
@@ -388,6 +447,12 @@ async fn without_controllers_only_a_worker_without_a_lease_keeps_serving() {
     };
     assert_eq!(first(&with_lease), Err(NotOwner::LeaseExpired));
     assert_eq!(first(&without_lease), Ok(()));
+
+    // The storage can stand in for the lease.
+    let route = cluster.routes.all().into_iter().find(|it| it.worker == with_lease.id()).unwrap();
+    let shard = with_lease.unconfirmed_shard("t", route.shard()).unwrap();
+    assert_eq!(shard.grant().check(), Err(NotOwner::LeaseExpired));
+    assert_eq!(shard.grant().confirm(|| async { Ok::<_, ShardError>(true) }).await, Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

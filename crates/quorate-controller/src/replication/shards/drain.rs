@@ -3,7 +3,8 @@
 //!
 //! 1. Up to `worker.moves.max` shards move at a time, each to the [successor](OwnerCandidates::choose_successor).
 //! 2. A new worker gets one shard as its trial, and the others wait up to [`TRIAL_WAIT`] for it. In a rolling replacement
-//!    all shards then go to that worker, and move only once.
+//!    all shards then go to that worker, and move only once. A worker that leaves ends the wait after a quarter of its leave
+//!    timeout.
 //! 3. After that wait, a shard that still prepares on a worker that is not proven goes to a proven one instead.
 //!
 //! The two cases differ only where the worker's future matters:
@@ -54,10 +55,12 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         &self,
         proposal: &mut Proposal<'_, C>,
         worker: NodeId,
+        skips_trials: bool,
     ) -> Result<(), EarlyReturn> {
         let Some(mut drain) = Drain::begin_round(proposal, worker) else {
             return Ok(());
         };
+        drain.waits_for_trials &= !skips_trials;
 
         // A shard that has moved is no longer selected, so the first ones are those that move or are next.
         let mut room = proposal.image().balancer_settings().worker_moves_max.max(1);

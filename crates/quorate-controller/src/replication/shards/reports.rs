@@ -97,6 +97,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 self.pass_shard_on(proposal, candidates, id, phase)
             }
 
+            // The owner leaves, and could not wait any longer.
+            ShardReport::CLOSED if matches!(phase, ShardPhase::Preparing { .. }) => {
+                self.pass_over_target(proposal, candidates, id, phase)
+            }
+
             ShardReport::CLOSED | ShardReport::DELETED => {
                 let active = ActiveBrokers::from_proposal(proposal);
                 match phase.target().filter(|target| active.get(*target).is_some()) {
@@ -108,6 +113,31 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Gives a shard whose target has not prepared in time to another worker, unless all others rank lower. What delays the
+    /// target's `prepare` is likely to delay its `open` too, and nobody serves the shard now.
+    fn pass_over_target(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        candidates: &mut OwnerCandidates,
+        id: PartitionId,
+        phase: ShardPhase,
+    ) -> Result<(), EarlyReturn> {
+        let other = self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
+            it.choose_successor(rng, shard, phase.target())
+        });
+
+        let order = |id: NodeId| candidates.standing(id).map(|it| (it.is_demoted, it.rank));
+        let target_order = phase.target().and_then(order);
+        let other = other.ok().map(|it| it.worker).filter(|it| order(*it) <= target_order);
+        let is_suspect = current_failure(proposal, id).is_some_and(|failure| failure.is_suspect);
+        let Some(other) = other.filter(|_| !is_suspect) else {
+            return self.pass_shard_on(proposal, candidates, id, phase);
+        };
+
+        candidates.add_shard(other);
+        push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor: Some(other) })
     }
 
     /// Gives a shard whose grant has ended without a handover to one of the best workers. The target of its move has a warm

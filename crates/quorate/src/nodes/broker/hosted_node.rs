@@ -126,10 +126,17 @@ impl HostedNode {
     }
 
     fn record_failure(&mut self) {
+        let unclosed = self.node.broker().unclosed_shards();
         let failure = if !self.is_shutdown_requested {
             std::mem::take(&mut self.last_warning)
+        } else if !unclosed.is_empty() {
+            format!(
+                "these shards were not closed within the leave timeout, so their last flush may be lost: {}. End long \
+                 requests when Grant::closing completes, or raise WorkerSpec::with_leave_timeout",
+                unclosed.join(", ")
+            )
         } else if self.node.broker().is_worker() && self.node.has_shutdown_timed_out() {
-            "no controller has responded, so the worker has closed its shards without a handover"
+            "no controller has responded in time, so the worker has closed its shards without a handover"
                 .to_owned()
         } else if !self.node.broker().is_storage_closed() {
             "the stop is not marked as clean: a directory or a replica has failed, or the storage has not closed in time"

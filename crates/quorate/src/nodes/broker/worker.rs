@@ -26,9 +26,8 @@ use super::start::{NodeParts, failed_start, wait_until_started};
 use super::{BrokerHandle, BrokerSpec, RunningBroker};
 use crate::nodes::{MetadataWatch, run_blocking};
 
-/// How long a worker that leaves waits for controllers that do not respond. It outlasts a failover, and leaves time to
-/// close the shards before Docker kills the process after ten seconds.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a worker that leaves waits for controllers that do not respond. It outlasts a failover.
+const LEAVE_SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How often the loads of the shards are measured.
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,8 +50,8 @@ impl WorkerSpec {
     /// If an address is invalid or repeated.
     pub fn new(controllers: &str) -> Result<WorkerSpec, StartError> {
         let id = FIRST_DRAWN_ID.0 + os_seeded_rng().index(FIRST_DRAWN_ID.0 as usize - 1) as i32;
-        let broker =
-            BrokerSpec::new(NodeId(id), "", controllers)?.with_shutdown_timeout(LEAVE_TIMEOUT);
+        let broker = BrokerSpec::new(NodeId(id), "", controllers)?
+            .with_shutdown_timeout(LEAVE_SILENCE_TIMEOUT);
 
         let mut config = WorkerConfig::default();
         config.is_ephemeral = true;
@@ -95,7 +94,8 @@ impl WorkerSpec {
     }
 
     /// Lets grants stay valid while the controllers cannot be reached. Reads then go on in an outage of any length, but
-    /// **they can be stale**: another worker may have the shard.
+    /// **they can be stale**: another worker may have the shard. [`Grant::confirm`](crate::shards::Grant::confirm) serves
+    /// through an outage without that risk.
     pub fn without_lease(mut self) -> WorkerSpec {
         self.config.has_lease = false;
         self
@@ -110,6 +110,13 @@ impl WorkerSpec {
     /// Sets how long `prepare` may take; two minutes by default.
     pub fn with_prepare_timeout(mut self, timeout: Duration) -> WorkerSpec {
         self.config.prepare_timeout = timeout;
+        self
+    }
+
+    /// Sets how long [`Worker::leave`] may take; 25 seconds by default. Keep it a few seconds below the time after which the
+    /// process is killed: 30 seconds in Kubernetes, and 10 in Docker.
+    pub fn with_leave_timeout(mut self, timeout: Duration) -> WorkerSpec {
+        self.config.leave_timeout = timeout;
         self
     }
 
@@ -323,6 +330,20 @@ impl<O: ShardOwner> WorkerHandle<O> {
         self.runner.shard(topic, routed)
     }
 
+    /// Like [`shard`](Self::shard), but also when the lease has expired, so that requests succeed while the controllers are
+    /// down. **Before each response, [confirm the grant](crate::shards::Grant::confirm)** with the storage.
+    ///
+    /// # Errors
+    /// If the shard is not open here, or has begun to close. Also if the router had another topic id or number of shards
+    /// than this worker.
+    pub fn unconfirmed_shard(
+        &self,
+        topic: &str,
+        routed: ShardRef,
+    ) -> Result<OpenShard<O::Shard>, NotOwner> {
+        self.runner.unconfirmed_shard(topic, routed)
+    }
+
     /// A shard for the worker's own tasks, or for a protocol that has only a name and an index, such as Kafka's.
     ///
     /// **It accepts a request from an outdated router.** If clients map keys to shards, a write can then go to a shard in
@@ -404,11 +425,15 @@ impl<O: ShardOwner> Worker<O> {
     /// Hands all shards over to other workers, and unregisters. Keep serving requests until this returns: each shard is
     /// open here until its next owner has prepared.
     ///
-    /// Dropping the future is a crash, so you can use `tokio::time::timeout`.
+    /// It returns within the [leave timeout](WorkerSpec::with_leave_timeout), and logs what it waits for. When half of that
+    /// has passed, the worker [tells running requests to end](crate::shards::Grant::closing), and closes the remaining shards
+    /// without waiting for their next owners. Dropping the future is a crash.
     ///
     /// # Errors
-    /// If the worker had stopped by itself. Also if no controller has responded for six seconds; the worker has closed its
-    /// shards anyway, and the controller waits for its session.
+    /// - If shards are still open at the timeout. The error names them.
+    /// - If no controller has responded for six seconds, or until the timeout. The worker has closed its shards anyway, and
+    ///   the controller waits for its session.
+    /// - If the worker had stopped by itself.
     pub async fn leave(self) -> Result<(), NodeError> {
         self.broker.shutdown().await
     }
