@@ -1,7 +1,11 @@
 //! The calls and the lease of a worker, with a metadata log that the tests write.
 
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use quorate_metadata::shards::{
@@ -15,7 +19,10 @@ use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse
 use quorate_types::{BrokerEpoch, MonoTime, NodeId};
 
 use super::call::Method;
-use super::{CloseReason, Grant, LocalShards, NotOwner, ShardCall, ShardCallResult, WorkerConfig};
+use super::{
+    CloseReason, ConfirmError, Grant, LocalShards, NotOwner, ShardCall, ShardCallResult,
+    WorkerConfig,
+};
 use crate::RequestNumber;
 use crate::testing::{TestMetadataLog, partition_id, topic_id};
 
@@ -232,7 +239,7 @@ fn a_cancelled_move_is_discarded() {
     let prepare = worker.next_call().unwrap();
     worker.set_phase(0, ShardPhase::Open { owner: OTHER });
 
-    assert!(prepare.cancellation.poll(std::task::Waker::noop()));
+    assert!(prepare.cancellation.poll(Waker::noop()));
     worker.finish(&prepare);
     assert!(matches!(worker.complete_call(), Method::Discard));
     assert!(worker.shards.is_closed() && worker.heartbeat(0).is_empty());
@@ -333,7 +340,7 @@ fn opens_that_share_a_slow_disk_all_finish_although_they_first_time_out_together
 
         for (call, left) in std::mem::take(&mut running) {
             let shard = call.shard.id;
-            if call.cancellation.poll(std::task::Waker::noop()) {
+            if call.cancellation.poll(Waker::noop()) {
                 worker
                     .shards
                     .on_call_done(ShardCallResult { shard, result: Err("dropped".into()) });
@@ -360,4 +367,107 @@ fn shards_that_wait_behind_hanging_opens_are_given_back_at_the_first_timeout() {
     worker.pass_ms(WorkerConfig::default().call_timeout.as_millis() as u64);
     assert_eq!(worker.heartbeat(0), [ShardReport::FAILED; 3]);
     assert!(worker.next_call().is_none());
+}
+
+/// A request that confirms its grant. Its check of the storage returns what `storage` holds, as soon as that is set.
+fn confirm<'a>(
+    grant: &'a Grant,
+    check_count: &'a Cell<u32>,
+    storage: &'a Cell<Option<Result<bool, &'static str>>>,
+) -> Pin<Box<impl Future<Output = Result<(), ConfirmError>>>> {
+    Box::pin(grant.confirm(move || {
+        check_count.set(check_count.get() + 1);
+        poll_fn(move |_| storage.take().map_or(Poll::Pending, Poll::Ready))
+    }))
+}
+
+fn poll<F: Future>(future: &mut Pin<Box<F>>) -> Poll<F::Output> {
+    future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+}
+
+#[test]
+fn requests_share_only_a_check_of_the_storage_that_began_after_them() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    let (checks, storage) = (Cell::new(0), Cell::new(None));
+    let request = || confirm(&grant, &checks, &storage);
+    assert_eq!((poll(&mut request()), checks.get()), (Poll::Ready(Ok(())), 0));
+
+    worker.pass_ms(SESSION_MS);
+    let mut requests = [request(), request(), request()];
+    assert!(requests.iter_mut().all(|request| poll(request).is_pending()));
+    storage.set(Some(Ok(true)));
+    assert_eq!(requests.each_mut().map(poll), [Poll::Ready(Ok(())), Poll::Pending, Poll::Pending]);
+
+    let [_, mut second, mut third] = requests;
+    storage.set(Some(Ok(false)));
+    let refusal = Poll::Ready(Err(NotOwner::NotOpen.into()));
+    assert_eq!([poll(&mut second), poll(&mut third)], [refusal.clone(), refusal]);
+    assert_eq!((checks.get(), grant.is_closing()), (2, true));
+}
+
+#[test]
+fn a_check_that_fails_or_is_dropped_confirms_nothing_and_keeps_the_grant() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    worker.pass_ms(SESSION_MS);
+    let (checks, storage) = (Cell::new(0), Cell::new(None));
+    let request = || confirm(&grant, &checks, &storage);
+
+    let (mut dropped, mut waiting) = (request(), request());
+    assert!(poll(&mut dropped).is_pending() && poll(&mut waiting).is_pending());
+    drop(dropped);
+    storage.set(Some(Err("timed out")));
+    assert_eq!(poll(&mut waiting), Poll::Ready(Err(ConfirmError::Storage("timed out".into()))));
+
+    storage.set(Some(Ok(true)));
+    assert_eq!(poll(&mut request()), Poll::Ready(Ok(())));
+}
+
+#[test]
+fn requests_learn_that_their_shard_closes_or_is_lost() {
+    let mut worker = Worker::new(8);
+    let grants = [worker.open(0), worker.open(1), worker.open(2)];
+    let mut requests = grants.each_ref().map(|grant| Box::pin(grant.closing()));
+    worker.set_phase(0, ShardPhase::Preparing { owner: ME, target: OTHER });
+    assert_eq!(requests.each_mut().map(poll), [Poll::Pending; 3]);
+
+    worker.set_phase(0, ShardPhase::Closing { owner: ME, target: Some(OTHER) });
+    worker.next_call().unwrap();
+    worker.set_phase(1, ShardPhase::Opening { owner: OTHER });
+    grants[2].release("the disk is full");
+    assert_eq!(requests.each_mut().map(poll), [Poll::Ready(()); 3]);
+    assert_eq!(grants[0].check(), Ok(()));
+}
+
+#[test]
+fn a_worker_that_leaves_skips_trials_after_a_quarter_of_its_timeout_and_closes_after_half() {
+    let skips_trials = |worker: &mut Worker| {
+        let mut request = BrokerHeartbeatRequest::default();
+        worker.shards.add_to_heartbeat(RequestNumber(0), &mut request);
+        ShardReports::find_in(&request.unknown_tags).unwrap().skips_trials
+    };
+    let quarter_ms = WorkerConfig::default().leave_timeout.as_millis() as u64 / 4;
+
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    worker.set_phase(0, ShardPhase::Preparing { owner: ME, target: OTHER });
+    worker.shards.begin_leaving(worker.now());
+
+    worker.pass_ms(quarter_ms - 1);
+    assert!(!skips_trials(&mut worker));
+    assert!(worker.shards.take_warnings()[0].ends_with("t-0 (worker 2 prepares it)"));
+    worker.pass_ms(1);
+    assert!(skips_trials(&mut worker));
+
+    worker.pass_ms(quarter_ms - 1);
+    assert!(worker.next_call().is_none() && !grant.is_closing());
+    worker.pass_ms(1);
+    assert!(matches!(worker.complete_call(), Method::Close(CloseReason::WorkerStops)));
+    assert_eq!(worker.heartbeat(0), [ShardReport::CLOSED]);
+
+    // The controller has assigned this shard before it knew that the worker leaves.
+    worker.set_phase(1, ShardPhase::Opening { owner: ME });
+    assert!(worker.next_call().is_none());
+    assert_eq!(worker.heartbeat(0), [ShardReport::CLOSED]);
 }

@@ -136,7 +136,7 @@ impl HostedNode {
                 unclosed.join(", ")
             )
         } else if self.node.broker().is_worker() && self.node.has_shutdown_timed_out() {
-            "no controller has responded in time, so the worker has closed its shards without a handover"
+            "no controller has confirmed the leave in time, so the worker has closed its shards without a handover"
                 .to_owned()
         } else if !self.node.broker().is_storage_closed() {
             "the stop is not marked as clean: a directory or a replica has failed, or the storage has not closed in time"
