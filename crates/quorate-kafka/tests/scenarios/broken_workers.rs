@@ -21,6 +21,9 @@ const ROUND: Duration = STEP.saturating_mul(5);
 enum Behaviour {
     Good,
     Leaves,
+    /// It leaves, and a quarter of its leave timeout has passed.
+    LeavesSoon,
+    HangsInPrepare,
     FailsToOpen,
     HangsInOpen,
     /// Its `open` succeeds, and the first write releases the shard.
@@ -128,7 +131,9 @@ impl Site {
         let shards = self.cluster.0.node.state().topics().replicas_on(NodeId(id));
         for (index, phase) in Vec::from_iter(shards.map(|(id, it)| (id.index, ShardPhase::of(&it))))
         {
-            if phase.target() == Some(NodeId(id)) && phase.serving_owner().is_some() {
+            let is_preparing =
+                phase.target() == Some(NodeId(id)) && phase.serving_owner().is_some();
+            if is_preparing && behaviour != Behaviour::HangsInPrepare {
                 if self.killers_in_prepare.contains(&index) {
                     *self.deaths.entry(index).or_default() += 1;
                     self.restart(id);
@@ -169,9 +174,10 @@ impl Site {
         }
 
         let mut request = self.cluster.0.heartbeat_request(id);
-        request.want_shut_down = behaviour == Behaviour::Leaves;
+        request.want_shut_down = matches!(behaviour, Behaviour::Leaves | Behaviour::LeavesSoon);
+        let skips_trials = behaviour == Behaviour::LeavesSoon;
         let lacks_lease = behaviour == Behaviour::GetsNoResponses;
-        ShardReports { reports, lacks_lease, ..Default::default() }
+        ShardReports { reports, lacks_lease, skips_trials, ..Default::default() }
             .add_to(&mut request.unknown_tags);
         if self.cluster.0.send_heartbeat(request).should_shut_down {
             self.workers.remove(&id);
@@ -269,6 +275,36 @@ fn the_shards_of_a_worker_that_dies_or_leaves_go_to_proven_workers_at_once() {
         site.run(SECOND);
         assert_eq!(site.shards_of(2), 39, "all but the trial that hangs");
     }
+}
+
+#[test]
+fn a_worker_that_is_short_of_time_does_not_wait_for_a_trial() {
+    let mut site = Site::new(40, 2);
+    site.add(Behaviour::HangsInPrepare);
+    site.run(ROUND);
+    site.set(1, Behaviour::Leaves);
+    site.run(SECOND);
+    assert_eq!(site.shards_of(1), 20);
+
+    site.set(1, Behaviour::LeavesSoon);
+    site.run(SECOND);
+    assert_eq!(site.shards_of(2), 40);
+}
+
+#[test]
+fn a_shard_that_closes_before_its_target_has_prepared_goes_to_another_proven_worker() {
+    let mut site = Site::new(30, 3);
+    site.set(2, Behaviour::HangsInPrepare);
+    site.set(1, Behaviour::Leaves);
+    site.run(SECOND);
+    assert!(site.shards_of(1) > 0);
+
+    for index in Vec::from_iter(site.cluster.indexes()) {
+        if site.owner_of(index) == 1 {
+            site.cluster.report(1, index, ShardReport::CLOSED);
+        }
+    }
+    assert_eq!([site.shards_of(2), site.shards_of(3)], [10, 20]);
 }
 
 #[test]

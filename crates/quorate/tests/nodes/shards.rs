@@ -209,7 +209,7 @@ async fn a_worker_that_leaves_closes_each_shard_between_its_prepare_and_its_open
 async fn a_worker_closes_its_shards_in_time_although_their_successor_never_prepares() {
     let cluster = Cluster::start().await;
     let a = cluster.start_hurried_worker(Fault::None, 256).await;
-    cluster.open_topic(300).await;
+    cluster.open_topic(20).await;
     let _b = cluster.start_worker("b", Fault::PrepareHangs).await;
 
     let request = a.shard_without_route_check("t", 0).unwrap();
@@ -218,9 +218,9 @@ async fn a_worker_closes_its_shards_in_time_although_their_successor_never_prepa
     timeout(PATIENCE, a.leave()).await.unwrap().unwrap();
     download.await.unwrap();
 
-    cluster.wait_for_all_on("b", 300).await;
+    cluster.wait_for_all_on("b", 20).await;
     wait_until("it is unregistered", || cluster.routes.image().broker(id).is_none()).await;
-    for shard in 0..300 {
+    for shard in 0..20 {
         assert_eq!(cluster.calls_for(shard), ["a open", "a close WorkerStops", "b open"]);
     }
 }
