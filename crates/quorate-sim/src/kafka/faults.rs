@@ -83,6 +83,7 @@ const FAULTS: &[(Fault, Target, [u64; 4])] = {
         (Worker(FenceUnnoticed),           Main,       [ 0,  0,  0,  8]),
         (Worker(FenceAllUnnoticed),        Main,       [ 0,  0,  0,  8]),
         (Worker(DeliverOldHeartbeats),     Main,       [ 0,  0,  0, 16]),
+        (Worker(RecreateTopic),            Main,       [ 0,  0,  0,  8]),
     ]
 };
 
@@ -166,6 +167,8 @@ pub(super) enum WorkerFault {
     FenceUnnoticed,
     FenceAllUnnoticed,
     DeliverOldHeartbeats,
+    /// It is cut off, while a topic is deleted and created again.
+    RecreateTopic,
 }
 
 /// Injects one of the workload's faults.

@@ -1,6 +1,7 @@
 //! The workload of the binary: each shard is a counter, read from memory and written through to a fenced storage.
 //!
-//! Its calls are slow. Until the liveness phase they also fail and hang at random, and it gives up shards.
+//! Its calls are slow. Until the liveness phase they also fail and hang at random, and it gives up shards. Half of its
+//! requests rely on the lease alone, and the others ask the storage when the lease has expired.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +11,38 @@ use parking_lot::Mutex;
 use quorate_broker::shards::{CloseReason, Grant, NotOwner, ShardError, ShardInfo, ShardOwner};
 use quorate_metadata::PartitionId;
 use quorate_types::LeaderEpoch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{ShardWorkload, SimulatedWorker, WorkerContext};
 
-/// The value of each counter, with the epoch that has fenced it.
-type Storage = Arc<Mutex<BTreeMap<PartitionId, (LeaderEpoch, u64)>>>;
+/// How long a request waits for the storage to confirm its grant.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+type Storage = Arc<Mutex<StoredCounters>>;
+
+#[derive(Debug, Default)]
+struct StoredCounters {
+    /// The value of each counter, with the epoch that has fenced it.
+    counters: BTreeMap<PartitionId, (LeaderEpoch, u64)>,
+    /// The epoch of the owner that has deleted a counter.
+    tombstones: BTreeMap<PartitionId, LeaderEpoch>,
+}
+
+impl StoredCounters {
+    fn is_deleted(&self, counter: &Counter) -> bool {
+        self.tombstones.get(&counter.id).is_some_and(|epoch| *epoch > counter.epoch)
+    }
+
+    /// Why the owner of this counter must not respond any more, if that is so.
+    fn describe_staleness(&self, counter: &Counter) -> Option<String> {
+        let in_memory = (counter.epoch, *counter.value.lock());
+        match self.counters.get(&counter.id) {
+            _ if self.is_deleted(counter) => Some("the counter was deleted".to_owned()),
+            Some(stored) if *stored == in_memory => None,
+            stored => Some(format!("epoch and value are {in_memory:?}, but {stored:?} is stored")),
+        }
+    }
+}
 
 /// Counters whose clients check that no read is stale.
 #[derive(Debug, Default)]
@@ -43,6 +70,7 @@ pub struct CounterOwner {
 #[derive(Debug)]
 pub struct Counter {
     id: PartitionId,
+    epoch: LeaderEpoch,
     value: Mutex<u64>,
 }
 
@@ -76,16 +104,25 @@ impl ShardOwner for CounterOwner {
 
         let id = PartitionId::new(shard.topic_id(), shard.index());
         let mut storage = self.storage.lock();
-        let (epoch, value) = storage.entry(id).or_insert((grant.epoch(), 0));
+        let (epoch, value) = storage.counters.entry(id).or_insert((grant.epoch(), 0));
         if *epoch > grant.epoch() {
             return Err("a later owner has fenced the storage".into());
         }
         *epoch = grant.epoch();
-        Ok(Counter { id, value: Mutex::new(*value) })
+        Ok(Counter { id, epoch: *epoch, value: Mutex::new(*value) })
     }
 
-    async fn close(&self, _: Counter, _: CloseReason) -> Result<(), ShardError> {
-        use_storage(&self.context).await
+    async fn close(&self, counter: Counter, reason: CloseReason) -> Result<(), ShardError> {
+        use_storage(&self.context).await?;
+
+        let mut storage = self.storage.lock();
+        let is_owner = storage.counters.get(&counter.id).is_some_and(|it| it.0 == counter.epoch);
+        if reason == CloseReason::Deleted && is_owner {
+            let tombstone = storage.tombstones.entry(counter.id).or_insert(counter.epoch);
+            *tombstone = counter.epoch.max(*tombstone);
+            storage.counters.remove(&counter.id);
+        }
+        Ok(())
     }
 }
 
@@ -103,25 +140,62 @@ impl ShardWorkload for Counters {
         index: i32,
     ) -> Result<(), ShardError> {
         let mut rng = worker.context().rng();
-        let counter = worker.shard(topic, index)?;
+        let asks_storage = rng.one_in(2);
+        let counter = if asks_storage {
+            worker.unconfirmed_shard(topic, index)?
+        } else {
+            worker.shard(topic, index)?
+        };
         sleep(rng.duration(Duration::ZERO, Duration::from_millis(10))).await;
 
-        let mut storage = self.storage.lock();
-        let (epoch, stored) = storage.get_mut(&counter.id).ok_or("the counter is not stored")?;
-        let mut value = counter.value.lock();
         match rng.below(400) {
             0 if !worker.context().is_liveness_phase() => {
-                counter.grant().release("its memory is full")
+                counter.grant().release("its memory is full");
+                return Ok(());
             }
-            1..200 if *epoch > counter.grant().epoch() => return Err(NotOwner::NotOpen.into()),
-            1..200 => (*stored, *value) = (*value + 1, *value + 1),
-            _ => {
-                counter.grant().check()?;
-                if *value != *stored {
-                    return Err(format!("a stale read of {value}; it is {stored}").into());
-                }
-            }
+            1..200 => self.increment(&counter)?,
+            _ => {}
         }
+
+        // The request has read or written now. What it may conclude from a later check depends on this moment.
+        let staleness = self.storage.lock().describe_staleness(&counter);
+        if asks_storage {
+            let check = || self.is_newest_fence(&counter, worker.context());
+            counter.grant().confirm(check).await.map_err(|_| NotOwner::LeaseExpired)?;
+        } else {
+            counter.grant().check()?;
+        }
+        staleness.map_or(Ok(()), |it| Err(format!("a stale response: {it}").into()))
+    }
+}
+
+impl Counters {
+    /// Like an append to a file, it creates a counter again that was deleted.
+    fn increment(&self, counter: &Counter) -> Result<(), NotOwner> {
+        let (mut storage, mut value) = (self.storage.lock(), counter.value.lock());
+        let (epoch, stored) = storage.counters.entry(counter.id).or_insert((counter.epoch, 0));
+        if *epoch > counter.epoch {
+            return Err(NotOwner::NotOpen);
+        }
+
+        *value += 1;
+        *stored = *value;
         Ok(())
+    }
+
+    /// The response of the storage can be slow, so a successor can open the counter meanwhile.
+    async fn is_newest_fence(
+        &self,
+        counter: &Counter,
+        context: &WorkerContext,
+    ) -> Result<bool, ShardError> {
+        let is_newest = {
+            let storage = self.storage.lock();
+            let fence = storage.counters.get(&counter.id).map(|(epoch, _)| *epoch);
+            let has_tombstone = storage.is_deleted(counter);
+            fence == Some(counter.epoch) && !has_tombstone
+        };
+        timeout(CONFIRM_TIMEOUT, use_storage(context)).await??;
+        Ok(is_newest)
     }
 }

@@ -6,7 +6,7 @@ use quorate_protocol::messages::ApiKey;
 use quorate_types::NodeId;
 
 use super::ShardWorkload;
-use super::operator::choose;
+use super::operator::{RECREATED_TOPIC, choose, create_request, delete_request};
 use super::run::ShardSimulation;
 use super::storage_faults::StorageFault;
 use crate::kafka::SourceDisk;
@@ -59,6 +59,10 @@ impl<W: ShardWorkload> ShardSimulation<W> {
             WorkerFault::FenceUnnoticed => self.fence_unnoticed(&[worker])?,
             WorkerFault::FenceAllUnnoticed => self.fence_unnoticed(&self.running_workers())?,
             WorkerFault::DeliverOldHeartbeats => self.deliver_old_heartbeats(worker)?,
+            WorkerFault::RecreateTopic if self.options.reuses_topic_names => {
+                self.recreate_topic_without(worker)?
+            }
+            WorkerFault::RecreateTopic => self.nodes.isolate(worker),
         }
         Ok(())
     }
@@ -143,6 +147,27 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         self.nodes.note(Some(worker), || "its old heartbeats arrive again".to_owned());
         let heartbeats = self.worker_process(worker).map(|it| it.kept_heartbeats.clone());
         heartbeats.into_iter().flatten().try_for_each(|it| self.nodes.send_to_controller(it))
+    }
+
+    /// The worker and its clients still know only the old topic, whose deletion erases the fences of its shards.
+    fn recreate_topic_without(&mut self, worker: NodeId) -> CheckResult {
+        let session = self.nodes.cluster.spec.session_timeout;
+        let create = create_request(RECREATED_TOPIC, 4, None);
+        self.pause_operator(session * 3);
+        self.nodes.send_to_controller(create.clone())?;
+        self.run_for(session / 2)?;
+
+        let Some(topic) = self.image().topics().by_name(RECREATED_TOPIC).map(|it| it.id()) else {
+            return Ok(());
+        };
+        self.nodes.isolate(worker);
+        self.nodes.note(None, || format!("the operator deletes {RECREATED_TOPIC}"));
+        self.nodes.send_to_controller(delete_request(topic))?;
+        self.run_for(session * 2)?;
+
+        self.nodes.note(None, || format!("the operator creates {RECREATED_TOPIC} again"));
+        self.nodes.send_to_controller(create)?;
+        self.run_for(session / 2)
     }
 
     /// Replaces all workers, one after the other. It does not always wait until one has left.

@@ -5,7 +5,8 @@
 //! behind the log, and their code is blocked while their heartbeats go on. Their calls fail, hang or are slow, and their
 //! storage is read-only. Controllers fail over, and differ in their
 //! session timeouts. The clock of each machine is up to 5 % fast or slow. Meanwhile an operator moves shards, cancels
-//! moves, creates and deletes topics, and tries to unregister workers.
+//! moves, creates and deletes topics, and tries to unregister workers. If names are reused, a topic is also deleted and
+//! created again while a worker is cut off.
 //!
 //! | Invariant | Checked |
 //! |---|---|

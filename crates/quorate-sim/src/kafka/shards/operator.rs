@@ -16,7 +16,7 @@ use quorate_protocol::messages::{
     AlterPartitionReassignmentsRequest, CreateTopicsRequest, DeleteTopicsRequest,
     ElectLeadersRequest, Request, UnregisterBrokerRequest,
 };
-use quorate_types::{LeaderEpoch, NodeId, Rng};
+use quorate_types::{LeaderEpoch, NodeId, Rng, TopicId};
 
 use crate::kafka::marks;
 
@@ -25,6 +25,9 @@ pub(super) const TOPIC: &str = "shards";
 
 /// The names of the topics that come and go begin with this.
 const TEMPORARY_TOPIC: &str = "temporary";
+
+/// The temporary topic that a fault deletes and creates again.
+pub(super) const RECREATED_TOPIC: &str = "temporary-recreated";
 
 const REQUEST_TIMEOUT_MS: i32 = 1000;
 const UNCLEAN_ELECTION: i8 = 1;
@@ -107,12 +110,7 @@ impl Operator {
     ) -> (Request, String) {
         if let Some(topic) = image.topics().iter().find(|it| it.name().starts_with(TEMPORARY_TOPIC))
         {
-            let request = DeleteTopicsRequest {
-                topics: vec![DeleteTopicState { topic_id: topic.id().0, ..Default::default() }],
-                timeout_ms: REQUEST_TIMEOUT_MS,
-                ..Default::default()
-            };
-            return (request.into(), format!("deletes {}", topic.name()));
+            return (delete_request(topic.id()), format!("deletes {}", topic.name()));
         }
 
         self.created_topic_count += u32::from(!self.reuses_topic_names);
@@ -146,6 +144,11 @@ pub(super) fn create_request(
         ..Default::default()
     }];
     CreateTopicsRequest { topics, timeout_ms: REQUEST_TIMEOUT_MS, ..Default::default() }.into()
+}
+
+pub(super) fn delete_request(topic: TopicId) -> Request {
+    let topics = vec![DeleteTopicState { topic_id: topic.0, ..Default::default() }];
+    DeleteTopicsRequest { topics, timeout_ms: REQUEST_TIMEOUT_MS, ..Default::default() }.into()
 }
 
 /// Without a target, it cancels the move.

@@ -456,6 +456,10 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         if !self.has_default_concurrency {
             config.concurrent_calls_max = [1, 3, config.concurrent_calls_max][nodes.rng.index(3)];
         }
+        // The liveness phase has bounds for handovers that are not cut short.
+        if !self.options.has_liveness_phase && nodes.rng.one_in(2) {
+            config.leave_timeout = nodes.rng.duration(Duration::ZERO, self.options.call_timeout);
+        }
 
         let now = nodes.machines[&id].local_time(nodes.clock(id));
         let start_code = |context| start_workload(&self.workload, context, id, &self.invariants);

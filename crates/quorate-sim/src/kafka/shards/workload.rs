@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_broker::shards::{NotOwner, OpenShard, ShardCall, ShardError, ShardOwner, ShardRunner};
+use quorate_broker::shards::{
+    NotOwner, OpenShard, ShardCall, ShardError, ShardOwner, ShardRef, ShardRunner,
+};
 use quorate_kafka::manager::{Manager, decode_response, encode_request, is_transient};
 use quorate_kafka::{ApiError, Plugins};
 use quorate_metadata::{MetadataImage, PartitionId};
@@ -72,12 +74,29 @@ pub struct SimulatedWorker<O: ShardOwner> {
 }
 
 impl<O: ShardOwner> SimulatedWorker<O> {
-    /// A shard, for one request. The simulator has no routers, so there is no route to check.
+    /// A shard, for one request. Its client has the worker's own metadata, so there is no route to check.
     ///
     /// # Errors
     /// If it is not open here, has begun to close, or the lease has expired.
     pub fn shard(&self, topic: &str, index: i32) -> Result<OpenShard<O::Shard>, NotOwner> {
         self.runner.shard_without_route_check(topic, index)
+    }
+
+    /// Like [`shard`](Self::shard), but also when the lease has expired. The request must
+    /// [confirm](quorate_broker::shards::Grant::confirm) the grant. Its route is as old as the worker's metadata, as if the
+    /// router were cut off together with the worker.
+    ///
+    /// # Errors
+    /// If it is not open here, or has begun to close.
+    pub fn unconfirmed_shard(
+        &self,
+        topic: &str,
+        index: i32,
+    ) -> Result<OpenShard<O::Shard>, NotOwner> {
+        let image = self.context.image();
+        let routed = image.topics().by_name(topic).ok_or(NotOwner::NotOpen)?;
+        let shard_count = routed.partition_count().try_into().unwrap_or(i32::MAX);
+        self.runner.unconfirmed_shard(topic, ShardRef { index, shard_count, topic_id: routed.id() })
     }
 
     /// The owner that the worker was started with.
