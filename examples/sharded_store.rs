@@ -2,10 +2,12 @@
 //!
 //! Workers serve from memory, and append each write to a file in a directory that they share. Sessions, leases, the
 //! handover and the placement are the library's. A store keeps its number of shards: nothing here moves keys between them.
+//!
+//! While the controllers are down, a worker confirms with the file that it still owns a shard, and keeps serving.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,10 +19,10 @@ use quorate::manager::{
     ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, TopicSpec, Tx,
 };
 use quorate::shards::{
-    CloseReason, Grant, OpenShard, Route, Routes, ShardError, ShardInfo, ShardOwner, WorkerHandle,
-    WorkerSpec,
+    CloseReason, ConfirmError, Grant, OpenShard, Route, Routes, ShardError, ShardInfo, ShardOwner,
+    WorkerHandle, WorkerSpec,
 };
-use quorate::{ControllerSpec, NodeId};
+use quorate::{ControllerSpec, NodeId, StartMode};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -80,7 +82,8 @@ fn create_store(tx: &mut Tx<'_>, name: &str, shards: i32) -> Result<(), ApiError
 
 // The data.
 
-/// Files that all workers reach. An append is durable when it returns, and never overlaps another one.
+/// Files that all workers reach. An append is durable when it returns, and never overlaps another one. A read uses
+/// no cache, and fails with `NotFound` if there is no such file.
 pub(crate) trait Storage: Send + Sync + 'static {
     fn append(&self, file: &str, bytes: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
     fn read(&self, file: &str, from: usize) -> impl Future<Output = io::Result<Vec<u8>>> + Send;
@@ -92,6 +95,12 @@ pub(crate) trait Storage: Send + Sync + 'static {
 struct Entry {
     epoch: i32,
     key_and_value: Option<(String, String)>,
+}
+
+impl Entry {
+    fn to_line(&self) -> io::Result<String> {
+        Ok(format!("\n{}\n", serde_json::to_string(self)?))
+    }
 }
 
 /// A shard's file in memory.
@@ -106,7 +115,12 @@ struct Log {
 impl Log {
     /// Applies the new entries of the file, and returns the epoch of the first one that counts.
     async fn catch_up(&mut self, storage: &impl Storage, file: &str) -> io::Result<Option<i32>> {
-        let bytes = storage.read(file, self.end).await?;
+        // The last known byte is read again, because a file that has lost its end must not look unchanged.
+        let bytes = storage.read(file, self.end.saturating_sub(1)).await?;
+        let known: &[u8] = if self.end == 0 { b"" } else { b"\n" };
+        let Some(bytes) = bytes.strip_prefix(known) else {
+            return Err(io::Error::new(ErrorKind::NotFound, format!("{file} was shortened")));
+        };
 
         let mut first_epoch = None;
         for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|it| it.ends_with(b"\n")) {
@@ -131,16 +145,33 @@ impl Log {
         file: &str,
         entry: Entry,
     ) -> io::Result<bool> {
-        let line = format!("\n{}\n", serde_json::to_string(&entry)?);
-        storage.append(file, line.into()).await?;
+        storage.append(file, entry.to_line()?.into()).await?;
         Ok(self.catch_up(storage, file).await? == Some(entry.epoch))
     }
 }
 
 // The worker.
 
+/// How long a worker without a lease waits for the storage to confirm it.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Variants of a worker, to try what each costs.
+#[derive(Default, clap::Args)]
+pub(crate) struct StoreOptions {
+    /// Acknowledges writes from memory, and flushes them when a shard closes. A crash loses them, and a lease is required
+    #[arg(long)]
+    pub(crate) buffer_writes: bool,
+    /// Responds without checking that it still owns the shard, so reads can be stale
+    #[arg(long)]
+    pub(crate) without_confirmation: bool,
+    /// Makes each warm-up this much slower
+    #[arg(long, default_value_t = 0)]
+    pub(crate) prepare_seconds: u64,
+}
+
 pub(crate) struct Store<S> {
     storage: Arc<S>,
+    options: StoreOptions,
     /// What `prepare` has read.
     prepared: Mutex<BTreeMap<String, Log>>,
 }
@@ -149,12 +180,22 @@ pub(crate) struct Shard {
     /// The store's name and the index.
     name: String,
     file: String,
+    epoch: i32,
     log: Mutex<Log>,
+    /// The lines that `close` has to append.
+    buffer: Mutex<String>,
+}
+
+impl Shard {
+    /// The file that outlives a deletion, with the epoch of the owner that has deleted the shard.
+    fn tombstone(&self) -> String {
+        format!("{}.deleted", self.file)
+    }
 }
 
 impl<S> Store<S> {
-    pub(crate) fn new(storage: Arc<S>) -> Store<S> {
-        Store { storage, prepared: Mutex::default() }
+    pub(crate) fn new(storage: Arc<S>, options: StoreOptions) -> Store<S> {
+        Store { storage, options, prepared: Mutex::default() }
     }
 }
 
@@ -162,6 +203,8 @@ impl<S: Storage> ShardOwner for Store<S> {
     type Shard = Shard;
 
     async fn prepare(&self, shard: &ShardInfo) -> Result<(), ShardError> {
+        tokio::time::sleep(Duration::from_secs(self.options.prepare_seconds)).await;
+
         let (file, mut log) = (file_of(shard)?, Log::default());
         log.catch_up(&*self.storage, &file).await?;
         self.prepared.lock().await.insert(prepared_key(shard), log);
@@ -184,13 +227,18 @@ impl<S: Storage> ShardOwner for Store<S> {
 
         let name = format!("{} {}", shard.topic(), shard.index());
         println!("opened {name}");
-        Ok(Shard { name, file, log: Mutex::new(log) })
+        Ok(Shard { name, file, epoch, log: Mutex::new(log), buffer: Mutex::default() })
     }
 
-    /// Each write is in the file already. A store with a buffer would flush it here.
     async fn close(&self, shard: Shard, reason: CloseReason) -> Result<(), ShardError> {
+        let buffer = std::mem::take(&mut *shard.buffer.lock().await);
         if reason == CloseReason::Deleted {
+            // The fence disappears with the file, so the tombstone takes its place first.
+            let fence = Entry { epoch: shard.epoch, key_and_value: None };
+            self.storage.append(&shard.tombstone(), fence.to_line()?.into()).await?;
             self.storage.remove(&shard.file).await?;
+        } else if !buffer.is_empty() {
+            self.storage.append(&shard.file, buffer.into()).await?;
         }
         println!("closed {}", shard.name);
         Ok(())
@@ -212,8 +260,8 @@ impl<S: Storage> Store<S> {
     pub(crate) async fn get(&self, shard: &OpenShard<Shard>, key: &str) -> String {
         let value = shard.log.lock().await.values.get(key).cloned();
 
-        // The check follows the read, because the process can be frozen between the two.
-        match (shard.grant().check(), value) {
+        // The confirmation follows the read, because the process can be frozen between the two. "None" needs it too.
+        match (self.confirm(shard).await, value) {
             (Err(_), _) => "NOT_OWNER".to_owned(),
             (Ok(()), Some(value)) => format!("VALUE {value}"),
             (Ok(()), None) => "NONE".to_owned(),
@@ -228,17 +276,65 @@ impl<S: Storage> Store<S> {
         value: &str,
     ) -> io::Result<String> {
         let key_and_value = Some((key.to_owned(), value.to_owned()));
-        let entry = Entry { epoch: shard.grant().epoch().0, key_and_value };
+        let entry = Entry { epoch: shard.epoch, key_and_value };
+
+        // Only now can the write still be refused. It would also create a deleted file again.
+        if self.confirm(shard).await.is_err() {
+            return Ok("NOT_OWNER".to_owned());
+        }
 
         let mut log = shard.log.lock().await;
-        match log.write(&*self.storage, &shard.file, entry).await {
-            Ok(true) => Ok("OK".to_owned()),
+        if self.options.buffer_writes {
+            shard.buffer.lock().await.push_str(&entry.to_line()?);
+            log.values.extend(entry.key_and_value);
+            return Ok("OK".to_owned());
+        }
+        let written = log.write(&*self.storage, &shard.file, entry).await;
+        drop(log);
+
+        match written {
+            Ok(true) => {
+                // The write is in the file, and a next owner may have read it. So a failure is no refusal.
+                self.confirm(shard).await.map_err(io::Error::other)?;
+                Ok("OK".to_owned())
+            }
             Ok(false) => Ok("NOT_OWNER".to_owned()),
             Err(error) => {
                 // The memory may differ from the file now, so the shard has to be opened again.
                 shard.grant().release(&error);
                 Err(error)
             }
+        }
+    }
+
+    /// Checks that no other worker has served the shard yet: by the lease, or else with the storage.
+    async fn confirm(&self, shard: &OpenShard<Shard>) -> Result<(), ConfirmError> {
+        if self.options.without_confirmation {
+            return Ok(());
+        }
+        // The storage cannot confirm what is only in a buffer.
+        if self.options.buffer_writes {
+            return Ok(shard.grant().check()?);
+        }
+
+        let check = || async { timeout(CONFIRM_TIMEOUT, self.is_newest_fence(shard)).await? };
+        shard.grant().confirm(check).await
+    }
+
+    async fn is_newest_fence(&self, shard: &Shard) -> io::Result<bool> {
+        let mut log = shard.log.lock().await;
+        match log.catch_up(&*self.storage, &shard.file).await {
+            Ok(_) if log.epoch == shard.epoch => drop(log),
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => return Ok(false),
+        }
+
+        // A deletion writes the tombstone first. If there is none now, the file above was not one that a late append has
+        // created again.
+        let mut tombstone = Log::default();
+        match tombstone.catch_up(&*self.storage, &shard.tombstone()).await {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            _ => Ok(tombstone.epoch <= shard.epoch),
         }
     }
 }
@@ -275,19 +371,20 @@ fn find_shard<S: Storage>(
     shard: &str,
 ) -> Result<OpenShard<Shard>, String> {
     let shard = shard.parse().map_err(|error| format!("ERROR {error}"))?;
-    worker.shard(name, shard).map_err(|_| "NOT_OWNER".to_owned())
+    worker.unconfirmed_shard(name, shard).map_err(|_| "NOT_OWNER".to_owned())
 }
 
 pub(crate) async fn run_worker(
     spec: WorkerSpec,
     address: &str,
     storage: impl Storage,
+    options: StoreOptions,
 ) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await.with_context(|| address.to_owned())?;
     let spec = spec.with_address(listener.local_addr()?.to_string());
     let mut stop = pin!(stop_signal());
     let worker = tokio::select! {
-        worker = spec.start(Store::new(Arc::new(storage))) => worker?,
+        worker = spec.start(Store::new(Arc::new(storage), options)) => worker?,
         stop = &mut stop => return stop,
     };
 
@@ -378,7 +475,7 @@ async fn send(
 async fn send_once(route: &Route, line: &str) -> io::Result<String> {
     let mut socket = BufReader::new(TcpStream::connect(&route.address).await?);
     socket.write_all(line.as_bytes()).await?;
-    socket.lines().next_line().await?.ok_or(io::ErrorKind::UnexpectedEof.into())
+    socket.lines().next_line().await?.ok_or(ErrorKind::UnexpectedEof.into())
 }
 
 // The commands.
@@ -402,14 +499,16 @@ enum Command {
         /// Listens here instead of at its address in --controllers, for example behind a proxy
         #[arg(long)]
         listen: Option<String>,
+        /// Bootstraps a cluster with one controller. Give it only at the first start
+        #[arg(long)]
+        standalone: bool,
     },
     /// Runs a worker, which leaves on SIGTERM
     Worker {
         address: String,
         shared_directory: PathBuf,
-        /// Keeps serving while no controller responds, so reads can be stale
-        #[arg(long)]
-        without_lease: bool,
+        #[command(flatten)]
+        options: StoreOptions,
     },
     /// Creates a store
     Create { name: String, shards: i32 },
@@ -423,6 +522,8 @@ enum Command {
     Put { name: String, key: String, value: String },
     /// Prints VALUE and the value of a key, or NONE
     Get { name: String, key: String },
+    /// Does the same for each line of the standard input, and keeps its routes while the controllers are down
+    GetLines { name: String },
 }
 
 pub(crate) async fn run_controller(spec: ControllerSpec) -> anyhow::Result<()> {
@@ -453,20 +554,20 @@ async fn main() -> anyhow::Result<()> {
     };
 
     match command {
-        Command::Controller { id, directory, listen } => {
+        Command::Controller { id, directory, listen, standalone } => {
             let mut spec = ControllerSpec::new(NodeId(id), directory, &controllers)?;
+            if standalone {
+                spec = spec.with_start_mode(StartMode::Standalone);
+            }
             if let Some(address) = listen {
                 spec = spec.with_socket(std::net::TcpListener::bind(&address).context(address)?);
             }
             run_controller(spec.with_broker_session_timeout(Duration::from_secs(3))).await?;
         }
-        Command::Worker { address, shared_directory, without_lease } => {
-            let mut spec = WorkerSpec::new(&controllers)?;
-            if without_lease {
-                spec = spec.without_lease();
-            }
+        Command::Worker { address, shared_directory, options } => {
+            let spec = WorkerSpec::new(&controllers)?;
             fs::create_dir_all(&shared_directory)?;
-            run_worker(spec, &address, Directory(shared_directory)).await?;
+            run_worker(spec, &address, Directory(shared_directory), options).await?;
         }
 
         Command::Create { name, shards } => catalog.call(&Request::Create { name, shards }).await?,
@@ -485,6 +586,12 @@ async fn main() -> anyhow::Result<()> {
         }
         Command::Get { name, key } => {
             println!("{}", send(&follow().await?, "GET", &name, &key, "").await?)
+        }
+        Command::GetLines { name } => {
+            let routes = follow().await?;
+            for key in io::stdin().lines() {
+                println!("{}", send(&routes, "GET", &name, &key?, "").await?);
+            }
         }
     }
     Ok(())

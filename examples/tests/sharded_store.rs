@@ -10,22 +10,27 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate::NodeId;
+use quorate::client::Client;
 use quorate::manager::{ManagerHarness, Plugins};
+use quorate::protocol::messages::DescribeQuorumRequest;
+use quorate::protocol::messages::describe_quorum::RequestTopicData;
 use quorate::shards::{ShardError, ShardPhase};
+use quorate::types::TopicId;
 use quorate_sim::kafka::RunOptions;
 use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};
-use sharded_store::{Catalog, Request, Storage, Store};
+use sharded_store::{Catalog, Request, Storage, Store, StoreOptions};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const SESSION: Duration = Duration::from_secs(3);
 const SHARDS: usize = 6;
 const STORAGE_DELAY: Duration = Duration::from_millis(10);
 
@@ -74,7 +79,7 @@ fn a_store_is_removed_with_its_entry_after_its_workers_have_deleted_it() {
 struct Shared {
     files: Mutex<BTreeMap<String, Vec<u8>>>,
     /// The last key of each shard whose write was acknowledged. Each write has a new key.
-    last_keys: Mutex<BTreeMap<(String, i32), String>>,
+    last_keys: Mutex<BTreeMap<(TopicId, i32), String>>,
 }
 
 /// A worker can be paused or killed before and after each operation takes effect.
@@ -87,9 +92,9 @@ impl Storage for Shared {
     }
 
     async fn read(&self, file: &str, from: usize) -> io::Result<Vec<u8>> {
-        let bytes = self.files.lock().get(file).and_then(|it| it.get(from..).map(Vec::from));
+        let bytes = self.files.lock().get(file).map(|it| it.get(from..).unwrap_or(&[]).to_vec());
         sleep(STORAGE_DELAY).await;
-        Ok(bytes.unwrap_or_default())
+        bytes.ok_or(io::ErrorKind::NotFound.into())
     }
 
     async fn remove(&self, file: &str) -> io::Result<()> {
@@ -110,7 +115,7 @@ impl ShardWorkload for Workload {
             let request = Request::Create { name: "users".into(), shards: 3 };
             let _ = context.call_manager::<Catalog>(&request).await;
         });
-        Store::new(self.0.clone())
+        Store::new(self.0.clone(), StoreOptions::default())
     }
 
     async fn request(
@@ -119,20 +124,19 @@ impl ShardWorkload for Workload {
         topic: &str,
         index: i32,
     ) -> Result<(), ShardError> {
-        let (shard, id) = (worker.shard(topic, index)?, (topic.to_owned(), index));
+        let shard = worker.unconfirmed_shard(topic, index)?;
+        let topic_id = worker.context().image().topics().by_name(topic).map(|it| it.id());
+        let id = (topic_id.ok_or("an open shard has no topic")?, index);
 
         let last_key = self.0.last_keys.lock().get(&id).cloned();
-        if let Some(key) = last_key
-            && worker.owner().get(&shard, &key).await == "NONE"
-        {
-            let image = worker.context().image();
-            let is_deleted =
-                image.topics().by_name(topic).is_none_or(|it| image.is_being_deleted(it.id()));
-            assert!(is_deleted, "an acknowledged write is missing");
+        if let Some(key) = last_key {
+            let response = worker.owner().get(&shard, &key).await;
+            assert_ne!(response, "NONE", "an acknowledged write is missing");
         }
 
         let key = worker.context().rng().uuid().to_string();
-        if worker.owner().put(&shard, &key, "value").await? == "OK" {
+        // After an error the outcome is unknown.
+        if worker.owner().put(&shard, &key, "value").await.is_ok_and(|response| response == "OK") {
             self.0.last_keys.lock().insert(id, key);
         }
         Ok(())
@@ -148,6 +152,7 @@ fn every_read_sees_the_acknowledged_writes_under_faults() {
     for seed in 0..3 {
         let mut options = RunOptions::default();
         options.has_liveness_phase = seed == 0;
+        options.reuses_topic_names = true;
         let report = run(seed, options, Workload::default());
         assert!(report.violation.is_none() && report.stats.requests > 0, "{report}");
     }
@@ -301,10 +306,99 @@ fn values_outlive_a_worker_that_leaves_and_a_frozen_one_serves_no_stale_value() 
     send(&mut reader, &format!("GET users {shard} k"));
     assert_eq!(receive(&reader), "VALUE new");
 
-    // A deletion removes the files.
+    // A deletion leaves only tombstones.
     site.run(&["delete", "users"]);
     let shared = site.directory.path().join("shared");
-    wait_until("the files are gone", || fs::read_dir(&shared).unwrap().next().is_none());
+    wait_until("the files are gone", || {
+        files_in(&shared).iter().all(|file| file.to_string_lossy().ends_with(".deleted"))
+    });
+    assert_eq!(files_in(&shared).len(), SHARDS);
+}
+
+fn files_in(directory: &Path) -> Vec<PathBuf> {
+    fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+#[test]
+fn without_controllers_a_worker_serves_only_while_the_file_shows_its_fence() {
+    let site = Site { directory: TempDir::new().unwrap(), base_port: common::free_base_port() };
+    let controllers = ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("c{id}")]));
+    let _worker = site.start(&["worker", &site.address(3), "shared"]);
+    site.run(&["create", "users", "5"]);
+    let first = site.first_shard(5);
+
+    let mut socket = TcpStream::connect(site.address(3)).unwrap();
+    let mut ask = |verb: &str, index: usize, rest: &str| {
+        send(&mut socket, &format!("{verb} users {index}{} {rest}", &first[1..]));
+        receive(&socket)
+    };
+
+    drop(controllers);
+    std::thread::sleep(SESSION);
+    for index in 0..5 {
+        assert_eq!([ask("PUT", index, "k v"), ask("GET", index, "k")], ["OK", "VALUE v"]);
+    }
+
+    // A successor, a lost file, a shortened one, and a deleted one that late appends have filled again.
+    let mut files = files_in(&site.directory.path().join("shared"));
+    files.sort();
+    let fence = "\n{\"epoch\":99,\"key_and_value\":null}\n";
+    File::options().append(true).open(&files[0]).unwrap().write_all(fence.as_bytes()).unwrap();
+    fs::remove_file(&files[1]).unwrap();
+    fs::write(&files[2], "\n").unwrap();
+    fs::write(format!("{}.deleted", files[3].display()), fence).unwrap();
+
+    for index in 0..4 {
+        let responses =
+            [ask("GET", index, "other"), ask("PUT", index, "k w"), ask("GET", index, "k")];
+        assert_eq!(responses, ["NOT_OWNER"; 3], "shard {index}");
+    }
+    assert!(!files[1].exists());
+    assert_eq!(ask("GET", 4, "k"), "VALUE v");
+}
+
+#[test]
+fn one_controller_is_bootstrapped_only_on_request_and_grows_to_three() {
+    let site = Site { directory: TempDir::new().unwrap(), base_port: common::free_base_port() };
+    let alone = |args: &[&str]| {
+        let mut command = Command::new(common::program("sharded_store"));
+        command.current_dir(site.directory.path()).args(args);
+        command.args(["--controllers", &site.address(0)]);
+        command
+    };
+
+    let refused = alone(&["controller", "1", "c1"]).output().unwrap();
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && message.contains("tandalone"), "{message}");
+
+    for options in [&["--standalone"][..], &[]] {
+        let stdout = site.directory.path().join("alone");
+        let log = File::create(stdout.with_extension("log")).unwrap();
+        let child = alone(&["controller", "1", "c1"]).args(options).stderr(log).spawn().unwrap();
+        let _controller = Process { child, stdout };
+        let name = if options.is_empty() { "orders" } else { "users" };
+        assert!(alone(&["create", name, "1"]).status().unwrap().success());
+    }
+
+    let _controllers = ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("c{id}")]));
+    let _worker = site.start(&["worker", &site.address(3), "shared"]);
+    site.first_shard(2);
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let addresses = [0, 1, 2].map(|it| site.address(it)).join(",");
+    let client = Client::connect_lazily(&addresses, Default::default()).unwrap();
+    let topic = RequestTopicData {
+        topic_name: "__cluster_metadata".into(),
+        partitions: vec![Default::default()],
+        ..Default::default()
+    };
+    let request = DescribeQuorumRequest { topics: vec![topic], ..Default::default() };
+    wait_until("there are three voters", || {
+        let response = runtime.block_on(client.send_to_controller(&request));
+        let mut partitions =
+            response.iter().flat_map(|it| &it.topics).flat_map(|it| &it.partitions);
+        partitions.any(|it| it.current_voters.len() == 3)
+    });
 }
 
 #[test]

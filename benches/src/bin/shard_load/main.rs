@@ -28,7 +28,7 @@ use quorate::shards::WorkerSpec;
 use quorate::{ControllerSpec, NodeId};
 use tokio::runtime::Runtime;
 
-use crate::sharded_store::{Directory, run_controller, run_worker};
+use crate::sharded_store::{Directory, StoreOptions, run_controller, run_worker};
 use crate::storage::{ColdReads, Memory};
 
 #[derive(Parser)]
@@ -97,13 +97,22 @@ async fn run_role(role: Role) -> anyhow::Result<()> {
                 spec = spec.without_lease();
             }
 
+            let options =
+                StoreOptions { without_confirmation: without_lease, ..Default::default() };
             let delay = Duration::from_millis(warm_up_ms);
             match shared_directory {
                 Some(path) => {
-                    run_worker(spec, &address, ColdReads { inner: Directory(path), delay }).await
+                    run_worker(spec, &address, ColdReads { inner: Directory(path), delay }, options)
+                        .await
                 }
                 None => {
-                    run_worker(spec, &address, ColdReads { inner: Memory::default(), delay }).await
+                    run_worker(
+                        spec,
+                        &address,
+                        ColdReads { inner: Memory::default(), delay },
+                        options,
+                    )
+                    .await
                 }
             }
         }

@@ -35,9 +35,9 @@ impl<S: Storage> Storage for ColdReads<S> {
 #[derive(Default)]
 pub struct Memory(Mutex<BTreeMap<String, Vec<u8>>>);
 
-/// A file begins with an empty line, so that only its first read is of the whole file.
+/// A file begins with empty lines, so that only its first read is of the whole file.
 fn new_file() -> Vec<u8> {
-    b"\n".to_vec()
+    b"\n\n".to_vec()
 }
 
 impl Storage for Memory {
