@@ -13,7 +13,7 @@ from collections import namedtuple
 from concurrent.futures import ThreadPoolExecutor
 
 from harness.procs import wait_until
-from harness.steps import Failed
+from harness.steps import Failed, check
 from harness.wire import Connection
 
 from .cluster import WAIT_SECONDS
@@ -77,11 +77,34 @@ class Clients:
 
         return wait_until(attempt, WAIT_SECONDS, f"acknowledged write of {key}")
 
-    def read_with_router(self, key):
-        """Reads a key with the example's own client, which follows the routes."""
+    def read_with_router(self, key, router=None):
+        """Reads a key with the example's own client, which follows the routes: a new one, or a running `router`."""
         start_ns = self._now_ns()
-        outcome, value = _parse(self.cluster.command("get", self.store.name, key))
+        outcome, value = _parse(router(key) if router else self.cluster.command("get", self.store.name, key))
         return self._record("GET", key, value, outcome, "its route", start_ns)
+
+    def demand_service(self, seconds, router=None):
+        """For this time, several clients write and read all keys at their last owners, and one reads with `router`.
+
+        Fails unless every attempt succeeds; returns their number.
+        """
+        end = time.monotonic() + seconds
+
+        def ask_owner(key):
+            return self.send(random.choice(["GET", "PUT"]), key, self._owners[key], WAIT_SECONDS)()
+
+        def repeat(action):
+            count = 0
+            while time.monotonic() < end:
+                attempt = action(random.choice(self.keys))
+                check(attempt.outcome == "ok", f"a request has failed {end - time.monotonic():.1f} s before the end: {attempt}")
+                count += 1
+                time.sleep(PAUSE_SECONDS)
+            return count
+
+        actions = [ask_owner] * WRITERS + ([lambda key: self.read_with_router(key, router)] if router else [])
+        with ThreadPoolExecutor(len(actions)) as pool:
+            return sum(pool.map(repeat, actions))
 
     @contextlib.contextmanager
     def running(self):

@@ -4,6 +4,7 @@ import contextlib
 import json
 import re
 import shutil
+import subprocess
 from collections import namedtuple
 
 from harness.procs import Server, free_ports, run, wait_for_value, wait_until
@@ -61,13 +62,17 @@ class StoreCluster:
 
         wait_until(responds, WAIT_SECONDS, f"response of the worker at {address}")
 
-    def remove_worker(self, address):
-        """Lets a worker leave."""
+    def remove_worker(self, address, seconds=WAIT_SECONDS):
+        """Lets a worker leave, and fails if that takes longer."""
         self.wait_for_worker(address)
         worker = self.workers[address]
-        code = worker.terminate(WAIT_SECONDS)
+        code = worker.terminate(seconds)
         check(code == 0, f"{worker.name} left with the exit code {code}")
         self.workers = {other: server for other, server in self.workers.items() if other != address}
+
+    def remove_all_workers(self):
+        for address in self.workers:
+            self.remove_worker(address)
 
     def replace_controller(self, node_id):
         """Stops a controller, and waits until a new one with an empty disk has taken its place among the voters."""
@@ -93,6 +98,35 @@ class StoreCluster:
         attempt = lambda: run([str(word) for word in argv], WAIT_SECONDS)
         return wait_for_value(attempt, lambda result: result[0] == 0, WAIT_SECONDS, f"success of {words}")[1].strip()
 
+    def count_routes(self, name):
+        """The shards of a store that the controllers take for open."""
+        return sum(line.startswith(f"{name} ") for line in self.command("routes").splitlines())
+
+    @contextlib.contextmanager
+    def router(self, name):
+        """Runs one client of the example. The block gets a function that reads a key with it; None if the client has ended."""
+        argv = [str(word) for word in self._argv(["get-lines", name])]
+        with open(self.context.log("router"), "a") as log:
+            process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
+
+        def get(key):
+            print(key, file=process.stdin, flush=True)
+            return process.stdout.readline().strip() or None
+
+        with process:
+            try:
+                yield get
+            finally:
+                process.kill()
+
+    @contextlib.contextmanager
+    def paused_balancer(self):
+        self._run_brokers_command("pause")
+        try:
+            yield
+        finally:
+            self._run_brokers_command("resume")
+
     def create_store(self, name, shard_count):
         """Creates a store, and returns what the routes say about it."""
         self.command("create", name, shard_count)
@@ -105,6 +139,10 @@ class StoreCluster:
     def check_all_run(self):
         for server in [*self.workers.values(), *self.controllers.values()]:
             check(server.alive(), f"{server.name} has exited with the code {server.process.returncode}")
+
+    def _run_brokers_command(self, verb):
+        attempt = lambda: run([str(self.context.quorate), "brokers", verb, "--bootstrap-controller", self.addresses])
+        wait_for_value(attempt, lambda result: result[0] == 0, WAIT_SECONDS, f"success of brokers {verb}")
 
     def _wait_for_status(self, fits, what):
         def read():
