@@ -23,11 +23,12 @@ from .static import StaticSuite
 from .status_page import StatusPageSuite
 from .tools import ToolsSuite
 from .torture import TortureSuite
+from .upgrades import UpgradesSuite
 from .verdicts import VerdictsSuite
 
 SUITES = [
     BrokerSuite, MixedSuite, DivergedLogsSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, CrashedBrokersSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
-    AttackSuite, BatchesSuite, LinearizabilitySuite,
+    AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite,
 ]  # fmt: skip

@@ -57,6 +57,9 @@ use crate::output::{CommandError, CommandId, EngineError, EngineOutput};
 /// ```
 pub struct SingleNode<C: CommandHandler> {
     engine: Engine<C>,
+    config: EngineConfig,
+    /// The source of the seeds of later engines.
+    rng: Rng,
     log: MemoryLog<C::Record>,
     now: MonoTime,
     wall_time: WallTime,
@@ -77,7 +80,9 @@ impl<C: CommandHandler> SingleNode<C> {
     /// The same with other limits.
     pub fn with_config(controller: C, seed: u64, config: EngineConfig) -> SingleNode<C> {
         let mut node = SingleNode {
-            engine: Engine::new(controller, Rng::new(seed), config),
+            engine: Engine::new(controller, Rng::new(seed), config.clone()),
+            config,
+            rng: Rng::new(!seed),
             log: MemoryLog::new(),
             now: MonoTime::ZERO + Duration::from_secs(3600),
             wall_time: WallTime(1_700_000_000_000),
@@ -192,6 +197,13 @@ impl<C: CommandHandler> SingleNode<C> {
     /// Elects the same node again with new soft state, as if another node had led in between.
     pub fn fail_over(&mut self) {
         self.engine.step_down();
+        self.log.become_follower();
+        self.become_leader();
+    }
+
+    /// Elects another controller, which first applies the whole log.
+    pub fn fail_over_to(&mut self, controller: C) {
+        self.engine = Engine::new(controller, self.rng.fork(), self.config.clone());
         self.log.become_follower();
         self.become_leader();
     }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_metadata::{Delta, Loader, MetadataImage, SnapshotLoader};
+use quorate_metadata::{Delta, Loader, MetadataImage, ProgramLevels, SnapshotLoader};
 use quorate_node::batch_cache::EncodedBatch;
 use quorate_node::connection_pool::ConnIdAllocator;
 use quorate_node::events::NodeEvent;
@@ -53,6 +53,9 @@ pub struct ObserverNode {
     /// The snapshot that is being loaded.
     snapshot_loader: Option<SnapshotLoader>,
     first_image: FirstImage,
+    program_levels: ProgramLevels,
+    /// Whether the node stops because of an error. It then loads and publishes nothing, and reports only that error.
+    has_failed: bool,
     replay: ReplayFilter,
     /// The newest image.
     pub(crate) published_image: MetadataImage,
@@ -92,6 +95,8 @@ impl ObserverNode {
             loader: Loader::new(),
             snapshot_loader: None,
             first_image: FirstImage::WhenLoaded,
+            program_levels: ProgramLevels::default(),
+            has_failed: false,
             replay: ReplayFilter::default(),
             published_image: MetadataImage::default(),
             events: VecDeque::new(),
@@ -102,6 +107,11 @@ impl ObserverNode {
     /// Sets the credentials for controllers that require authentication.
     pub fn set_credentials(&mut self, credentials: Credentials, nonces: Nonces) {
         self.quorum.set_credentials(credentials, nonces);
+    }
+
+    /// Sets the levels of the user's program that this node supports. It stops if the cluster is at another level.
+    pub fn set_program_levels(&mut self, levels: ProgramLevels) {
+        self.program_levels = levels;
     }
 
     /// The quorum, for inspection.
@@ -118,10 +128,10 @@ impl ObserverNode {
     /// Processes the events of the quorum, and publishes what was committed.
     pub(crate) fn process_quorum(&mut self, now: Now) {
         self.replay.on_leader_high_watermark(self.quorum.raft().leader_high_watermark());
-        loop {
+        while !self.has_failed {
             let mut any = self.process_quorum_events();
             any |= self.load_committed();
-            any |= self.publish_image(now);
+            any |= !self.has_failed && self.publish_image(now);
             if !any {
                 break;
             }
@@ -134,6 +144,7 @@ impl ObserverNode {
     }
 
     fn stop_node(&mut self, fault: Option<NodeFailure>) {
+        self.has_failed |= fault.is_some();
         self.outputs.push_back(NodeOutput::Stopped { fault });
     }
 
@@ -212,6 +223,16 @@ impl ObserverNode {
         }
     }
 
+    /// Whether an image that ends at `end` has everything that the leader has committed.
+    fn is_caught_up(&self, end: Offset) -> bool {
+        let is_first = !self.published_image.features().has_metadata_version();
+        let committed = match self.first_image {
+            FirstImage::At(committed) if is_first => Some(committed),
+            _ => self.quorum.raft().leader_high_watermark(),
+        };
+        committed.is_some_and(|committed| end >= committed)
+    }
+
     fn publish_image(&mut self, now: Now) -> bool {
         if !self.can_publish() {
             return false;
@@ -222,6 +243,11 @@ impl ObserverNode {
         let is_new = self.replay.on_published(end);
         // A new log has only the records of Raft at first. Kafka publishes nothing then either.
         if !image.features().has_metadata_version() {
+            return false;
+        }
+
+        if let Err(error) = self.program_levels.check(&image, self.is_caught_up(end)) {
+            self.stop_node(Some(NodeFailure::CannotApply(error.to_string())));
             return false;
         }
 

@@ -26,8 +26,8 @@ use quorate_node::recovery::{RecoveryMargins, RecoveryPlan, SourceSummary};
 use quorate_node::replica::{Codec, CodecError};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::records::{
-    MetadataRecord, PartitionRecord, ProducerIdsRecord, RegisterBrokerRecord, RemoveTopicRecord,
-    TopicRecord, UnregisterBrokerRecord, VersionedRecord,
+    FeatureLevelRecord, MetadataRecord, PartitionRecord, ProducerIdsRecord, RegisterBrokerRecord,
+    RemoveTopicRecord, TopicRecord, UnregisterBrokerRecord, VersionedRecord,
 };
 use quorate_storage::{LogFiles, LogSource, RecoveredVote, StorageError};
 use quorate_types::{NodeId, Offset, RecoveryPoint, TopicId, VoterSet};
@@ -95,6 +95,30 @@ pub fn recovered_snapshot(
 
     let header = plan.snapshot_header(voters);
     KafkaCodec::snapshot_content(recovery.image, &header, plan.point.start, plan.time)
+}
+
+/// Raises the program level in the metadata of a source. The lost records may have finalized a level, and the data of
+/// shards may have its form already.
+///
+/// # Errors
+/// If the source has a higher level, or has neither a manager nor shards.
+pub fn raise_program_level(image: &mut MetadataImage, level: i16) -> Result<(), CodecError> {
+    if !image.features().has_tables() {
+        return Err(CodecError::new(
+            "the source has no manager and no shards, so it has no program level",
+        ));
+    }
+    if level < image.program_level() {
+        let own = image.program_level();
+        return Err(CodecError::new(format!(
+            "the source is at level {own}, which cannot be lowered"
+        )));
+    }
+
+    let name = Features::PROGRAM.to_owned();
+    let record = FeatureLevelRecord { name, feature_level: level, ..Default::default() };
+    MetadataStateMachine::apply(image, &VersionedRecord::new(0, record), Offset::ZERO)
+        .map_err(CodecError::new)
 }
 
 /// The changes of the chosen source and of a replaced recovery that cannot both be kept.
@@ -282,7 +306,11 @@ impl ImageRecovery<'_> {
     fn keep_table_entries(&mut self, replaced: &MetadataImage) -> Result<(), CodecError> {
         for record in records_of(replaced)? {
             match record {
-                MetadataRecord::FeatureLevel(feature) if feature.name == Features::TABLES => {
+                // The entries may have the form of these levels, and running workers may support no lower ones.
+                MetadataRecord::FeatureLevel(feature)
+                    if [Features::TABLES, Features::PROGRAM].contains(&feature.name.as_str())
+                        && feature.feature_level > self.image.features().level(&feature.name) =>
+                {
                     self.apply(feature)?;
                 }
                 MetadataRecord::TableEntry(entry) => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_controller::heartbeat::BrokerSessionConfig;
-use quorate_metadata::{Features, MetadataVersion};
+use quorate_metadata::{Features, MetadataVersion, ProgramLevels};
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{NodeId, Secret, VersionRange};
 
@@ -41,6 +41,8 @@ pub struct ControllerConfig {
     /// `quorate.shards.enable`: whether workers and single-owner topics are allowed without a manager. Like a manager,
     /// it excludes Kafka's own brokers and controllers from the cluster for good.
     pub shards_enable: bool,
+    /// `quorate.program.level.max`: the highest [program level](ProgramLevels) of a controller whose plugins declare none.
+    pub program_level_max: i16,
     /// `broker.session.timeout.ms`: the time without a heartbeat after which a broker is fenced.
     pub broker_session_timeout: Duration,
     /// `broker.heartbeat.interval.ms`: a heartbeat may wait in the queue for half of it.
@@ -90,6 +92,7 @@ impl ControllerConfig {
             delete_topic_enable: true,
             protected_topics: None,
             shards_enable: false,
+            program_level_max: 1,
             broker_session_timeout: sessions.timeout,
             broker_heartbeat_interval: sessions.heartbeat_interval,
             fence_crashed_brokers: false,
@@ -118,11 +121,18 @@ impl ControllerConfig {
             || self.supported_features.contains_key(Features::TABLES)
     }
 
+    /// The levels of the user's program that this controller supports.
+    pub fn program_levels(&self) -> ProgramLevels {
+        let configured = || ProgramLevels::new(1..=self.program_level_max.max(1));
+        self.plugins.program_levels().unwrap_or_else(configured)
+    }
+
     /// The ranges of all features that this controller supports and announces.
     pub fn feature_ranges(&self) -> BTreeMap<String, VersionRange> {
         let mut ranges = self.supported_features.clone();
         if self.supports_tables() {
             ranges.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+            self.program_levels().add_to(&mut ranges);
         }
         ranges
     }

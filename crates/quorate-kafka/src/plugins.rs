@@ -1,9 +1,11 @@
 //! The parts of a controller that users can replace.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use quorate_config::ConfigKey;
+use quorate_metadata::ProgramLevels;
 use quorate_metadata::authorizer::{Authorizer, AuthorizerPlugin};
 use quorate_placement::balancer::{Balancer, DefaultBalancer};
 use quorate_placement::{LabelPlacer, ReplicaPlacer};
@@ -29,6 +31,7 @@ pub struct Plugins {
     pub(crate) manager: Option<InstalledManager>,
     manager_acl_topic: Option<String>,
     topic_config_keys: TopicConfigKeys,
+    program_levels: Option<ProgramLevels>,
 }
 
 impl Default for Plugins {
@@ -42,6 +45,7 @@ impl Default for Plugins {
             manager: None,
             manager_acl_topic: None,
             topic_config_keys: TopicConfigKeys::default(),
+            program_levels: None,
         }
     }
 }
@@ -93,6 +97,17 @@ impl Plugins {
         Plugins { manager: Some(InstalledManager::new(manager)), ..self }
     }
 
+    /// Declares the [levels](ProgramLevels) that this version of your program supports; only level 1 by default. The
+    /// controller stops if the cluster is at another level. It needs a manager or shards.
+    ///
+    /// # Panics
+    /// If the range is empty or begins below 1.
+    #[must_use]
+    #[track_caller]
+    pub fn with_program_levels(self, levels: RangeInclusive<i16>) -> Plugins {
+        Plugins { program_levels: Some(ProgramLevels::new(levels)), ..self }
+    }
+
     /// Lets clients with WRITE on this topic call the manager. Otherwise they need ALTER on the cluster, which makes
     /// them administrators. The topic need not exist.
     ///
@@ -133,6 +148,11 @@ impl Plugins {
     /// The [topic whose writers may call the manager](Self::with_manager_acl_topic).
     pub fn manager_acl_topic(&self) -> Option<&str> {
         self.manager_acl_topic.as_deref()
+    }
+
+    /// The [levels of the program](Self::with_program_levels), if it has declared any.
+    pub fn program_levels(&self) -> Option<ProgramLevels> {
+        self.program_levels
     }
 
     /// The keys that topics can have.

@@ -112,4 +112,7 @@ pub enum InvalidRecordKind {
     /// It turns the feature for tables off.
     #[error("the feature {} cannot be lowered", Features::TABLES)]
     TablesLowered,
+    /// It lowers the level of the user's program.
+    #[error("the feature {} cannot be lowered", Features::PROGRAM)]
+    ProgramLevelLowered,
 }

@@ -64,6 +64,7 @@ mod image_sections;
 mod invalid_record;
 mod loader;
 mod metadata_version;
+mod program_levels;
 mod record_decoder;
 pub mod shards;
 mod snapshot;
@@ -86,6 +87,7 @@ pub use image_sections::{
 pub use invalid_record::{InvalidRecord, InvalidRecordKind};
 pub use loader::{InvalidRecords, Loader};
 pub use metadata_version::{MetadataVersion, UnknownMetadataVersion};
+pub use program_levels::{NodeFeatures, ProgramLevelError, ProgramLevels};
 pub use quorate_types::SecurityProtocol;
 pub use record_decoder::{RecordDecodeError, decode_batch, decode_records};
 pub use snapshot::{

@@ -3,8 +3,10 @@
 use quorate_engine::DecodedBatch;
 use quorate_protocol::batch::{BatchError, BatchView};
 use quorate_protocol::codec::DecodeError;
-use quorate_protocol::records::VersionedRecord;
+use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::Offset;
+
+use crate::Features;
 
 /// A record that cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -25,6 +27,18 @@ pub enum RecordDecodeError {
         at: Offset,
         /// What is wrong.
         error: DecodeError,
+    },
+    /// The record finalizes a level that only a later version of quorate supports.
+    #[error(
+        "the cluster has finalized {feature} at level {level}, which quorate {version} does not support; the level \
+         cannot be lowered, so use the later version of quorate that the cluster runs. The files need no repair",
+        version = env!("CARGO_PKG_VERSION")
+    )]
+    NewerFormat {
+        /// The feature.
+        feature: String,
+        /// Its level.
+        level: i16,
     },
 }
 
@@ -51,10 +65,19 @@ pub(crate) fn for_each_record<E: From<RecordDecodeError>>(
     let mut values = batch.record_values();
     while let Some(value) = values.next_borrowed() {
         let value = value.map_err(|error| RecordDecodeError::Batch { base, error })?;
-        match VersionedRecord::decode_frame(value) {
-            Ok(record) => handle(record)?,
-            Err(error) => return Err(RecordDecodeError::Record { at, error }.into()),
+        let record = VersionedRecord::decode_frame(value)
+            .map_err(|error| RecordDecodeError::Record { at, error })?;
+
+        // The following records may have tagged fields that this version would drop, or types that it would take for
+        // damage. Logs and snapshots are all read here, so no node and no tool gets beyond such a level.
+        if let MetadataRecord::FeatureLevel(feature) = &record.data
+            && Features::is_newer_format(&feature.name, feature.feature_level)
+        {
+            let (feature, level) = (feature.name.clone(), feature.feature_level);
+            return Err(RecordDecodeError::NewerFormat { feature, level }.into());
         }
+
+        handle(record)?;
         at += 1;
     }
     Ok(())

@@ -5,6 +5,7 @@
 //! 1. Process the events of the quorum: leadership, high watermark, responses to peers.
 //! 2. On a standby, apply a snapshot or committed batches, as many as take a few milliseconds. That waits for the
 //!    next round if this one has records to write or a fetch to send.
+//!    Then [check](Codec::check_state) that this node supports the state.
 //! 3. Run one round of the engine, which handles queued commands and appends their records. It handles none while
 //!    16 MiB of records and responses wait for the disk or for a majority.
 //!
@@ -91,6 +92,20 @@ pub trait Codec {
         id: OffsetAndEpoch,
         chunk: Bytes,
     ) -> Result<Option<LoadedState<StateOf<Self>>>, CodecError>;
+
+    /// Checks that the version of `handler` supports a committed state, before a standby publishes that state, writes a
+    /// snapshot of it or becomes active. `is_caught_up` says whether the leader has committed nothing newer.
+    ///
+    /// # Errors
+    /// If the node has to stop.
+    fn check_state(
+        handler: &Self::Handler,
+        state: &StateOf<Self>,
+        is_caught_up: bool,
+    ) -> Result<(), NodeFailure> {
+        let _ = (handler, state, is_caught_up);
+        Ok(())
+    }
 }
 
 /// The state that a codec stores.
@@ -198,6 +213,8 @@ pub struct Replica<C: Codec> {
     has_more_committed: bool,
     /// Whether the last round has left committed batches to the next one, which must apply them.
     is_apply_postponed: bool,
+    /// Whether the engine has a state that this node does not support. Nothing may act on it.
+    is_state_unsupported: bool,
     events: VecDeque<ReplicaEvent<C::Handler>>,
 }
 
@@ -227,6 +244,7 @@ impl<C: Codec> Replica<C> {
             engine_has_run: false,
             has_more_committed: false,
             is_apply_postponed: false,
+            is_state_unsupported: false,
             events: VecDeque::new(),
         })
     }
@@ -271,7 +289,7 @@ impl<C: Codec> Replica<C> {
     pub fn begin_round(&mut self, now: Now) {
         self.storage_monitor.tick(now, &mut self.quorum);
         self.quorum.tick(now);
-        if self.quorum.is_snapshot_retry_due(now) {
+        if self.quorum.is_snapshot_retry_due(now) && !self.is_state_unsupported {
             self.start_due_snapshot(now);
         }
         self.engine_has_run = false;
@@ -280,6 +298,9 @@ impl<C: Codec> Replica<C> {
 
     /// Continues the round. Returns whether to handle the events and call it again.
     pub fn continue_round(&mut self, now: Now) -> bool {
+        if self.is_state_unsupported {
+            return false;
+        }
         let mut has_progressed = self.process_quorum_events(now);
 
         // The engine runs only once in a round, so that Raft is not delayed.
@@ -289,6 +310,11 @@ impl<C: Codec> Replica<C> {
             self.has_more_committed = self.is_apply_postponed || self.apply_committed();
             has_progressed |= self.has_more_committed;
 
+            if let Err(failure) = self.check_state() {
+                self.is_state_unsupported = true;
+                self.events.push_back(ReplicaEvent::Fatal(failure));
+                return true;
+            }
             has_progressed |= self.run_engine(now);
         }
         has_progressed |= self.process_engine_outputs(now);
@@ -319,6 +345,17 @@ impl<C: Codec> Replica<C> {
     /// Whether this replica handles commands.
     pub fn is_active(&self) -> bool {
         self.engine.active_epoch().is_some()
+    }
+
+    /// An active replica is not checked, because it has written its newer records itself.
+    fn check_state(&self) -> Result<(), NodeFailure> {
+        let Some(applied_end) = self.engine.next_apply_offset() else {
+            return Ok(());
+        };
+
+        let committed = self.quorum.raft().leader_high_watermark();
+        let is_caught_up = committed.is_some_and(|committed| applied_end >= committed);
+        C::check_state(self.engine.controller(), self.engine.state(), is_caught_up)
     }
 
     /// Runs a round of the engine, in which it handles commands unless the backlog is full. Returns whether

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_metadata::balancing::format_labels;
-use quorate_metadata::{Features, RegisteredListener};
+use quorate_metadata::{Features, ProgramLevels, RegisteredListener};
 use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerRegistration};
 use quorate_protocol::messages::BrokerRegistrationRequest;
 use quorate_protocol::records::Feature;
@@ -25,6 +25,8 @@ pub struct LifecycleConfig {
     /// The supported features. They must include the finalized levels, except that of users' tables,
     /// which the broker adds when the cluster has a manager.
     pub features: BTreeMap<String, VersionRange>,
+    /// The supported levels of the user's program. They are listed only together with the feature for tables.
+    pub program_levels: ProgramLevels,
     /// `broker.rack`
     pub rack: Option<String>,
     /// The labels for placers. Those in `quorate.labels` take precedence.
@@ -57,6 +59,7 @@ impl LifecycleConfig {
             incarnation,
             listeners: Vec::new(),
             features: BTreeMap::new(),
+            program_levels: ProgramLevels::default(),
             rack: None,
             labels: BTreeMap::new(),
             weight: None,
@@ -78,6 +81,7 @@ impl LifecycleConfig {
         let mut features = self.features.clone();
         if lists_tables {
             features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+            self.program_levels.add_to(&mut features);
         }
         let mut features: Vec<_> = features.iter().collect();
         Features::sort_supported_like_kafka(&mut features, |(name, _)| name);

@@ -132,6 +132,12 @@ impl ShardInfo {
         self.id.index
     }
 
+    /// The finalized [level of your program](MetadataImage::program_level) when the call began. Write a new form of the
+    /// shard's data only from its level on. The level can rise while the shard is open.
+    pub fn program_level(&self) -> i16 {
+        self.image.program_level()
+    }
+
     /// The metadata when the call began, with the topic's configuration and a manager's tables. Do not keep it for long:
     /// it holds the memory of everything that changes afterwards.
     pub fn image(&self) -> &MetadataImage {

@@ -26,7 +26,7 @@ use quorate::settings::{ControllerSettings, SecuritySettings, parse_address, vot
 use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::storage::{MetaProperties, file_names};
 use quorate::types::{Address, DirectoryId, Voter, VoterSet, WallTime};
-use quorate_kafka_node::recovery::{find_conflicts, recovered_snapshot};
+use quorate_kafka_node::recovery::{find_conflicts, raise_program_level, recovered_snapshot};
 use quorate_node::recovery::{RecoveryPlan, check_target, write_directory};
 use quorate_runtime::{Clock, os_seeded_rng};
 
@@ -73,6 +73,9 @@ pub struct Recover {
     /// Recover although the sources have records from the future, because their clock was wrong and not this one.
     #[arg(long)]
     trust_clock: bool,
+    /// The level of your program that the cluster had last finalized, if the sources are older than that.
+    #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(i16).range(1..))]
+    program_level: Option<i16>,
     /// How long to wait for each old controller, in seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 5)]
     timeout: u64,
@@ -94,7 +97,7 @@ impl Recover {
         let (sources, plan) = self.plan()?;
         output::print_report(report::plan_text(&plan, &sources, &controller));
 
-        let images = SourceImages::load(&plan, &sources)?;
+        let images = self.load_images(&plan, &sources)?;
         self.check_conflicts(&plan, &images)?;
 
         let cluster_id = sources[plan.chosen].log.cluster_id();
@@ -125,7 +128,7 @@ impl Recover {
 
     fn rehearse(&self) -> anyhow::Result<bool> {
         let (sources, plan) = self.plan()?;
-        let images = SourceImages::load(&plan, &sources)?;
+        let images = self.load_images(&plan, &sources)?;
         let recovered = rehearse_recovery(&plan, &images.chosen, images.replaced.as_ref())
             .context("the rehearsal has failed")?;
         output::print_report(report::rehearsal_text(&sources[plan.chosen], &recovered));
@@ -141,6 +144,34 @@ impl Recover {
         let summaries: Vec<_> = sources.iter().map(|source| source.summary.clone()).collect();
         let plan = RecoveryPlan::new(&summaries, now)?;
         Ok((sources, plan))
+    }
+
+    /// Loads the metadata, with the program level of the recovered cluster.
+    fn load_images(
+        &self,
+        plan: &RecoveryPlan,
+        sources: &[SurvivingLog],
+    ) -> anyhow::Result<SourceImages> {
+        let mut images = SourceImages::load(plan, sources)?;
+
+        // A recovery keeps the level of the one that it replaces, so the option must not be below that either.
+        let replaced_level = images.replaced.as_ref().map_or(1, MetadataImage::program_level);
+        if let Some(level) = self.program_level {
+            let refusal = || format!("--program-level {level} is refused, and nothing was written");
+            if level < replaced_level {
+                bail!("{}: the earlier recovery is at level {replaced_level}", refusal());
+            }
+            raise_program_level(&mut images.chosen, level).with_context(refusal)?;
+        }
+
+        if images.chosen.features().has_tables() {
+            let level = images.chosen.program_level().max(replaced_level);
+            output::print_report(format!(
+                "The recovered cluster is at level {level} of its program. If a higher level was finalized after the\n\
+                 sources ended, pass it with --program-level.\n"
+            ));
+        }
+        Ok(images)
     }
 
     fn check_configuration(&self, controller: &ControllerSettings) -> anyhow::Result<()> {

@@ -107,6 +107,9 @@ fn follow_metadata(
     let mut spec = ObserverSpec::new(servers)?.with_client_security(security.unwrap_or_default());
     spec.cluster_id = cluster.id();
 
+    // No command depends on the form of the program's data.
+    let spec = spec.with_program_levels(1..=i16::MAX);
+
     // An observer waits without a limit for controllers that are down or have no leader.
     let seconds = timeout.as_secs();
     let timed_out =

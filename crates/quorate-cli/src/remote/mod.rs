@@ -9,6 +9,7 @@ pub mod backup;
 pub mod brokers;
 mod controller_args;
 mod expected_cluster;
+pub mod features;
 pub mod health;
 pub mod quorum;
 pub mod rebalance;

@@ -14,6 +14,7 @@ use quorate_types::{Address, BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion
 use super::ClusterControlManager;
 use super::broker_settings::{push_registered_settings, registered_configs};
 use super::listeners::check_listener;
+use super::program_level::check_program_level;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
 use crate::records::{RegistrationRecordFields, register_broker_record};
@@ -219,7 +220,11 @@ fn check_supported_features(
 
     let mut missing: BTreeSet<&str> = image.features().iter().map(|(name, _)| name).collect();
     missing.insert(Features::KRAFT);
-    for feature in &request.features {
+
+    check_program_level(image, &request.features)?;
+    missing.remove(Features::PROGRAM);
+
+    for feature in request.features.iter().filter(|feature| feature.name != Features::PROGRAM) {
         let (min, max) = (feature.min_supported_version, feature.max_supported_version);
         check_finalized_level(&feature.name, finalized(&feature.name), min..=max)?;
         missing.remove(feature.name.as_str());

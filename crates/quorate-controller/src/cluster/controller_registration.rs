@@ -11,6 +11,7 @@ use quorate_types::{ErrorCode, NodeId};
 
 use super::ClusterControlManager;
 use super::listeners::check_listener;
+use super::program_level::check_program_level;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
 use crate::records::{register_controller_record, version_0_record};
@@ -96,6 +97,8 @@ fn check_controller_registration(
         );
         return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
     }
+
+    check_program_level(image, &request.features)?;
 
     request.listeners.iter().try_for_each(|listener| {
         let protocol = listener.security_protocol;

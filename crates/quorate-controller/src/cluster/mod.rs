@@ -80,6 +80,7 @@ mod broker_settings;
 mod controller_registration;
 mod fence;
 mod listeners;
+mod program_level;
 mod worker_heartbeat;
 mod worker_maintenance;
 

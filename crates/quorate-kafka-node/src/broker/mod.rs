@@ -144,6 +144,7 @@ impl BrokerNode {
 
         // A worker fetches without a replica id. The controller still has to know its connection to notice a crash.
         observer.quorum.set_client_node(node);
+        observer.set_program_levels(lifecycle.program_levels);
 
         let mut broker = new_broker(lifecycle, config.cache);
         broker.handle(now.mono, BrokerInput::Start);
@@ -283,7 +284,7 @@ impl BrokerNode {
                     text += ". It needs Write on the topic quorate:worker:ID with its own id, or ClusterAction";
                 } else if error == ErrorCode::UnsupportedVersion && self.broker.is_worker() {
                     text += ". A worker needs a manager or quorate.shards.enable on all controllers, and a cluster \
-                             without Kafka's own nodes";
+                             without Kafka's own nodes, at a level that its program supports";
                 }
                 self.push_event(NodeEvent::Warning(text));
             }

@@ -27,7 +27,7 @@ use crate::health::{
     EXAMPLES_MAX, HealthReport, HealthRequest, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
     PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problem,
     broker_problems, certificate_problems, default_min_isr, format_count, quorum_problems,
-    split_brain_problem, storage_problems,
+    split_brain_problem, storage_problems, version_notes,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -286,6 +286,7 @@ impl ControllerNode {
             }
             problems.extend(status.and_then(|status| balancer_problem(status, shows_names)));
             report.notes.extend(balancer_notes(&self.published_image, status, shows_names));
+            report.notes.extend(version_notes(&self.published_image));
         }
         report.problems.extend(problems_to_wire(problems));
 

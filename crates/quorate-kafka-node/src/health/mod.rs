@@ -8,6 +8,7 @@
 //! | [`add_controller_problems`] | what controllers say about themselves, and where they disagree | the controllers |
 //! | [`broker_problems`] | brokers that are fenced or shut down, workers that are ejected | the brokers |
 //! | [`balancer_problem`], [`balancer_notes`] | plans that fail; the pause, moves, drains, and what is left undone | the marked brokers |
+//! | [`version_notes`] | mixed versions, and a level that can be finalized | the controllers and brokers |
 //! | [`certificate_problems`] | certificates that expire, rejected stores | the certificates |
 //! | [`PartitionHealth::scan`] | partitions that are offline or below their minimum ISR; shards that are not served or are stuck | the partitions |
 
@@ -19,6 +20,7 @@ mod problem;
 mod shards;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -41,6 +43,7 @@ use self::problem::format_duration;
 pub use self::problem::{Problem, ProblemKind};
 pub(crate) use self::shards::ShardTimers;
 pub use self::shards::{OverdueShards, ShardHealth};
+pub use self::versions::version_notes;
 
 /// A certificate is a problem this long before it expires.
 pub const CERTIFICATE_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);

@@ -1,5 +1,6 @@
 //! Features: supported levels, finalized levels and their changes.
 
+mod program_feature;
 mod supported_features;
 mod tables_feature;
 mod update_features;
@@ -11,7 +12,7 @@ pub(crate) use tables_feature::TABLES_DISABLED;
 pub use tables_feature::{TablesDisabled, check_tables_enabled, due_tables_upgrade};
 pub use update_features::{
     DOWNGRADE_TO_NEWER_MESSAGE, FeatureSupportError, UNKNOWN_UPGRADE_TYPE_MESSAGE,
-    UPGRADE_TO_OLDER_MESSAGE, check_feature_support, invalid_feature_update,
+    UPGRADE_TO_OLDER_MESSAGE, check_feature_support, feature_upgrade, invalid_feature_update,
     take_kraft_version_update,
 };
 pub(crate) use update_features::{unify_min_insync_replicas, update_features};

@@ -8,6 +8,7 @@
 //!    a manager never mentions the feature.
 //! 3. The active controller finalizes it when every voter has registered, and all registered nodes
 //!    list it. While one of Kafka's nodes is registered, tables are refused and nothing else changes.
+//!    The same batch sets the first level of the user's program, so no entry is written before the level is known.
 //! 4. From then on a node without the feature cannot register, and the feature cannot be lowered.
 //!
 //! Controllers that are not voters count too, because they may still follow the log. So the
@@ -15,10 +16,11 @@
 
 use quorate_controller::ApiError;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
-use quorate_protocol::messages::update_features::{FeatureUpdateKey, UpdateFeaturesRequest};
+use quorate_protocol::messages::UpdateFeaturesRequest;
 use quorate_types::{ErrorCode, NodeId};
 
-use super::{FeatureSupportError, check_feature_support};
+use super::program_feature::{check_program_support, first_program_level};
+use super::{FeatureSupportError, check_feature_support, feature_upgrade};
 use crate::config::ControllerConfig;
 
 /// The error while the feature is not finalized yet.
@@ -44,6 +46,9 @@ pub enum TablesDisabled {
         unregistration = MetadataVersion::V4_4_IV2
     )]
     UnsupportedNode(FeatureSupportError),
+    /// The nodes of a new cluster run versions of the user's program that share no level.
+    #[error("the cluster has no first program level: {0}")]
+    NoCommonProgramLevel(FeatureSupportError),
     /// All registered nodes support tables.
     #[error(
         "the feature {} is not finalized yet; that happens as soon as every voter has registered, \
@@ -92,13 +97,12 @@ pub fn due_tables_upgrade(
         return None;
     }
 
-    let update = FeatureUpdateKey {
-        feature: Features::TABLES.to_owned(),
-        max_version_level: 1,
-        upgrade_type: 1,
-        ..Default::default()
-    };
-    Some(UpdateFeaturesRequest { feature_updates: vec![update], ..Default::default() })
+    let mut feature_updates = vec![feature_upgrade(Features::TABLES, 1)];
+    let program_level = first_program_level(config, image);
+    if program_level > 1 {
+        feature_updates.push(feature_upgrade(Features::PROGRAM, program_level));
+    }
+    Some(UpdateFeaturesRequest { feature_updates, ..Default::default() })
 }
 
 fn check_tables_support(
@@ -112,5 +116,7 @@ fn check_tables_support(
     }
 
     check_feature_support(config, image, voters, Features::TABLES, 1)
-        .map_err(TablesDisabled::UnsupportedNode)
+        .map_err(TablesDisabled::UnsupportedNode)?;
+    check_program_support(config, image, voters, first_program_level(config, image))
+        .map_err(TablesDisabled::NoCommonProgramLevel)
 }

@@ -13,6 +13,7 @@ use quorate_protocol::messages::update_features::{
 use quorate_types::{ErrorCode, NodeId, VersionRange};
 
 use super::TablesDisabled;
+use super::program_feature::check_program_support;
 use super::supported_features::required_metadata_version;
 use crate::command::RequestContext;
 use crate::config::ControllerConfig;
@@ -25,6 +26,16 @@ use crate::controller::{KafkaController, Proposal};
 pub fn take_kraft_version_update(request: &mut UpdateFeaturesRequest) -> Option<FeatureUpdateKey> {
     let is_kraft = |update: &mut FeatureUpdateKey| update.feature == Features::KRAFT;
     request.feature_updates.extract_if(.., is_kraft).last()
+}
+
+/// The part of an UpdateFeatures request that raises a feature to this level.
+pub fn feature_upgrade(name: &str, level: i16) -> FeatureUpdateKey {
+    FeatureUpdateKey {
+        feature: name.to_owned(),
+        max_version_level: level,
+        upgrade_type: 1,
+        ..Default::default()
+    }
 }
 
 /// The direction in which a level may change.
@@ -156,6 +167,23 @@ fn check_feature_update(
         return reject("A feature version cannot be less than 0.");
     }
 
+    if name == Features::PROGRAM {
+        let has_tables = proposed.get(Features::TABLES).is_some_and(|level| *level > 0);
+        if !has_tables {
+            return reject("Only a cluster with a manager or with shards has a program level.");
+        }
+        if level < image.program_level() {
+            return reject(
+                "Data may have been written in the new form, so the level cannot be lowered.",
+            );
+        }
+        if direction != UpgradeType::Upgrade && level > image.program_level() {
+            return reject(DOWNGRADE_TO_NEWER_MESSAGE);
+        }
+        return check_program_support(controller.config(), image, &context.voters, level)
+            .or_else(|error| reject(&error.to_string()));
+    }
+
     // A node that does not support the level could not read the log from then on.
     check_feature_support(controller.config(), image, &context.voters, name, level)
         .or_else(|error| reject(&error.to_string()))?;
@@ -276,6 +304,18 @@ pub enum FeatureSupportError {
         id: NodeId,
         /// Its levels.
         supported: VersionRange,
+    },
+    /// Nodes run a version of the user's program that does not support the level.
+    #[error(
+        "Not all nodes support level {level} of the program: {}. Deploy a version that supports it on these nodes, \
+         or unregister those that are gone for good.",
+        nodes.join(", ")
+    )]
+    UnsupportedProgramLevel {
+        /// The level.
+        level: i16,
+        /// The first nodes, with their levels.
+        nodes: Vec<String>,
     },
     /// The levels of a voter are not known.
     #[error("controller {0} has not registered, and may not support this feature")]

@@ -1,5 +1,7 @@
 //! Runs a user's manager in a unit test, without a node.
 
+mod versions;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
@@ -42,7 +44,7 @@ const BALANCER_STEP: Duration = Duration::from_millis(50);
 pub struct ManagerHarness<M> {
     node: SingleNode<KafkaController>,
     principal: Principal,
-    /// The features that brokers support.
+    /// The features of the brokers and workers that register next.
     features: Vec<Feature>,
     loads: BTreeMap<PartitionId, u64>,
     rng: Rng,
@@ -55,22 +57,11 @@ impl<M: Manager> ManagerHarness<M> {
         ManagerHarness::with_plugins(Plugins::default().with_manager(manager), broker_count)
     }
 
-    /// The same with plugins, whose manager is an `M`.
+    /// The same with plugins, whose manager is an `M`. The cluster starts at the highest of their
+    /// [program levels](Plugins::with_program_levels).
     pub fn with_plugins(plugins: Plugins, broker_count: i32) -> ManagerHarness<M> {
-        let mut config = ControllerConfig::new(NodeId(0), CLUSTER_ID);
-        config.plugins = plugins;
-        config.bootstrap_records.push(feature_level_record(Features::TABLES, 1));
-        config.broker_session_timeout = SESSION_TIMEOUT;
-        config.max_idle_interval = None;
-        config.leader_imbalance_check_interval = None;
-
-        let supported = config.feature_ranges().into_iter().map(|(name, range)| Feature {
-            name,
-            min_supported_version: range.min,
-            max_supported_version: range.max,
-            ..Default::default()
-        });
-        let features: Vec<Feature> = supported.collect();
+        let config = controller_config(plugins);
+        let features = listed_features(&config);
         let mut harness = ManagerHarness {
             node: SingleNode::new(KafkaController::new(config), 1),
             principal: Principal::anonymous(),
@@ -174,8 +165,16 @@ impl<M: Manager> ManagerHarness<M> {
     /// # Errors
     /// The error that a client would get.
     pub fn call(&mut self, request: &M::Request) -> Result<M::Response, ApiError> {
-        match self.execute(encode_request::<M>(request, Duration::MAX)?) {
-            Ok(ControllerResponse::CallManager(response)) => decode_response::<M>(response),
+        self.call_as::<M>(request)
+    }
+
+    /// Sends a request as a client of another [version](Self::deploy_controller) of the program, whose manager is an `N`.
+    ///
+    /// # Errors
+    /// The error that a client would get.
+    pub fn call_as<N: Manager>(&mut self, request: &N::Request) -> Result<N::Response, ApiError> {
+        match self.execute(encode_request::<N>(request, Duration::MAX)?) {
+            Ok(ControllerResponse::CallManager(response)) => decode_response::<N>(response),
             Ok(other) => unreachable!("{other:?} is the response to another request"),
             Err(error) => Err(command_api_error(error, None)),
         }
@@ -317,6 +316,26 @@ impl<M: Manager> ManagerHarness<M> {
         };
         self.node.execute(Command { context, request })
     }
+}
+
+fn controller_config(plugins: Plugins) -> ControllerConfig {
+    let mut config = ControllerConfig::new(NodeId(0), CLUSTER_ID);
+    config.plugins = plugins;
+    config.broker_session_timeout = SESSION_TIMEOUT;
+    config.max_idle_interval = None;
+    config.leader_imbalance_check_interval = None;
+
+    config.bootstrap_records.push(feature_level_record(Features::TABLES, 1));
+    let program_level = config.program_levels().range().max;
+    if program_level > 1 {
+        config.bootstrap_records.push(feature_level_record(Features::PROGRAM, program_level));
+    }
+    config
+}
+
+/// The features of a broker that runs the same version as this controller.
+fn listed_features(config: &ControllerConfig) -> Vec<Feature> {
+    config.feature_ranges().iter().map(|(name, range)| Feature::new(name, *range)).collect()
 }
 
 /// What a worker reports next if all its steps succeed.

@@ -100,6 +100,12 @@ impl<'a> Tx<'a> {
         self.view.proposal().state()
     }
 
+    /// The finalized [level of your program](crate::Plugins::with_program_levels). Write a new form of a value only from
+    /// its level on, because until then a controller of the old version can become active.
+    pub fn program_level(&self) -> i16 {
+        self.image().program_level()
+    }
+
     /// The client that has sent the request; `None` in a tick.
     pub fn principal(&self) -> Option<&Principal> {
         self.principal

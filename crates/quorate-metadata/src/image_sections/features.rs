@@ -35,6 +35,17 @@ impl Features {
     pub const TABLES: &'static str = "quorate.tables.version";
     /// The supported levels of [`TABLES`](Features::TABLES).
     pub const TABLES_LEVELS: VersionRange = VersionRange { min: 0, max: 1 };
+    /// The feature for the [version of a user's program](crate::ProgramLevels). It cannot be lowered.
+    pub const PROGRAM: &'static str = "quorate.program.version";
+
+    /// Whether the level belongs to a format of quorate that this version does not know.
+    pub(crate) fn is_newer_format(name: &str, level: i16) -> bool {
+        match name {
+            Features::PROGRAM => false,
+            Features::TABLES => level > Features::TABLES_LEVELS.max,
+            _ => level > 0 && name.starts_with("quorate."),
+        }
+    }
 
     /// The finalized `metadata.version`, or [`MetadataVersion::MINIMUM`] if there is none.
     pub fn metadata_version(&self) -> MetadataVersion {
@@ -110,6 +121,10 @@ impl Features {
         // The entries would remain, and a snapshot with them could not be loaded.
         if name == Features::TABLES && level < self.level(name) {
             return Err(InvalidRecordKind::TablesLowered);
+        }
+        // An old version of the program could start again, and would drop the fields that it does not know.
+        if name == Features::PROGRAM && level < self.level(name) {
+            return Err(InvalidRecordKind::ProgramLevelLowered);
         }
 
         if level == 0 {

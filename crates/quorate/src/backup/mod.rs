@@ -136,7 +136,9 @@ fn recover_in_memory(
     let mut spec = ControllerSpec::formatted(node, "rehearsal", path, endpoint.clone());
     spec.vfs = Arc::new(MemVfs::new());
     if image.has_manager() || replaced.is_some_and(MetadataImage::has_manager) {
-        spec.settings.plugins = Plugins::default().with_manager(IdleManager);
+        let level = image.program_level().max(replaced.map_or(1, MetadataImage::program_level));
+        spec.settings.plugins =
+            Plugins::default().with_manager(IdleManager).with_program_levels(1..=level);
     }
 
     let voter = Voter { directory, endpoints: vec![endpoint], kraft_versions: KRAFT_VERSIONS };

@@ -1,6 +1,7 @@
 //! Follows the metadata of a cluster from any program.
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use quorate_client::{Client, ClientError, Connection, ConnectionConfig, RetryPol
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_kafka_node::observer::ObserverNode;
-use quorate_metadata::{Delta, MetadataImage};
+use quorate_metadata::{Delta, MetadataImage, ProgramLevels};
 use quorate_node::disk::DiskWorker;
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, InvalidAddress};
@@ -74,6 +75,8 @@ pub struct ObserverSpec {
     /// An empty directory, or the one of an earlier observer: after a restart, only new records are fetched.
     /// If it is `None`, the log is kept in memory.
     pub log_dir: Option<PathBuf>,
+    /// The [levels of your program](Self::with_program_levels).
+    pub program_levels: ProgramLevels,
 }
 
 impl ObserverSpec {
@@ -93,6 +96,7 @@ impl ObserverSpec {
             controller_listener: "CONTROLLER".to_owned(),
             cluster_id: None,
             log_dir: None,
+            program_levels: ProgramLevels::default(),
         }
     }
 
@@ -104,6 +108,16 @@ impl ObserverSpec {
     /// Follows only the cluster with this id, and ignores the controllers of others.
     pub fn with_cluster_id(self, cluster_id: &str) -> ObserverSpec {
         ObserverSpec { cluster_id: Some(cluster_id.to_owned()), ..self }
+    }
+
+    /// Declares the [levels](ProgramLevels) that this version of your program supports; only level 1 by default. The
+    /// observer stops if the cluster is at another level. A tool that reads none of the program's data passes `1..=i16::MAX`.
+    ///
+    /// # Panics
+    /// If the range is empty or begins below 1.
+    #[track_caller]
+    pub fn with_program_levels(self, levels: RangeInclusive<i16>) -> ObserverSpec {
+        ObserverSpec { program_levels: ProgramLevels::new(levels), ..self }
     }
 
     /// Keeps the log in [a directory](Self::log_dir).
@@ -156,6 +170,7 @@ impl ObserverSpec {
         let recovered = initial_raft_state(&recovered, None, false).map_err(StartError::from)?;
         let mut node = ObserverNode::new(config, recovered, os_seeded_rng(), clock.now())
             .map_err(|error| StartError::from_raft_error(&path, error))?;
+        node.set_program_levels(self.program_levels);
         if let Some(credentials) = self.security.credentials {
             node.set_credentials(credentials, Nonces::new(os_random_bytes()));
         }

@@ -124,7 +124,8 @@ impl Routes {
         Routes::start(ObserverSpec::new(controllers)?).await
     }
 
-    /// The same with an observer of your own configuration, for example with TLS or with
+    /// The same with an observer of your own configuration, for example with TLS, with
+    /// [the levels of your program](ObserverSpec::with_program_levels) or with
     /// [the id of the cluster](ObserverSpec::with_cluster_id).
     ///
     /// # Errors

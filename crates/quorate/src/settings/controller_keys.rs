@@ -142,6 +142,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             supported_key("min.insync.replicas", ""),
             supported_key("delete.topic.enable", ""),
             supported_key("quorate.shards.enable", "not a key of Kafka: allows [workers and single-owner topics](../shards.md); set it on all controllers. Kafka's own brokers and controllers can then never join the cluster"),
+            supported_key("quorate.program.level.max", "not a key of Kafka: the highest [level of the workers' program](upgrades.md#controllers-without-your-code) that this controller accepts, unless its plugins declare levels"),
             supported_key("auto.leader.rebalance.enable", ""),
             supported_key("leader.imbalance.check.interval.seconds", ""),
             supported_key("unclean.leader.election.enable", ""),

@@ -45,7 +45,8 @@ pub struct MachineConfig {
     pub session_timeout: Duration,
     /// `broker.heartbeat.interval.ms`
     pub heartbeat_interval: Duration,
-    /// The placer, the policies and the manager of a controller.
+    /// The placer, the policies and the manager of a controller. A broker uses only their program levels. Machines with
+    /// different plugins are versions of a program that run side by side.
     pub plugins: Plugins,
     /// Creates a controller. It may change the configuration first.
     pub controller_factory: Box<dyn Fn(ControllerConfig) -> KafkaController>,
@@ -111,6 +112,7 @@ impl MachineConfig {
         let mut config = node_configs::broker_node_config(quorum, address, incarnation, vfs)?;
         config.lifecycle.controlled_shutdown_timeout = Duration::from_secs(5);
         config.lifecycle.heartbeat_interval = self.heartbeat_interval;
+        config.lifecycle.program_levels = self.plugins.program_levels().unwrap_or_default();
 
         let node = if self.storage_factory.is_some() {
             let directory = properties.directory.ok_or("meta.properties has no directory id")?;

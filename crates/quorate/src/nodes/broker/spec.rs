@@ -11,6 +11,7 @@ use quorate_broker::replicas::ReplicaStorage;
 use quorate_config::ConfigKey;
 use quorate_kafka_node::broker::routing::RouterConfig;
 use quorate_kafka_node::events::KafkaEvent;
+use quorate_metadata::ProgramLevels;
 use quorate_metadata::authorizer::{Authorizer, AuthorizerPlugin};
 use quorate_metadata::balancing::{LABELS_CONFIG, WEIGHT_CONFIG, check_config, format_labels};
 use quorate_node::io::Address;
@@ -90,6 +91,8 @@ pub struct BrokerSpec {
     pub labels: BTreeMap<String, String>,
     /// The [weight](Self::with_weight) for placers.
     pub weight: Option<u32>,
+    /// The [levels of your program](Self::with_program_levels).
+    pub program_levels: ProgramLevels,
     /// The name of the listener to use for connections to controllers.
     pub controller_listener: String,
     /// `controller.quorum.bootstrap.servers`
@@ -173,6 +176,7 @@ impl BrokerSpec {
             rack: None,
             labels: BTreeMap::new(),
             weight: None,
+            program_levels: ProgramLevels::default(),
             controller_listener: "CONTROLLER".to_owned(),
             bootstrap_servers: bootstrap,
             static_voters: None,
@@ -221,6 +225,17 @@ impl BrokerSpec {
     /// Sets the broker's share of the replicas, relative to the default of 100: from 1 to 1,000,000. An operator's weight wins.
     pub fn with_weight(mut self, weight: u32) -> BrokerSpec {
         self.weight = Some(weight);
+        self
+    }
+
+    /// Declares the [levels](ProgramLevels) that this version of your program supports; only level 1 by default. The
+    /// broker stops if the cluster is at another level.
+    ///
+    /// # Panics
+    /// If the range is empty or begins below 1.
+    #[track_caller]
+    pub fn with_program_levels(mut self, levels: RangeInclusive<i16>) -> BrokerSpec {
+        self.program_levels = ProgramLevels::new(levels);
         self
     }
 

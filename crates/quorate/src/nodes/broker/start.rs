@@ -430,6 +430,7 @@ impl BrokerSpec {
             LifecycleConfig::new(self.node, &self.cluster_id, IncarnationId(rng.uuid()));
         lifecycle.listeners = listeners.collect();
         lifecycle.features = supported_features();
+        lifecycle.program_levels = self.program_levels;
         lifecycle.rack = self.rack.clone();
         lifecycle.labels = self.labels.clone();
         lifecycle.weight = self.weight;

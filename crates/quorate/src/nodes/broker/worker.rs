@@ -1,7 +1,7 @@
 //! A worker: a broker without directories, whose shards the user's [`ShardOwner`] opens.
 
 use std::fmt;
-use std::ops::Deref;
+use std::ops::{Deref, RangeInclusive};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -83,6 +83,17 @@ impl WorkerSpec {
     /// Sets this worker's share of the load, relative to the default of 100: from 1 to 1,000,000. An operator's weight wins.
     pub fn with_weight(mut self, weight: u32) -> WorkerSpec {
         self.broker = self.broker.with_weight(weight);
+        self
+    }
+
+    /// Declares the [levels](quorate_metadata::ProgramLevels) that this version of your program supports; only level 1 by default. The
+    /// worker stops if the cluster is at another level.
+    ///
+    /// # Panics
+    /// If the range is empty or begins below 1.
+    #[track_caller]
+    pub fn with_program_levels(mut self, levels: RangeInclusive<i16>) -> WorkerSpec {
+        self.broker = self.broker.with_program_levels(levels);
         self
     }
 

@@ -5,7 +5,7 @@ use quorate_kafka::balancer::BalancerStatus;
 use quorate_kafka_node::health::{
     CERTIFICATE_WARNING_PERIOD, PartitionExample, PartitionHealth, PartitionList, Problem,
     ProblemKind, UNAUTHORIZED_HINT, balancer_notes, balancer_problem, broker_problems,
-    certificate_problems, quorum_problems, storage_problems,
+    certificate_problems, quorum_problems, storage_problems, version_notes,
 };
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_node::certificates::CertificateStatus;
@@ -70,6 +70,7 @@ impl Status<'_> {
             },
             "shards": self.shards_json(),
             "balancer": Value::from_iter(balancer_notes(self.image, self.balancer, self.shows_names)),
+            "versions": version_notes(self.image),
             "changes": Value::from_iter(self.changes.iter().map(change)),
         })
     }

@@ -141,7 +141,7 @@ function shareCell(kind, value, { total, max }) {
 // A long name does not push the other brokers off the screen. Its tooltip has all of it.
 const clippedCell = (kind, name) => Object.assign(element(`td.wide.quiet.name.clipped.${kind}`, name), { title: name ?? "" });
 
-function showBrokers({ balancer, brokers, hasNames, quorum }) {
+function showBrokers({ balancer, brokers, hasNames, quorum, versions }) {
   const [rows, button] = fold("brokers", brokers.listed);
   const hasRacks = brokers.listed.some((broker) => broker.rack !== null);
   const hasLabels = brokers.listed.some((broker) => broker.labels !== null);
@@ -168,7 +168,7 @@ function showBrokers({ balancer, brokers, hasNames, quorum }) {
     rows.length > 0 ? element("table", head, rows.map(row)) : element("p.quiet", noBrokers),
     button,
     unlisted > 0 && element("p.note", `${number(unlisted)} more are not listed.`),
-    ...balancer.map((note) => element("p.note", note)));
+    ...[...versions, ...balancer].map((note) => element("p.note", note)));
 }
 
 function partitionRow({ kind, topic, index, leader, replicas, isr, minIsr }) {

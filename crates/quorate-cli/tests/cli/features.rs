@@ -1,0 +1,140 @@
+//! `quorate features`, and the program level in `health` and `recover`, with real workers and routers.
+
+use std::fs;
+use std::ops::RangeInclusive;
+
+use quorate::shards::{RouteError, Routes, Worker, WorkerSpec};
+use quorate::types::NodeId;
+use quorate::{ControllerSpec, ObserverSpec, RunningNode, StartError};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use crate::process::{TIMEOUT, free_port, run_quorate, wait_until};
+use crate::process_cluster::controller_properties;
+
+struct Cluster {
+    runtime: Runtime,
+    directory: TempDir,
+    port: u16,
+}
+
+impl Cluster {
+    fn new() -> Cluster {
+        let (runtime, directory) = (Runtime::new().unwrap(), TempDir::new().unwrap());
+        Cluster { runtime, directory, port: free_port() }
+    }
+
+    fn address(&self) -> String {
+        format!("localhost:{}", self.port)
+    }
+
+    fn wait_for<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(async { tokio::time::timeout(2 * TIMEOUT, future).await }).unwrap()
+    }
+
+    /// Returns when the controller has registered its levels, and the cluster has its first level.
+    fn start_controller(&self, level_max: i16) -> RunningNode {
+        let directory = self.directory.path().join("data-1");
+        let mut spec = ControllerSpec::standalone(directory, &self.address()).unwrap();
+        spec.settings.program_level_max = level_max;
+        let controller = self.wait_for(spec.with_shards().start()).unwrap();
+
+        assert!(wait_until(|| controller.metadata().is_some_and(|it| {
+            let own = it.image.node_features().next();
+            it.image.features().has_tables()
+                && own.is_some_and(|own| own.range("quorate.program.version").max == level_max)
+        })));
+        controller
+    }
+
+    fn start_worker(&self, id: i32, levels: RangeInclusive<i16>) -> Result<Worker<()>, StartError> {
+        let spec = WorkerSpec::new(&self.address()).unwrap().with_id(NodeId(id));
+        self.wait_for(spec.with_program_levels(levels).start(()))
+    }
+
+    /// Whether the command has succeeded, and its standard output followed by its errors.
+    fn run(&self, command: &str) -> (bool, String) {
+        let output = run_quorate(self.directory.path(), &Vec::from_iter(command.split(' ')));
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.success(), text)
+    }
+
+    fn remote(&self, command: &str) -> (bool, String) {
+        self.run(&format!("{command} --bootstrap-controller {}", self.address()))
+    }
+
+    fn program_feature(&self) -> Value {
+        let (_, text) = self.remote("features list --json");
+        let features: Vec<Value> = serde_json::from_str(&text).expect(&text);
+        features.into_iter().find(|it| it["name"] == "quorate.program.version").unwrap()
+    }
+}
+
+#[track_caller]
+fn assert_output((is_success, text): (bool, String), expected: bool, words: &str) {
+    assert!(is_success == expected && text.contains(words), "{text}");
+}
+
+#[test]
+fn a_level_is_finalized_after_the_last_old_worker_and_old_nodes_then_stop() {
+    let cluster = Cluster::new();
+    cluster.wait_for(cluster.start_controller(1).shutdown()).unwrap();
+    let _controller = cluster.start_controller(2);
+    let old_worker = cluster.start_worker(7, 1..=1).unwrap();
+    let new_worker = cluster.start_worker(8, 1..=2).unwrap();
+    let old_routes = cluster.wait_for(Routes::follow(&cluster.address())).unwrap();
+
+    let old_nodes = json!([{ "fenced": false, "id": 7, "role": "worker" }]);
+    assert_eq!(cluster.program_feature()["supported"][0]["nodes"], old_nodes);
+    assert_output(cluster.remote("features list"), true, "controller 1, worker 8");
+    assert_output(cluster.remote("health"), true, "Mixed versions of the program run at level 1");
+    assert_output(cluster.remote("features finalize 2"), false, "worker 7 supports level 1");
+    let early = cluster.start_worker(9, 2..=2).unwrap_err().to_string();
+    assert!(early.contains("first deploy a version that supports level 1"), "{early}");
+
+    cluster.wait_for(old_worker.leave()).unwrap();
+    cluster.remote("brokers unregister 7");
+    assert_output(cluster.remote("features finalize 2 --dry-run"), true, "can be finalized");
+    assert_eq!(cluster.program_feature()["level"], 1);
+    assert_output(cluster.remote("features finalize 2"), true, "cannot be checked");
+    assert_eq!(cluster.program_feature()["level"], 2);
+    assert_output(cluster.remote("features finalize 1"), false, "cannot be lowered");
+    assert!(wait_until(|| new_worker.metadata().image.program_level() == 2));
+
+    let is_stopped = || cluster.wait_for(old_routes.owner("t", 0)) == Err(RouteError::Stopped);
+    assert!(wait_until(is_stopped));
+    assert_eq!(old_routes.image().program_level(), 1);
+
+    let router = cluster.wait_for(Routes::follow(&cluster.address())).unwrap_err().to_string();
+    let worker = cluster.start_worker(7, 1..=1).unwrap_err().to_string();
+    for error in [router, worker] {
+        assert!(error.contains("start a version that supports level 2"), "{error}");
+    }
+
+    // The log of a new process begins at level 1.
+    let spec = ObserverSpec::new(&cluster.address()).unwrap().with_program_levels(2..=3);
+    assert_eq!(cluster.wait_for(Routes::start(spec)).unwrap().image().program_level(), 2);
+    cluster.start_worker(9, 2..=2).unwrap();
+}
+
+#[test]
+fn a_recovery_keeps_the_level_of_its_source_or_raises_it() {
+    let cluster = Cluster::new();
+    let controller = cluster.start_controller(2);
+    assert_output(cluster.remote("backup -o backup"), true, "");
+    cluster.wait_for(controller.shutdown()).unwrap();
+
+    let path = cluster.directory.path();
+    fs::remove_dir_all(path.join("data-1")).unwrap();
+    let servers = format!("controller.quorum.bootstrap.servers={}\n", cluster.address());
+    fs::write(path.join("config"), controller_properties(1, cluster.port) + &servers).unwrap();
+
+    assert_output(cluster.run("recover --rehearse --from backup"), true, "is at level 2");
+    let recover = "recover --config config --execute --from backup --program-level";
+    assert_output(cluster.run(&format!("{recover} 1")), false, "cannot be lowered");
+    assert_output(cluster.run(&format!("{recover} 3")), true, "is at level 3");
+
+    let controller = cluster.start_controller(4);
+    assert_eq!(controller.metadata().unwrap().image.program_level(), 3);
+}

@@ -1,0 +1,54 @@
+//! Whether the nodes run different versions, and whether an upgrade waits for its last step.
+
+use std::collections::BTreeMap;
+
+use quorate_metadata::{Features, MetadataImage, NodeFeatures};
+use quorate_types::VersionRange;
+
+/// The nodes and the ranges that one sentence names. The others are counted.
+const NAMED_MAX: usize = 5;
+
+/// Sentences about the versions of the user's program and of quorate; none if all nodes support the same levels, and the
+/// highest is finalized. They are no problems, because a rolling upgrade waits for a healthy cluster between its steps.
+pub fn version_notes(image: &MetadataImage) -> Vec<String> {
+    if !image.features().has_tables() {
+        return Vec::new();
+    }
+
+    let program = note(image, "the program", Features::PROGRAM, image.program_level());
+    let own = note(image, "quorate", Features::TABLES, image.features().level(Features::TABLES));
+    program.into_iter().chain(own).collect()
+}
+
+fn note(image: &MetadataImage, subject: &str, feature: &str, level: i16) -> Option<String> {
+    let mut nodes_by_range: BTreeMap<VersionRange, Vec<NodeFeatures<'_>>> = BTreeMap::new();
+    for node in image.node_features() {
+        nodes_by_range.entry(node.range(feature)).or_default().push(node);
+    }
+
+    if nodes_by_range.len() > 1 {
+        let describe = |(range, nodes): (&VersionRange, &Vec<NodeFeatures<'_>>)| {
+            format!("levels {range} on {}", list(nodes.iter().map(ToString::to_string), ", "))
+        };
+        let groups = list(nodes_by_range.iter().map(describe), "; ");
+        return Some(format!("Mixed versions of {subject} run at level {level}: {groups}."));
+    }
+
+    let highest = nodes_by_range.keys().next()?.max;
+    let option = match feature {
+        Features::PROGRAM => String::new(),
+        _ => format!(" --feature {feature}"),
+    };
+    (highest > level).then(|| {
+        format!(
+            "All registered nodes support level {highest} of {subject}, and the cluster is at level {level}. A \
+             rollback is possible until you run `quorate features finalize {highest}{option}`."
+        )
+    })
+}
+
+fn list(items: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
+    let others = items.len().saturating_sub(NAMED_MAX);
+    let named = Vec::from_iter(items.take(NAMED_MAX)).join(separator);
+    if others == 0 { named } else { format!("{named} and {others} more") }
+}
