@@ -160,7 +160,10 @@ fn assert_complete(metadata: &StoredMetadata) {
     assert!(image.node_features().all(|node| node.range(Features::PROGRAM).max == 2));
 
     let failure = image.shard_failure(damaged_shard(image)).unwrap();
-    assert!(failure.failure_count > 0 && failure.reason.starts_with("open has failed: the"), "{failure:?}");
+    assert!(
+        failure.failure_count > 0 && failure.reason.starts_with("open has failed: the"),
+        "{failure:?}"
+    );
     assert_eq!(image.worker_ejection(BROKEN).unwrap().cause, EjectionCause::FailedShards);
 }
 

@@ -29,6 +29,7 @@ impl Manager for Version {
     type Response = i16;
 
     fn handle(&self, tx: &mut Tx<'_>, (): ()) -> Result<i16, ApiError> {
+        self.tick(tx)?;
         Ok(tx.program_level())
     }
 

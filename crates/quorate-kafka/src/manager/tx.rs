@@ -102,6 +102,8 @@ impl<'a> Tx<'a> {
 
     /// The finalized [level of your program](crate::Plugins::with_program_levels). Write a new form of a value only from
     /// its level on, because until then a controller of the old version can become active.
+    ///
+    /// It is 1 until the controllers of a new cluster have registered. No entry can be written before that.
     pub fn program_level(&self) -> i16 {
         self.image().program_level()
     }

@@ -40,6 +40,7 @@ mod liveness;
 mod operator;
 mod run;
 mod storage_faults;
+mod upgrade;
 mod worker;
 mod workload;
 

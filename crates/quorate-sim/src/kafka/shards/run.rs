@@ -144,7 +144,7 @@ pub(super) struct WorkerMachine {
 
 pub(super) struct ShardSimulation<W> {
     pub(super) nodes: Simulation<KafkaCluster>,
-    workload: Arc<W>,
+    pub(super) workload: Arc<W>,
     pub(super) options: RunOptions,
     /// The number of workers that run when there is no fault.
     pub(super) worker_count: usize,
@@ -183,6 +183,8 @@ impl<W: ShardWorkload> Workload for ShardSimulation<W> {
     }
 
     fn finish(&mut self, _: Run) -> CheckResult {
+        self.complete_upgrade()?;
+
         // A worker that never learns of its shards must lose them.
         if self.nodes.rng.one_in(3) && !self.options.has_disaster {
             self.stop_log_of_one_worker();
@@ -279,6 +281,7 @@ impl<W: ShardWorkload> Workload for ShardSimulation<W> {
     }
 
     fn before_fault(&mut self) -> CheckResult {
+        self.deploy_random_version()?;
         if self.running_workers().is_empty() { self.add_worker(None) } else { Ok(()) }
     }
 

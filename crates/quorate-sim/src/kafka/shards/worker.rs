@@ -107,10 +107,11 @@ impl WorkerProcess {
         let time = lease_time.clone();
         let clock: LeaseClock = Arc::new(move || MonoTime(time.load(Ordering::Relaxed)));
         let config = node_config(id, spec, &mut rng);
+        let levels = config.lifecycle.program_levels;
         let node = BrokerNode::for_worker(config, worker, clock, state, rng.fork(), now)?;
 
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build()?;
-        let context = WorkerContext::new(id, rng, faults);
+        let context = WorkerContext::new(id, levels, rng, faults);
         let call_spawner = {
             let _entered = runtime.enter();
             start_code(context.clone())
@@ -325,6 +326,7 @@ fn node_config(id: NodeId, spec: &ClusterSpec, rng: &mut Rng) -> BrokerNodeConfi
 
     let mut lifecycle = LifecycleConfig::new(id, &spec.cluster_id, IncarnationId(rng.uuid()));
     lifecycle.features = supported_features();
+    lifecycle.program_levels = spec.plugins.program_levels().unwrap_or_default();
     lifecycle.registration_timeout = REGISTRATION_TIMEOUT;
     lifecycle.controlled_shutdown_timeout = spec.session_timeout;
     BrokerNodeConfig {
