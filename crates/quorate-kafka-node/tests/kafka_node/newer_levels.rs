@@ -42,10 +42,11 @@ fn controllers_and_brokers_stop_at_a_newer_level_of_quorate() {
         let stopped = cluster.ids().into_iter().filter(|id| !cluster.is_running(*id));
         assert!(stopped.clone().count() >= 3, "only the writer may run with {name}");
         assert_stopped(&cluster, broker(1), name);
-        for id in stopped {
-            assert_stopped(&cluster, id, name);
-            assert!(cluster.image(id).is_none(), "{id} has published {name}");
-        }
+        stopped.for_each(|id| assert_stopped(&cluster, id, name));
+
+        let publishers = cluster.ids().into_iter().filter(|id| cluster.image(*id).is_some());
+        assert!(publishers.count() <= 1, "only the writer may publish {name}");
+        assert!(cluster.image(broker(1)).is_none());
     }
 }
 
