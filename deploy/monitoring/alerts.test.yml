@@ -242,3 +242,44 @@ tests:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations: {summary: The disk of the controller at a is nearly full.}
       - {eval_time: 180s, alertname: QuorateDiskNearlyFull, exp_alerts: []}
+
+  - name: workers and routers that are cut off or fail; b only sees a failover or restarts
+    interval: 5s
+    input_series:
+      - {series: 'quorate_worker_lease_remaining_seconds{job="w", instance="a"}', values: 8x11 0x12 8x20}
+      - {series: 'quorate_worker_lease_remaining_seconds{job="w", instance="b"}', values: 8x11 0 8x30}
+      - {series: 'quorate_worker_controller_contact_age_seconds{job="w", instance="a"}', values: 0x11 5+5x12 0x20}
+      - {series: 'quorate_worker_controller_contact_age_seconds{job="w", instance="b"}', values: 0x11 4 0x30}
+      - {series: 'quorate_worker_call_failures_total{job="w", instance="a", method="open"}', values: 0x19 1x24}
+      - {series: 'quorate_worker_call_failures_total{job="w", instance="b", method="open"}', values: 3x11 0x30}
+      - {series: 'quorate_router_controller_contact_age_seconds{job="w", instance="a"}', values: 0x11 5+5x12 0x20}
+      - {series: 'quorate_router_controller_contact_age_seconds{job="w", instance="b"}', values: 0x11 4 0x30}
+    alert_rule_test:
+      - {eval_time: 65s, alertname: QuorateWorkerLeaseExpired, exp_alerts: []}
+      - eval_time: 120s
+        alertname: QuorateWorkerLeaseExpired
+        exp_alerts:
+          - exp_labels: {job: w, instance: a, severity: critical}
+            exp_annotations: {summary: "The lease of the worker at a has expired."}
+      - {eval_time: 180s, alertname: QuorateWorkerLeaseExpired, exp_alerts: []}
+      - {eval_time: 65s, alertname: QuorateWorkerCutOff, exp_alerts: []}
+      - eval_time: 120s
+        alertname: QuorateWorkerCutOff
+        exp_alerts:
+          - exp_labels: {job: w, instance: a, severity: warning}
+            exp_annotations: {summary: "The worker at a does not reach the controllers."}
+      - {eval_time: 180s, alertname: QuorateWorkerCutOff, exp_alerts: []}
+      - {eval_time: 65s, alertname: QuorateWorkerCallsFailing, exp_alerts: []}
+      - eval_time: 120s
+        alertname: QuorateWorkerCallsFailing
+        exp_alerts:
+          - exp_labels: {job: w, instance: a, method: open, severity: warning}
+            exp_annotations: {summary: "Shards fail to open on the worker at a."}
+      - {eval_time: 180s, alertname: QuorateWorkerCallsFailing, exp_alerts: []}
+      - {eval_time: 65s, alertname: QuorateRouterCutOff, exp_alerts: []}
+      - eval_time: 120s
+        alertname: QuorateRouterCutOff
+        exp_alerts:
+          - exp_labels: {job: w, instance: a, severity: warning}
+            exp_annotations: {summary: "The router at a does not reach the controllers, and keeps its last routes."}
+      - {eval_time: 180s, alertname: QuorateRouterCutOff, exp_alerts: []}

@@ -202,3 +202,37 @@ groups:
           severity: warning
         annotations:
           summary: The controller at {{ $labels.instance }} keeps delaying heartbeats by more than half a second.
+
+  # The metrics of `WorkerStatus` and `RouterStatus`, in whichever jobs scrape your own programs.
+  - name: quorate-workers
+    rules:
+      - alert: QuorateWorkerLeaseExpired
+        expr: quorate_worker_lease_remaining_seconds == 0
+        for: 10s
+        labels:
+          severity: critical
+        annotations:
+          summary: The lease of the worker at {{ $labels.instance }} has expired.
+
+      - alert: QuorateWorkerCutOff
+        expr: quorate_worker_controller_contact_age_seconds > 15
+        for: 5s
+        labels:
+          severity: warning
+        annotations:
+          summary: The worker at {{ $labels.instance }} does not reach the controllers.
+
+      - alert: QuorateWorkerCallsFailing
+        expr: increase(quorate_worker_call_failures_total{method=~"open|close"}[1m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Shards fail to {{ $labels.method }} on the worker at {{ $labels.instance }}.
+
+      - alert: QuorateRouterCutOff
+        expr: quorate_router_controller_contact_age_seconds > 15
+        for: 5s
+        labels:
+          severity: warning
+        annotations:
+          summary: The router at {{ $labels.instance }} does not reach the controllers, and keeps its last routes.

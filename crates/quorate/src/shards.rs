@@ -67,7 +67,10 @@ pub use quorate_broker::shards::{
 #[doc(no_inline)]
 pub use quorate_metadata::shards::ShardPhase;
 
-pub use crate::nodes::{Route, RouteError, Routes, Worker, WorkerHandle, WorkerSpec};
+pub use crate::nodes::{
+    CallStats, Route, RouteError, RouterStatus, Routes, ShardCounts, Worker, WorkerHandle,
+    WorkerSpec, WorkerStatus,
+};
 
 /// How long the creation of a topic may wait in the controller's queue.
 const CREATE_TIMEOUT_MS: i32 = 30_000;

@@ -44,6 +44,11 @@ impl Broker {
         self.shards.is_some()
     }
 
+    /// When the lease of a worker expires, by its [`LeaseClock`]; `None` for a broker or a worker without a lease.
+    pub fn lease_expires_at(&self) -> Option<MonoTime> {
+        self.shards.as_ref()?.lease_expires_at()
+    }
+
     /// The next call of a worker's owner. Take all of them after the outputs, and run them concurrently.
     pub fn poll_shard_call(&mut self, now: MonoTime) -> Option<ShardCall> {
         self.shards.as_mut()?.poll_call(now)

@@ -21,6 +21,16 @@ impl ShardCall {
     pub fn shard(&self) -> &ShardInfo {
         &self.shard
     }
+
+    /// The name of the owner's method: `prepare`, `discard`, `open` or `close`.
+    pub fn method_name(&self) -> &'static str {
+        match self.method {
+            Method::Prepare => "prepare",
+            Method::Discard => "discard",
+            Method::Open(_) => "open",
+            Method::Close(_) => "close",
+        }
+    }
 }
 
 /// The end of a call. Pass it to [`Broker::on_shard_call_done`](crate::Broker::on_shard_call_done).
@@ -28,6 +38,13 @@ impl ShardCall {
 pub struct ShardCallResult {
     pub(super) shard: PartitionId,
     pub(super) result: Result<(), String>,
+}
+
+impl ShardCallResult {
+    /// Whether the call has returned an error, has panicked, or was cancelled.
+    pub fn has_failed(&self) -> bool {
+        self.result.is_err()
+    }
 }
 
 /// The method of the owner.

@@ -93,6 +93,10 @@ impl LocalShards {
         self.lease.set_waker(waker);
     }
 
+    pub(crate) fn lease_expires_at(&self) -> Option<MonoTime> {
+        self.lease.expires_at()
+    }
+
     /// The end of the image, and the epoch that it has for this worker's id.
     pub(crate) fn applied(&self) -> (Offset, Option<BrokerEpoch>) {
         (self.image_end, self.image.broker(self.worker).map(|broker| broker.epoch))

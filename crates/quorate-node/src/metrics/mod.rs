@@ -124,6 +124,8 @@ pub struct QuorumMetrics {
     pub state: &'static str,
     /// The leader, if this node leads a majority or its leader responds.
     pub leader: Option<NodeId>,
+    /// The time since a leader has last responded to this node; `None` if none has yet.
+    pub since_leader_response: Option<Duration>,
     /// The candidate that it voted for: itself if it leads or campaigns.
     pub vote: Option<ReplicaKey>,
     /// The current epoch.

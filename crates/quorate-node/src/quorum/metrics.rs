@@ -44,6 +44,7 @@ impl Quorum {
         QuorumMetrics {
             state: self.raft_state_name(),
             leader: self.live_leader(now),
+            since_leader_response: self.leader_responded_at.map(|at| now.since(at)),
             vote,
             epoch: raft.epoch(),
             high_watermark: raft.high_watermark(),

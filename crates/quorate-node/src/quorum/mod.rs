@@ -157,6 +157,8 @@ pub struct Quorum {
     peer_errors: PeerErrors,
     peer_contacts: PeerContacts,
     leader_response: Option<LeaderResponse>,
+    /// The time of the last response of any leader. Unlike `leader_response`, it outlasts the search for a new one.
+    leader_responded_at: Option<MonoTime>,
     catch_up: CatchUp,
     /// The conflict with another process that has been reported.
     identity_conflict: Option<IdentityConflict>,
@@ -216,6 +218,7 @@ impl Quorum {
             peer_errors: PeerErrors::default(),
             peer_contacts: PeerContacts::default(),
             leader_response: None,
+            leader_responded_at: None,
             catch_up: CatchUp::default(),
             identity_conflict: None,
             has_reported_missing_voter: false,

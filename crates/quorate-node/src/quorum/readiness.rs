@@ -118,6 +118,7 @@ impl Quorum {
             && epoch >= self.raft.epoch()
         {
             self.leader_response = Some(LeaderResponse { at: now, epoch, high_watermark });
+            self.leader_responded_at = Some(now);
         }
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod log_directories;
 mod metadata_watch;
 mod observer;
 mod observer_updates;
+mod router_status;
 mod routes;
 mod running_node;
 
@@ -21,14 +22,15 @@ use quorate_node::io::Address;
 use quorate_runtime::StartError;
 
 pub use broker::{
-    BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, Routed, RunningBroker, Session,
-    Worker, WorkerHandle, WorkerSpec,
+    BrokerHandle, BrokerListener, BrokerSpec, CallStats, ClientConnection, Routed, RunningBroker,
+    Session, ShardCounts, Worker, WorkerHandle, WorkerSpec, WorkerStatus,
 };
 pub use controller::{ControllerSpec, ListenerSecurity, ListenerSpec};
 pub use format::FormatOptions;
 use metadata_watch::LatestMetadata;
 pub use metadata_watch::MetadataWatch;
 pub use observer::{MetadataUpdate, Observer, ObserverError, ObserverSpec};
+pub use router_status::RouterStatus;
 pub use routes::{Route, RouteError, Routes};
 pub use running_node::RunningNode;
 

@@ -21,8 +21,9 @@ use quorate_protocol::messages::{
 };
 use quorate_raft::Config;
 use quorate_runtime::{
-    BATCH_CACHE_BYTES, ClientSecurity, Clock, Limits, LogDirectory, NodeError, NodeHandle,
-    RuntimeConfig, Sockets, StartError, os_random_bytes, os_seeded_rng, read_cluster_id,
+    BATCH_CACHE_BYTES, ClientSecurity, Clock, Limits, LogDirectory, MetricsReader, NodeError,
+    NodeHandle, RuntimeConfig, Sockets, StartError, os_random_bytes, os_seeded_rng,
+    read_cluster_id,
 };
 use quorate_sasl::Nonces;
 use quorate_storage::vfs::{MemVfs, OsVfs};
@@ -179,7 +180,9 @@ impl ObserverSpec {
         let worker = DiskWorker::for_observer(log);
         let node =
             NodeHandle::start("observer", node, worker, sockets, &config, Box::new(on_event));
-        Ok(Observer { cluster_id, updates, committed, node: Some(node.map_err(StartError::from)?) })
+        let node = node.map_err(StartError::from)?;
+        let metrics = node.metrics().clone();
+        Ok(Observer { cluster_id, updates, committed, metrics, node: Some(node) })
     }
 
     /// Asks without a time limit while the controllers are down or starting. The warnings name the `waiter`.
@@ -428,6 +431,7 @@ pub struct Observer {
     cluster_id: String,
     updates: mpsc::Receiver<MetadataUpdate>,
     pub(super) committed: Arc<CommittedMetadata>,
+    pub(super) metrics: MetricsReader<KafkaMetrics>,
     /// `None` once it has failed.
     node: Option<NodeHandle<KafkaMetrics>>,
 }

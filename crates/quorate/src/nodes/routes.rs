@@ -1,17 +1,20 @@
 //! Finds the owners of shards, from any program.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_broker::shards::ShardRef;
+use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, Partition, Topic};
+use quorate_runtime::MetricsReader;
 use quorate_types::{LeaderEpoch, NodeId, TopicId};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::observer_updates::CommittedMetadata;
-use super::{Observer, ObserverError, ObserverSpec};
+use super::{Observer, ObserverError, ObserverSpec, RouterStatus};
 
 /// How long a shard that is not in the metadata is waited for, before the controllers are asked. A new one mostly
 /// arrives within this time.
@@ -108,10 +111,11 @@ pub enum RouteError {
 /// }
 /// # }
 /// ```
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Routes {
     images: watch::Receiver<MetadataImage>,
     committed: Arc<CommittedMetadata>,
+    metrics: MetricsReader<KafkaMetrics>,
 }
 
 impl Routes {
@@ -133,11 +137,11 @@ impl Routes {
         let mut observer = spec.start().await?;
         let first = observer.recv().await.transpose().map_err(crate::StartError::from)?;
 
-        let committed = observer.committed.clone();
+        let (committed, metrics) = (observer.committed.clone(), observer.metrics.clone());
         let (sender, images) =
             watch::channel(first.map(|it| it.image().clone()).unwrap_or_default());
         tokio::spawn(publish_updates(observer, sender));
-        Ok(Routes { images, committed })
+        Ok(Routes { images, committed, metrics })
     }
 
     /// The owner of a key: that of the shard with the index `hash % shard_count`. All routers need the same hash function,
@@ -230,6 +234,35 @@ impl Routes {
     /// The newest metadata, for example to read a manager's tables.
     pub fn image(&self) -> MetadataImage {
         self.images.borrow().clone()
+    }
+
+    /// The state of the routes, for probes and metrics. It asks the observer's own thread, and no controller.
+    pub async fn status(&self) -> RouterStatus {
+        let quorum = self.metrics.read().await.map(|metrics| metrics.node.quorum);
+
+        let image = self.image();
+        let (mut shards_with_route, mut shards_without_route) = (0, 0);
+        for topic in image.topics().iter().filter(|topic| is_served(&image, *topic)) {
+            for (_, shard) in topic.partitions() {
+                match ShardPhase::of(&shard).serving_owner() {
+                    Some(_) => shards_with_route += 1,
+                    None => shards_without_route += 1,
+                }
+            }
+        }
+
+        RouterStatus {
+            is_running: quorum.is_some(),
+            since_controller_contact: quorum.and_then(|quorum| quorum.since_leader_response),
+            shards_with_route,
+            shards_without_route,
+        }
+    }
+}
+
+impl fmt::Debug for Routes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Routes").finish_non_exhaustive()
     }
 }
 

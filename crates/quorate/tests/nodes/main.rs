@@ -18,6 +18,7 @@ mod manager;
 mod observer;
 mod operations;
 mod routes;
+mod shard_status;
 mod shards;
 mod silent_servers;
 mod tls;

@@ -50,6 +50,8 @@ pub(super) struct BrokerStatus {
     pub(super) epoch: Option<BrokerEpoch>,
     /// Whether the broker's own metadata shows it as unfenced, so that its clients can find it.
     pub(super) is_unfenced: bool,
+    /// When a worker's lease expires, by the clock of the lease. A change wakes nobody.
+    pub(super) lease_expires_at: Option<MonoTime>,
     /// Why the controller rejects the registration.
     pub(super) registration_error: Option<ErrorCode>,
     /// Why the broker has stopped by itself, or why its stop is not clean.
@@ -112,6 +114,7 @@ impl HostedNode {
         let is_unfenced = !lifecycle.is_fenced()
             && registration.is_some_and(|it| Some(it.epoch) == epoch && !it.fenced);
         self.shared.status.send_if_modified(|status| {
+            status.lease_expires_at = self.node.broker().lease_expires_at();
             let new = (epoch, is_unfenced, self.node.registration_error());
             let is_new = (status.epoch, status.is_unfenced, status.registration_error) != new;
             (status.epoch, status.is_unfenced, status.registration_error) = new;

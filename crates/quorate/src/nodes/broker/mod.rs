@@ -23,9 +23,11 @@ mod spec;
 mod start;
 mod storage_thread;
 mod worker;
+mod worker_status;
 
 pub use connection::ClientConnection;
 pub use handle::{BrokerHandle, RunningBroker};
 pub use session::{Routed, Session};
 pub use spec::{BrokerListener, BrokerSpec};
 pub use worker::{Worker, WorkerHandle, WorkerSpec};
+pub use worker_status::{CallStats, ShardCounts, WorkerStatus};

@@ -23,6 +23,7 @@ use super::hosted_node::{BrokerMessage, UserCode};
 use super::listeners::Listeners;
 use super::socket_thread::SocketThread;
 use super::start::{NodeParts, failed_start, wait_until_started};
+use super::worker_status::{CallRecorder, StatusReader, WorkerStatus};
 use super::{BrokerHandle, BrokerSpec, RunningBroker};
 use crate::nodes::{MetadataWatch, run_blocking};
 
@@ -148,8 +149,10 @@ impl WorkerSpec {
         let (bootstrap, is_ephemeral) =
             (self.broker.bootstrap_servers.clone(), self.config.is_ephemeral);
         let (runner, tokio) = (ShardRunner::new(owner), Handle::current());
-        let shared_runner = runner.clone();
-        let broker = run_blocking(move || self.start_threads(shared_runner, tokio)).await??;
+        let calls = Arc::new(CallRecorder::new(self.broker.node, lease_clock()));
+        let (shared_runner, shared_calls) = (runner.clone(), calls.clone());
+        let broker =
+            run_blocking(move || self.start_threads(shared_runner, shared_calls, tokio)).await??;
 
         let refusal = tokio::select! {
             has_started = wait_until_started(&broker, &bootstrap) => match has_started {
@@ -163,7 +166,9 @@ impl WorkerSpec {
             let _ = broker.shutdown().await;
             return Err(StartError::Rejected(reason.into()));
         }
-        Ok(Worker { handle: WorkerHandle { broker: broker.handle(), runner }, broker })
+
+        let status = Arc::new(StatusReader::new(&broker, calls));
+        Ok(Worker { handle: WorkerHandle { broker: broker.handle(), runner, status }, broker })
     }
 
     fn check(&self) -> Result<(), StartError> {
@@ -198,6 +203,7 @@ impl WorkerSpec {
     fn start_threads<O: ShardOwner>(
         self,
         runner: Arc<ShardRunner<O>>,
+        calls: Arc<CallRecorder>,
         tokio: Handle,
     ) -> Result<RunningBroker, StartError> {
         let WorkerSpec { broker: mut spec, config } = self;
@@ -208,16 +214,22 @@ impl WorkerSpec {
         let opened = spec.open_log_in_memory()?;
         let (mut rng, now) = (os_seeded_rng(), spec.clock.now());
         let node_config = spec.hosted_node_config(opened.local, None, &mut rng);
-        let node =
-            BrokerNode::for_worker(node_config, config, lease_clock(), opened.state, rng, now)
-                .map_err(|error| StartError::from_raft_error(&spec.metadata_log_dir, error))?;
+        let node = BrokerNode::for_worker(
+            node_config,
+            config,
+            calls.lease_clock.clone(),
+            opened.state,
+            rng,
+            now,
+        )
+        .map_err(|error| StartError::from_raft_error(&spec.metadata_log_dir, error))?;
 
         let (messages, receiver) = message_channel();
         tokio.spawn(report_loads(Arc::downgrade(&runner), messages.clone()));
 
         let results = messages.clone();
         let user_code = UserCode::Owner(Box::new(move |call| {
-            let (call, results) = (runner.clone().run(call), results.clone());
+            let (call, results) = (calls.clone().run(runner.clone(), call), results.clone());
             tokio.spawn(async move { results.send(BrokerMessage::CallDone(call.await)) });
         }));
 
@@ -310,6 +322,7 @@ fn lease_clock() -> LeaseClock {
 pub struct WorkerHandle<O: ShardOwner> {
     broker: BrokerHandle,
     runner: Arc<ShardRunner<O>>,
+    status: Arc<StatusReader>,
 }
 
 impl<O: ShardOwner> WorkerHandle<O> {
@@ -341,6 +354,11 @@ impl<O: ShardOwner> WorkerHandle<O> {
     /// The topic and the index of each shard that is open here, in order.
     pub fn open_shards(&self) -> Vec<(Arc<str>, i32)> {
         self.runner.open_shards()
+    }
+
+    /// The state of the worker, for probes and metrics. It asks the worker's own thread, and no controller.
+    pub async fn status(&self) -> WorkerStatus {
+        self.status.read().await
     }
 
     /// The owner that the worker was started with.
@@ -376,7 +394,11 @@ impl<O: ShardOwner> WorkerHandle<O> {
 
 impl<O: ShardOwner> Clone for WorkerHandle<O> {
     fn clone(&self) -> WorkerHandle<O> {
-        WorkerHandle { broker: self.broker.clone(), runner: self.runner.clone() }
+        WorkerHandle {
+            broker: self.broker.clone(),
+            runner: self.runner.clone(),
+            status: self.status.clone(),
+        }
     }
 }
 
