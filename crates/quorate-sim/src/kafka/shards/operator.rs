@@ -1,5 +1,7 @@
 //! The operator, who sends requests about shards, topics and workers at any time. Many of them must be refused.
 
+use std::fmt;
+
 use quorate_metadata::MetadataImage;
 use quorate_metadata::PartitionId;
 use quorate_metadata::balancing::BrokerMark;
@@ -34,7 +36,13 @@ pub(super) struct Shard<'a> {
     pub(super) topic: &'a str,
     pub(super) epoch: LeaderEpoch,
     pub(super) phase: ShardPhase,
-    pub(super) is_set_aside: bool,
+    pub(super) is_quarantined: bool,
+}
+
+impl fmt::Display for Shard<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{} ({:?})", self.topic, self.id.index, self.phase)
+    }
 }
 
 /// The shards of all single-owner topics.
@@ -43,10 +51,10 @@ pub(super) fn all_shards(image: &MetadataImage) -> Vec<Shard<'_>> {
     for topic in image.topics().iter().filter(|topic| topic.is_single_owner()) {
         for (index, partition) in topic.partitions() {
             let (id, phase) = (PartitionId::new(topic.id(), index), ShardPhase::of(&partition));
-            let is_set_aside = phase == ShardPhase::Unowned
+            let is_quarantined = phase == ShardPhase::Unowned
                 && image.shard_failure(id).is_some_and(|failure| failure.is_quarantined());
             let epoch = partition.leader_epoch;
-            shards.push(Shard { id, topic: topic.name(), epoch, phase, is_set_aside });
+            shards.push(Shard { id, topic: topic.name(), epoch, phase, is_quarantined });
         }
     }
     shards
@@ -76,8 +84,8 @@ impl Operator {
                 let request = UnregisterBrokerRequest { broker_id: worker.0, ..Default::default() };
                 (request.into(), format!("unregisters {worker}"))
             }
-            // The end of the run counts the shards that are set aside, and retries them.
-            3 if !shard.is_set_aside => (retry_request(shard), format!("elects {}", name(shard))),
+            // The end of the run counts the shards that are quarantined, and retries them.
+            3 if !shard.is_quarantined => (retry_request(shard), format!("elects {}", name(shard))),
             4..=7 => {
                 let moving = Vec::from_iter(shards.iter().filter(|it| it.phase.target().is_some()));
                 let shard = choose(rng, &moving)?;
@@ -87,7 +95,7 @@ impl Operator {
                 let mark = [BrokerMark::Drain, BrokerMark::Demote][rng.index(2)];
                 marks::random_request(rng, worker, mark)
             }
-            _ if shard.is_set_aside => return None,
+            _ if shard.is_quarantined => return None,
             _ => (move_request(shard, Some(worker)), format!("moves {} to {worker}", name(shard))),
         })
     }
@@ -109,7 +117,7 @@ impl Operator {
 
         self.created_topic_count += u32::from(!self.reuses_topic_names);
         let name = format!("{TEMPORARY_TOPIC}{}", self.created_topic_count);
-        (create_request(&name, 1 + rng.index(3) as i32), format!("creates {name}"))
+        (create_request(&name, 1 + rng.index(3) as i32, None), format!("creates {name}"))
     }
 }
 
@@ -118,17 +126,23 @@ pub(super) fn choose<'a, T>(rng: &mut Rng, items: &'a [T]) -> Option<&'a T> {
     items.get(rng.index(items.len().max(1)))
 }
 
-pub(super) fn create_request(name: &str, shard_count: i32) -> Request {
-    let single_owner = CreatableTopicConfig {
-        name: SINGLE_OWNER_CONFIG.to_owned(),
-        value: Some("true".to_owned()),
+/// The request for a single-owner topic, perhaps with one more configuration.
+pub(super) fn create_request(
+    name: &str,
+    shard_count: i32,
+    config: Option<(&str, &str)>,
+) -> Request {
+    let configs = [(SINGLE_OWNER_CONFIG, "true")].into_iter().chain(config);
+    let configs = configs.map(|(name, value)| CreatableTopicConfig {
+        name: name.to_owned(),
+        value: Some(value.to_owned()),
         ..Default::default()
-    };
+    });
     let topics = vec![CreatableTopic {
         name: name.to_owned(),
         num_partitions: shard_count,
         replication_factor: 1,
-        configs: vec![single_owner],
+        configs: configs.collect(),
         ..Default::default()
     }];
     CreateTopicsRequest { topics, timeout_ms: REQUEST_TIMEOUT_MS, ..Default::default() }.into()
@@ -147,7 +161,7 @@ fn move_request(shard: &Shard<'_>, target: Option<NodeId>) -> Request {
     AlterPartitionReassignmentsRequest { topics, timeout_ms, ..Default::default() }.into()
 }
 
-/// The request that gives an unowned shard to a worker, also if it is set aside.
+/// The request that gives an unowned shard to a worker, also if it is quarantined.
 pub(super) fn retry_request(shard: &Shard<'_>) -> Request {
     let (topic, partitions) = (shard.topic.to_owned(), vec![shard.id.index]);
     let request = ElectLeadersRequest {
