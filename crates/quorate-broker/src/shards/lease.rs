@@ -253,7 +253,7 @@ impl Lease {
 
     /// When it expires, by its own clock; `None` if the worker needs no lease.
     pub(super) fn expires_at(&self) -> Option<MonoTime> {
-        self.is_required.then(|| MonoTime(self.shared.deadline.load(Ordering::Acquire)))
+        self.shared.is_required.then(|| MonoTime(self.shared.deadline.load(Ordering::Acquire)))
     }
 
     pub(super) fn is_valid(&self) -> bool {
