@@ -7,7 +7,7 @@ import urllib.request
 
 from harness import containers
 from harness.clients import HOME, SCRIPTS
-from harness.containers import COMPOSE_FILE, MANIFEST, UNIT, LocalEngine
+from harness.containers import COMPOSE_FILE, MANIFEST, SERVICE_MANIFEST, UNIT, LocalEngine
 from harness.procs import run, wait_for_value, wait_until
 from harness.steps import Skipped, check, step
 
@@ -67,11 +67,11 @@ class ContainersSuite:
     def compose_schema(self):
         return self.run_linter("check-jsonschema", "--builtin-schema", "vendor.compose-spec", COMPOSE_FILE)
 
-    @step("the manifest follows the schemas of Kubernetes, without unknown fields")
+    @step("the manifests follow the schemas of Kubernetes, without unknown fields")
     def kubernetes_schema(self):
-        out = self.run_linter("kubernetes-validate", "--strict", "--kubernetes-version", KUBERNETES_VERSION, MANIFEST)
-        check(out.count(" passed ") == len(self.read_yaml(MANIFEST)), out)
-        return out
+        for manifest in (MANIFEST, SERVICE_MANIFEST):
+            out = self.run_linter("kubernetes-validate", "--strict", "--kubernetes-version", KUBERNETES_VERSION, manifest)
+            check(out.count(" passed ") == len(self.read_yaml(manifest)), out)
 
     @step("systemd-analyze finds nothing wrong with the unit")
     def unit_is_valid(self):

@@ -1,0 +1,87 @@
+//! How a process reaches the controllers, and the commands of an administrator.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use quorate::ClientSecurity;
+use quorate::client::{Client, ConnectionConfig};
+use quorate::manager::{ErrorCode, ManagerClient};
+use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
+use quorate::protocol::messages::CreateAclsRequest;
+use quorate::protocol::messages::create_acls::AclCreation;
+
+use crate::tenants::{Request, Tenants};
+
+/// The files in the directory of `--tls`. The second has the key and the certificate of this process.
+pub const AUTHORITY_FILE: &str = "ca.pem";
+pub const KEY_FILE: &str = "key.pem";
+
+#[derive(Clone, clap::Args)]
+pub struct Cluster {
+    /// The addresses of controllers 1, 2 and so on, separated by commas
+    #[arg(long, env = "CONTROLLERS", default_value = "127.0.0.1:9093")]
+    pub controllers: String,
+    /// The id of the cluster, so that a controller of another one is ignored
+    #[arg(long, env = "CLUSTER_ID", allow_hyphen_values = true)]
+    pub cluster_id: Option<String>,
+    /// A directory with ca.pem and key.pem, for mutual TLS and ACLs towards the controllers
+    #[arg(long, env = "TLS_DIRECTORY")]
+    pub tls: Option<PathBuf>,
+}
+
+impl Cluster {
+    pub fn security(&self) -> anyhow::Result<ClientSecurity> {
+        let Some(directory) = &self.tls else {
+            return Ok(ClientSecurity::default());
+        };
+        let read = |name: &str| {
+            let path = directory.join(name);
+            fs::read(&path).with_context(|| format!("cannot read {}", path.display()))
+        };
+        Ok(ClientSecurity::from_pem(&read(AUTHORITY_FILE)?, Some(&read(KEY_FILE)?))?)
+    }
+
+    pub async fn call(&self, request: Request) -> anyhow::Result<()> {
+        let manager = ManagerClient::<Tenants>::with_config(&self.controllers, self.config()?)?;
+        Ok(manager.call(&request).await?)
+    }
+
+    /// Lets workers register, and routers read the metadata. Neither can create or delete a tenant.
+    pub async fn create_acls(&self) -> anyhow::Result<()> {
+        let allow =
+            |name: &str, operation: AclOperation, topic: &str, pattern: PatternType| AclCreation {
+                principal: format!("User:CN={name}"),
+                host: "*".into(),
+                permission_type: AclPermission::ALLOW.0,
+                operation: operation.0,
+                resource_type: ResourceType::TOPIC.0,
+                resource_pattern_type: pattern.0,
+                resource_name: topic.into(),
+                ..Default::default()
+            };
+        let creations = vec![
+            allow("worker", AclOperation::WRITE, "quorate:worker:", PatternType::PREFIXED),
+            allow("router", AclOperation::READ, "quorate:observer", PatternType::LITERAL),
+        ];
+        let request = CreateAclsRequest { creations, ..Default::default() };
+
+        // The controllers may still be starting.
+        let client = Client::connect_lazily(&self.controllers, self.config()?)?;
+        let response = client
+            .send_with_retries(&request, |response| {
+                response.results.iter().any(|result| result.error_code == ErrorCode::NotController)
+            })
+            .await?;
+        for result in response.results {
+            ensure!(result.error_code.is_none(), "an ACL was refused: {}", result.error_code);
+        }
+        Ok(())
+    }
+
+    fn config(&self) -> anyhow::Result<ConnectionConfig> {
+        let mut config = self.security()?.connection_config();
+        config.cluster_id.clone_from(&self.cluster_id);
+        Ok(config)
+    }
+}

@@ -1,0 +1,73 @@
+//! A controller with the manager of the tenants.
+
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate::kafka::{AuthorizerConfig, Principal};
+use quorate::manager::Plugins;
+use quorate::{ControllerSpec, HttpServer, NodeId};
+
+use crate::Shutdown;
+use crate::cluster::{AUTHORITY_FILE, Cluster, KEY_FILE};
+use crate::tenants::Tenants;
+
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    cluster: Cluster,
+    /// The position of this controller's address in --controllers, from 1
+    #[arg(long, env = "CONTROLLER_ID")]
+    id: i32,
+    /// Runs the only controller of a cluster. With an empty directory it starts a new cluster, also after a lost disk
+    #[arg(long)]
+    standalone: bool,
+    /// The directory of the metadata log
+    #[arg(long)]
+    directory: PathBuf,
+    /// The address to bind, if it is not that in --controllers
+    #[arg(long)]
+    listen: Option<SocketAddr>,
+    /// The address for probes, metrics and the status page
+    #[arg(long)]
+    http: Option<SocketAddr>,
+    /// The time after which the shards of a silent worker move
+    #[arg(long, default_value_t = 9)]
+    session_seconds: u64,
+}
+
+pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
+    let cluster = options.cluster;
+    let plugins =
+        Plugins::default().with_manager(Tenants).with_manager_acl_topic("quorate:manager");
+    let spec = match options.standalone {
+        true => ControllerSpec::standalone(options.directory, &cluster.controllers)?,
+        false => ControllerSpec::new(NodeId(options.id), options.directory, &cluster.controllers)?,
+    };
+    let mut spec = spec
+        .with_plugins(plugins)
+        .with_broker_session_timeout(Duration::from_secs(options.session_seconds));
+
+    if let Some(id) = &cluster.cluster_id {
+        spec = spec.with_cluster_id(id);
+    }
+    if let Some(address) = options.listen {
+        spec = spec.with_socket(TcpListener::bind(address)?);
+    }
+    if let Some(address) = options.http {
+        spec = spec.with_http_server(HttpServer::start(TcpListener::bind(address)?)?);
+    }
+    if let Some(directory) = &cluster.tls {
+        // A new cluster has no ACLs, so the controllers and the administrator are super users.
+        let super_users = ["CN=controller", "CN=admin"].map(Principal::user);
+        spec = spec
+            .with_tls_files(directory.join(KEY_FILE), directory.join(AUTHORITY_FILE))?
+            .with_authorizer_config(AuthorizerConfig::new(super_users));
+    }
+
+    let Some(controller) = shutdown.interrupt(spec.start()).await.transpose()? else {
+        return Ok(());
+    };
+    shutdown.interrupt(controller.stopped()).await;
+    Ok(controller.shutdown().await?)
+}

@@ -1,0 +1,186 @@
+//! A key-value service for many tenants: the program of `docs/tenant-service.md`, which takes it to production.
+//!
+//! ```text
+//! client ── HTTP ──► router ── HTTP ──► worker ──► a SlateDB database for each shard, in an object store
+//!                       └── controllers ──┘
+//! ```
+
+mod cluster;
+mod controller;
+mod database;
+mod router;
+mod storage;
+mod tenants;
+mod worker;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use clap::Parser;
+use quorate::ControllerSpec;
+use quorate::manager::Plugins;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
+
+use crate::cluster::Cluster;
+use crate::tenants::{Request, Tenant, Tenants};
+
+#[derive(Parser)]
+#[command(about)]
+enum Command {
+    /// Runs a controller, a worker and a router in one process, with the tenant "demo"
+    Local {
+        /// The directory for all data
+        #[arg(long, default_value = "data")]
+        directory: PathBuf,
+        /// Keeps the tenants' data there instead, such as s3://BUCKET/PREFIX
+        #[arg(long)]
+        storage: Option<String>,
+        /// The address for clients
+        #[arg(long, default_value = "127.0.0.1:8080")]
+        listen: SocketAddr,
+        /// The address of the controller
+        #[arg(long, default_value = "127.0.0.1:9093")]
+        controller: String,
+    },
+    /// Runs a controller
+    Controller(controller::Options),
+    /// Runs a worker
+    Worker(worker::Options),
+    /// Runs a router
+    Router(router::Options),
+    /// Creates a tenant
+    Create {
+        name: String,
+        #[command(flatten)]
+        tenant: Tenant,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
+    /// Deletes a tenant with its data
+    Delete {
+        name: String,
+        #[command(flatten)]
+        cluster: Cluster,
+    },
+    /// Creates the ACLs for the certificates CN=worker and CN=router
+    CreateAcls(Cluster),
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    let levels = Targets::new().with_default(Level::INFO).with_target("slatedb", Level::WARN);
+    tracing_subscriber::fmt().with_writer(std::io::stderr).finish().with(levels).init();
+
+    // The HTTP clients of the router and the object store use this for TLS.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+
+    match Command::parse() {
+        Command::Local { directory, storage, listen, controller } => {
+            run_local(&directory, storage, listen, &controller).await
+        }
+        Command::Controller(options) => controller::run(options, Shutdown::on_signal()?).await,
+        Command::Worker(options) => worker::run(options, Shutdown::on_signal()?).await,
+        Command::Router(options) => router::run(options, Shutdown::on_signal()?).await,
+        Command::Create { name, tenant, cluster } => {
+            cluster.call(Request::Create { name, tenant }).await
+        }
+        Command::Delete { name, cluster } => cluster.call(Request::Delete { name }).await,
+        Command::CreateAcls(cluster) => cluster.create_acls().await,
+    }
+}
+
+async fn run_local(
+    directory: &Path,
+    storage: Option<String>,
+    listen: SocketAddr,
+    address: &str,
+) -> anyhow::Result<()> {
+    let shutdown = Shutdown::on_signal()?;
+    let controller = ControllerSpec::standalone(directory.join("controller"), address)?
+        .with_plugins(Plugins::default().with_manager(Tenants))
+        .start()
+        .await?;
+
+    let controllers = controller.address().to_string();
+    let cluster = Cluster { controllers, cluster_id: None, tls: None };
+    cluster.call(Request::Create { name: "demo".into(), tenant: Tenant::DEFAULT }).await?;
+
+    let worker = worker::Options {
+        cluster: cluster.clone(),
+        storage: storage.unwrap_or_else(|| directory.join("shards").display().to_string()),
+        listen: SocketAddr::from(([127, 0, 0, 1], 0)),
+        advertised_ip: None,
+        leave_seconds: worker::LEAVE_SECONDS,
+    };
+    let router = router::Options { cluster, listen };
+    tokio::try_join!(worker::run(worker, shutdown.clone()), router::run(router, shutdown))?;
+
+    // The worker has needed the controller to leave.
+    Ok(controller.shutdown().await?)
+}
+
+/// Tells the parts of the process that it has received SIGTERM or SIGINT.
+#[derive(Clone)]
+struct Shutdown(watch::Receiver<bool>);
+
+impl Shutdown {
+    fn on_signal() -> anyhow::Result<Shutdown> {
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+
+        let (sender, receiver) = watch::channel(false);
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+            sender.send_replace(true);
+        });
+        Ok(Shutdown(receiver))
+    }
+
+    async fn requested(&self) {
+        let _ = self.0.clone().wait_for(|is_requested| *is_requested).await;
+    }
+
+    /// Runs a future until a shutdown is requested. A start needs this, because it waits for the controllers without a limit.
+    async fn interrupt<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            output = future => Some(output),
+            () = self.requested() => None,
+        }
+    }
+}
+
+/// Serves until `stop` completes, and then gives the running requests some time to finish.
+async fn serve<T>(
+    listener: TcpListener,
+    app: axum::Router,
+    stop: impl Future<Output = T>,
+    drain_timeout: Duration,
+) -> T {
+    let (drain, draining) = tokio::sync::oneshot::channel::<()>();
+    let server = axum::serve(listener, app).with_graceful_shutdown(async {
+        let _ = draining.await;
+    });
+    let server = tokio::spawn(server.into_future());
+
+    let output = stop.await;
+    drop(drain);
+    if tokio::time::timeout(drain_timeout, server).await.is_err() {
+        tracing::warn!("some requests have not finished within {drain_timeout:?}");
+    }
+    output
+}
+
+/// The response to a probe.
+fn probe(is_ok: bool) -> StatusCode {
+    if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}

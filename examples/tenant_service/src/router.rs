@@ -1,0 +1,193 @@
+//! A router: it forwards each request of a client to the owner of its key, and retries while that is safe.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use quorate::ObserverSpec;
+use quorate::shards::{Route, RouteError, Routes};
+use tokio::net::TcpListener;
+use tokio::time::{Instant, timeout_at};
+
+use crate::cluster::Cluster;
+use crate::tenants::{TENANTS, VALUE_BYTES_MAX, is_valid_key};
+use crate::{Shutdown, probe, serve};
+
+/// How long a request is retried. It outlasts the session of a dead worker, and the opening of its shards.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long one worker may take. A frozen worker accepts connections, and never responds.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// The address for clients, probes and metrics
+    #[arg(long, default_value = "127.0.0.1:8080")]
+    pub listen: SocketAddr,
+}
+
+pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
+    let listener = TcpListener::bind(options.listen).await?;
+
+    let mut spec = ObserverSpec::new(&options.cluster.controllers)?
+        .with_client_security(options.cluster.security()?);
+    if let Some(id) = &options.cluster.cluster_id {
+        spec = spec.with_cluster_id(id);
+    }
+    let Some(routes) = shutdown.interrupt(Routes::start(spec)).await.transpose()? else {
+        return Ok(());
+    };
+
+    // Workers speak plain HTTP, so this client needs no certificates.
+    let client = reqwest::Client::builder()
+        .tls_certs_only([])
+        .no_proxy()
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(ATTEMPT_TIMEOUT)
+        .build()?;
+    let forwarder = Forwarder { routes, client, requests: 0.into(), failures: 0.into() };
+    println!("router at {}", listener.local_addr()?);
+
+    let is_running = async |State(it): Shared| probe(it.routes.status().await.is_running);
+    let app = axum::Router::new()
+        .route("/tenants/{tenant}/keys/{key}", get(handle).put(handle).delete(handle))
+        .route("/livez", get(is_running))
+        .route("/readyz", get(is_running))
+        .route("/metrics", get(metrics))
+        .layer(DefaultBodyLimit::max(VALUE_BYTES_MAX))
+        .with_state(Arc::new(forwarder));
+    serve(listener, app, shutdown.requested(), REQUEST_TIMEOUT).await;
+    Ok(())
+}
+
+struct Forwarder {
+    routes: Routes,
+    client: reqwest::Client,
+    requests: AtomicU64,
+    failures: AtomicU64,
+}
+
+type Shared = State<Arc<Forwarder>>;
+
+struct KeyRequest {
+    method: Method,
+    tenant: String,
+    key: String,
+    value: Bytes,
+}
+
+/// The result of one attempt.
+enum Attempt {
+    Done(Response),
+    /// The request has not been executed.
+    Refused,
+    /// The request may have been executed.
+    Unknown(String),
+}
+
+async fn handle(
+    State(forwarder): Shared,
+    method: Method,
+    Path((tenant, key)): Path<(String, String)>,
+    value: Bytes,
+) -> Response {
+    if !is_valid_key(&key) {
+        let rule = "a key has 1 to 256 letters, digits and -_.: and does not begin with a dot\n";
+        return (StatusCode::BAD_REQUEST, rule).into_response();
+    }
+
+    let response = forwarder.forward(&KeyRequest { method, tenant, key, value }).await;
+    forwarder.requests.fetch_add(1, Ordering::Relaxed);
+    forwarder.failures.fetch_add(response.status().is_server_error().into(), Ordering::Relaxed);
+    response
+}
+
+impl Forwarder {
+    async fn forward(&self, request: &KeyRequest) -> Response {
+        // This function can never change: it decides which database has a key.
+        let hash = crc32c::crc32c(request.key.as_bytes()).into();
+
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        while Instant::now() < deadline {
+            let route = match timeout_at(deadline, self.routes.owner_of_hash(&request.tenant, hash))
+                .await
+            {
+                Ok(Ok(route)) => route,
+                Ok(Err(RouteError::UnknownTopic { .. })) => {
+                    return (StatusCode::NOT_FOUND, "there is no such tenant\n").into_response();
+                }
+                Ok(Err(_)) | Err(_) => break,
+            };
+
+            // Only now is the metadata known to be new enough to have the tenant.
+            if let Ok(Some(tenant)) = TENANTS.get(&self.routes.image(), &request.tenant)
+                && request.value.len() > tenant.value_bytes_max
+            {
+                let limit = format!("a value has at most {} bytes\n", tenant.value_bytes_max);
+                return (StatusCode::PAYLOAD_TOO_LARGE, limit).into_response();
+            }
+
+            match self.send(&route, request).await {
+                Attempt::Done(response) => return response,
+                // A write that ran twice could undo another client's write in between. So only the client may retry it.
+                Attempt::Unknown(reason) if !request.method.is_safe() => {
+                    tracing::warn!("a write to {} has an unknown outcome: {reason}", route.address);
+                    let text = "the write may or may not have taken effect\n";
+                    return (StatusCode::GATEWAY_TIMEOUT, text).into_response();
+                }
+                Attempt::Refused | Attempt::Unknown(_) => {
+                    self.routes.wait_before_retry(&route).await
+                }
+            }
+        }
+        (StatusCode::SERVICE_UNAVAILABLE, "no worker serves the key; nothing has changed\n")
+            .into_response()
+    }
+
+    async fn send(&self, route: &Route, request: &KeyRequest) -> Attempt {
+        let KeyRequest { method, tenant, key, value } = request;
+        let url = format!("http://{}/shards/{tenant}/{key}?shard={}", route.address, route.shard());
+        let exchange = async {
+            let response =
+                self.client.request(method.clone(), url).body(value.clone()).send().await?;
+            Ok::<_, reqwest::Error>((response.status(), response.bytes().await?))
+        };
+
+        match exchange.await {
+            Ok((StatusCode::OK, value)) => Attempt::Done(value.into_response()),
+            Ok((StatusCode::NO_CONTENT, _)) if method.is_safe() => {
+                Attempt::Done((StatusCode::NOT_FOUND, "there is no such key\n").into_response())
+            }
+            Ok((StatusCode::NO_CONTENT, _)) => {
+                Attempt::Done(StatusCode::NO_CONTENT.into_response())
+            }
+            Ok((StatusCode::MISDIRECTED_REQUEST, _)) => Attempt::Refused,
+            Ok((status, text)) => {
+                Attempt::Unknown(format!("{status}: {}", String::from_utf8_lossy(&text)))
+            }
+            Err(error) if error.is_connect() => Attempt::Refused,
+            Err(error) => Attempt::Unknown(error.to_string()),
+        }
+    }
+}
+
+async fn metrics(State(forwarder): Shared) -> String {
+    let mut text = forwarder.routes.status().await.to_prometheus();
+    for (name, counter) in [
+        ("tenant_service_requests_total", &forwarder.requests),
+        ("tenant_service_failures_total", &forwarder.failures),
+    ] {
+        text += &format!("# TYPE {name} counter\n{name} {}\n", counter.load(Ordering::Relaxed));
+    }
+    text
+}
