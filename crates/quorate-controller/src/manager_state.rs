@@ -39,10 +39,10 @@ impl ManagerState {
         self.shards.worker_rank(id, now)
     }
 
-    /// Whether a balancer may move a shard to the worker now: it is proven, or has no trial yet.
+    /// Whether a balancer may move a shard to the worker now: it has been proven for some seconds, or has no trial yet.
     pub fn accepts_shard_moves(&self, image: &MetadataImage, id: NodeId, now: MonoTime) -> bool {
         let has_room = match self.worker_rank(id, now) {
-            WorkerRank::Proven => true,
+            WorkerRank::Proven => !self.shards.awaits_first_write(id, now),
             WorkerRank::Unproven => image.topics().broker_counts(id).replicas == 0,
             WorkerRank::Failing | WorkerRank::Ejected => false,
         };

@@ -274,6 +274,10 @@ impl ShardCheck {
             _ if is_quarantined => Some(&mut health.quarantined),
             _ if obstacle.is_some() => Some(&mut health.unowned),
             Some(failure) if failure.worker.is_none() => Some(&mut health.unowned),
+            // The death of an earlier owner does not explain why this one takes long.
+            Some(failure) if failure.death_count > 0 && !is_unowned && overdue_time.is_some() => {
+                Some(&mut health.unserved)
+            }
             Some(_) => Some(&mut health.failing),
             None => overdue_time.map(|_| &mut health.unserved),
         };

@@ -54,7 +54,7 @@ use self::ejection::{SessionLosses, WorkerLocation};
 use self::failures::Attempts;
 pub use self::loads::ReportedLoads;
 use self::phases::{ShardEvent, next_phase};
-use self::worker_history::WorkerHistory;
+use self::worker_history::{FIRST_WRITE_TIME, WorkerHistory};
 use super::leader_and_isr::push_partition_change;
 use crate::context::{ControllerContext, ManagerProposal};
 
@@ -102,6 +102,12 @@ impl ShardLeaderState {
 
     pub(crate) fn worker_rank(&self, id: NodeId, now: MonoTime) -> WorkerRank {
         self.workers.get(&id).map_or(WorkerRank::Unproven, |history| history.rank(now))
+    }
+
+    /// Whether a worker has opened its first shard so recently that it may not have written yet.
+    pub(crate) fn awaits_first_write(&self, id: NodeId, now: MonoTime) -> bool {
+        let first_open = self.workers.get(&id).and_then(|history| history.first_open);
+        first_open.is_some_and(|at| now.since(at) < FIRST_WRITE_TIME)
     }
 
     /// Whether unowned shards wait for more workers to start.

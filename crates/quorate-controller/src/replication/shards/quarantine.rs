@@ -70,6 +70,9 @@ pub(super) struct Death {
     /// The number of those that have earlier deaths.
     repeat_count: usize,
     opening_count: usize,
+    /// Whether a shard with earlier deaths explains this one. It then does not count against the shards that were open, or
+    /// each search for a culprit would make new suspects.
+    is_explained: bool,
     has_excuse: bool,
     /// The shards that it was counted against.
     accused: Vec<PartitionId>,
@@ -90,14 +93,28 @@ impl Death {
         let shards = image.topics().leaders_on(worker);
         let opening =
             shards.filter(|(id, shard)| was_opening(image, history, *id, ShardPhase::of(shard)));
-        Death {
+        let mut death = Death {
             last_heartbeat,
             repeat_count: survived.keys().filter(|id| has_deaths(image, **id)).count(),
             opening_count: opening.count(),
             survived,
+            is_explained: false,
             has_excuse: false,
             accused: Vec::new(),
-        }
+        };
+
+        let is_opening_here = |id: &PartitionId| {
+            let shard = image.topics().partition(*id);
+            shard.is_some_and(|it| ShardPhase::of(&it) == ShardPhase::Opening { owner: worker })
+        };
+        let open_suspect = history.suspect.filter(|id| death.survived.contains_key(id));
+        let is_lone_suspect = |id| {
+            let failure = image.shard_failure(id).filter(|it| !it.probation.is_zero());
+            failure.is_some_and(|it| death.is_only_cause(id, false, it.probation))
+        };
+        death.is_explained = history.announced.iter().any(is_opening_here)
+            || open_suspect.is_some_and(is_lone_suspect);
+        death
     }
 
     /// Whether nothing but this suspect has begun within the time in which it kills.
@@ -163,6 +180,7 @@ pub(super) fn record_death<C: ControllerContext>(
     let survived = death.survived.get(&id).copied();
     let reason = match survived {
         _ if is_opening => "the worker's session has ended while it opened the shard",
+        Some(_) if death.is_explained && history.suspect != Some(id) => return Ok(()),
         Some(_) => "the worker's session has ended soon after it opened the shard",
         None => return Ok(()),
     };

@@ -211,7 +211,9 @@ fn record_open<C: ControllerContext>(
     let now = proposal.now();
 
     let history = proposal.managers_mut().shards.worker_mut(owner);
-    history.has_opened_shard = true;
+    if !std::mem::replace(&mut history.has_opened_shard, true) {
+        history.first_open = Some(now);
+    }
     history.is_stalled = false;
     history.stall_check = Some(now + STALL_TIME);
     history.recent_opens.push_back((now, id));

@@ -31,6 +31,9 @@ pub(super) const TRIAL_WAIT: Duration = Duration::from_secs(5);
 /// and only the first write fails.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(5);
 
+/// A balancer fills a worker this long after its first `open`. A first write that fails then costs one shard, and not a share.
+pub(super) const FIRST_WRITE_TIME: Duration = Duration::from_secs(3);
+
 /// A worker that opens none of its new shards for this long probably hangs. It takes a whole timeout until it says so.
 pub(super) const STALL_TIME: Duration = Duration::from_secs(10);
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,6 +80,8 @@ pub(super) struct WorkerHistory {
     pub(super) drain_start: Option<MonoTime>,
 
     pub(super) has_opened_shard: bool,
+    /// When it has opened its first shard, if this controller has seen that.
+    pub(super) first_open: Option<MonoTime>,
     /// Whether a shard has stayed open for [`SETTLE_TIME`]. Until then its only shard is its trial.
     pub(super) has_settled_shard: bool,
     /// Until when others wait for its first trial, while that runs.
