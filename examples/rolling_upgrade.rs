@@ -169,7 +169,7 @@ async fn main() -> anyhow::Result<()> {
             let spec = WorkerSpec::new(&controllers)?.with_program_levels(levels(release));
             fs::create_dir_all(&shared_directory)?;
             let storage = sharded_store::Directory(shared_directory);
-            sharded_store::run_worker(spec, &address, storage).await?;
+            sharded_store::run_worker(spec, &address, storage, Default::default()).await?;
         }
 
         Command::Create { name, shards } => {
