@@ -61,13 +61,16 @@ use quorate_types::ErrorCode;
 
 #[doc(inline)]
 pub use quorate_broker::shards::{
-    CloseReason, Grant, InvalidShardRef, NotOwner, OpenShard, ShardError, ShardInfo, ShardOwner,
-    ShardRef,
+    CloseReason, ConfirmError, Grant, InvalidShardRef, NotOwner, OpenShard, ShardError, ShardInfo,
+    ShardOwner, ShardRef,
 };
 #[doc(no_inline)]
 pub use quorate_metadata::shards::ShardPhase;
 
-pub use crate::nodes::{Route, RouteError, Routes, Worker, WorkerHandle, WorkerSpec};
+pub use crate::nodes::{
+    CallStats, Route, RouteError, RouterStatus, Routes, ShardCounts, Worker, WorkerHandle,
+    WorkerSpec, WorkerStatus,
+};
 
 /// How long the creation of a topic may wait in the controller's queue.
 const CREATE_TIMEOUT_MS: i32 = 30_000;

@@ -44,6 +44,11 @@ impl Broker {
         self.shards.is_some()
     }
 
+    /// When the lease of a worker expires, by its [`LeaseClock`]; `None` for a broker or a worker without a lease.
+    pub fn lease_expires_at(&self) -> Option<MonoTime> {
+        self.shards.as_ref()?.lease_expires_at()
+    }
+
     /// The next call of a worker's owner. Take all of them after the outputs, and run them concurrently.
     pub fn poll_shard_call(&mut self, now: MonoTime) -> Option<ShardCall> {
         self.shards.as_mut()?.poll_call(now)
@@ -63,6 +68,12 @@ impl Broker {
         if let Some(shards) = &mut self.shards {
             shards.set_loads(loads);
         }
+    }
+
+    /// The shards that were still open at the end of a worker's [leave timeout](WorkerConfig::leave_timeout), each as its
+    /// name and what it was waiting for.
+    pub fn unclosed_shards(&self) -> &[String] {
+        self.shards.as_ref().map_or(&[], LocalShards::unclosed_shards)
     }
 
     pub(super) fn apply_delta_to_shards(&mut self, now: MonoTime, delta: &Delta, end: Offset) {
@@ -104,6 +115,9 @@ impl Broker {
 
         shards.tick(now);
         self.outputs.extend(shards.take_warnings().into_iter().map(BrokerOutput::Warning));
+        if shards.has_leave_expired() {
+            self.lifecycle.give_up_controlled_shutdown();
+        }
         if shards.take_new_reports() {
             self.lifecycle.schedule_request_immediately(now);
         }

@@ -144,7 +144,7 @@ pub(super) struct WorkerMachine {
 
 pub(super) struct ShardSimulation<W> {
     pub(super) nodes: Simulation<KafkaCluster>,
-    workload: Arc<W>,
+    pub(super) workload: Arc<W>,
     pub(super) options: RunOptions,
     /// The number of workers that run when there is no fault.
     pub(super) worker_count: usize,
@@ -183,6 +183,8 @@ impl<W: ShardWorkload> Workload for ShardSimulation<W> {
     }
 
     fn finish(&mut self, _: Run) -> CheckResult {
+        self.complete_upgrade()?;
+
         // A worker that never learns of its shards must lose them.
         if self.nodes.rng.one_in(3) && !self.options.has_disaster {
             self.stop_log_of_one_worker();
@@ -279,6 +281,7 @@ impl<W: ShardWorkload> Workload for ShardSimulation<W> {
     }
 
     fn before_fault(&mut self) -> CheckResult {
+        self.deploy_random_version()?;
         if self.running_workers().is_empty() { self.add_worker(None) } else { Ok(()) }
     }
 
@@ -457,6 +460,10 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         config.is_ephemeral = is_ephemeral;
         if !self.has_default_concurrency {
             config.concurrent_calls_max = [1, 3, config.concurrent_calls_max][nodes.rng.index(3)];
+        }
+        // The liveness phase has bounds for handovers that are not cut short.
+        if !self.options.has_liveness_phase && nodes.rng.one_in(2) {
+            config.leave_timeout = nodes.rng.duration(Duration::ZERO, self.options.call_timeout);
         }
 
         let now = nodes.machines[&id].local_time(nodes.clock(id));

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_broker::shards::{NotOwner, OpenShard, ShardCall, ShardError, ShardOwner, ShardRunner};
+use quorate_broker::shards::{
+    NotOwner, OpenShard, ShardCall, ShardError, ShardOwner, ShardRef, ShardRunner,
+};
 use quorate_kafka::manager::{Manager, decode_response, encode_request, is_transient};
 use quorate_kafka::{ApiError, Plugins};
-use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_metadata::{MetadataImage, PartitionId, ProgramLevels};
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{ErrorCode, NodeId, Rng};
 use tokio::sync::oneshot;
@@ -63,6 +65,15 @@ pub trait ShardWorkload: Send + Sync + 'static {
     fn plugins(&self) -> Plugins {
         Plugins::default()
     }
+
+    /// The plugins of the next version of your program, with its [levels](Plugins::with_program_levels); none by default.
+    ///
+    /// The cluster starts with [`plugins`](Self::plugins). Before each fault, some controllers and a worker are upgraded or
+    /// rolled back. After the faults all get the next version, and its highest level is finalized. A new worker learns
+    /// its version from [`WorkerContext::program_levels`].
+    fn next_version(&self) -> Option<Plugins> {
+        None
+    }
 }
 
 /// A worker as its request path sees it.
@@ -72,12 +83,29 @@ pub struct SimulatedWorker<O: ShardOwner> {
 }
 
 impl<O: ShardOwner> SimulatedWorker<O> {
-    /// A shard, for one request. The simulator has no routers, so there is no route to check.
+    /// A shard, for one request. Its client has the worker's own metadata, so there is no route to check.
     ///
     /// # Errors
     /// If it is not open here, has begun to close, or the lease has expired.
     pub fn shard(&self, topic: &str, index: i32) -> Result<OpenShard<O::Shard>, NotOwner> {
         self.runner.shard_without_route_check(topic, index)
+    }
+
+    /// Like [`shard`](Self::shard), but also when the lease has expired. The request must
+    /// [confirm](quorate_broker::shards::Grant::confirm) the grant. Its route is as old as the worker's metadata, as if the
+    /// router were cut off together with the worker.
+    ///
+    /// # Errors
+    /// If it is not open here, or has begun to close.
+    pub fn unconfirmed_shard(
+        &self,
+        topic: &str,
+        index: i32,
+    ) -> Result<OpenShard<O::Shard>, NotOwner> {
+        let image = self.context.image();
+        let routed = image.topics().by_name(topic).ok_or(NotOwner::NotOpen)?;
+        let shard_count = routed.partition_count().try_into().unwrap_or(i32::MAX);
+        self.runner.unconfirmed_shard(topic, ShardRef { index, shard_count, topic_id: routed.id() })
     }
 
     /// The owner that the worker was started with.
@@ -101,6 +129,7 @@ impl<O: ShardOwner> fmt::Debug for SimulatedWorker<O> {
 #[derive(Debug, Clone)]
 pub struct WorkerContext {
     id: NodeId,
+    levels: ProgramLevels,
     faults: SharedFaults,
     pub(super) shared: Arc<Mutex<ContextState>>,
 }
@@ -117,19 +146,29 @@ pub(super) struct ContextState {
 }
 
 impl WorkerContext {
-    pub(super) fn new(id: NodeId, rng: Rng, faults: SharedFaults) -> WorkerContext {
+    pub(super) fn new(
+        id: NodeId,
+        levels: ProgramLevels,
+        rng: Rng,
+        faults: SharedFaults,
+    ) -> WorkerContext {
         let state = ContextState {
             rng,
             image: MetadataImage::default(),
             requests: Vec::new(),
             loads: None,
         };
-        WorkerContext { id, faults, shared: Arc::new(Mutex::new(state)) }
+        WorkerContext { id, levels, faults, shared: Arc::new(Mutex::new(state)) }
     }
 
     /// The worker's id.
     pub fn id(&self) -> NodeId {
         self.id
+    }
+
+    /// The levels that this worker supports: those of the plugins of [its version](ShardWorkload::next_version).
+    pub fn program_levels(&self) -> ProgramLevels {
+        self.levels
     }
 
     /// A new generator that follows from the seed.

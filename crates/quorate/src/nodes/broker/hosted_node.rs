@@ -50,6 +50,8 @@ pub(super) struct BrokerStatus {
     pub(super) epoch: Option<BrokerEpoch>,
     /// Whether the broker's own metadata shows it as unfenced, so that its clients can find it.
     pub(super) is_unfenced: bool,
+    /// When a worker's lease expires, by the clock of the lease. A change wakes nobody.
+    pub(super) lease_expires_at: Option<MonoTime>,
     /// Why the controller rejects the registration.
     pub(super) registration_error: Option<ErrorCode>,
     /// Why the broker has stopped by itself, or why its stop is not clean.
@@ -112,6 +114,7 @@ impl HostedNode {
         let is_unfenced = !lifecycle.is_fenced()
             && registration.is_some_and(|it| Some(it.epoch) == epoch && !it.fenced);
         self.shared.status.send_if_modified(|status| {
+            status.lease_expires_at = self.node.broker().lease_expires_at();
             let new = (epoch, is_unfenced, self.node.registration_error());
             let is_new = (status.epoch, status.is_unfenced, status.registration_error) != new;
             (status.epoch, status.is_unfenced, status.registration_error) = new;
@@ -126,10 +129,17 @@ impl HostedNode {
     }
 
     fn record_failure(&mut self) {
+        let unclosed = self.node.broker().unclosed_shards();
         let failure = if !self.is_shutdown_requested {
             std::mem::take(&mut self.last_warning)
+        } else if !unclosed.is_empty() {
+            format!(
+                "these shards were not closed within the leave timeout, so their last flush may be lost: {}. End long \
+                 requests when Grant::closing completes, or raise WorkerSpec::with_leave_timeout",
+                unclosed.join(", ")
+            )
         } else if self.node.broker().is_worker() && self.node.has_shutdown_timed_out() {
-            "no controller has responded, so the worker has closed its shards without a handover"
+            "no controller has confirmed the leave in time, so the worker has closed its shards without a handover"
                 .to_owned()
         } else if !self.node.broker().is_storage_closed() {
             "the stop is not marked as clean: a directory or a replica has failed, or the storage has not closed in time"

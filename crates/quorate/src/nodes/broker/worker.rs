@@ -1,7 +1,7 @@
 //! A worker: a broker without directories, whose shards the user's [`ShardOwner`] opens.
 
 use std::fmt;
-use std::ops::Deref;
+use std::ops::{Deref, RangeInclusive};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -23,12 +23,12 @@ use super::hosted_node::{BrokerMessage, UserCode};
 use super::listeners::Listeners;
 use super::socket_thread::SocketThread;
 use super::start::{NodeParts, failed_start, wait_until_started};
+use super::worker_status::{CallRecorder, StatusReader, WorkerStatus};
 use super::{BrokerHandle, BrokerSpec, RunningBroker};
 use crate::nodes::{MetadataWatch, run_blocking};
 
-/// How long a worker that leaves waits for controllers that do not respond. It outlasts a failover, and leaves time to
-/// close the shards before Docker kills the process after ten seconds.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a worker that leaves waits for controllers that do not respond. It outlasts a failover.
+const LEAVE_SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How often the loads of the shards are measured.
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,8 +51,8 @@ impl WorkerSpec {
     /// If an address is invalid or repeated.
     pub fn new(controllers: &str) -> Result<WorkerSpec, StartError> {
         let id = FIRST_DRAWN_ID.0 + os_seeded_rng().index(FIRST_DRAWN_ID.0 as usize - 1) as i32;
-        let broker =
-            BrokerSpec::new(NodeId(id), "", controllers)?.with_shutdown_timeout(LEAVE_TIMEOUT);
+        let broker = BrokerSpec::new(NodeId(id), "", controllers)?
+            .with_shutdown_timeout(LEAVE_SILENCE_TIMEOUT);
 
         let mut config = WorkerConfig::default();
         config.is_ephemeral = true;
@@ -86,6 +86,17 @@ impl WorkerSpec {
         self
     }
 
+    /// Declares the [levels](quorate_metadata::ProgramLevels) that this version of your program supports; only level 1 by default. The
+    /// worker stops if the cluster is at another level.
+    ///
+    /// # Panics
+    /// If the range is empty or begins below 1.
+    #[track_caller]
+    pub fn with_program_levels(mut self, levels: RangeInclusive<i16>) -> WorkerSpec {
+        self.broker = self.broker.with_program_levels(levels);
+        self
+    }
+
     /// Sets the id, in place of a random one. A new process with the same id waits for the session of the previous one,
     /// and the registration of a dead one stays until it is unregistered. Choose an id below 2³⁰: what operators set for
     /// a larger one is removed a day after the worker has left, as for a drawn id.
@@ -95,7 +106,8 @@ impl WorkerSpec {
     }
 
     /// Lets grants stay valid while the controllers cannot be reached. Reads then go on in an outage of any length, but
-    /// **they can be stale**: another worker may have the shard.
+    /// **they can be stale**: another worker may have the shard. [`Grant::confirm`](crate::shards::Grant::confirm) serves
+    /// through an outage without that risk.
     pub fn without_lease(mut self) -> WorkerSpec {
         self.config.has_lease = false;
         self
@@ -110,6 +122,13 @@ impl WorkerSpec {
     /// Sets how long `prepare` may take; two minutes by default.
     pub fn with_prepare_timeout(mut self, timeout: Duration) -> WorkerSpec {
         self.config.prepare_timeout = timeout;
+        self
+    }
+
+    /// Sets how long [`Worker::leave`] may take; 25 seconds by default. Keep it a few seconds below the time after which the
+    /// process is killed: 30 seconds in Kubernetes, and 10 in Docker.
+    pub fn with_leave_timeout(mut self, timeout: Duration) -> WorkerSpec {
+        self.config.leave_timeout = timeout;
         self
     }
 
@@ -148,8 +167,10 @@ impl WorkerSpec {
         let (bootstrap, is_ephemeral) =
             (self.broker.bootstrap_servers.clone(), self.config.is_ephemeral);
         let (runner, tokio) = (ShardRunner::new(owner), Handle::current());
-        let shared_runner = runner.clone();
-        let broker = run_blocking(move || self.start_threads(shared_runner, tokio)).await??;
+        let calls = Arc::new(CallRecorder::new(self.broker.node, lease_clock()));
+        let (shared_runner, shared_calls) = (runner.clone(), calls.clone());
+        let broker =
+            run_blocking(move || self.start_threads(shared_runner, shared_calls, tokio)).await??;
 
         let refusal = tokio::select! {
             has_started = wait_until_started(&broker, &bootstrap) => match has_started {
@@ -163,7 +184,9 @@ impl WorkerSpec {
             let _ = broker.shutdown().await;
             return Err(StartError::Rejected(reason.into()));
         }
-        Ok(Worker { handle: WorkerHandle { broker: broker.handle(), runner }, broker })
+
+        let status = Arc::new(StatusReader::new(&broker, calls));
+        Ok(Worker { handle: WorkerHandle { broker: broker.handle(), runner, status }, broker })
     }
 
     fn check(&self) -> Result<(), StartError> {
@@ -198,6 +221,7 @@ impl WorkerSpec {
     fn start_threads<O: ShardOwner>(
         self,
         runner: Arc<ShardRunner<O>>,
+        calls: Arc<CallRecorder>,
         tokio: Handle,
     ) -> Result<RunningBroker, StartError> {
         let WorkerSpec { broker: mut spec, config } = self;
@@ -208,16 +232,22 @@ impl WorkerSpec {
         let opened = spec.open_log_in_memory()?;
         let (mut rng, now) = (os_seeded_rng(), spec.clock.now());
         let node_config = spec.hosted_node_config(opened.local, None, &mut rng);
-        let node =
-            BrokerNode::for_worker(node_config, config, lease_clock(), opened.state, rng, now)
-                .map_err(|error| StartError::from_raft_error(&spec.metadata_log_dir, error))?;
+        let node = BrokerNode::for_worker(
+            node_config,
+            config,
+            calls.lease_clock.clone(),
+            opened.state,
+            rng,
+            now,
+        )
+        .map_err(|error| StartError::from_raft_error(&spec.metadata_log_dir, error))?;
 
         let (messages, receiver) = message_channel();
         tokio.spawn(report_loads(Arc::downgrade(&runner), messages.clone()));
 
         let results = messages.clone();
         let user_code = UserCode::Owner(Box::new(move |call| {
-            let (call, results) = (runner.clone().run(call), results.clone());
+            let (call, results) = (calls.clone().run(runner.clone(), call), results.clone());
             tokio.spawn(async move { results.send(BrokerMessage::CallDone(call.await)) });
         }));
 
@@ -310,6 +340,7 @@ fn lease_clock() -> LeaseClock {
 pub struct WorkerHandle<O: ShardOwner> {
     broker: BrokerHandle,
     runner: Arc<ShardRunner<O>>,
+    status: Arc<StatusReader>,
 }
 
 impl<O: ShardOwner> WorkerHandle<O> {
@@ -321,6 +352,20 @@ impl<O: ShardOwner> WorkerHandle<O> {
     /// number of shards than this worker.
     pub fn shard(&self, topic: &str, routed: ShardRef) -> Result<OpenShard<O::Shard>, NotOwner> {
         self.runner.shard(topic, routed)
+    }
+
+    /// Like [`shard`](Self::shard), but also when the lease has expired, so that requests succeed while the controllers are
+    /// down. **Before each response, [confirm the grant](crate::shards::Grant::confirm)** with the storage.
+    ///
+    /// # Errors
+    /// If the shard is not open here, or has begun to close. Also if the router had another topic id or number of shards
+    /// than this worker.
+    pub fn unconfirmed_shard(
+        &self,
+        topic: &str,
+        routed: ShardRef,
+    ) -> Result<OpenShard<O::Shard>, NotOwner> {
+        self.runner.unconfirmed_shard(topic, routed)
     }
 
     /// A shard for the worker's own tasks, or for a protocol that has only a name and an index, such as Kafka's.
@@ -341,6 +386,11 @@ impl<O: ShardOwner> WorkerHandle<O> {
     /// The topic and the index of each shard that is open here, in order.
     pub fn open_shards(&self) -> Vec<(Arc<str>, i32)> {
         self.runner.open_shards()
+    }
+
+    /// The state of the worker, for probes and metrics. It asks the worker's own thread, and no controller.
+    pub async fn status(&self) -> WorkerStatus {
+        self.status.read().await
     }
 
     /// The owner that the worker was started with.
@@ -376,7 +426,11 @@ impl<O: ShardOwner> WorkerHandle<O> {
 
 impl<O: ShardOwner> Clone for WorkerHandle<O> {
     fn clone(&self) -> WorkerHandle<O> {
-        WorkerHandle { broker: self.broker.clone(), runner: self.runner.clone() }
+        WorkerHandle {
+            broker: self.broker.clone(),
+            runner: self.runner.clone(),
+            status: self.status.clone(),
+        }
     }
 }
 
@@ -404,11 +458,15 @@ impl<O: ShardOwner> Worker<O> {
     /// Hands all shards over to other workers, and unregisters. Keep serving requests until this returns: each shard is
     /// open here until its next owner has prepared.
     ///
-    /// Dropping the future is a crash, so you can use `tokio::time::timeout`.
+    /// It returns within the [leave timeout](WorkerSpec::with_leave_timeout), and logs what it waits for. When half of that
+    /// has passed, the worker [tells running requests to end](crate::shards::Grant::closing), and closes the remaining shards
+    /// without waiting for their next owners. Dropping the future is a crash.
     ///
     /// # Errors
-    /// If the worker had stopped by itself. Also if no controller has responded for six seconds; the worker has closed its
-    /// shards anyway, and the controller waits for its session.
+    /// - If shards are still open at the timeout. The error names them.
+    /// - If no controller has responded for six seconds, or until the timeout. The worker has closed its shards anyway, and
+    ///   the controller waits for its session.
+    /// - If the worker had stopped by itself.
     pub async fn leave(self) -> Result<(), NodeError> {
         self.broker.shutdown().await
     }
