@@ -88,7 +88,7 @@ pub enum CreateTopicError {
     Client(#[from] ClientError),
 }
 
-/// Creates a single-owner topic with 1 to 10,000 shards, through a client of the controllers. It retries while they
+/// Creates a single-owner topic with up to about 10,000 shards, through a client of the controllers. It retries while they
 /// start or elect a leader. A manager uses [`TopicSpec::single_owner`](crate::manager::TopicSpec::single_owner) instead.
 ///
 /// # Errors

@@ -148,6 +148,10 @@ impl ShardOwner for Databases {
         };
         match reason {
             CloseReason::Deleted => Ok(shard.location.delete().await?),
+            // The tenant was deleted while this worker was cut off, and the flush may have written objects again.
+            CloseReason::Lost if shard.location.read_epoch().await?.is_none() => {
+                Ok(shard.location.delete().await?)
+            }
             _ => Ok(closed?),
         }
     }
@@ -193,6 +197,14 @@ async fn handle(
     };
     shard.requests.fetch_add(1, Ordering::Relaxed);
 
+    // A write of a former owner would have an unknown outcome, and could bring back objects of a deleted tenant. Nothing is
+    // written yet, so the router can retry elsewhere.
+    if method != Method::GET
+        && let Err(refusal) = confirm(&shard, shard.grant()).await
+    {
+        return (StatusCode::MISDIRECTED_REQUEST, format!("{refusal:#}")).into_response();
+    }
+
     // The shard cannot close while this request holds it, and nobody else serves it meanwhile.
     let closing = async {
         shard.grant().closing().await;
@@ -233,12 +245,17 @@ async fn execute(
         }
     }
 
-    // With a valid lease this returns at once. Without one the store decides, so the controllers can be down. `Db::status`
-    // would not do: it is only as new as SlateDB's last poll.
+    confirm(shard, grant).await?;
+    Ok(found)
+}
+
+/// Checks that this worker still owns the shard. With a valid lease it returns at once. Without one the store decides, so
+/// the controllers can be down.
+async fn confirm(shard: &Shard, grant: &Grant) -> anyhow::Result<()> {
+    // `Db::status` would not do: it is only as new as SlateDB's last poll.
     let is_newest_fence = || async {
         let stored = timeout(CONFIRM_TIMEOUT, shard.location.read_epoch()).await??;
         anyhow::Ok(stored == Some(shard.epoch))
     };
-    grant.confirm(is_newest_fence).await?;
-    Ok(found)
+    Ok(grant.confirm(is_newest_fence).await?)
 }

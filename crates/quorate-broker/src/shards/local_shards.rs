@@ -253,6 +253,10 @@ impl LocalShards {
         {
             self.warn(id, reason);
         }
+        if let (Err(reason), false) = (&result, call.has_timed_out) {
+            self.record_failed_step(id, call.step, reason);
+        }
+
         let outcome =
             self.shards.get_mut(&id).and_then(|shard| shard.on_returned(call.step, result));
         self.report(id, outcome);
@@ -427,6 +431,8 @@ impl LocalShards {
 
         let RunningCall { step, lane, started_at, .. } = *call;
         if !std::mem::replace(&mut call.has_timed_out, true) {
+            self.record_failed_step(id, step, "close has timed out");
+
             let timed_out_at = self.lease.now();
             let running_count = self.running_count(lane);
             let fruitless_rounds =
@@ -463,6 +469,7 @@ impl LocalShards {
                 method_name(step)
             );
             let outcome = shard.on_timeout(reason);
+            self.record_failed_step(id, step, "close was not started");
             self.report(id, outcome);
         }
     }

@@ -386,7 +386,9 @@ async fn a_close_that_hangs_ends_its_grant_before_the_next_owner_opens() {
     let leaving = tokio::spawn(a.leave());
     cluster.wait_for_all_on("b", 2).await;
     assert_eq!(grant.check(), Err(NotOwner::NotOpen));
-    leaving.await.unwrap().unwrap();
+
+    let error = leaving.await.unwrap().unwrap_err().to_string();
+    assert!(error.contains("t-0 (close has timed out)") && !error.contains("t-1"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,6 +15,7 @@ use quorate_metadata::shards::ShardPhase;
 use quorate_types::MonoTime;
 
 use super::{LocalShards, method_name};
+use crate::shards::CloseReason;
 use crate::shards::local_shard::{LocalShard, Step};
 
 /// How often the worker logs what it waits for.
@@ -51,7 +52,7 @@ pub(super) struct Leave {
     started_at: MonoTime,
     stage: LeaveStage,
     next_log: MonoTime,
-    /// The shards that were not closed at the deadline, each with what it was waiting for.
+    /// The shards whose `close` has failed or was not done at the deadline, each with the reason.
     unclosed: Vec<String>,
 }
 
@@ -73,6 +74,16 @@ impl LocalShards {
 
     pub(crate) fn unclosed_shards(&self) -> &[String] {
         self.leave.as_ref().map_or(&[], |leave| &leave.unclosed)
+    }
+
+    /// Notes that a step has failed. If it was to flush a shard, the leave must not end with success.
+    pub(super) fn record_failed_step(&mut self, id: PartitionId, step: Step, reason: &str) {
+        if matches!(step, Step::Close(CloseReason::Moved | CloseReason::WorkerStops))
+            && let Some(leave) = self.leave.as_mut().filter(|it| it.stage < LeaveStage::Expired)
+            && let Some(shard) = self.shards.get(&id)
+        {
+            leave.unclosed.push(format!("{}-{} ({reason})", shard.topic, id.index));
+        }
     }
 
     pub(super) fn has_reached(&self, stage: LeaveStage) -> bool {
@@ -127,7 +138,8 @@ impl LocalShards {
         }
 
         if let Some(leave) = &mut self.leave {
-            (leave.stage, leave.unclosed) = (stage, unclosed);
+            leave.stage = stage;
+            leave.unclosed.extend(unclosed);
         }
     }
 

@@ -463,7 +463,7 @@ impl<O: ShardOwner> Worker<O> {
     /// without waiting for their next owners. Dropping the future is a crash.
     ///
     /// # Errors
-    /// - If shards are still open at the timeout. The error names them.
+    /// - If shards are still open at the timeout, or their `close` has failed or timed out. The error names them.
     /// - If no controller has responded for six seconds, or until the timeout. The worker has closed its shards anyway, and
     ///   the controller waits for its session.
     /// - If the worker had stopped by itself.
