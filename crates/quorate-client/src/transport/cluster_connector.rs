@@ -31,7 +31,7 @@ const SILENT_SERVER_WAIT: Duration = Duration::from_millis(500);
 /// The same once most servers have named their cluster. If they agree, a late one could not outvote them.
 const SILENT_MINORITY_WAIT: Duration = Duration::from_millis(150);
 
-/// Opens connections to the servers of one cluster. See the [module](self).
+/// Opens connections to the servers of one cluster. A server of another cluster counts as down.
 #[derive(Debug)]
 pub struct ClusterConnector {
     bootstrap_servers: BTreeSet<Address>,

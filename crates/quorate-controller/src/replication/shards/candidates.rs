@@ -111,7 +111,8 @@ enum Exclusion {
     Silent,
 }
 
-/// The workers that can get shards now. See the [module](self) for their order.
+/// The workers that can get shards now. Those that violate the fewest rules of the placer come first. Among them the order is
+/// by failures, then demoted workers last, then by [`WorkerRank`].
 #[derive(Debug, Default)]
 pub struct OwnerCandidates {
     /// Their counts include the shards that they prepare. They stay valid while only shards change.
