@@ -1,7 +1,7 @@
 //! Components for writing your own controller: heartbeats, broker registration and partition replication.
 //!
 //! A controller must track which nodes are alive, elect partition leaders, and move replicas safely. This crate
-//! implements those decisions as three *managers*, which turn requests into Kafka's metadata records. Kafka's
+//! implements those decisions as four *managers*, which turn requests into Kafka's metadata records. Kafka's
 //! controller in `quorate-kafka` is built from these managers. Use them directly if you need a controller with its own
 //! commands and records. If you only want to add requests and tables to the existing controller, use the crate
 //! `quorate`.
@@ -12,8 +12,9 @@
 //! | Manager | Owns | Calls |
 //! |---|---|---|
 //! | [`heartbeat`] | sessions and their expiry; whether a broker is fenced, unfenced, in controlled shutdown, or allowed to stop | no other manager |
-//! | [`replication`] | topics, partitions, leaders, in-sync replicas (ISR), eligible leader replicas (ELR), reassignments, directories | a [`ReplicaPlacer`](quorate_placement::ReplicaPlacer), which you pass with each call |
-//! | [`cluster`] | registrations, broker epochs, fencing, controlled shutdown | both other managers |
+//! | [`replication`] | topics, partitions, leaders, in-sync replicas (ISR), eligible leader replicas (ELR), reassignments, directories | a [`ReplicaPlacer`](quorate_placement::ReplicaPlacer), which you pass with each call; the shard manager |
+//! | [`cluster`] | registrations, broker epochs, fencing, controlled shutdown | the other managers |
+//! | [`shards`] | the owners of the shards of single-owner topics; the health of workers and shards | the heartbeat manager |
 //!
 //! Your controller is run by `quorate-engine`. It implements the engine's trait
 //! [`CommandHandler`](quorate_engine::CommandHandler), with its own commands, records and state. The managers access
@@ -74,8 +75,10 @@ mod context;
 mod error;
 pub mod heartbeat;
 mod manager_state;
+mod partitions;
 pub mod records;
 pub mod replication;
+pub mod shards;
 
 pub use context::{ControllerContext, TopicRules, has_broker_epoch};
 pub use error::{ApiError, ItemError, error_code_and_message};

@@ -8,7 +8,8 @@ use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
 use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
-use crate::replication::{IsrRemovals, ReportedLoads, ShardLeaderState, WorkerRank};
+use crate::replication::IsrRemovals;
+use crate::shards::{ReportedLoads, ShardLeaderState, WorkerRank};
 
 /// The state of the managers that only the active controller has. It is lost with the leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]

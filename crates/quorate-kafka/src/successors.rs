@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-pub use quorate_controller::replication::{ChosenOwner, NoOwner, OwnerCandidates, WorkerRank};
-use quorate_controller::replication::{ShardToPlace, TopicToPlace};
+use quorate_controller::replication::TopicToPlace;
+use quorate_controller::shards::ShardToPlace;
+pub use quorate_controller::shards::{ChosenOwner, NoOwner, OwnerCandidates, WorkerRank};
 use quorate_metadata::{MetadataImage, Topic};
 use quorate_placement::TopicDescriber;
 use quorate_types::{NodeId, Rng};

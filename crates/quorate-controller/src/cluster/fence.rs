@@ -8,11 +8,11 @@ use quorate_types::{BrokerEpoch, ErrorCode, NodeId};
 
 use super::ClusterControlManager;
 use super::broker_settings::{push_settings_removal, push_unregistration};
-use super::worker_maintenance::find_overdue_workers;
 use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
 use crate::error::{ApiError, ItemError};
 use crate::records::fence_broker_record;
 use crate::replication::{IsrRemovalCursor, IsrRemovalReason};
+use crate::shards::find_overdue_workers;
 
 /// The progress of fencing a broker whose session has expired.
 #[derive(Debug, Clone, Copy)]

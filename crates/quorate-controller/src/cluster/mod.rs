@@ -86,6 +86,7 @@ mod worker_maintenance;
 
 use crate::context::ControllerContext;
 use crate::replication::ReplicationControlManager;
+use crate::shards::ShardControlManager;
 
 /// The cluster manager of the controller `C`; see the [module](self). It has no state of its own,
 /// so create one where you need it.
@@ -94,6 +95,7 @@ use crate::replication::ReplicationControlManager;
 /// step or a failed proposal: pass it on with `?`.
 pub struct ClusterControlManager<'a, C> {
     replication: ReplicationControlManager<'a, C>,
+    shards: ShardControlManager<'a, C>,
     cluster_id: &'a str,
 }
 
@@ -102,6 +104,7 @@ impl<'a, C: ControllerContext> ClusterControlManager<'a, C> {
     pub fn new(controller: &'a C, cluster_id: &'a str) -> ClusterControlManager<'a, C> {
         ClusterControlManager {
             replication: ReplicationControlManager::new(controller),
+            shards: ShardControlManager::new(controller),
             cluster_id,
         }
     }

@@ -28,7 +28,8 @@ use super::broker_settings::push_unregistration;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::heartbeat::has_applied_registration;
 use crate::records::{controlled_shutdown_record, unfence_broker_record};
-use crate::replication::{IsrRemovalCursor, has_forfeited_session};
+use crate::replication::IsrRemovalCursor;
+use crate::shards::has_forfeited_session;
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// Handles the heartbeat of `worker`, whose broker epoch is current.
@@ -73,20 +74,20 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         if request.want_shut_down && !worker.in_controlled_shutdown {
             proposal.push_metadata(controlled_shutdown_record(id, epoch))?;
         }
-        self.replication.apply_shard_reports(proposal, id, &reports)?;
+        self.shards.apply_shard_reports(proposal, id, &reports)?;
 
         let image = proposal.image().clone();
         proposal.managers_mut().loads.on_heartbeat(&image, request);
         drop(image);
 
-        self.replication.drain_worker(proposal, id, skips_trials)?;
+        self.shards.drain_worker(proposal, id, skips_trials)?;
 
         let mut response = BrokerHeartbeatResponse { is_caught_up, ..Default::default() };
         if request.want_shut_down {
             response.should_shut_down = self.continue_leaving(proposal, id, epoch)?;
         } else if worker.fenced && is_caught_up && !request.want_fence {
             proposal.push_metadata(unfence_broker_record(id, epoch))?;
-            self.replication.start_worker_session(proposal, id)?;
+            self.shards.start_worker_session(proposal, id)?;
         }
         response.is_fenced = proposal.image().broker(id).is_none_or(|worker| worker.fenced);
 

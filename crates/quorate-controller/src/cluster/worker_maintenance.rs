@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::recovery_lease_wait_record;
 
 use super::ClusterControlManager;
 use super::broker_settings::{expire_settings, push_unregistration};
 use crate::context::{ControllerContext, ManagerProposal};
-use crate::records::version_0_record;
+use crate::shards::{end_recovery_lease_wait, find_overdue_workers};
 
 /// How long a worker with a drawn id stays registered without a session. Operators see meanwhile that it is gone.
 const ABSENT_WORKER_RETENTION: Duration = Duration::from_secs(60);
@@ -27,35 +26,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         end_recovery_lease_wait(proposal)?;
         remove_absent_workers(proposal)?;
         expire_settings(proposal)?;
-        self.replication.maintain_shards(proposal)
+        self.shards.maintain_shards(proposal)
     }
-}
-
-/// Tells the replication manager which workers get no shards now.
-pub(super) fn find_overdue_workers<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
-    let sessions = &proposal.managers().sessions;
-    let now = proposal.now();
-    let workers = proposal.image().brokers().filter(|broker| broker.worker.is_some());
-    let overdue =
-        workers.map(|worker| worker.id).filter(|id| sessions.is_overdue(*id, now)).collect();
-    proposal.managers_mut().shards.overdue_workers = overdue;
-}
-
-/// The lost records may have given a shard to a worker that this log does not know. That worker is not waited for by a
-/// session, so all shards wait for the length of one.
-fn end_recovery_lease_wait<C: ControllerContext>(
-    proposal: &mut Proposal<'_, C>,
-) -> Result<(), EarlyReturn> {
-    let Some(wait) = proposal.image().recovery_lease_wait() else {
-        return Ok(());
-    };
-
-    let managers = proposal.managers();
-    let wait = wait.max(managers.sessions.config().timeout);
-    if proposal.now().since(managers.shards.active_since) <= wait {
-        return Ok(());
-    }
-    proposal.push_metadata(version_0_record(recovery_lease_wait_record(None)))
 }
 
 fn remove_absent_workers<C: ControllerContext>(

@@ -9,12 +9,12 @@ use quorate_protocol::messages::alter_partition::{
 use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, TopicId};
 
 use super::ReplicationControlManager;
-use super::active_brokers::ActiveBrokers;
 use super::change_builder::{LEADER_UNCHANGED, PartitionChangeBuilder, node_ids_to_wire};
-use super::leader_and_isr::push_partition_change;
 use super::multi_step_requests::handle_each_in_steps;
 use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
 use crate::error::ItemError;
+use crate::partitions::active_brokers::ActiveBrokers;
+use crate::partitions::push_partition_change;
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Handles AlterPartition, each partition independently, in steps. `version` is the request's.

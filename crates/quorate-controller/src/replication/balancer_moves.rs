@@ -1,18 +1,17 @@
 //! Starts the moves that a balancer has planned on an earlier state.
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{LeaderRecovery, Partition, PartitionId};
 use quorate_placement::balancer::Move;
 use quorate_protocol::records::PartitionChangeRecord;
-use quorate_types::{NodeId, catch_panic};
+use quorate_types::NodeId;
 
 use super::ReplicationControlManager;
-use super::active_brokers::ActiveBrokers;
 use super::change_builder::unchanged_record;
-use super::leader_and_isr::push_partition_change;
-use super::shards::is_single_owner;
 use crate::context::{ControllerContext, ManagerProposal};
+use crate::partitions::active_brokers::ActiveBrokers;
+use crate::partitions::push_partition_change;
+use crate::shards::is_single_owner;
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Starts to move a shard, or elects another leader of a replicated partition. Returns whether it did.
@@ -40,19 +39,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         }
 
         let record = if is_single_owner(proposal.image(), id.topic) {
-            // A shard that may have killed workers stays until it has settled.
-            let image = proposal.image();
-            if !proposal.managers().accepts_shard_moves(image, planned.to, proposal.now())
-                || image.shard_failure(id).is_some()
-            {
-                return Ok(false);
-            }
-
-            let phase = ShardPhase::of(&partition);
-            let target = [planned.to.0];
-            let checked =
-                catch_panic(|| self.shard_move_record(proposal, id, phase, Some(&target)));
-            checked.ok().and_then(Result::ok).flatten()
+            self.shards().balancer_move_record(proposal, id, &partition, planned.to)
         } else {
             election_record(ActiveBrokers::from_proposal(proposal), id, &partition, planned.to)
         };

@@ -27,8 +27,8 @@ use quorate_metadata::{
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{DirectoryId, NodeId, Uuid};
 
-use super::active_brokers::{ActiveBrokers, default_directory};
 use super::election::{Election, LeaderCandidates, elect_leader};
+use crate::partitions::active_brokers::{ActiveBrokers, default_directory};
 
 /// The leader field of a record that does not change the leader.
 pub(super) const LEADER_UNCHANGED: i32 = -2;

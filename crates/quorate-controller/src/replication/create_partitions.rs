@@ -9,12 +9,13 @@ use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_types::{ErrorCode, LeaderEpoch, TopicId};
 
 use super::ReplicationControlManager;
-use super::active_brokers::ActiveBrokers;
 use super::replica_assignment::{InitialReplicaStates, check_partition_count};
-use super::topics::manual_shards_error;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
+use crate::partitions::active_brokers::ActiveBrokers;
+use crate::partitions::placement_rules::check_rules_of_new_partitions;
 use crate::records::partition_record;
+use crate::shards::manual_shards_error;
 
 /// The partitions that a valid request adds.
 struct AddedPartitions {
@@ -55,7 +56,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 let listed: Vec<_> = assigned.collect::<Result<_, _>>()?;
 
                 let topic = (request.name.as_str(), &BTreeMap::new());
-                self.check_rules_of_new_partitions(proposal, placer, topic, added.start, &listed)?;
+                check_rules_of_new_partitions(
+                    self.controller,
+                    proposal,
+                    placer,
+                    topic,
+                    added.start,
+                    &listed,
+                )?;
                 listed
             }
             None => {
@@ -67,7 +75,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 let name = &request.name;
                 let configs = BTreeMap::new();
                 if added.is_single_owner {
-                    self.place_new_shards(proposal, name, &configs, spec)?
+                    self.shards().place_new_shards(proposal, name, &configs, spec)?
                 } else {
                     self.place_partitions(proposal, placer, name, &configs, spec)?
                 }

@@ -13,14 +13,14 @@ use quorate_protocol::messages::elect_leaders::{
 use quorate_types::{ErrorCode, TopicId};
 
 use super::ReplicationControlManager;
-use super::active_brokers::ActiveBrokers;
 use super::change_builder::PartitionChangeBuilder;
 use super::election::Election;
-use super::leader_and_isr::{for_each_selected, push_partition_change};
 use super::multi_step_requests::handle_each_in_steps;
-use super::shards::is_single_owner;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError, error_code_and_message};
+use crate::partitions::active_brokers::ActiveBrokers;
+use crate::partitions::{for_each_selected, push_partition_change};
+use crate::shards::is_single_owner;
 
 /// The results of an election for all partitions, a list for each step.
 type ResultsOfSteps = Vec<Arc<Vec<(PartitionId, PartitionResult)>>>;
@@ -177,7 +177,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         };
 
         if mode == Election::Unclean && is_single_owner(proposal.image(), id.topic) {
-            return self.retry_shard(proposal, id, ShardPhase::of(&partition));
+            return self.shards().retry_shard(proposal, id, ShardPhase::of(&partition));
         }
 
         let is_needed = match mode {

@@ -8,9 +8,9 @@ use quorate_types::ErrorCode;
 
 use super::ReplicationControlManager;
 use super::change_builder::node_ids_to_wire;
-use super::leader_and_isr::push_partition_change;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ItemError;
+use crate::partitions::push_partition_change;
 use crate::records::{clear_elr_record, config_record};
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {

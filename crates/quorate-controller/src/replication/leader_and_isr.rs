@@ -1,20 +1,16 @@
 //! Updates leaders and ISRs when brokers come and go.
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::{Partition, PartitionId, Selection, SelectionPosition};
-use quorate_protocol::records::PartitionChangeRecord;
+use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_types::{NodeId, TopicId};
 
 use super::ReplicationControlManager;
-use super::active_brokers::{ActiveBrokers, BrokerCache};
 use super::change_builder::{PartitionChangeBuilder, PartitionChangeRules};
 use super::election::Election;
-use super::isr_removals::IsrRemovalPosition;
 use crate::context::{ControllerContext, ManagerProposal};
-
-/// The number of partitions that are read from the state at a time. They fit into the processor's
-/// first cache.
-const PARTITIONS_PER_CHUNK: usize = 64;
+use crate::partitions::active_brokers::{ActiveBrokers, BrokerCache};
+use crate::partitions::for_each_selected;
+use crate::partitions::isr_removals::IsrRemovalPosition;
 
 /// Why a broker leaves all ISRs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,7 +146,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ) -> Result<Option<IsrRemovalCursor>, EarlyReturn> {
         let from = proposal.managers().isr_removals.resume_position(broker.id, cursor.position);
         let next = match proposal.image().worker(broker.id) {
-            Some(_) => self.take_shards(proposal, broker.id, from)?,
+            Some(_) => self.shards().take_shards(proposal, broker.id, from)?,
             None => self.remove_from_selected(proposal, selection, from, broker)?,
         };
         let Some(next) = next else {
@@ -235,52 +231,4 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             },
         })
     }
-}
-
-/// Handles as many selected partitions as this step allows. Returns the position for the next step,
-/// if there are more.
-pub(super) fn for_each_selected<C: ControllerContext>(
-    proposal: &mut Proposal<'_, C>,
-    selection: Selection,
-    from: SelectionPosition,
-    mut handle: impl FnMut(&mut Proposal<'_, C>, PartitionId, &Partition) -> Result<(), EarlyReturn>,
-) -> Result<Option<SelectionPosition>, EarlyReturn> {
-    let mut next = Some(from);
-    while let Some(position) = next
-        && !proposal.is_budget_spent()
-    {
-        // Partitions are copied out in chunks, because every record changes the image.
-        let limit = proposal.remaining_budget().min(PARTITIONS_PER_CHUNK);
-        let chunk = proposal.image().topics().select_chunk(selection, position, limit);
-        next = chunk.next;
-
-        // A short chunk that is not the last one has skipped many other partitions.
-        if next.is_some() {
-            proposal.spend_budget(limit - chunk.partitions.len());
-        }
-
-        // A partition without a change counts too, or a step could run through all of them.
-        for (id, partition) in &chunk.partitions {
-            let records = proposal.records().len();
-            handle(proposal, *id, partition)?;
-            if proposal.records().len() == records {
-                proposal.spend_budget(1);
-            }
-        }
-    }
-    Ok(next)
-}
-
-/// Pushes the record of a change, if there is one. Returns whether there was.
-pub(super) fn push_partition_change<C: ControllerContext>(
-    proposal: &mut Proposal<'_, C>,
-    record: Option<PartitionChangeRecord>,
-) -> Result<bool, EarlyReturn> {
-    let Some(record) = record else {
-        return Ok(false);
-    };
-
-    let version = proposal.image().features().metadata_version();
-    proposal.push_metadata(version.versioned(record))?;
-    Ok(true)
 }

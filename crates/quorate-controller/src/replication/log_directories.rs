@@ -10,10 +10,11 @@ use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, TopicId, Uuid};
 
 use super::ReplicationControlManager;
 use super::change_builder::{PartitionChangeBuilder, assign_directory_record};
-use super::leader_and_isr::{BrokerToRemove, PartitionChangeCache, push_partition_change};
+use super::leader_and_isr::{BrokerToRemove, PartitionChangeCache};
 use super::multi_step_requests::handle_each_in_steps;
 use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
 use crate::error::{ItemError, error_code_and_message};
+use crate::partitions::push_partition_change;
 use crate::records::online_directories_record;
 
 /// How far the replicas in failed directories have left their ISRs. The default is the start.

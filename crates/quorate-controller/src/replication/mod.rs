@@ -6,8 +6,8 @@
 //! replicas, KIP-966) are those that have left an ISR below its minimum size. They still have all
 //! committed records, because the leader of such an ISR commits nothing.
 //!
-//! The partitions of a *single-owner topic* have no replicas. They are shards, which move between workers in
-//! [phases](quorate_metadata::shards::ShardPhase); the rest of this page is not about them.
+//! The partitions of a *single-owner topic* have no replicas. Requests for them are passed on to the
+//! [shard manager](crate::shards).
 //!
 //! # The states of a replica
 //!
@@ -73,7 +73,6 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-mod active_brokers;
 mod alter_partition;
 mod balancer_moves;
 mod change_builder;
@@ -81,32 +80,28 @@ mod create_partitions;
 mod elect_leaders;
 mod election;
 mod elr;
-mod isr_removals;
 mod leader_and_isr;
 mod log_directories;
 mod multi_step_requests;
-mod placement_rules;
 mod reassign;
 mod replica_assignment;
-mod shards;
 #[cfg(test)]
 mod tests;
 mod topics;
 
 pub use create_partitions::count_new_partitions;
 pub use elect_leaders::elect_leaders_error_response;
-pub use isr_removals::IsrRemovals;
 pub use leader_and_isr::IsrRemovalCursor;
 pub(crate) use leader_and_isr::IsrRemovalReason;
 pub(crate) use log_directories::FailedDirectoriesCursor;
-pub use placement_rules::describe_broker;
 pub use reassign::list_reassignments;
-pub use replica_assignment::TopicToPlace;
-pub use shards::{ChosenOwner, NoOwner, OwnerCandidates, ReportedLoads, ShardToPlace, WorkerRank};
-pub(crate) use shards::{ShardLeaderState, has_forfeited_session};
 pub use topics::{TopicPlan, check_new_topic_name, new_topic_configs};
 
 use crate::context::ControllerContext;
+pub use crate::partitions::isr_removals::IsrRemovals;
+pub use crate::partitions::placement_rules::describe_broker;
+pub use crate::partitions::topic_to_place::TopicToPlace;
+use crate::shards::ShardControlManager;
 
 /// The maximum number of partitions that one call creates, which is limited by the number of records in a batch.
 pub const NEW_PARTITIONS_MAX: i32 = 10_000;
@@ -138,5 +133,9 @@ impl<'a, C: ControllerContext> ReplicationControlManager<'a, C> {
         self.default_partitions = partitions;
         self.default_replication_factor = replication_factor;
         self
+    }
+
+    fn shards(&self) -> ShardControlManager<'a, C> {
+        ShardControlManager::new(self.controller)
     }
 }

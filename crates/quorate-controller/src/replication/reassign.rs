@@ -21,16 +21,18 @@ use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{ErrorCode, NodeId, TopicId};
 
 use super::ReplicationControlManager;
-use super::active_brokers::ActiveBrokers;
 use super::change_builder::{
     PartitionChangeBuilder, PartitionChangeRules, node_ids_from_wire, node_ids_to_wire,
 };
 use super::election::Election;
-use super::leader_and_isr::{PartitionChangeCache, push_partition_change};
+use super::leader_and_isr::PartitionChangeCache;
 use super::multi_step_requests::{handle_each_in_steps, results_of_earlier_steps};
 use super::replica_assignment::check_replica_assignment;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
+use crate::partitions::active_brokers::ActiveBrokers;
+use crate::partitions::placement_rules::check_rules_of_move;
+use crate::partitions::push_partition_change;
 
 /// The most partitions that one request may change, as in Kafka.
 const MAX_REASSIGNED_PARTITIONS: usize = 10_000;
@@ -151,7 +153,12 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         if found.is_single_owner() {
             let phase = ShardPhase::of(&before);
-            return self.shard_move_record(proposal, id, phase, target.replicas.as_deref());
+            return self.shards().shard_move_record(
+                proposal,
+                id,
+                phase,
+                target.replicas.as_deref(),
+            );
         }
 
         let rules = self.change_rules(proposal, id.topic).ok_or_else(unknown_topic)?;
@@ -165,7 +172,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let stays = |node: &&NodeId| !before.removing.contains(node);
         let current: NodeList = before.replicas.iter().filter(stays).copied().collect();
-        self.check_rules_of_move(proposal, id, &current, &replicas)?;
+        check_rules_of_move(self.controller, proposal, id, &current, &replicas)?;
 
         // A move must not lose records, even if the topic allows unclean elections.
         Ok(change.build(active, &rules.with_election(Election::Online)))

@@ -1,21 +1,21 @@
 //! The replicas of new partitions, which the request lists or the placer chooses.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use quorate_engine::Proposal;
 use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
-use quorate_metadata::{LeaderRecovery, MetadataImage, Topic};
-use quorate_placement::{PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker};
-use quorate_types::{DirectoryId, ErrorCode, NodeId, TopicId};
+use quorate_metadata::{LeaderRecovery, MetadataImage};
+use quorate_placement::{PlacementSpec, ReplicaPlacer, UsableBroker};
+use quorate_types::{DirectoryId, ErrorCode, NodeId};
 
-use super::active_brokers::{ActiveBrokers, default_directory};
 use super::change_builder::{directory_ids_to_wire, node_ids_from_wire, node_ids_to_wire};
-use super::placement_rules::describe_broker;
 use super::{NEW_PARTITIONS_MAX, ReplicationControlManager};
 use crate::context::ControllerContext;
 use crate::error::ApiError;
+use crate::partitions::active_brokers::{ActiveBrokers, default_directory};
+use crate::partitions::placement_rules::{check_placer_result, describe_broker};
+use crate::partitions::topic_to_place::TopicToPlace;
 use crate::records::NewPartition;
 
 /// Rejects more partitions than one batch can have, before a placer allocates memory for them.
@@ -90,21 +90,6 @@ pub(super) fn check_replica_assignment(
         )),
         _ => Ok(()),
     }
-}
-
-/// Checks what a placer has returned. It may be a user's code, and its mistakes would stay in the log.
-pub(super) fn check_placer_result(
-    topic: &str,
-    spec: PlacementSpec,
-    offered: &[UsableBroker],
-    placed: &[Vec<NodeId>],
-) -> Result<(), ApiError> {
-    spec.check_placement(offered, placed).map_err(|error| {
-        let message = format!(
-            "The replica placer returned an invalid assignment for topic '{topic}': {error}."
-        );
-        ApiError::new(ErrorCode::UnknownServerError, message)
-    })
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
@@ -204,85 +189,6 @@ impl OfferedBrokers {
             }
         }
         offered
-    }
-}
-
-/// A topic as the placer sees it: its configuration and its replicas in an image.
-#[derive(Clone, Copy)]
-pub struct TopicToPlace<'a, F> {
-    image: &'a MetadataImage,
-    name: &'a str,
-    /// The configuration of a topic that is being created, and so is not in the image yet.
-    new_configs: Option<&'a BTreeMap<String, String>>,
-    existing_topic: Option<Topic<'a>>,
-    effective_config: F,
-}
-
-impl<'a, F: Fn(&str, Option<&str>) -> Option<String>> TopicToPlace<'a, F> {
-    /// The topic with this name. `effective_config` gets a key and the topic's own value, and applies the defaults like
-    /// [`ControllerContext::effective_topic_config`].
-    pub fn in_image(image: &'a MetadataImage, name: &'a str, effective_config: F) -> Self {
-        let existing_topic = image.topics().by_name(name);
-        TopicToPlace { image, name, new_configs: None, existing_topic, effective_config }
-    }
-}
-
-impl<'a> TopicToPlace<'a, ()> {
-    /// A topic that may not exist yet.
-    #[allow(clippy::new_ret_no_self, reason = "the type of the closure has no name")]
-    pub(super) fn new<C: ControllerContext>(
-        controller: &'a C,
-        state: &'a C::State,
-        name: &'a str,
-        new_configs: &'a BTreeMap<String, String>,
-    ) -> impl TopicDescriber + Copy {
-        let topic = TopicToPlace::in_image(C::image(state), name, move |key, own| {
-            controller.effective_topic_config(state, key, own)
-        });
-        TopicToPlace { new_configs: Some(new_configs), ..topic }
-    }
-
-    /// A topic that is in the image.
-    pub(super) fn existing<C: ControllerContext>(
-        controller: &'a C,
-        state: &'a C::State,
-        id: TopicId,
-    ) -> impl TopicDescriber + Copy {
-        let image = C::image(state);
-        let existing_topic = image.topics().by_id(id);
-        TopicToPlace {
-            image,
-            name: existing_topic.map_or("", |topic| topic.name()),
-            new_configs: None,
-            existing_topic,
-            effective_config: move |key: &str, own: Option<&str>| {
-                controller.effective_topic_config(state, key, own)
-            },
-        }
-    }
-}
-
-impl<F: Fn(&str, Option<&str>) -> Option<String>> TopicDescriber for TopicToPlace<'_, F> {
-    fn name(&self) -> &str {
-        self.name
-    }
-
-    fn config(&self, name: &str) -> Option<String> {
-        let new = self.new_configs.and_then(|configs| configs.get(name)).map(String::as_str);
-        let own = new.or_else(|| self.image.configs().topic_config(self.name, name));
-        (self.effective_config)(name, own)
-    }
-
-    fn replicas(&self, partition: i32) -> Option<Vec<NodeId>> {
-        let partition = self.existing_topic?.partition(partition)?;
-        let stays = |node: &&NodeId| !partition.removing.contains(node);
-        Some(partition.replicas.iter().filter(stays).copied().collect())
-    }
-}
-
-impl<F> fmt::Debug for TopicToPlace<'_, F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TopicToPlace").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

@@ -7,10 +7,10 @@ use quorate_protocol::messages::alter_partition_reassignments::ReassignableParti
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, Rng, TopicId};
 
-use super::active_brokers::{ActiveBrokers, BrokerCache};
 use super::{IsrRemovalCursor, IsrRemovalReason, ReplicationControlManager};
 use crate::cluster::ClusterControlManager;
 use crate::conformance::ManagerSandbox;
+use crate::partitions::active_brokers::{ActiveBrokers, BrokerCache};
 use crate::{ApiError, ItemError};
 
 fn topic(name: &str, num_partitions: i32, replication_factor: i16) -> CreatableTopic {

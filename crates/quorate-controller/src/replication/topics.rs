@@ -2,24 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use quorate_config::{MIN_INSYNC_REPLICAS, java};
+use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, deleted_topic_record};
-use quorate_metadata::{ConfigResource, Features, MetadataImage, check_topic_name};
+use quorate_metadata::shards::deleted_topic_record;
+use quorate_metadata::{ConfigResource, MetadataImage, check_topic_name};
 use quorate_placement::{PlacementSpec, ReplicaPlacer};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_types::{ErrorCode, LeaderEpoch, METADATA_TOPIC, NodeId, TopicId};
 
 use super::ReplicationControlManager;
-use super::active_brokers::ActiveBrokers;
 use super::change_builder::node_ids_from_wire;
 use super::replica_assignment::{InitialReplicaStates, check_partition_count};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
+use crate::partitions::active_brokers::ActiveBrokers;
+use crate::partitions::placement_rules::check_rules_of_new_partitions;
 use crate::records::{
     NewPartition, config_record, partition_record, remove_topic_record, topic_record,
     version_0_record,
 };
+use crate::shards::{check_single_owner_topic, take_single_owner_config};
 
 /// A new topic whose replicas are chosen, but which is not written yet.
 #[derive(Debug)]
@@ -53,7 +55,8 @@ impl TopicPlan {
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Creates a topic with its configuration and its partitions, and returns its id. `placer`
     /// chooses the replicas, unless `topic` lists them. The caller validates the configuration.
-    /// With [`SINGLE_OWNER_CONFIG`] the partitions are shards.
+    /// With [`SINGLE_OWNER_CONFIG`](quorate_metadata::shards::SINGLE_OWNER_CONFIG) the
+    /// partitions are shards.
     ///
     /// To decide on the topic after its replicas are known, use [`plan_topic`](Self::plan_topic).
     ///
@@ -94,14 +97,15 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let partitions = if is_single_owner {
             check_single_owner_topic(proposal.image(), topic)?;
             let spec = PlacementSpec { replication_factor: 1, ..self.placement_spec(topic)? };
-            self.place_new_shards(proposal, &topic.name, &configs, spec)?
+            self.shards().place_new_shards(proposal, &topic.name, &configs, spec)?
         } else if topic.assignments.is_empty() {
             let spec = self.placement_spec(topic)?;
             self.place_partitions(proposal, placer, &topic.name, &configs, spec)?
         } else {
             let listed =
                 manually_assigned_partitions(ActiveBrokers::from_proposal(proposal), topic)?;
-            self.check_rules_of_new_partitions(
+            check_rules_of_new_partitions(
+                self.controller,
                 proposal,
                 placer,
                 (&topic.name, &configs),
@@ -164,7 +168,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         } else if !proposal.image().is_being_deleted(id) {
             proposal.push_metadata(version_0_record(deleted_topic_record(id)))?;
         } else {
-            self.abandon_failing_shards(proposal, id)?;
+            self.shards().abandon_failing_shards(proposal, id)?;
         }
         Ok(())
     }
@@ -247,37 +251,6 @@ pub fn new_topic_configs(topic: &CreatableTopic) -> Result<BTreeMap<String, Stri
         configs.insert(entry.name.clone(), value.clone());
     }
     Ok(configs)
-}
-
-/// Removes [`SINGLE_OWNER_CONFIG`], and returns its value.
-fn take_single_owner_config(configs: &mut BTreeMap<String, String>) -> Result<bool, ApiError> {
-    let Some(value) = configs.remove(SINGLE_OWNER_CONFIG) else {
-        return Ok(false);
-    };
-    java::parse_boolean(&value).ok_or_else(|| {
-        let message = format!("{SINGLE_OWNER_CONFIG} must be true or false, not {value}.");
-        ApiError::new(ErrorCode::InvalidConfig, message)
-    })
-}
-
-fn check_single_owner_topic(image: &MetadataImage, topic: &CreatableTopic) -> Result<(), ApiError> {
-    if !image.features().has_tables() {
-        let message = format!("A single-owner topic needs the feature {}.", Features::TABLES);
-        return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
-    }
-    if !topic.assignments.is_empty() {
-        return Err(manual_shards_error());
-    }
-    if !matches!(topic.replication_factor, -1 | 1) {
-        let message = "A single-owner topic has the replication factor 1.";
-        return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
-    }
-    Ok(())
-}
-
-pub(super) fn manual_shards_error() -> ApiError {
-    let message = "The placer chooses the workers of new shards; move them afterwards.";
-    ApiError::new(ErrorCode::InvalidReplicaAssignment, message)
 }
 
 fn manually_assigned_partitions(

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 
-use quorate_controller::replication::{ReportedLoads, describe_broker};
+use quorate_controller::replication::describe_broker;
+use quorate_controller::shards::ReportedLoads;
 use quorate_metadata::balancing::{BalancerSettings, BrokerMark};
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_controller::replication::ReportedLoads;
+use quorate_controller::shards::ReportedLoads;
 use quorate_types::MonoTime;
 
 /// The reports of two workers differ in age by up to a measurement and a heartbeat.

@@ -1,14 +1,19 @@
-//! The managers of `quorate-controller` use each other in one direction only: cluster uses replication and
-//! heartbeat, which use no other.
+//! The managers of `quorate-controller` use each other in one direction only: cluster uses all
+//! others, replication uses shards, and shards reads the sessions of heartbeat.
 
 use crate::sources::{code_lines, contains_identifier, is_test_file};
 use crate::tree;
 
 /// For each directory, the identifiers that it must not contain. Besides the modules, these are the names
 /// through which `ManagerState` and the root of the crate would lead to them.
-const FORBIDDEN_IDENTIFIERS: [(&str, &[&str]); 2] = [
-    ("heartbeat", &["cluster", "replication", "context", "ControllerContext", "ManagerState"]),
+const FORBIDDEN_IDENTIFIERS: [(&str, &[&str]); 4] = [
+    (
+        "heartbeat",
+        &["cluster", "replication", "shards", "context", "ControllerContext", "ManagerState"],
+    ),
     ("replication", &["cluster", "heartbeat", "sessions"]),
+    ("shards", &["cluster", "ReplicationControlManager"]),
+    ("partitions", &["cluster", "heartbeat", "replication", "shards"]),
 ];
 
 /// The lines of a file that contain a forbidden identifier, each with that identifier.

@@ -24,9 +24,8 @@ use quorate_types::NodeId;
 use super::candidates::{Candidate, ChosenOwner, OwnerCandidates, WorkerRank};
 use super::placement::current_candidates;
 use super::worker_history::TRIAL_WAIT;
-use super::{ShardEvent, push_shard_event};
+use super::{ShardControlManager, ShardEvent, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
-use crate::replication::ReplicationControlManager;
 
 /// The shards that are copied out of the image at a time.
 const SHARDS_PER_CHUNK: usize = 256;
@@ -49,7 +48,7 @@ enum Decision {
     Stay,
 }
 
-impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+impl<C: ControllerContext> ShardControlManager<'_, C> {
     /// Starts the next moves of a worker, if it leaves or is marked. Each of its heartbeats calls this, and its reports make room.
     pub(crate) fn drain_worker(
         &self,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::shards::{ShardPhase, recovery_lease_wait_record};
 use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_types::{NodeId, TopicId};
 
@@ -11,11 +11,12 @@ use super::ejection::review_workers;
 use super::failures::Assignment;
 use super::placement::current_candidates;
 use super::quarantine::revoke_death;
-use super::{ShardEvent, count_active_workers, is_single_owner, push_shard_event};
+use super::{
+    ShardControlManager, ShardEvent, count_active_workers, is_single_owner, push_shard_event,
+};
 use crate::context::{ControllerContext, ManagerProposal};
-use crate::records::remove_topic_record;
-use crate::replication::ReplicationControlManager;
-use crate::replication::leader_and_isr::for_each_selected;
+use crate::partitions::for_each_selected;
+use crate::records::{remove_topic_record, version_0_record};
 
 /// The intervals of the task while suspects wait for turns that take only an `open`, while there are workers, and otherwise.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
@@ -39,7 +40,7 @@ struct DeletionCursor {
     is_done: bool,
 }
 
-impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+impl<C: ControllerContext> ShardControlManager<'_, C> {
     /// Reviews the ejections, gives unowned shards to workers, and completes the deletion of topics. It is the end of a
     /// periodic task, whose progress it uses. Returns the delay of the next run.
     pub(crate) fn maintain_shards(
@@ -124,6 +125,33 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             Ok(())
         })
     }
+}
+
+/// Notes which workers get no shards now.
+pub(crate) fn find_overdue_workers<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
+    let sessions = &proposal.managers().sessions;
+    let now = proposal.now();
+    let workers = proposal.image().brokers().filter(|broker| broker.worker.is_some());
+    let overdue =
+        workers.map(|worker| worker.id).filter(|id| sessions.is_overdue(*id, now)).collect();
+    proposal.managers_mut().shards.overdue_workers = overdue;
+}
+
+/// The lost records may have given a shard to a worker that this log does not know. That worker is not waited for by a
+/// session, so all shards wait for the length of one.
+pub(crate) fn end_recovery_lease_wait<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+) -> Result<(), EarlyReturn> {
+    let Some(wait) = proposal.image().recovery_lease_wait() else {
+        return Ok(());
+    };
+
+    let managers = proposal.managers();
+    let wait = wait.max(managers.sessions.config().timeout);
+    if proposal.now().since(managers.shards.active_since) <= wait {
+        return Ok(());
+    }
+    proposal.push_metadata(version_0_record(recovery_lease_wait_record(None)))
 }
 
 fn forget_outdated_state<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {

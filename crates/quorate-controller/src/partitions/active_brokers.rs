@@ -12,7 +12,7 @@ use crate::context::{ControllerContext, ManagerProposal};
 /// The brokers that are active: registered, unfenced, not shutting down and not leaving
 /// the ISRs.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ActiveBrokers<'a> {
+pub(crate) struct ActiveBrokers<'a> {
     pub image: &'a MetadataImage,
     pub isr_removals: &'a IsrRemovals,
     cache: Option<&'a BrokerCache>,
@@ -22,7 +22,7 @@ pub(super) struct ActiveBrokers<'a> {
 ///
 /// A step elects thousands of leaders among the same brokers, and to look one up is a tenth of the work for a partition.
 #[derive(Debug, Default)]
-pub(super) struct BrokerCache {
+pub(crate) struct BrokerCache {
     /// Whether the directory that was checked last on each broker is online.
     directories: [Cell<Option<(NodeId, DirectoryId, bool)>>; 32],
     /// Whether each broker has a mark.
@@ -95,7 +95,7 @@ impl<'a> ActiveBrokers<'a> {
 }
 
 /// The directory that is recorded for a new replica on `node`, before the broker assigns one.
-pub(super) fn default_directory(image: &MetadataImage, node: NodeId) -> DirectoryId {
+pub(crate) fn default_directory(image: &MetadataImage, node: NodeId) -> DirectoryId {
     if !image.features().metadata_version().has_directories() {
         return DirectoryId::MIGRATING;
     }

@@ -1,7 +1,12 @@
-//! Single-owner topics: any active worker can own a shard, and it has one owner at a time.
+//! The shard manager decides which worker owns each shard of a single-owner topic. Any active worker
+//! can own a shard, and a shard has one owner at a time.
+//!
+//! Shards have no requests of their own. The [cluster manager](crate::cluster) passes the heartbeats
+//! of workers on to this manager, and the [replication manager](crate::replication) the requests
+//! that name a single-owner topic.
 //!
 //! The partition record only stores their [phases](ShardPhase). Kafka's rules for replicas would complete a move before
-//! the owner has closed the shard, so `PartitionChangeBuilder` never sees these topics; [`phases`] decides.
+//! the owner has closed the shard, so `PartitionChangeBuilder` never sees these topics; `phases` decides.
 //!
 //! A planned move has these steps. Workers never talk to each other.
 //!
@@ -11,10 +16,10 @@
 //!
 //! | Module | decides |
 //! |---|---|
-//! | [`candidates`] | who may own a shard |
-//! | [`worker_history`], [`ejection`] | which workers are new or bad |
-//! | [`failures`], [`quarantine`] | what follows when a shard fails, or kills its worker |
-//! | [`drain`] | how a worker gives up its shards |
+//! | `candidates` | who may own a shard |
+//! | `worker_history`, `ejection` | which workers are new or bad |
+//! | `failures`, `quarantine` | what follows when a shard fails, or kills its worker |
+//! | `drain` | how a worker gives up its shards |
 //!
 //! # Rules
 //!
@@ -37,6 +42,7 @@ mod phases;
 mod placement;
 mod quarantine;
 mod reports;
+mod topics;
 mod worker_history;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,10 +59,25 @@ pub(crate) use self::ejection::has_forfeited_session;
 use self::ejection::{SessionLosses, WorkerLocation};
 use self::failures::Attempts;
 pub use self::loads::ReportedLoads;
+pub(crate) use self::maintenance::{end_recovery_lease_wait, find_overdue_workers};
 use self::phases::{ShardEvent, next_phase};
+pub(crate) use self::topics::{
+    check_single_owner_topic, manual_shards_error, take_single_owner_config,
+};
 use self::worker_history::{FIRST_WRITE_TIME, WorkerHistory};
-use super::leader_and_isr::push_partition_change;
 use crate::context::{ControllerContext, ManagerProposal};
+use crate::partitions::push_partition_change;
+
+/// The shard manager of the controller `C`. It has no state of its own.
+pub(crate) struct ShardControlManager<'a, C> {
+    controller: &'a C,
+}
+
+impl<'a, C: ControllerContext> ShardControlManager<'a, C> {
+    pub(crate) fn new(controller: &'a C) -> ShardControlManager<'a, C> {
+        ShardControlManager { controller }
+    }
+}
 
 /// What the active controller knows about shards and workers beyond the log. Its loss only makes a retry come sooner, and an
 /// ejection or a removal later.
@@ -153,7 +174,7 @@ fn count_active_workers(image: &MetadataImage) -> usize {
 }
 
 /// Whether the topic exists, and its partitions are shards.
-pub(super) fn is_single_owner(image: &MetadataImage, topic: TopicId) -> bool {
+pub(crate) fn is_single_owner(image: &MetadataImage, topic: TopicId) -> bool {
     image.topics().by_id(topic).is_some_and(|topic| topic.is_single_owner())
 }
 

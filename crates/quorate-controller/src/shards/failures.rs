@@ -19,11 +19,10 @@ use quorate_types::{MonoTime, NodeId};
 use super::candidates::{NoOwner, OwnerCandidates};
 use super::ejection::{blame_worker, fail_trial};
 use super::worker_history::FAILURES_MAX;
-use super::{ShardEvent, push_shard_event};
+use super::{ShardControlManager, ShardEvent, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
+use crate::partitions::active_brokers::ActiveBrokers;
 use crate::records::version_0_record;
-use crate::replication::ReplicationControlManager;
-use crate::replication::active_brokers::ActiveBrokers;
 
 /// The pause after the second failure. It doubles with each further one.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -105,7 +104,7 @@ pub(super) enum Assignment {
     Waits,
 }
 
-impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+impl<C: ControllerContext> ShardControlManager<'_, C> {
     /// Gives an unowned shard to a worker, unless its failures forbid that now.
     pub(super) fn assign_shard(
         &self,

@@ -19,10 +19,9 @@ use quorate_types::{MonoTime, NodeId};
 use super::candidates::{Candidate, OwnerCandidates};
 use super::placement::current_candidates;
 use super::worker_history::RecentFailures;
-use super::{ShardEvent, push_shard_event};
+use super::{ShardControlManager, ShardEvent, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::version_0_record;
-use crate::replication::ReplicationControlManager;
 
 /// The pause before the first trial of an ejected worker, and before each further one. A trial can cost its shard a whole
 /// timeout of `open`.
@@ -251,7 +250,7 @@ fn serves(image: &MetadataImage, worker: NodeId, id: PartitionId) -> bool {
     shard.is_some_and(|shard| ShardPhase::of(&shard).serving_owner() == Some(worker))
 }
 
-impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+impl<C: ControllerContext> ShardControlManager<'_, C> {
     /// Moves one shard to each ejected worker whose trial is due. A paused balancer pauses the trials too.
     pub(super) fn start_trials(&self, proposal: &mut Proposal<'_, C>) -> Result<(), EarlyReturn> {
         let image = proposal.image().clone();

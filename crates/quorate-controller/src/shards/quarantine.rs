@@ -26,13 +26,13 @@ use quorate_metadata::shards::{EjectionCause, ShardFailure, ShardPhase};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::{MonoTime, NodeId, WallTime};
 
+use super::ShardControlManager;
 use super::ShardLeaderState;
 use super::candidates::{Candidate, NoOwner, OwnerCandidates};
 use super::ejection::{WorkerLocation, review_workers};
 use super::failures::{current_failure, next_failure, push_bounded, push_failure};
 use super::worker_history::{SETTLE_TIME, WorkerHistory};
 use crate::context::{ControllerContext, ManagerProposal};
-use crate::replication::ReplicationControlManager;
 
 const FIRST_QUARANTINE: Duration = Duration::from_secs(600);
 
@@ -289,7 +289,7 @@ pub(super) fn has_deaths(image: &MetadataImage, id: PartitionId) -> bool {
     image.shard_failure(id).is_some_and(|failure| failure.death_count > 0)
 }
 
-impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+impl<C: ControllerContext> ShardControlManager<'_, C> {
     /// Ends the quarantine of a shard if its time is over, and the shard that was released last is judged. Returns whether it did.
     pub(super) fn end_quarantine_if_due(
         &self,

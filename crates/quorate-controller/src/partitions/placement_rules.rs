@@ -9,12 +9,12 @@ use std::sync::Arc;
 use quorate_engine::Proposal;
 use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::{MetadataImage, PartitionId};
-use quorate_placement::{ReplicaPlacer, RuleViolations, TopicDescriber, UsableBroker};
+use quorate_placement::{
+    PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber, UsableBroker,
+};
 use quorate_types::{ErrorCode, NodeId};
 
-use super::ReplicationControlManager;
-use super::change_builder::node_ids_from_wire;
-use super::replica_assignment::TopicToPlace;
+use super::topic_to_place::TopicToPlace;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
 use crate::records::NewPartition;
@@ -39,55 +39,68 @@ pub fn describe_broker(image: &MetadataImage, id: NodeId) -> (UsableBroker, Opti
     (broker, settings.mark)
 }
 
-impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Checks the replicas that a request lists for the new partitions from `start` on.
-    pub(super) fn check_rules_of_new_partitions(
-        &self,
-        proposal: &Proposal<'_, C>,
-        placer: &dyn ReplicaPlacer,
-        (topic, new_configs): (&str, &BTreeMap<String, String>),
-        start: i32,
-        partitions: &[NewPartition],
-    ) -> Result<(), ApiError> {
-        let described = TopicToPlace::new(self.controller, proposal.state(), topic, new_configs);
-        let Some(mut rules) = Rules::new(proposal.image(), placer, &described) else {
-            return Ok(());
-        };
+/// Checks what a placer has returned. It may be a user's code, and its mistakes would stay in the log.
+pub(crate) fn check_placer_result(
+    topic: &str,
+    spec: PlacementSpec,
+    offered: &[UsableBroker],
+    placed: &[Vec<NodeId>],
+) -> Result<(), ApiError> {
+    spec.check_placement(offered, placed).map_err(|error| {
+        let message = format!(
+            "The replica placer returned an invalid assignment for topic '{topic}': {error}."
+        );
+        ApiError::new(ErrorCode::UnknownServerError, message)
+    })
+}
 
-        for (index, partition) in (start..).zip(partitions) {
-            let violations = rules.check(&node_ids_from_wire(&partition.replicas));
-            if violations.count > 0 {
-                let message = format!(
-                    "The manual partition assignment for partition {index} violates a placement rule: {}",
-                    violations.reason
-                );
-                return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
-            }
-        }
-        Ok(())
-    }
+/// Checks the replicas that a request lists for the new partitions from `start` on.
+pub(crate) fn check_rules_of_new_partitions<C: ControllerContext>(
+    controller: &C,
+    proposal: &Proposal<'_, C>,
+    placer: &dyn ReplicaPlacer,
+    (topic, new_configs): (&str, &BTreeMap<String, String>),
+    start: i32,
+    partitions: &[NewPartition],
+) -> Result<(), ApiError> {
+    let described = TopicToPlace::new(controller, proposal.state(), topic, new_configs);
+    let Some(mut rules) = Rules::new(proposal.image(), placer, &described) else {
+        return Ok(());
+    };
 
-    /// Checks a move of a partition or a shard from `current` to `target`.
-    pub(super) fn check_rules_of_move(
-        &self,
-        proposal: &Proposal<'_, C>,
-        id: PartitionId,
-        current: &[NodeId],
-        target: &[NodeId],
-    ) -> Result<(), ApiError> {
-        let described = TopicToPlace::existing(self.controller, proposal.state(), id.topic);
-        let Some(mut rules) = Rules::new(proposal.image(), self.controller.placer(), &described)
-        else {
-            return Ok(());
-        };
-
-        let after = rules.check(target);
-        if after.count > 0 && after.count > rules.check(current).count {
-            let message = format!("The move violates a placement rule: {}", after.reason);
+    for (index, partition) in (start..).zip(partitions) {
+        let violations =
+            rules.check(&Vec::from_iter(partition.replicas.iter().copied().map(NodeId)));
+        if violations.count > 0 {
+            let message = format!(
+                "The manual partition assignment for partition {index} violates a placement rule: {}",
+                violations.reason
+            );
             return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
         }
-        Ok(())
     }
+    Ok(())
+}
+
+/// Checks a move of a partition or a shard from `current` to `target`.
+pub(crate) fn check_rules_of_move<C: ControllerContext>(
+    controller: &C,
+    proposal: &Proposal<'_, C>,
+    id: PartitionId,
+    current: &[NodeId],
+    target: &[NodeId],
+) -> Result<(), ApiError> {
+    let described = TopicToPlace::existing(controller, proposal.state(), id.topic);
+    let Some(mut rules) = Rules::new(proposal.image(), controller.placer(), &described) else {
+        return Ok(());
+    };
+
+    let after = rules.check(target);
+    if after.count > 0 && after.count > rules.check(current).count {
+        let message = format!("The move violates a placement rule: {}", after.reason);
+        return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+    }
+    Ok(())
 }
 
 /// The rules of a placer for one topic. Each broker is looked up only once.

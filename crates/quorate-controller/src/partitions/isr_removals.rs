@@ -28,7 +28,7 @@ struct BrokerIsrRemoval {
 /// A position in the partitions of a broker that leaves the ISRs. It becomes invalid if the removal
 /// is cancelled, because the broker may become leader again. The default is the start.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct IsrRemovalPosition {
+pub(crate) struct IsrRemovalPosition {
     removal_number: u64,
     position: SelectionPosition,
 }
@@ -40,7 +40,7 @@ impl IsrRemovals {
     }
 
     /// Starts a removal that nothing cancels.
-    pub(super) fn start_permanent_isr_removal(&mut self, broker: NodeId) {
+    pub(crate) fn start_permanent_isr_removal(&mut self, broker: NodeId) {
         self.insert_isr_removal(broker, false);
     }
 
@@ -56,12 +56,12 @@ impl IsrRemovals {
     }
 
     /// Records that a directory of the broker has failed.
-    pub(super) fn add_failed_directory(&mut self, broker: NodeId, directory: DirectoryId) {
+    pub(crate) fn add_failed_directory(&mut self, broker: NodeId, directory: DirectoryId) {
         self.failed_directories.insert(directory, broker);
     }
 
     /// Whether the directory has failed, so that its replicas leave the ISRs.
-    pub(super) fn has_failed_directory(&self, directory: DirectoryId) -> bool {
+    pub(crate) fn has_failed_directory(&self, directory: DirectoryId) -> bool {
         self.failed_directories.contains_key(&directory)
     }
 
@@ -92,7 +92,7 @@ impl IsrRemovals {
     }
 
     /// Where the removal of the broker continues.
-    pub(super) fn resume_position(
+    pub(crate) fn resume_position(
         &self,
         broker: NodeId,
         position: IsrRemovalPosition,
@@ -106,7 +106,7 @@ impl IsrRemovals {
     }
 
     /// The position `next` in the broker's current removal.
-    pub(super) fn position_in_current_removal(
+    pub(crate) fn position_in_current_removal(
         &self,
         broker: NodeId,
         next: SelectionPosition,

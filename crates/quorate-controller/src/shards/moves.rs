@@ -2,24 +2,24 @@
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::shards::ShardPhase;
-use quorate_metadata::{PartitionId, Selection, SelectionPosition};
+use quorate_metadata::{Partition, PartitionId, Selection, SelectionPosition};
 use quorate_protocol::records::PartitionChangeRecord;
-use quorate_types::{ErrorCode, NodeId, TopicId};
+use quorate_types::{ErrorCode, NodeId, TopicId, catch_panic};
 
 use super::failures::{Attempts, keeps_failing, push_failure};
 use super::placement::current_candidates;
 use super::quarantine::{record_death, record_session_loss};
-use super::{ShardEvent, push_shard_event, shard_event_record};
+use super::{ShardControlManager, ShardEvent, push_shard_event, shard_event_record};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
-use crate::replication::ReplicationControlManager;
-use crate::replication::active_brokers::ActiveBrokers;
-use crate::replication::leader_and_isr::for_each_selected;
+use crate::partitions::active_brokers::ActiveBrokers;
+use crate::partitions::for_each_selected;
+use crate::partitions::placement_rules::check_rules_of_move;
 
-impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+impl<C: ControllerContext> ShardControlManager<'_, C> {
     /// The record that moves a shard to the one worker in `replicas`, or cancels its move if there are none. `None` if
     /// the shard is there or on its way, so that a request can be retried.
-    pub(in crate::replication) fn shard_move_record(
+    pub(crate) fn shard_move_record(
         &self,
         proposal: &Proposal<'_, C>,
         id: PartitionId,
@@ -42,7 +42,13 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             Some([target]) => {
                 let target = NodeId(*target);
                 let event = move_event(ActiveBrokers::from_proposal(proposal), phase, target)?;
-                self.check_rules_of_move(proposal, id, phase.owner().as_slice(), &[target])?;
+                check_rules_of_move(
+                    self.controller,
+                    proposal,
+                    id,
+                    phase.owner().as_slice(),
+                    &[target],
+                )?;
                 event
             }
             Some(_) => {
@@ -53,9 +59,31 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(shard_event_record(image, id, phase, event))
     }
 
+    /// The record that starts a move of a balancer, if the shard and the target are fit for it.
+    pub(crate) fn balancer_move_record(
+        &self,
+        proposal: &Proposal<'_, C>,
+        id: PartitionId,
+        shard: &Partition,
+        target: NodeId,
+    ) -> Option<PartitionChangeRecord> {
+        // A shard that may have killed workers stays until it has settled.
+        let image = proposal.image();
+        if !proposal.managers().accepts_shard_moves(image, target, proposal.now())
+            || image.shard_failure(id).is_some()
+        {
+            return None;
+        }
+
+        let phase = ShardPhase::of(shard);
+        let checked =
+            catch_panic(|| self.shard_move_record(proposal, id, phase, Some(&[target.0])));
+        checked.ok()?.ok()?
+    }
+
     /// Ends the quarantine or the backoff of an unowned shard. It gets a worker now, unless it is a suspect that has to wait
     /// for its turn.
-    pub(in crate::replication) fn retry_shard(
+    pub(crate) fn retry_shard(
         &self,
         proposal: &mut Proposal<'_, C>,
         id: PartitionId,
@@ -83,7 +111,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 
     /// Gives up on the shards of a deleted topic that keep failing, as many as fit into the batch. Their data stays.
-    pub(in crate::replication) fn abandon_failing_shards(
+    pub(crate) fn abandon_failing_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
         topic: TopicId,
@@ -107,7 +135,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
     /// Takes as many shards as this step allows from a worker that has no lease. Returns the position for the next
     /// step, if there are more.
-    pub(in crate::replication) fn take_shards(
+    pub(crate) fn take_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
         worker: NodeId,

@@ -12,12 +12,11 @@ use super::failures::{
 };
 use super::placement::current_candidates;
 use super::worker_history::{SETTLE_TIME, STALL_TIME};
-use super::{ShardEvent, is_single_owner, push_shard_event};
+use super::{ShardControlManager, ShardEvent, is_single_owner, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
-use crate::replication::ReplicationControlManager;
-use crate::replication::active_brokers::ActiveBrokers;
+use crate::partitions::active_brokers::ActiveBrokers;
 
-impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+impl<C: ControllerContext> ShardControlManager<'_, C> {
     /// Applies the reports of a worker. One that is outdated, or about a shard of another worker, changes nothing.
     pub(crate) fn apply_shard_reports(
         &self,

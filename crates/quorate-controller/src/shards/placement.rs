@@ -7,14 +7,15 @@ use quorate_metadata::PartitionId;
 use quorate_placement::PlacementSpec;
 use quorate_types::{ErrorCode, Rng};
 
+use super::ShardControlManager;
 use super::candidates::{
     ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace, WorkerRank, placer_refusal,
 };
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
+use crate::partitions::placement_rules::check_placer_result;
+use crate::partitions::topic_to_place::TopicToPlace;
 use crate::records::NewPartition;
-use crate::replication::ReplicationControlManager;
-use crate::replication::replica_assignment::{TopicToPlace, check_placer_result};
 
 /// A choice among this many workers takes about as long as a record.
 const WORKERS_PER_BUDGET_UNIT: usize = 8;
@@ -39,9 +40,9 @@ pub(super) fn current_candidates<C: ControllerContext>(
     candidates
 }
 
-impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+impl<C: ControllerContext> ShardControlManager<'_, C> {
     /// Places the new shards of a topic. They are unowned if no worker is available.
-    pub(in crate::replication) fn place_new_shards(
+    pub(crate) fn place_new_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
         topic: &str,

@@ -19,7 +19,7 @@ use quorate_metadata::shards::EjectionCause;
 use quorate_placement::{PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker};
 use quorate_types::{NodeId, Rng, catch_panic};
 
-use crate::replication::placement_rules::describe_broker;
+use crate::partitions::placement_rules::describe_broker;
 
 /// A reason names this many of the excluded workers.
 const NAMED_WORKERS_MAX: usize = 3;
