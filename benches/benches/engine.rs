@@ -4,11 +4,11 @@
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use quorate_benches::group;
 use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority};
-use quorate_kafka::features::supported_features;
 use quorate_kafka::{
     Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController,
     RequestContext,
 };
+use quorate_metadata::Features;
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
@@ -122,7 +122,7 @@ impl ActiveController {
 }
 
 fn registration(id: i32) -> BrokerRegistrationRequest {
-    let features = supported_features().into_iter();
+    let features = Features::supported().into_iter();
     BrokerRegistrationRequest {
         broker_id: id,
         cluster_id: CLUSTER_ID.into(),

@@ -2,11 +2,13 @@
 
 use quorate_config::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, java};
 use quorate_engine::{CommandHandler, EarlyReturn, Proposal};
-use quorate_metadata::MetadataImage;
+use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_placement::{LabelPlacer, ReplicaPlacer};
+use quorate_protocol::messages::ApiKey;
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{BrokerEpoch, NodeId};
+use quorate_types::{BrokerEpoch, ErrorCode, NodeId};
 
+use crate::error::ApiError;
 use crate::manager_state::ManagerState;
 
 /// A controller that contains the managers. Its state contains a [`MetadataImage`], its records
@@ -103,10 +105,24 @@ impl TopicRules {
     }
 }
 
-/// Whether the broker is registered with that epoch. Check it before you act on a broker's request,
-/// which may come from a process that has been replaced.
-pub fn has_broker_epoch(image: &MetadataImage, id: NodeId, epoch: BrokerEpoch) -> bool {
-    image.broker(id).is_some_and(|broker| broker.epoch == epoch)
+/// Returns the broker's registration, if the registration has this epoch. Call this function before
+/// you act on a broker's request, which may come from a process that has been replaced.
+///
+/// # Errors
+/// `STALE_BROKER_EPOCH` if the broker is not registered, or is registered with another epoch.
+pub fn check_broker_epoch(
+    image: &MetadataImage,
+    id: NodeId,
+    epoch: BrokerEpoch,
+) -> Result<&BrokerRegistration, ApiError> {
+    let message = match image.broker(id) {
+        Some(broker) if broker.epoch == epoch => return Ok(broker),
+        Some(broker) => {
+            format!("broker {id} is registered with epoch {}, not {epoch}", broker.epoch)
+        }
+        None => format!("broker {id} is not registered"),
+    };
+    Err(ApiError::new(ErrorCode::StaleBrokerEpoch, message))
 }
 
 /// The parts of a proposal that the managers use.
@@ -120,6 +136,9 @@ pub(crate) trait ManagerProposal {
     fn managers(&self) -> &ManagerState;
 
     fn managers_mut(&mut self) -> &mut ManagerState;
+
+    /// Records why a request of `node` is rejected, and returns the error code for the response.
+    fn reject(&mut self, api: ApiKey, node: NodeId, error: ApiError) -> ErrorCode;
 }
 
 impl<C: ControllerContext> ManagerProposal for Proposal<'_, C> {
@@ -138,5 +157,10 @@ impl<C: ControllerContext> ManagerProposal for Proposal<'_, C> {
 
     fn managers_mut(&mut self) -> &mut ManagerState {
         C::manager_state_mut(self.soft_state_mut())
+    }
+
+    fn reject(&mut self, api: ApiKey, node: NodeId, error: ApiError) -> ErrorCode {
+        let now = self.now();
+        self.managers_mut().rejections.record(now, api, node, error)
     }
 }

@@ -1,7 +1,7 @@
 //! Errors of single items of a request.
 
 use quorate_engine::EarlyReturn;
-use quorate_metadata::TableError;
+use quorate_metadata::{PartitionId, TableError};
 use quorate_types::ErrorCode;
 
 /// The maximum length of a message. Messages can contain long names from the request, but strings
@@ -33,6 +33,12 @@ impl ApiError {
     /// An error with Kafka's default message for the code. In contrast, `ApiError::from(code)` has no message.
     pub fn with_default_message(code: ErrorCode) -> ApiError {
         ApiError::new(code, code.message())
+    }
+
+    /// The same error, with a message that begins with the partition that the error is about.
+    pub(crate) fn for_partition(self, id: PartitionId) -> ApiError {
+        let reason = self.message.as_deref().unwrap_or(self.code.message());
+        ApiError::new(self.code, format!("partition {id}: {reason}"))
     }
 }
 

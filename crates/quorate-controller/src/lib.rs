@@ -77,9 +77,11 @@ pub mod heartbeat;
 mod manager_state;
 mod partitions;
 pub mod records;
+mod rejection_log;
 pub mod replication;
 pub mod shards;
 
-pub use context::{ControllerContext, TopicRules, has_broker_epoch};
+pub use context::{ControllerContext, TopicRules, check_broker_epoch};
 pub use error::{ApiError, ItemError, error_code_and_message};
 pub use manager_state::ManagerState;
+pub use rejection_log::RejectionLog;

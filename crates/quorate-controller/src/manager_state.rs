@@ -8,6 +8,7 @@ use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
 use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
+use crate::rejection_log::RejectionLog;
 use crate::replication::IsrRemovals;
 use crate::shards::{ReportedLoads, ShardLeaderState, WorkerRank};
 
@@ -19,6 +20,8 @@ pub struct ManagerState {
     pub sessions: BrokerHeartbeatManager,
     /// The brokers and directories that are being taken out of service.
     pub isr_removals: IsrRemovals,
+    /// The reasons why requests of nodes were rejected.
+    pub rejections: RejectionLog,
     /// The loads of shards.
     pub loads: ReportedLoads,
     pub(crate) shards: ShardLeaderState,
@@ -30,6 +33,7 @@ impl ManagerState {
         ManagerState {
             sessions: BrokerHeartbeatManager::from_image(image, config, now),
             isr_removals: IsrRemovals::default(),
+            rejections: RejectionLog::default(),
             loads: ReportedLoads::default(),
             shards: ShardLeaderState::new(image, now),
         }
@@ -115,7 +119,7 @@ impl ManagerState {
         let id = NodeId(request.broker_id);
         let epoch = BrokerEpoch(request.broker_epoch);
         let applied = Offset::from_wire(request.current_metadata_offset);
-        if crate::has_broker_epoch(image, id, epoch)
+        if crate::check_broker_epoch(image, id, epoch).is_ok()
             && self.sessions.has_applied_last_renewal(id, applied)
         {
             self.sessions.record_heartbeat(id, epoch, received_at, applied);

@@ -85,7 +85,7 @@ impl ControllerConfig {
         ControllerConfig {
             node_id,
             cluster_id: cluster_id.into(),
-            supported_features: features::supported_features(),
+            supported_features: Features::supported(),
             bootstrap_records: features::bootstrap_records(MetadataVersion::DEFAULT),
             num_partitions: 1,
             default_replication_factor: 1,

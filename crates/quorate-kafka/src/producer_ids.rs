@@ -1,15 +1,16 @@
 //! AllocateProducerIds: blocks of ids for idempotent producers.
 
-use quorate_controller::has_broker_epoch;
 use quorate_controller::records::version_0_record;
+use quorate_controller::{ApiError, ControllerContext, check_broker_epoch};
 use quorate_engine::EarlyReturn;
+use quorate_protocol::messages::ApiKey;
 use quorate_protocol::messages::allocate_producer_ids::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse,
 };
 use quorate_protocol::records::ProducerIdsRecord;
 use quorate_types::{BrokerEpoch, ErrorCode, NodeId};
 
-use crate::controller::Proposal;
+use crate::controller::{KafkaController, Proposal};
 
 /// The number of ids in a block.
 const PRODUCER_ID_BLOCK_SIZE: i32 = 1000;
@@ -19,12 +20,10 @@ pub(crate) fn allocate_producer_ids(
     proposal: &mut Proposal<'_>,
     request: &AllocateProducerIdsRequest,
 ) -> Result<AllocateProducerIdsResponse, EarlyReturn> {
-    let reject = |error_code| Ok(AllocateProducerIdsResponse { error_code, ..Default::default() });
-
     let id = NodeId(request.broker_id);
     let epoch = BrokerEpoch(request.broker_epoch);
-    if !has_broker_epoch(proposal.state(), id, epoch) {
-        return reject(ErrorCode::StaleBrokerEpoch);
+    if let Err(error) = check_broker_epoch(proposal.state(), id, epoch) {
+        return Ok(reject(proposal, id, error));
     }
 
     // The end of the block is in the log before the broker learns of it, so no other controller
@@ -32,7 +31,8 @@ pub(crate) fn allocate_producer_ids(
     let producer_id_start = proposal.state().producer_ids().next.unwrap_or(0);
     let Some(next_producer_id) = producer_id_start.checked_add(i64::from(PRODUCER_ID_BLOCK_SIZE))
     else {
-        return reject(ErrorCode::UnknownServerError);
+        let error = ApiError::new(ErrorCode::UnknownServerError, "all producer ids are used up");
+        return Ok(reject(proposal, id, error));
     };
 
     proposal.push(version_0_record(ProducerIdsRecord {
@@ -46,4 +46,11 @@ pub(crate) fn allocate_producer_ids(
         producer_id_len: PRODUCER_ID_BLOCK_SIZE,
         ..Default::default()
     })
+}
+
+fn reject(proposal: &mut Proposal<'_>, id: NodeId, error: ApiError) -> AllocateProducerIdsResponse {
+    let now = proposal.now();
+    let rejections = &mut KafkaController::manager_state_mut(proposal.soft_state_mut()).rejections;
+    let error_code = rejections.record(now, ApiKey::AllocateProducerIds, id, error);
+    AllocateProducerIdsResponse { error_code, ..Default::default() }
 }

@@ -64,6 +64,7 @@ impl<P> Raft<P> {
     /// Handles a fetch. The response is sent at once, or waits for new records.
     pub(crate) fn on_fetch(&mut self, from: RequestId, fetch: FetchRequest) {
         if !has_valid_numbers(&fetch) {
+            explain!(self, "refused a fetch whose offset, epoch or wait is impossible: {fetch:?}");
             return self.respond_with_error(
                 from,
                 &Request::Fetch(fetch),
@@ -143,6 +144,7 @@ impl<P> Raft<P> {
         // A second process with the id of this node must not acknowledge in its name. The error is
         // not INVALID_REQUEST, because a Kafka node that gets it ends its process.
         if replica.is_some_and(|replica| replica.id == self.config.local.id) {
+            explain!(self, "refused a fetch: another process has the id of this node");
             return Err(ErrorCode::UnknownServerError);
         }
         Ok(())

@@ -312,6 +312,7 @@ impl<P> Raft<P> {
 
         match body {
             Request::Vote(ref vote) if self.is_vote_for_other_process(vote) => {
+                explain!(self, "refused a vote request: it is for another process with this id");
                 self.respond_with_error(from, &body, ErrorCode::InvalidVoterKey);
             }
             Request::Vote(vote) => self.on_vote(from, &vote),

@@ -26,6 +26,7 @@ impl<P> Raft<P> {
         let (size, position) = match self.check_fetch_snapshot(fetch) {
             Ok(size_and_position) => size_and_position,
             Err(error) => {
+                explain!(self, "refused byte {} of snapshot {}: {error}", fetch.position, fetch.id);
                 return self.respond_with_error(
                     from,
                     &Request::FetchSnapshot(fetch.clone()),

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_raft::{ElectionState, rpc};
-use quorate_types::{Epoch, OffsetAndEpoch};
+use quorate_types::{Epoch, Offset, OffsetAndEpoch};
 use tracing::Level;
 
 use crate::test_node::{TestNode, config, disk_with_log};
@@ -153,6 +153,24 @@ fn a_refused_voter_update_is_logged_with_the_reason_that_its_response_lacks() {
          listener node=1 epoch=2"
     );
     assert_eq!(lines.last(), Some(&expected));
+}
+
+#[test]
+fn a_fetch_with_the_id_of_the_leader_is_logged_with_the_reason_that_its_response_lacks() {
+    let lines = log_lines(Level::DEBUG, |node| {
+        node.become_leader();
+        node.send_request(rpc::Request::Fetch(rpc::FetchRequest {
+            replica: Some(node::replica_key(1)),
+            epoch: Epoch(2),
+            offset: Offset(10),
+            last_epoch: Epoch(1),
+            max_wait_ms: 0,
+            high_watermark: Offset::ZERO,
+        }));
+    });
+
+    let expected = "refused a fetch: another process has the id of this node node=1 epoch=2";
+    assert_eq!(lines.last().unwrap(), expected);
 }
 
 #[test]

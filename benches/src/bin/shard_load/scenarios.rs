@@ -328,7 +328,7 @@ async fn drain_large_worker(setup: Setup) -> Outcome {
 
 /// Registers a worker that stays fenced, and returns its heartbeat. That takes the same path as those of the others.
 async fn register_probe(cluster: &Cluster) -> anyhow::Result<BrokerHeartbeatRequest> {
-    let mut features = quorate_kafka::features::supported_features();
+    let mut features = Features::supported();
     features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
 
     let mut request = BrokerRegistrationRequest {

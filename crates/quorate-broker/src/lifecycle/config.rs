@@ -8,7 +8,7 @@ use quorate_metadata::{Features, ProgramLevels, RegisteredListener};
 use quorate_protocol::extensions::{BrokerLabels, Extension, WorkerRegistration};
 use quorate_protocol::messages::BrokerRegistrationRequest;
 use quorate_protocol::records::Feature;
-use quorate_types::{BrokerEpoch, DirectoryId, IncarnationId, NodeId, VersionRange};
+use quorate_types::{BrokerEpoch, DirectoryId, IncarnationId, NodeId, Uuid, VersionRange};
 
 /// The configuration of the lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,8 +22,11 @@ pub struct LifecycleConfig {
     pub incarnation: IncarnationId,
     /// The listeners that clients and other brokers connect to.
     pub listeners: Vec<RegisteredListener>,
-    /// The supported features. They must include the finalized levels, except that of users' tables,
-    /// which the broker adds when the cluster has a manager.
+    /// The levels of each feature that this broker supports. The controller rejects the broker unless
+    /// these ranges include all levels that the cluster has finalized.
+    ///
+    /// The default includes [`Features::TABLES`], which a cluster with a manager requires. A
+    /// [`Broker`](crate::Broker) lists that feature [only in such a cluster](super#users-tables).
     pub features: BTreeMap<String, VersionRange>,
     /// The supported levels of the user's program. They are listed only together with the feature for tables.
     pub program_levels: ProgramLevels,
@@ -33,7 +36,11 @@ pub struct LifecycleConfig {
     pub labels: BTreeMap<String, String>,
     /// The weight for placers. `quorate.weight` takes precedence.
     pub weight: Option<u32>,
-    /// The log directories that were online at the start.
+    /// The ids of the log directories that were online at the start. A controller requires at least
+    /// one id, and the ids must be unique in the cluster and survive restarts.
+    ///
+    /// The default is one id that is derived from the node id. If your broker stores replicas on
+    /// disks, keep a random id on each disk instead, so that the controller notices a replaced disk.
     pub directories: Vec<DirectoryId>,
     /// The epoch of the previous process after a clean shutdown. See
     /// [`clean_shutdown`](crate::clean_shutdown).
@@ -51,19 +58,26 @@ pub struct LifecycleConfig {
 }
 
 impl LifecycleConfig {
-    /// A broker with Kafka's default intervals, and without listeners, features and directories.
+    /// Creates a configuration that a controller accepts as it is. The broker uses Kafka's default
+    /// intervals, supports [all of Kafka's features](Features::supported) and users' tables, and has one
+    /// [log directory](Self::directories).
+    ///
+    /// Add [`listeners`](Self::listeners) if clients or other brokers need to find this broker.
     pub fn new(broker: NodeId, cluster_id: &str, incarnation: IncarnationId) -> LifecycleConfig {
+        let mut features = Features::supported();
+        features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+
         LifecycleConfig {
             node_id: broker,
             cluster_id: cluster_id.to_owned(),
             incarnation,
             listeners: Vec::new(),
-            features: BTreeMap::new(),
+            features,
             program_levels: ProgramLevels::default(),
             rack: None,
             labels: BTreeMap::new(),
             weight: None,
-            directories: Vec::new(),
+            directories: vec![default_directory(broker)],
             previous_broker_epoch: None,
             heartbeat_interval: Duration::from_millis(2000),
             registration_timeout: Duration::from_secs(60),
@@ -111,4 +125,11 @@ impl LifecycleConfig {
         }
         request
     }
+}
+
+/// A directory id that differs between brokers, but not between the processes of one broker.
+fn default_directory(broker: NodeId) -> DirectoryId {
+    let mut bytes = *b"quorate-dir-\0\0\0\0";
+    bytes[12..].copy_from_slice(&broker.0.to_be_bytes());
+    DirectoryId(Uuid::from_bytes(bytes))
 }

@@ -107,7 +107,8 @@ pub enum LifecycleOutput {
     },
     /// The broker was fenced (`true`) or unfenced (`false`).
     Fenced(bool),
-    /// The controller has rejected a registration. The broker will retry it.
+    /// The controller has rejected a registration. The broker will retry it. The response contains
+    /// only this code, so look for the reason in the log of the active controller.
     RegistrationRejected(ErrorCode),
     /// The broker has stopped. Follows the change to [`BrokerState::ShuttingDown`].
     Stopped(ShutdownReason),

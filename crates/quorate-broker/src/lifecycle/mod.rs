@@ -38,10 +38,11 @@
 //! shutdown has no leaderships to hand over, so it stops.
 //!
 //! ## Users' tables
-//! In a cluster without a manager, the registration has the same bytes as a stock broker's. So it lists
-//! the feature for tables only after [`LifecycleInput::ManagerFound`]. A broker usually registers before it
-//! has read the log. If that registration is accepted or rejected without the feature, the broker
-//! retries it with the feature at once.
+//! A cluster with a manager accepts only brokers that list [`Features::TABLES`], so the default
+//! configuration lists that feature. To register with the same bytes as a stock broker in all other
+//! clusters, remove the feature from [`LifecycleConfig::features`], and send
+//! [`LifecycleInput::ManagerFound`] when the log shows a manager. The broker then registers again
+//! at once, with the feature. [`Broker`](crate::Broker) does both for you.
 //!
 //! Kafka: `BrokerLifecycleManager`; KIP-631, KIP-841, KIP-858, KIP-966.
 
@@ -55,6 +56,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorate_metadata::Features;
 use quorate_protocol::messages::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationResponse, Request, Response,
 };
@@ -134,7 +136,7 @@ impl BrokerLifecycleManager {
     /// A broker that has not started.
     pub fn new(config: LifecycleConfig) -> BrokerLifecycleManager {
         BrokerLifecycleManager {
-            lists_tables: config.worker.is_some(),
+            lists_tables: config.worker.is_some() || config.features.contains_key(Features::TABLES),
             config,
             state: BrokerState::NotRunning,
             epoch: None,

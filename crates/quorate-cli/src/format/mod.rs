@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
-use quorate::metadata::MetadataVersion;
+use quorate::metadata::{Features, MetadataVersion};
 use quorate::settings::{NodeSettings, parse_initial_controller, voter_at};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{FormatSpec, MetaProperties, StorageError};
 use quorate::types::{DirectoryId, ReplicaKey, Rng, VoterSet};
-use quorate_kafka::features::{SUPPORTED_FEATURES, default_feature_levels};
+use quorate_kafka::features::default_feature_levels;
 use quorate_node::bootstrap::{ClusterBootstrap, InitialVoters};
 use quorate_node::io::Address;
 use quorate_runtime::{Clock, os_seeded_rng};
@@ -282,9 +282,10 @@ fn feature_levels(
         .map(|(name, level)| (name.to_owned(), level))
         .collect();
 
+    let supported = Features::supported();
     for (name, level) in given {
-        let Some(known) = SUPPORTED_FEATURES.iter().find(|it| it.name == name) else {
-            let names: Vec<&str> = SUPPORTED_FEATURES.iter().map(|it| it.name).collect();
+        let Some(known) = supported.get(name) else {
+            let names: Vec<&str> = supported.keys().map(String::as_str).collect();
             bail!("Unsupported feature: {name}. Supported features are: {}", names.join(", "));
         };
         if !(known.min..=known.max).contains(level) {

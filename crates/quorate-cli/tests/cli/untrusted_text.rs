@@ -10,9 +10,9 @@ use std::thread;
 use bytes::Bytes;
 use quorate::client::ConnectionConfig;
 use quorate::client::blocking::Connection;
+use quorate::metadata::Features;
 use quorate::protocol::messages::*;
 use quorate::types::{ErrorCode, Uuid};
-use quorate_kafka::features::supported_features;
 
 use crate::process::{Process, TIMEOUT, free_port, run_quorate, wait_until};
 use crate::process_cluster::{CLUSTER_ID, controller_properties};
@@ -303,7 +303,7 @@ fn register_hostile_broker(address: &str) -> Option<ErrorCode> {
     let cluster_id = connection.send(&describe).ok()?.cluster_id;
 
     let features =
-        supported_features().into_iter().map(|(name, range)| broker_registration::Feature {
+        Features::supported().into_iter().map(|(name, range)| broker_registration::Feature {
             name: name.to_string(),
             min_supported_version: range.min,
             max_supported_version: range.max,

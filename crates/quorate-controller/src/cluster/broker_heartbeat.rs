@@ -11,12 +11,13 @@
 //! down does, so it always waits.
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::{BrokerRegistration, MetadataImage, SelectionPosition};
-use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+use quorate_metadata::{MetadataImage, SelectionPosition};
+use quorate_protocol::messages::{ApiKey, BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
 use super::ClusterControlManager;
-use crate::context::{ControllerContext, ManagerProposal};
+use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
+use crate::error::ApiError;
 use crate::heartbeat::{BrokerControlState, has_applied_registration};
 use crate::records::{
     controlled_shutdown_record, cordoned_directories_record, unfence_broker_record,
@@ -73,25 +74,27 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let received_at = received_at.min(proposal.now());
 
         // Every step checks this, because a new process may have registered since the last one.
-        let Some(broker) = sending_broker(proposal.image(), request) else {
-            let error_code = ErrorCode::StaleBrokerEpoch;
-            return Ok(BrokerHeartbeatResponse { error_code, ..Default::default() });
+        let id = NodeId(request.broker_id);
+        let epoch = BrokerEpoch(request.broker_epoch);
+        let broker = match check_broker_epoch(proposal.image(), id, epoch) {
+            Ok(broker) => broker,
+            Err(error) => return Ok(reject_heartbeat(proposal, id, error)),
         };
 
         // Its sender is gone, or has given up on the response. Elections that it has begun must still be completed.
         if proposal.managers().sessions.has_crashed_after(broker.id, received_at)
             && proposal.progress::<HeartbeatProgress>().is_none()
         {
-            let error_code = ErrorCode::RequestTimedOut;
-            return Ok(BrokerHeartbeatResponse { error_code, ..Default::default() });
+            let message = "the broker was found to have crashed after this heartbeat arrived";
+            let error = ApiError::new(ErrorCode::RequestTimedOut, message);
+            return Ok(reject_heartbeat(proposal, id, error));
         }
 
         if broker.worker.is_some() {
             let worker = broker.clone();
             return self.handle_worker_heartbeat(proposal, &worker, request, received_at);
         }
-        let id = broker.id;
-        let epoch = broker.epoch;
+
         let was_fenced = broker.fenced;
         let is_caught_up = has_applied_registration(broker, request);
         let response = |is_fenced, should_shut_down| BrokerHeartbeatResponse {
@@ -244,11 +247,12 @@ pub(super) fn has_same_registration(
     })
 }
 
-/// The registered broker that sent the heartbeat, if the broker epoch is current.
-fn sending_broker<'a>(
-    image: &'a MetadataImage,
-    request: &BrokerHeartbeatRequest,
-) -> Option<&'a BrokerRegistration> {
-    let broker = image.broker(NodeId(request.broker_id));
-    broker.filter(|broker| broker.epoch.0 == request.broker_epoch)
+/// Records why a heartbeat is rejected, and returns its response.
+pub(super) fn reject_heartbeat<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    id: NodeId,
+    error: ApiError,
+) -> BrokerHeartbeatResponse {
+    let error_code = proposal.reject(ApiKey::BrokerHeartbeat, id, error);
+    BrokerHeartbeatResponse { error_code, ..Default::default() }
 }

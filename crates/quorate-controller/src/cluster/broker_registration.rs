@@ -8,7 +8,7 @@ use quorate_metadata::balancing::check_config;
 use quorate_metadata::shards::WorkerInfo;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
-use quorate_protocol::messages::{BrokerRegistrationRequest, BrokerRegistrationResponse};
+use quorate_protocol::messages::{ApiKey, BrokerRegistrationRequest, BrokerRegistrationResponse};
 use quorate_types::{Address, BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
 
 use super::ClusterControlManager;
@@ -23,8 +23,8 @@ use crate::replication::IsrRemovalReason;
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// Handles BrokerRegistration. `version` is the request's, and `kraft_version` the quorum's.
     ///
-    /// The request must pass these checks, in this order. The first error is the response, and
-    /// nothing is written:
+    /// The request must pass these checks, in this order. If a check fails, nothing is written, the
+    /// response contains the error code, and the [`RejectionLog`](crate::RejectionLog) the reason.
     ///
     /// 1. The cluster id is that of this cluster.
     /// 2. No other process with this broker id has an active session.
@@ -47,13 +47,14 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         kraft_version: KRaftVersion,
     ) -> Result<BrokerRegistrationResponse, EarlyReturn> {
         proposal.allow_split();
+        let id = NodeId(request.broker_id);
 
         // Every step checks the request, because the previous process may have returned meanwhile.
         if let Err(error) = self.check_broker_registration(proposal, request, kraft_version) {
-            return Ok(BrokerRegistrationResponse { error_code: error.code, ..Default::default() });
+            let error_code = proposal.reject(ApiKey::BrokerRegistration, id, error);
+            return Ok(BrokerRegistrationResponse { error_code, ..Default::default() });
         }
 
-        let id = NodeId(request.broker_id);
         let fields = match proposal.image().broker(id) {
             Some(same) if same.incarnation == IncarnationId(request.incarnation_id) => {
                 RegistrationRecordFields {

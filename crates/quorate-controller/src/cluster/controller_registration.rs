@@ -3,8 +3,8 @@
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::{
-    ControllerRegistrationRequest, ControllerRegistrationResponse, UnregisterControllerRequest,
-    UnregisterControllerResponse,
+    ApiKey, ControllerRegistrationRequest, ControllerRegistrationResponse,
+    UnregisterControllerRequest, UnregisterControllerResponse,
 };
 use quorate_protocol::records::UnregisterControllerRecord;
 use quorate_types::{ErrorCode, NodeId};
@@ -24,9 +24,10 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         request: &ControllerRegistrationRequest,
     ) -> Result<ControllerRegistrationResponse, EarlyReturn> {
         if let Err(error) = check_controller_registration(proposal.image(), request) {
+            let id = NodeId(request.controller_id);
             return Ok(ControllerRegistrationResponse {
-                error_code: error.code,
-                error_message: error.message,
+                error_message: error.message.clone(),
+                error_code: proposal.reject(ApiKey::ControllerRegistration, id, error),
                 ..Default::default()
             });
         }

@@ -8,7 +8,7 @@ use quorate_types::{BrokerEpoch, ErrorCode, NodeId};
 
 use super::ClusterControlManager;
 use super::broker_settings::{push_settings_removal, push_unregistration};
-use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
+use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
 use crate::error::{ApiError, ItemError};
 use crate::records::fence_broker_record;
 use crate::replication::{IsrRemovalCursor, IsrRemovalReason};
@@ -35,7 +35,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         epoch: BrokerEpoch,
         from: IsrRemovalCursor,
     ) -> Result<Option<IsrRemovalCursor>, EarlyReturn> {
-        if !has_broker_epoch(proposal.image(), id, epoch) || holds_lease(proposal, id) {
+        if check_broker_epoch(proposal.image(), id, epoch).is_err() || holds_lease(proposal, id) {
             return Ok(None);
         }
 
@@ -59,7 +59,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
         proposal.managers_mut().sessions.extend_sessions_after_stall(now);
         let mut expired: Vec<_> = proposal.managers().sessions.expired_brokers(now).collect();
-        expired.retain(|(id, epoch)| has_broker_epoch(proposal.image(), *id, *epoch));
+        expired.retain(|(id, epoch)| check_broker_epoch(proposal.image(), *id, *epoch).is_ok());
 
         if expired.iter().any(|(id, _)| proposal.image().worker(*id).is_some()) {
             find_overdue_workers(proposal);

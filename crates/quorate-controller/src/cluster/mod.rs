@@ -91,8 +91,9 @@ use crate::shards::ShardControlManager;
 /// The cluster manager of the controller `C`; see the [module](self). It has no state of its own,
 /// so create one where you need it.
 ///
-/// A rejected request is a response with an error code. The methods return an error only to end a
-/// step or a failed proposal: pass it on with `?`.
+/// A rejected request is a response with an error code, and the
+/// [`RejectionLog`](crate::RejectionLog) explains that code. The methods return an error only to end
+/// a step or a failed proposal: pass it on with `?`.
 pub struct ClusterControlManager<'a, C> {
     replication: ReplicationControlManager<'a, C>,
     shards: ShardControlManager<'a, C>,

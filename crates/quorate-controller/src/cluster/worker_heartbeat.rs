@@ -23,9 +23,10 @@ use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
 use super::ClusterControlManager;
-use super::broker_heartbeat::has_same_registration;
+use super::broker_heartbeat::{has_same_registration, reject_heartbeat};
 use super::broker_settings::push_unregistration;
 use crate::context::{ControllerContext, ManagerProposal};
+use crate::error::ApiError;
 use crate::heartbeat::has_applied_registration;
 use crate::records::{controlled_shutdown_record, unfence_broker_record};
 use crate::replication::IsrRemovalCursor;
@@ -45,8 +46,9 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let reports = ShardReports::find_in(&request.unknown_tags);
         let reports = reports.filter(|it| it.reports.len() <= ShardReports::REPORTS_MAX);
         let Some(ShardReports { reports, lacks_lease, skips_trials, .. }) = reports else {
-            let error_code = ErrorCode::InvalidRequest;
-            return Ok(BrokerHeartbeatResponse { error_code, ..Default::default() });
+            let message = "the worker's shard reports are missing, malformed or too many";
+            let error = ApiError::new(ErrorCode::InvalidRequest, message);
+            return Ok(reject_heartbeat(proposal, id, error));
         };
 
         let applied = Offset::from_wire(request.current_metadata_offset);

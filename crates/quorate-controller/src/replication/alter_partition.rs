@@ -2,6 +2,7 @@
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::{LeaderRecovery, Partition, PartitionId};
+use quorate_protocol::messages::ApiKey;
 use quorate_protocol::messages::alter_partition::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerState, RequestPartitionData,
     ResponsePartitionData, ResponseTopicData,
@@ -11,8 +12,8 @@ use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch,
 use super::ReplicationControlManager;
 use super::change_builder::{LEADER_UNCHANGED, PartitionChangeBuilder, node_ids_to_wire};
 use super::multi_step_requests::handle_each_in_steps;
-use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
-use crate::error::ItemError;
+use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
+use crate::error::{ApiError, ItemError};
 use crate::partitions::active_brokers::ActiveBrokers;
 use crate::partitions::push_partition_change;
 
@@ -27,8 +28,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         proposal.allow_split();
 
         let sender = NodeId(request.broker_id);
-        if !has_broker_epoch(proposal.image(), sender, BrokerEpoch(request.broker_epoch)) {
-            let error_code = ErrorCode::StaleBrokerEpoch;
+        let epoch = BrokerEpoch(request.broker_epoch);
+        if let Err(error) = check_broker_epoch(proposal.image(), sender, epoch) {
+            let error_code = proposal.reject(ApiKey::AlterPartition, sender, error);
             return Ok(AlterPartitionResponse { error_code, ..Default::default() });
         }
 
@@ -42,11 +44,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 let proposed = ProposedIsr::from_request(sender, partition, version);
                 Ok(match ItemError::separate(self.change_isr(proposal, id, &proposed))? {
                     Ok(changed) => partition_response(id.index, &changed),
-                    Err(error) => ResponsePartitionData {
-                        partition_index: id.index,
-                        error_code: error.code,
-                        ..Default::default()
-                    },
+                    Err(error) => {
+                        let error = error.for_partition(id);
+                        ResponsePartitionData {
+                            partition_index: id.index,
+                            error_code: proposal.reject(ApiKey::AlterPartition, sender, error),
+                            ..Default::default()
+                        }
+                    }
                 })
             })?;
 
@@ -126,60 +131,87 @@ impl ProposedIsr {
         &self,
         active: ActiveBrokers<'_>,
         before: &Partition,
-    ) -> Result<LeaderRecovery, ErrorCode> {
+    ) -> Result<LeaderRecovery, ApiError> {
+        let epoch_error = |code| {
+            let message = format!(
+                "the request has leader epoch {} and partition epoch {}, the controller {} and {}",
+                self.leader_epoch,
+                self.partition_epoch,
+                before.leader_epoch,
+                before.partition_epoch
+            );
+            ApiError::new(code, message)
+        };
+
         // The sender has seen newer metadata, so this controller is no longer active.
         if self.leader_epoch > before.leader_epoch || self.partition_epoch > before.partition_epoch
         {
-            return Err(ErrorCode::NotController);
+            return Err(epoch_error(ErrorCode::NotController));
         }
 
         // Only the current leader knows which replicas are in sync.
         if self.leader_epoch < before.leader_epoch {
-            return Err(ErrorCode::FencedLeaderEpoch);
+            return Err(epoch_error(ErrorCode::FencedLeaderEpoch));
         }
         if Some(self.sender) != before.leader {
-            return Err(ErrorCode::InvalidRequest);
+            return Err(invalid_request("the sender is not the leader"));
         }
 
         // A proposal that is based on an older ISR would undo the changes since then.
         if self.partition_epoch < before.partition_epoch {
-            return Err(ErrorCode::InvalidUpdateVersion);
+            return Err(epoch_error(ErrorCode::InvalidUpdateVersion));
         }
 
         let recovery = self.check_isr_members(before)?;
-        if !self.isr.iter().all(|(node, epoch)| is_eligible_for_isr(active, *node, *epoch)) {
-            return Err(ErrorCode::IneligibleReplica);
+        for (node, epoch) in &self.isr {
+            check_eligible_for_isr(active, *node, *epoch)?;
         }
         Ok(recovery)
     }
 
-    fn check_isr_members(&self, before: &Partition) -> Result<LeaderRecovery, ErrorCode> {
+    fn check_isr_members(&self, before: &Partition) -> Result<LeaderRecovery, ApiError> {
         let mut members: Vec<NodeId> = self.isr.iter().map(|(node, _)| *node).collect();
         members.sort_unstable();
         let has_leader = members.contains(&self.sender);
         let are_replicas = members.iter().all(|member| before.has_replica(*member));
         let are_distinct = members.windows(2).all(|pair| pair[0] != pair[1]);
         if !has_leader || !are_replicas || !are_distinct {
-            return Err(ErrorCode::InvalidRequest);
+            return Err(invalid_request(
+                "the ISR must contain the leader, only replicas, and no duplicates",
+            ));
         }
 
         // Nobody can follow a leader that is still recovering, and only an unclean election starts
         // a recovery (KIP-704).
         let recovery = LeaderRecovery::from_wire(self.leader_recovery_state)
-            .ok_or(ErrorCode::InvalidRequest)?;
+            .ok_or_else(|| invalid_request("the leader recovery state is unknown"))?;
         let has_recovered = before.leader_recovery == LeaderRecovery::Recovered;
         if recovery == LeaderRecovery::Recovering && (members.len() > 1 || has_recovered) {
-            return Err(ErrorCode::InvalidRequest);
+            return Err(invalid_request(
+                "a leader that has followers or has recovered cannot be recovering",
+            ));
         }
         Ok(recovery)
     }
 }
 
-/// Whether the broker may be in an ISR, and has the epoch that the leader knows. With another epoch
-/// it has restarted since it caught up, possibly with an empty disk (KIP-903).
-fn is_eligible_for_isr(active: ActiveBrokers<'_>, node: NodeId, epoch: BrokerEpoch) -> bool {
-    let is_current = |known| epoch == BrokerEpoch(-1) || epoch == known;
-    active.get(node).is_some_and(|broker| is_current(broker.epoch))
+/// Checks that the broker may be in an ISR, and has the epoch that the leader knows. With another
+/// epoch it has restarted since it caught up, possibly with an empty disk (KIP-903).
+fn check_eligible_for_isr(
+    active: ActiveBrokers<'_>,
+    node: NodeId,
+    epoch: BrokerEpoch,
+) -> Result<(), ApiError> {
+    let message = match active.get(node) {
+        Some(broker) if epoch == BrokerEpoch(-1) || epoch == broker.epoch => return Ok(()),
+        Some(broker) => format!("replica {node} has broker epoch {}, not {epoch}", broker.epoch),
+        None => format!("replica {node} is fenced, shutting down or not registered"),
+    };
+    Err(ApiError::new(ErrorCode::IneligibleReplica, message))
+}
+
+fn invalid_request(message: &str) -> ApiError {
+    ApiError::new(ErrorCode::InvalidRequest, message)
 }
 
 fn partition_response(index: i32, partition: &Partition) -> ResponsePartitionData {

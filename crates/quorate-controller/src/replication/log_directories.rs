@@ -1,7 +1,8 @@
 //! Log directories of brokers: assignment of replicas, and failures (KIP-858).
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::{PartitionId, Selection, SelectionPosition};
+use quorate_metadata::{MetadataImage, PartitionId, Selection, SelectionPosition};
+use quorate_protocol::messages::ApiKey;
 use quorate_protocol::messages::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, RequestTopicData,
     ResponseDirectoryData, ResponsePartitionData, ResponseTopicData,
@@ -12,8 +13,8 @@ use super::ReplicationControlManager;
 use super::change_builder::{PartitionChangeBuilder, assign_directory_record};
 use super::leader_and_isr::{BrokerToRemove, PartitionChangeCache};
 use super::multi_step_requests::handle_each_in_steps;
-use crate::context::{ControllerContext, ManagerProposal, has_broker_epoch};
-use crate::error::{ItemError, error_code_and_message};
+use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
+use crate::error::{ApiError, ItemError};
 use crate::partitions::push_partition_change;
 use crate::records::online_directories_record;
 
@@ -39,20 +40,20 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         proposal.allow_split();
 
         let broker = NodeId(request.broker_id);
-        let reject =
-            |error_code| Ok(AssignReplicasToDirsResponse { error_code, ..Default::default() });
-        if !proposal.image().features().metadata_version().has_directories() {
-            return reject(ErrorCode::UnsupportedVersion);
-        }
-        if !has_broker_epoch(proposal.image(), broker, BrokerEpoch(request.broker_epoch)) {
-            return reject(ErrorCode::StaleBrokerEpoch);
+        let api = ApiKey::AssignReplicasToDirs;
+        if let Err(error) = check_assignment_request(proposal.image(), request) {
+            let error_code = proposal.reject(api, broker, error);
+            return Ok(AssignReplicasToDirsResponse { error_code, ..Default::default() });
         }
 
         let mut cache = PartitionChangeCache::default();
         let replicas = assigned_replicas(request);
         let results = handle_each_in_steps(proposal, replicas, |proposal, (directory, id)| {
             let assigned = self.assign_replica_to_dir(proposal, &mut cache, id, broker, directory);
-            let (error_code, _) = error_code_and_message(assigned)?;
+            let error_code = match ItemError::separate(assigned)? {
+                Ok(()) => ErrorCode::None,
+                Err(error) => proposal.reject(api, broker, error.for_partition(id)),
+            };
             Ok(ResponsePartitionData {
                 partition_index: id.index,
                 error_code,
@@ -89,7 +90,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let topic = image.topics().by_id(id.topic).ok_or(ErrorCode::UnknownTopicId)?;
         let before = topic.partition(id.index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         if !before.has_replica(broker) || topic.is_single_owner() {
-            return Err(ErrorCode::NotLeaderOrFollower.into());
+            let message = "the sender has no replica of this partition";
+            return Err(ApiError::new(ErrorCode::NotLeaderOrFollower, message).into());
         }
 
         let registered = image.broker(broker);
@@ -151,6 +153,20 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         }
         Ok(None)
     }
+}
+
+fn check_assignment_request(
+    image: &MetadataImage,
+    request: &AssignReplicasToDirsRequest,
+) -> Result<(), ApiError> {
+    let version = image.features().metadata_version();
+    if !version.has_directories() {
+        let message = format!("metadata.version {version} does not record log directories");
+        return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
+    }
+
+    check_broker_epoch(image, NodeId(request.broker_id), BrokerEpoch(request.broker_epoch))?;
+    Ok(())
 }
 
 /// The replicas that a request names, in its order, each with its new directory.

@@ -276,6 +276,8 @@ impl BrokerNode {
                 } else if error == ErrorCode::UnsupportedVersion && self.broker.is_worker() {
                     text += ". A worker needs a manager or quorate.shards.enable on all controllers, and a cluster \
                              without Kafka's own nodes, at a level that its program supports";
+                } else {
+                    text += ". The log of the active controller gives the reason";
                 }
                 self.push_event(NodeEvent::Warning(text));
             }

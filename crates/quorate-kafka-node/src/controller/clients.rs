@@ -306,14 +306,15 @@ impl Clients {
         };
 
         let forwarder = Caller::from(&broker);
-        let unwrapped = events.catch_panic(ApiKey::Envelope, |_| {
-            unwrap_envelope(to, &envelope, broker).map_err(ApiError::from)
-        });
+        let unwrapped =
+            events.catch_panic(ApiKey::Envelope, |_| unwrap_envelope(to, &envelope, broker));
         let (inner, body, context) = match unwrapped.flatten() {
             Ok(unwrapped) => unwrapped,
             Err(error) => {
                 if error.code == ErrorCode::PrincipalDeserializationFailure {
                     self.report_undecodable_principal(now, &forwarder, events);
+                } else {
+                    self.report_invalid_envelope(to.conn(), &error, view, events);
                 }
                 self.reject_envelope(to, &error);
                 return None;
@@ -324,10 +325,16 @@ impl Clients {
         let permissions = Permissions::new(view, &context);
         let decoded = events.catch_panic(ApiKey::Envelope, |events| {
             self.decode_body(&inner, envelope.request_data.len(), &body, &permissions, events)
-                .map_err(|(code, _)| ApiError::from(code))
+                .map_err(|(code, reason)| ApiError::new(code, reason))
         });
-        let request =
-            decoded.flatten().inspect_err(|error| self.reject_envelope(to, error)).ok()?;
+        let request = match decoded.flatten() {
+            Ok(request) => request,
+            Err(error) => {
+                self.report_invalid_envelope(to.conn(), &error, view, events);
+                self.reject_envelope(to, &error);
+                return None;
+            }
+        };
 
         let request =
             self.authorize(&inner, &body, request, &permissions, Some(forwarder), events)?;
@@ -336,6 +343,22 @@ impl Clients {
 
     fn reject_envelope(&mut self, to: &Responder, error: &ApiError) {
         to.for_invalid_envelope().send_envelope_response(error.code, None, &mut self.connections);
+    }
+
+    /// The response to an Envelope has no message, so only the log can show the reason.
+    fn report_invalid_envelope(
+        &self,
+        conn: ConnId,
+        error: &ApiError,
+        view: ControllerView<'_>,
+        events: &mut EventQueue,
+    ) {
+        events.push(NodeEvent::Connection {
+            listener: self.listener_name(conn, view),
+            from: self.host(conn),
+            kind: ConnectionErrorKind::InvalidRequest,
+            what: format!("forwarded a request that was rejected with {error}"),
+        });
     }
 
     /// The broker tells its client only UNKNOWN_SERVER_ERROR, so the operator must find the cause in this log.
@@ -424,26 +447,29 @@ impl Clients {
 /// The body of the request in an Envelope of `broker`, and the context of its client.
 ///
 /// # Errors
-/// The error code of the Envelope itself.
+/// The error of the Envelope itself.
 fn unwrap_envelope(
     to: &Responder,
     envelope: &EnvelopeRequest,
     broker: RequestContext,
-) -> Result<(Responder, Bytes, RequestContext), ErrorCode> {
+) -> Result<(Responder, Bytes, RequestContext), ApiError> {
     let sent = envelope.request_principal.as_ref();
     let identity = sent
         .and_then(caller::decode_principal)
         .ok_or(ErrorCode::PrincipalDeserializationFailure)?;
-    let host =
-        caller::format_host(&envelope.client_host_address).ok_or(ErrorCode::InvalidRequest)?;
+    let host = caller::format_host(&envelope.client_host_address).ok_or_else(|| {
+        ApiError::new(ErrorCode::InvalidRequest, "the client's address is no IP address")
+    })?;
 
     let data = &envelope.request_data;
     let mut reader = Reader::from_shared(data);
-    let header =
-        RequestHeader::read_from(&mut reader).map_err(|_| ErrorCode::UnsupportedVersion)?;
+    let header = RequestHeader::read_from(&mut reader).map_err(|error| {
+        ApiError::new(ErrorCode::UnsupportedVersion, format!("malformed header: {error}"))
+    })?;
     // An Envelope must not reach an API that brokers do not forward.
     if !FORWARDABLE_API_KEYS.contains(&header.api_key) {
-        return Err(ErrorCode::InvalidRequest);
+        let message = format!("{} cannot be forwarded", ApiKey::from_code(header.api_key));
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
     let body = data.slice(reader.position()..);
 

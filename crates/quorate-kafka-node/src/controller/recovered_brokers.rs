@@ -7,23 +7,24 @@
 use quorate_metadata::MetadataImage;
 use quorate_node::quorum::Quorum;
 use quorate_protocol::messages::Request;
-use quorate_types::Offset;
+use quorate_types::{NodeId, Offset};
 
 use super::node_permissions::fetching_replica;
 
-/// Whether a request comes from a broker's process that has registered before a recovery from a backup.
+/// The sender of a request, if it is a broker that has registered before a recovery from a backup.
 /// It has other metadata than this controller, so it must neither stay unfenced nor change an ISR.
-pub(super) fn is_from_broker_before_backup(quorum: &Quorum, request: &Request) -> bool {
-    let broker_epoch = match request {
-        Request::BrokerHeartbeat(request) => request.broker_epoch,
-        Request::AlterPartition(request) => request.broker_epoch,
-        Request::AllocateProducerIds(request) => request.broker_epoch,
-        Request::AssignReplicasToDirs(request) => request.broker_epoch,
-        _ => return false,
+pub(super) fn broker_from_before_backup(quorum: &Quorum, request: &Request) -> Option<NodeId> {
+    let (id, broker_epoch) = match request {
+        Request::BrokerHeartbeat(request) => (request.broker_id, request.broker_epoch),
+        Request::AlterPartition(request) => (request.broker_id, request.broker_epoch),
+        Request::AllocateProducerIds(request) => (request.broker_id, request.broker_epoch),
+        Request::AssignReplicasToDirs(request) => (request.broker_id, request.broker_epoch),
+        _ => return None,
     };
 
     let mut points = quorum.recoveries().iter();
-    points.any(|point| point.is_from_backup && broker_epoch < point.start.offset.0)
+    let is_old = points.any(|point| point.is_from_backup && broker_epoch < point.start.offset.0);
+    is_old.then_some(NodeId(id))
 }
 
 /// Tells a recovered quorum when the broker that sends a fetch has registered.

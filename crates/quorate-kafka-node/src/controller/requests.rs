@@ -24,7 +24,7 @@ use quorate_types::{ErrorCode, KRaftVersion, catch_panic};
 use super::authorization::Permissions;
 use super::clients::AdmittedRequest;
 use super::pending_requests::PendingCommand;
-use super::recovered_brokers::{is_from_broker_before_backup, report_fetcher_registration};
+use super::recovered_brokers::{broker_from_before_backup, report_fetcher_registration};
 use super::{ControllerNode, api_versions};
 use crate::audit::RequestOutcome;
 use crate::health::HealthRequest;
@@ -37,8 +37,12 @@ impl ControllerNode {
             return;
         };
 
-        if is_from_broker_before_backup(&self.replica.quorum, &admitted.request) {
-            let error = ErrorCode::StaleBrokerEpoch.into();
+        if let Some(broker) = broker_from_before_backup(&self.replica.quorum, &admitted.request) {
+            let message = "the broker registered before the recovery from a backup; restart it";
+            let error = ApiError::new(ErrorCode::StaleBrokerEpoch, message);
+            if let Some(soft) = self.replica.engine.soft_state_mut() {
+                soft.managers.rejections.record(now.mono, admitted.to.api(), broker, error.clone());
+            }
             return self.respond_with_error(&admitted.to, admitted.request, &error);
         }
 

@@ -449,6 +449,13 @@ fn an_invalid_envelope_gets_an_error_code() {
         let response = forward(&mut cluster, active, request);
         assert_eq!((response.error_code, response.response_data), (error, None), "{what}");
     }
+
+    // The response has no message, so the controller logs the reason.
+    for reason in ["BrokerHeartbeat cannot be forwarded", "no IP address", "malformed CreateTopics"]
+    {
+        let is_logged = cluster.events(active).iter().any(|it| it.to_string().contains(reason));
+        assert!(is_logged, "{reason}");
+    }
     assert!(!cluster.has_topic(active, "orders"));
 
     let names_the_setting = |event: &&KafkaEvent| match event {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use quorate_kafka::features::supported_features;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::Features;
 use quorate_node::events::NodeEvent;
@@ -56,7 +55,7 @@ fn lists_tables(cluster: &mut TestCluster, id: NodeId) -> bool {
 
 fn register_stock_broker(cluster: &mut TestCluster) -> ErrorCode {
     let active = cluster.wait_until_ready();
-    let features = supported_features();
+    let features = Features::supported();
     let request = Request::from(BrokerRegistrationRequest {
         broker_id: STOCK_BROKER,
         cluster_id: CLUSTER.into(),

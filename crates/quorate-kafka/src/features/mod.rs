@@ -1,13 +1,11 @@
 //! Features: supported levels, finalized levels and their changes.
 
+mod feature_levels;
 mod program_feature;
-mod supported_features;
 mod tables_feature;
 mod update_features;
 
-pub use supported_features::{
-    SUPPORTED_FEATURES, SupportedFeature, default_feature_levels, supported_features,
-};
+pub use feature_levels::default_feature_levels;
 pub(crate) use tables_feature::TABLES_DISABLED;
 pub use tables_feature::{TablesDisabled, check_tables_enabled, due_tables_upgrade};
 pub use update_features::{

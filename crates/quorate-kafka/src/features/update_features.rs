@@ -13,8 +13,8 @@ use quorate_protocol::messages::update_features::{
 use quorate_types::{ErrorCode, NodeId, VersionRange};
 
 use super::TablesDisabled;
+use super::feature_levels::required_metadata_version;
 use super::program_feature::check_program_support;
-use super::supported_features::required_metadata_version;
 use crate::command::RequestContext;
 use crate::config::ControllerConfig;
 use crate::configs::static_min_insync_replicas;

@@ -8,7 +8,9 @@ use quorate_kafka::{
     Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController, Plugins,
     Principal, RequestContext,
 };
-use quorate_metadata::{BrokerRegistration, MetadataImage, MetadataVersion, NodeList, Partition};
+use quorate_metadata::{
+    BrokerRegistration, Features, MetadataImage, MetadataVersion, NodeList, Partition,
+};
 use quorate_protocol::messages::alter_configs::AlterConfigsRequest;
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::create_partitions::{
@@ -50,14 +52,9 @@ pub fn broker_registration(id: i32, incarnation: Uuid) -> BrokerRegistrationRequ
             security_protocol: 0,
             ..Default::default()
         }],
-        features: quorate_kafka::features::SUPPORTED_FEATURES
+        features: Features::supported()
             .iter()
-            .map(|feature| Feature {
-                name: feature.name.into(),
-                min_supported_version: feature.min,
-                max_supported_version: feature.max,
-                ..Default::default()
-            })
+            .map(|(name, levels)| Feature::new(name, *levels))
             .collect(),
         log_dirs: vec![broker_directory(id)],
         ..Default::default()

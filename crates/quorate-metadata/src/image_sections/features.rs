@@ -1,11 +1,12 @@
 //! The finalized feature levels.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use im::OrdMap;
 
 use quorate_protocol::records::FeatureLevelRecord;
-use quorate_types::VersionRange;
+use quorate_types::{KRaftVersion, VersionRange};
 
 use crate::change::{Change, diff_maps};
 use crate::{InvalidRecordKind, MetadataVersion};
@@ -37,6 +38,21 @@ impl Features {
     pub const TABLES_LEVELS: VersionRange = VersionRange { min: 0, max: 1 };
     /// The feature for the [version of a user's program](crate::ProgramLevels). It cannot be lowered.
     pub const PROGRAM: &'static str = "quorate.program.version";
+
+    /// Returns Kafka's features by name, each with the range of levels that quorate supports. These
+    /// are the features of Kafka 4.4. Brokers and controllers list them when they register.
+    pub fn supported() -> BTreeMap<String, VersionRange> {
+        let ranges = [
+            (Features::ELR, 0, 1),
+            ("group.version", 0, 1),
+            (Features::KRAFT, KRaftVersion::STATIC.0, KRaftVersion::LATEST.0),
+            (MetadataVersion::FEATURE, MetadataVersion::MINIMUM.0, MetadataVersion::LATEST.0),
+            ("share.version", 0, 2),
+            ("streams.version", 0, 1),
+            ("transaction.version", 0, 2),
+        ];
+        ranges.map(|(name, min, max)| (name.to_owned(), VersionRange { min, max })).into()
+    }
 
     /// Whether the level belongs to a format of quorate that this version does not know.
     pub(crate) fn is_newer_format(name: &str, level: i16) -> bool {

@@ -90,6 +90,7 @@ impl Quorum {
                 max_wait.min(Duration::from_millis(fetch.max_wait_ms.try_into().unwrap_or(0)));
         }
 
+        let api = request.key();
         let directory = fetcher_directory(&request);
         let checked = match request {
             Request::Vote(request) => self.vote_request_from_wire(request),
@@ -145,7 +146,15 @@ impl Quorum {
                 self.record_peer_request(now.mono, &body);
                 self.handle_raft_request(now, from, body);
             }
-            Err(response) => self.queue_response(token, *response),
+            Err(response) => {
+                tracing::debug!(
+                    target: "quorate.quorum",
+                    node = self.config.raft.local.id.0,
+                    "refused {api}: it is not for the metadata log of cluster {}",
+                    self.config.cluster_id
+                );
+                self.queue_response(token, *response);
+            }
         }
     }
 

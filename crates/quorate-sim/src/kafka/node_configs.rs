@@ -5,7 +5,6 @@ use std::path::Path;
 
 use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
 use quorate_engine::EngineConfig;
-use quorate_kafka::features::supported_features;
 use quorate_kafka::{ControllerConfig, KafkaController};
 use quorate_kafka_node::broker::BrokerNodeConfig;
 use quorate_kafka_node::controller::{
@@ -102,7 +101,6 @@ pub(super) fn broker_node_config(
     };
     let mut lifecycle = LifecycleConfig::new(local.id, &quorum.cluster_id, incarnation);
     lifecycle.listeners = vec![listener];
-    lifecycle.features = supported_features();
     lifecycle.directories = local.directory.into_iter().collect();
     lifecycle.previous_broker_epoch = take_previous_broker_epoch(vfs, Path::new(DIRECTORY))?;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_engine::SingleNode;
 use quorate_kafka::{
     Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController,
-    RequestContext, features::supported_features,
+    RequestContext,
 };
 use quorate_metadata::{RegisteredListener, SecurityProtocol};
 use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
@@ -25,7 +25,6 @@ const FETCH_INTERVAL: Duration = Duration::from_millis(250);
 fn broker_config(id: i32, incarnation: u8) -> LifecycleConfig {
     let incarnation = IncarnationId(Uuid::from_bytes([incarnation; 16]));
     let mut config = LifecycleConfig::new(NodeId(id), "cluster", incarnation);
-    config.features = supported_features();
     config.listeners = vec![RegisteredListener {
         name: "PLAINTEXT".to_owned(),
         host: "localhost".to_owned(),

@@ -1,5 +1,6 @@
 //! The lifecycle with scripted responses of a controller.
 
+mod default_config;
 mod network_faults;
 
 use quorate_protocol::messages::{BrokerHeartbeatResponse, BrokerRegistrationResponse};
@@ -30,6 +31,7 @@ struct TestBroker {
 impl TestBroker {
     fn new() -> TestBroker {
         let mut config = LifecycleConfig::new(NodeId(1), "cluster", INCARNATION);
+        config.features.remove(Features::TABLES);
         config.directories = vec![directory(9), directory(3)];
         TestBroker {
             broker: BrokerLifecycleManager::new(config),

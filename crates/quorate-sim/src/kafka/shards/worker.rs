@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult, WorkerConfig};
 use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
-use quorate_kafka::features::supported_features;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::metrics::KafkaMetrics;
@@ -327,7 +326,6 @@ fn node_config(id: NodeId, spec: &ClusterSpec, rng: &mut Rng) -> BrokerNodeConfi
     let servers = bootstrap_addresses(&spec.controllers);
 
     let mut lifecycle = LifecycleConfig::new(id, &spec.cluster_id, IncarnationId(rng.uuid()));
-    lifecycle.features = supported_features();
     lifecycle.program_levels = spec.plugins.program_levels().unwrap_or_default();
     lifecycle.registration_timeout = REGISTRATION_TIMEOUT;
     lifecycle.controlled_shutdown_timeout = spec.session_timeout;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use quorate_broker::LifecycleConfig;
 use quorate_broker::replicas::ReplicaStorageConfig;
-use quorate_kafka::features::supported_features;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::startup::read_previous_broker_epoch;
 use quorate_metadata::RegisteredListener;
@@ -371,7 +370,6 @@ impl BrokerSpec {
         let mut lifecycle =
             LifecycleConfig::new(self.node, &self.cluster_id, IncarnationId(rng.uuid()));
         lifecycle.listeners = listeners.collect();
-        lifecycle.features = supported_features();
         lifecycle.program_levels = self.program_levels;
         lifecycle.rack = self.rack.clone();
         lifecycle.labels = self.labels.clone();

@@ -1,0 +1,48 @@
+//! A real controller accepts the configuration on the crate's front page.
+
+use quorate_engine::SingleNode;
+use quorate_kafka::{Command, ControllerConfig, KafkaController, RequestContext};
+use quorate_protocol::records::{FeatureLevelRecord, VersionedRecord};
+use quorate_types::{IncarnationId, NodeId, Rng};
+
+use crate::lifecycle::*;
+
+fn default_config(id: i32, rng: &mut Rng) -> LifecycleConfig {
+    LifecycleConfig::new(NodeId(id), "cluster", IncarnationId(rng.uuid()))
+}
+
+#[test]
+fn brokers_with_the_default_configuration_can_register() {
+    assert_brokers_register(ControllerConfig::new(NodeId(100), "cluster"));
+}
+
+#[test]
+fn they_can_also_register_in_a_cluster_with_tables() {
+    let mut config = ControllerConfig::new(NodeId(100), "cluster");
+    config.supported_features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+    let name = Features::TABLES.to_owned();
+    let level = FeatureLevelRecord { name, feature_level: 1, ..Default::default() };
+    config.bootstrap_records.push(VersionedRecord { version: 0, data: level.into() });
+
+    assert_brokers_register(config);
+}
+
+fn assert_brokers_register(config: ControllerConfig) {
+    let mut controller = SingleNode::new(KafkaController::new(config), 1);
+    let mut rng = Rng::new(1);
+
+    for id in [0, 1, i32::MAX] {
+        let request = default_config(id, &mut rng).registration_request(false).into();
+        let context = RequestContext::anonymous(4, controller.now());
+        let response = controller.execute(Command { context, request }).unwrap();
+
+        assert!(controller.state().broker(NodeId(id)).is_some(), "broker {id}: {response:?}");
+    }
+}
+
+/// Otherwise the controller would consider the replicas of a restarted broker offline.
+#[test]
+fn the_default_directory_survives_a_restart() {
+    let mut rng = Rng::new(1);
+    assert_eq!(default_config(1, &mut rng).directories, default_config(1, &mut rng).directories);
+}
