@@ -10,7 +10,7 @@
 //! - A [`Balancer`](balancer::Balancer) moves shard ownership and partition leadership while a cluster runs.
 //! - [`conformance`] tests placers and plans. It checks every property that a controller relies on, and also the
 //!   properties of a good general-purpose placer, such as spreading replicas across racks.
-//! - `proptest_strategies` generates clusters and requests for tests with `proptest` (feature `proptest`).
+//! - `PlacerSuite::any_case` generates the cases of that suite with `proptest` (feature `proptest`).
 //!
 //! A placer receives each broker's rack, labels, weight, state, directories and replica count. The placer can also look
 //! up the topic's name, configuration and existing replicas ([`TopicDescriber`]). To install a placer in a controller,
@@ -56,8 +56,6 @@ pub mod balancer;
 pub mod conformance;
 mod label;
 mod placer;
-#[cfg(any(test, feature = "proptest"))]
-pub mod proptest_strategies;
 pub mod rebalance;
 mod rules;
 mod striped;

@@ -226,3 +226,12 @@ fn a_panic_and_hidden_state_are_caught() {
         plan
     });
 }
+
+#[test]
+fn a_suite_that_has_seen_no_move_fails() {
+    let idle = Wrong(|_: ClusterView<'_>, _| BalancerPlan::default());
+    let suite = BalancerSuite::new().required_only();
+
+    assert!(suite.check(&idle).unwrap_err().is_unchecked);
+    assert!(suite.cases(0).check(&DefaultBalancer).unwrap_err().is_unchecked);
+}

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
-/// An implementation of a trait violates a property. `P` lists the properties of that trait.
+/// An implementation of a trait violates a property, or a conformance suite was unable to check the
+/// property. `P` lists the properties of that trait.
 ///
-/// All conformance suites return it. The output of `Debug` is made for people, because `unwrap` prints it.
+/// All conformance suites return this error. The output of `Debug` is made for people, because `unwrap` prints it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Violation<P> {
     /// The violated property.
@@ -13,12 +14,25 @@ pub struct Violation<P> {
     pub details: String,
     /// The input that shows it, with its seed, in lines. It is empty if the input is always the same.
     pub case: String,
+    /// Whether the suite failed because it had nothing to check, for example because the
+    /// implementation refused every case. `details` then says how to change the suite.
+    pub is_unchecked: bool,
 }
 
 impl<P> Violation<P> {
     /// A violation without a case.
     pub fn new(property: P, details: impl fmt::Display) -> Violation<P> {
-        Violation { property, details: details.to_string(), case: String::new() }
+        Violation {
+            property,
+            details: details.to_string(),
+            case: String::new(),
+            is_unchecked: false,
+        }
+    }
+
+    /// The failure of a suite that has not exercised the property. Passing would prove nothing.
+    pub fn unchecked(property: P, details: impl fmt::Display) -> Violation<P> {
+        Violation { is_unchecked: true, ..Violation::new(property, details) }
     }
 }
 
@@ -32,7 +46,8 @@ impl<P: fmt::Debug> fmt::Debug for Violation<P> {
 
 impl<P: fmt::Debug> fmt::Display for Violation<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is violated: {}", self.property, self.details)?;
+        let verdict = if self.is_unchecked { "could not be checked" } else { "is violated" };
+        write!(f, "{:?} {verdict}: {}", self.property, self.details)?;
         for line in self.case.lines() {
             write!(f, "\n{line}")?;
         }

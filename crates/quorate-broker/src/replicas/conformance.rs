@@ -56,7 +56,7 @@ type Outcome<T = ()> = Result<T, (ReplicaStorageProperty, String)>;
 /// gets the closed storage and returns the one of the next process.
 ///
 /// # Errors
-/// The first violated property.
+/// The first violated property, or a property that the steps were too few to exercise.
 ///
 /// # Panics
 /// If there are no directories.
@@ -70,9 +70,8 @@ pub fn check_replica_storage<S: ReplicaStorage>(
     assert!(!directories.is_empty(), "a storage needs a directory");
     let mut model = Model::new(directories, seed);
     let violation = |step, (property, details)| Violation {
-        property,
-        details,
         case: format!("step {step} of seed {seed}"),
+        ..Violation::new(property, details)
     };
 
     model.recover(&mut storage).map_err(|failure| violation(0, failure))?;
@@ -88,7 +87,14 @@ pub fn check_replica_storage<S: ReplicaStorage>(
         };
         outcome.map_err(|failure| violation(step, failure))?;
     }
-    model.close(&mut storage).map_err(|failure| violation(steps, failure))
+    model.close(&mut storage).map_err(|failure| violation(steps, failure))?;
+
+    match model.unchecked.first() {
+        Some(property) => {
+            Err(Violation::unchecked(*property, format!("{steps} steps are too few")))
+        }
+        None => Ok(()),
+    }
 }
 
 /// What the storage must contain.
@@ -98,6 +104,10 @@ struct Model {
     directories: Vec<ReplicaDirectory>,
     replicas: BTreeMap<PartitionId, AssignedReplica>,
     leader_epoch: LeaderEpoch,
+    /// Whether a replica has been removed.
+    has_removed: bool,
+    /// The properties that no step has exercised yet.
+    unchecked: Vec<ReplicaStorageProperty>,
 }
 
 impl Model {
@@ -114,7 +124,23 @@ impl Model {
         };
         let directories = paths.iter().map(directory).collect();
         let topic = TopicId(rng.uuid());
-        Model { rng, topic, directories, replicas: BTreeMap::new(), leader_epoch: LeaderEpoch(0) }
+        Model {
+            rng,
+            topic,
+            directories,
+            replicas: BTreeMap::new(),
+            leader_epoch: LeaderEpoch(0),
+            has_removed: false,
+            unchecked: vec![
+                ReplicaStorageProperty::StartsLeaders,
+                ReplicaStorageProperty::KeepsReplicas,
+                ReplicaStorageProperty::DeletesReplicas,
+            ],
+        }
+    }
+
+    fn mark_checked(&mut self, property: ReplicaStorageProperty) {
+        self.unchecked.retain(|other| *other != property);
     }
 
     fn random_partition(&mut self) -> PartitionId {
@@ -143,6 +169,13 @@ impl Model {
             }
         }
 
+        if !self.replicas.is_empty() {
+            self.mark_checked(ReplicaStorageProperty::KeepsReplicas);
+        }
+        if self.has_removed {
+            self.mark_checked(ReplicaStorageProperty::DeletesReplicas);
+        }
+
         self.remove_replica(storage, removed)?;
 
         // The roles of the last process have ended.
@@ -166,9 +199,12 @@ impl Model {
         };
 
         succeeds("assign", storage.assign(&replica))?;
-        if matches!(&replica.role, ReplicaRole::Leader(isr) if isr.is_waiting_for_start()) {
-            let detail = format!("SharedIsr::start was not called for {id}");
-            return Err((ReplicaStorageProperty::StartsLeaders, detail));
+        if let ReplicaRole::Leader(isr) = &replica.role {
+            if isr.is_waiting_for_start() {
+                let detail = format!("SharedIsr::start was not called for {id}");
+                return Err((ReplicaStorageProperty::StartsLeaders, detail));
+            }
+            self.mark_checked(ReplicaStorageProperty::StartsLeaders);
         }
         self.replicas.insert(id, replica);
         Ok(())
@@ -216,6 +252,7 @@ impl Model {
     fn remove_replica(&mut self, storage: &mut dyn ReplicaStorage, id: PartitionId) -> Outcome {
         let reasons = [RemovalReason::Deleted, RemovalReason::Moved, RemovalReason::Unknown];
         let reason = reasons[self.rng.index(reasons.len())];
+        self.has_removed |= self.replicas.contains_key(&id);
         match self.replicas.remove(&id) {
             Some(replica) => succeeds("remove", storage.remove(id, &replica.directory, reason)),
             None => Ok(()),
@@ -288,6 +325,16 @@ mod tests {
                 _ => self.0.close(directory),
             }
         }
+    }
+
+    #[test]
+    fn a_run_that_is_too_short_to_check_a_property_fails() {
+        let check = |steps| {
+            check_replica_storage(EmptyStorage::default(), |it| it, &["/data".into()], 7, steps)
+        };
+        assert!(check(0).unwrap_err().is_unchecked);
+        assert!(check(2).unwrap_err().is_unchecked);
+        check(1000).unwrap();
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_engine::{CommandHandler, EngineConfig, SingleNode};
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
-use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
+use quorate_protocol::messages::{ApiKey, BrokerHeartbeatRequest, BrokerRegistrationRequest};
 use quorate_types::{KRaftVersion, MonoTime, NodeId, Rng};
 
 use super::ManagerRequest;
@@ -126,7 +126,9 @@ impl<C: ControllerContext> Driver<C> {
             let registration = self.registration(id);
             self.send(ManagerRequest::RegisterBroker(registration))?;
             if self.image().broker(id).is_none() {
-                return Err(format!("broker {id} of cluster {:?} is rejected", self.cluster_id));
+                let error = self.managers().rejections.latest(ApiKey::BrokerRegistration, id);
+                let reason = error.map(|error| format!(" with {error}")).unwrap_or_default();
+                return Err(format!("broker {id} is rejected{reason}"));
             }
 
             self.send_heartbeat(id)?;

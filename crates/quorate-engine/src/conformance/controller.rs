@@ -41,6 +41,7 @@
 //! assert_eq!(suite(50).check().unwrap_err().property, HandlerProperty::NoPanic);
 //! ```
 
+use std::cell::Cell;
 use std::fmt::{self, Debug};
 use std::time::Duration;
 
@@ -169,10 +170,12 @@ where
     ///
     /// # Errors
     /// The first violation. Violations of [`HandlerProperty::NoPanic`] and [`HandlerProperty::Terminates`] are always reported.
+    /// The check also fails if no command writes a record.
     pub fn check_property(
         &self,
         property: HandlerProperty,
     ) -> Result<(), Violation<HandlerProperty>> {
+        let has_written = Cell::new(false);
         check_histories(
             property,
             HandlerProperty::NoPanic,
@@ -180,26 +183,36 @@ where
             self.histories,
             |rng, steps| {
                 let mut again = rng.clone();
-                let (node, results) = self.run_history(rng, steps)?;
+                let (node, results) = self.run_history(rng, steps, &has_written)?;
 
                 match property {
                     HandlerProperty::Deterministic => {
                         *steps = Steps::default();
-                        let (_, other_results) = self.run_history(&mut again, steps)?;
+                        let (_, other_results) =
+                            self.run_history(&mut again, steps, &has_written)?;
                         compare_results(&results, &other_results, steps)
                     }
                     HandlerProperty::SameStateOnStandby => check_standby(&node),
                     _ => Ok(()),
                 }
             },
-        )
+        )?;
+
+        if !has_written.get() {
+            let details =
+                "no command has written a record; generate commands that the controller accepts";
+            return Err(Violation::unchecked(property, details));
+        }
+        Ok(())
     }
 
-    /// Runs a random history. Returns what each step led to.
+    /// Runs a random history. Returns what each step led to, and sets `has_written` if a command
+    /// has appended a record.
     fn run_history(
         &self,
         rng: &mut Rng,
         steps: &mut Steps,
+        has_written: &Cell<bool>,
     ) -> Result<(SingleNode<C>, Vec<String>), CheckFailure<HandlerProperty>> {
         steps.add(format_args!("become the leader of an empty log"));
         let mut node = SingleNode::new((self.new_controller)(), rng.next_u64());
@@ -248,6 +261,7 @@ where
                         return Err((HandlerProperty::Terminates, details));
                     };
                     response = format!("{result:?}");
+                    has_written.set(has_written.get() || node.end() > end);
                 }
             }
 

@@ -217,6 +217,11 @@ struct ExpectedLog<'a, R> {
 
 impl<L: LogUnderTest> History<'_, L> {
     fn run_history(&mut self, property: LogProperty) -> CheckResult {
+        if self.log_under_test.record(1) == self.log_under_test.record(2) {
+            let details = "record(1) equals record(2), so the suite cannot check their order";
+            return Err((LogProperty::Order, details.to_owned()));
+        }
+
         // The history starts with correct use, so that a later fault is due to the step in the
         // middle.
         self.become_leader();

@@ -7,7 +7,8 @@
 //! | [`controller`] | [`CommandHandler`](crate::CommandHandler) | [`controller_tests!`](crate::controller_tests) |
 //!
 //! A suite uses an implementation as the engine does, in random histories, and returns the first [`Violation`]. The
-//! properties are checked in an order in which the violation of one often causes that of a later one.
+//! properties are checked in an order in which the violation of one often causes that of a later one. A suite also
+//! fails if it had nothing to check, for example because no command has written a record.
 //!
 //! ```
 //! use quorate_engine::conformance::{log, state_machine};
@@ -106,7 +107,9 @@ impl Write for LimitedText {
 
 /// Checks a property with this many random histories. A violation of another property is ignored, because the check
 /// of that property finds it. But a panic is always reported, and so are the `fatal` properties.
-fn check_histories<P: Copy + PartialEq>(
+///
+/// If other violations cut every history short, one of them is reported, because nothing was checked.
+fn check_histories<P: Copy + Ord>(
     property: P,
     no_panic: P,
     fatal: &[P],
@@ -116,6 +119,7 @@ fn check_histories<P: Copy + PartialEq>(
     let is_reported =
         |violated| violated == property || violated == no_panic || fatal.contains(&violated);
 
+    let mut ignored = Vec::new();
     for seed in 1..=histories {
         let mut steps = Steps::default();
         let (property, details) = match catch_panic(|| run(&mut Rng::new(seed), &mut steps)) {
@@ -124,11 +128,19 @@ fn check_histories<P: Copy + PartialEq>(
             Err(panic) => (no_panic, format!("the last step {panic}")),
         };
 
+        let violation =
+            Violation { case: steps.describe(seed), ..Violation::new(property, details) };
         if is_reported(property) {
-            return Err(Violation { property, details, case: steps.describe(seed) });
+            return Err(violation);
         }
+        ignored.push(violation);
     }
-    Ok(())
+
+    if (ignored.len() as u64) < histories {
+        return Ok(());
+    }
+    let first = ignored.into_iter().min_by_key(|violation| violation.property);
+    Err(first.unwrap_or_else(|| Violation::unchecked(property, "the number of histories is 0")))
 }
 
 /// Excerpts of two different values, from shortly before the first difference.

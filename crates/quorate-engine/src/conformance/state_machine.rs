@@ -170,30 +170,38 @@ where
     /// Checks one property.
     ///
     /// # Errors
-    /// The first violation. A panic is a violation of [`StateProperty::NoPanic`].
+    /// The first violation. A panic is a violation of [`StateProperty::NoPanic`]. If no record
+    /// changes the state, every check reports [`StateProperty::ChangesState`].
     pub fn check_property(&self, property: StateProperty) -> Result<(), Violation<StateProperty>> {
         let changed = Cell::new(false);
+        let rejected = Cell::new(false);
         check_histories(property, StateProperty::NoPanic, &[], self.histories, |rng, steps| {
-            let history = History::<M>::new(self.new_valid_records(rng, steps)?, steps)?;
+            let history = History::<M>::new(self.new_valid_records(rng, steps, &rejected)?, steps)?;
             changed.set(changed.get() || *history.state.latest_state() != M::State::default());
             history.check(property, self.reload.as_ref(), rng, steps)
         })?;
 
-        if property == StateProperty::ChangesState && !changed.get() {
-            return Err(Violation {
-                property,
-                details: format!("no record of {} logs has changed the state", self.histories),
-                case: String::new(),
-            });
+        // Every property holds for a state that never changes.
+        if !changed.get() {
+            let details = format!(
+                "no record of {} logs has changed the state; generate records that can be applied",
+                self.histories
+            );
+            return Err(Violation::new(StateProperty::ChangesState, details));
+        }
+        if property == StateProperty::ErrorsKeepState && self.errors_keep_state && !rejected.get() {
+            let details = "no record was rejected; generate some invalid records too";
+            return Err(Violation::unchecked(property, details));
         }
         Ok(())
     }
 
-    /// The records of a random log that can be applied.
+    /// The records of a random log that can be applied. Sets `rejected` if the log has others.
     fn new_valid_records(
         &self,
         rng: &mut Rng,
         steps: &mut Steps,
+        rejected: &Cell<bool>,
     ) -> Result<Vec<M::Record>, CheckFailure<StateProperty>> {
         steps.add(format_args!("create the records"));
         let mut state = AppliedState::<M>::new();
@@ -213,6 +221,7 @@ where
                 let details = format!("after \"{error}\" the state is {difference}");
                 return Err((StateProperty::ErrorsKeepState, details));
             }
+            rejected.set(true);
             state = before;
         }
         Ok(records)

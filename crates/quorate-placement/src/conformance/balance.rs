@@ -5,7 +5,7 @@
 
 use quorate_types::{NodeId, Rng};
 
-use super::call::{PlacerCall, without_panic};
+use super::call::{Checked, PlacerCall, without_panic};
 use super::cases::add_partition_load;
 use super::property::{BrokerCounts, check_follower_spread};
 use super::{PlacerProperty, PlacerSuite, Violation};
@@ -104,14 +104,48 @@ impl PlacerSuite {
         brokers
     }
 
-    /// Places many partitions on a cluster, and checks their distribution.
+    /// Checks the first `count` clusters that the placer accepts, and fails if it accepts none.
     pub(super) fn check_balance(
         &self,
         property: PlacerProperty,
         placer: &dyn ReplicaPlacer,
         seed: u64,
+        clusters: &[BalanceCluster],
+        count: usize,
+    ) -> Checked {
+        let mut checked = 0;
+        let mut last_refusal = None;
+        for cluster in clusters {
+            match self.check_cluster_balance(property, placer, seed, *cluster)? {
+                None => checked += 1,
+                refusal => last_refusal = refusal,
+            }
+            if checked == count {
+                break;
+            }
+        }
+
+        if checked == 0
+            && let Some(error) = last_refusal
+        {
+            let details = format!(
+                "the placer refused all clusters for this property, the last one with \"{error}\"; \
+                 add values with PlacerSuite::label, or skip the property with PlacerSuite::without"
+            );
+            return Err(Violation::unchecked(property, details));
+        }
+        Ok(())
+    }
+
+    /// Places many partitions on a cluster, and checks their distribution. Returns the placer's
+    /// error if there was nothing to check because the placer refused.
+    fn check_cluster_balance(
+        &self,
+        property: PlacerProperty,
+        placer: &dyn ReplicaPlacer,
+        seed: u64,
         cluster: BalanceCluster,
-    ) -> Result<(), Violation<PlacerProperty>> {
+    ) -> Checked<Option<PlacementError>> {
         let brokers = self.balance_brokers(cluster);
         let replication_factor = cluster.replication_factor;
         let (per_broker, tolerance) = match property {
@@ -153,7 +187,7 @@ impl PlacerSuite {
             let result = call.place(&loaded).map_err(|failure| call.with_case(failure))?;
             // Other properties check errors and refusals.
             if matches!(result, Err(PlacementError::Refused { .. })) {
-                return Ok(());
+                return Ok(result.err());
             }
             let partitions = result.unwrap_or_default();
             add_partition_load(&mut loaded, &partitions);
@@ -173,7 +207,8 @@ impl PlacerSuite {
                 failure.details += "; all topics have the same name, unless it contains a *";
             }
             call.with_case(failure)
-        })
+        })?;
+        Ok(None)
     }
 
     /// Checks the result of requests for `total` partitions with `factor` replicas.

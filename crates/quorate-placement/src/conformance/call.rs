@@ -178,32 +178,42 @@ impl PlacerCall<'_> {
 
     /// Adds the arguments of this call to a violation.
     pub fn with_case(&self, violation: Violation<PlacerProperty>) -> Violation<PlacerProperty> {
-        let mut case =
-            format!("seed {}, topic {}, {:?}, on\n", self.seed, self.topic.name, self.spec);
-
-        for broker in self.brokers.iter().take(MAX_LISTED_BROKERS) {
-            let rack = broker.rack.as_deref().unwrap_or("(none)");
-            case += &format!("  broker {} in rack {rack}", broker.id);
-            for (name, value) in broker.labels.iter() {
-                case += &format!(", {name}={value}");
-            }
-            if broker.weight != UsableBroker::DEFAULT_WEIGHT {
-                case += &format!(", weight {}", broker.weight);
-            }
-            if broker.fenced {
-                case += ", fenced";
-            }
-            if broker.replica_count > 0 {
-                let replicas = broker.replica_count;
-                let leaders = broker.leader_count;
-                case += &format!(", with {replicas} replicas and {leaders} leaders");
-            }
-            case += "\n";
-        }
-        if self.brokers.len() > MAX_LISTED_BROKERS {
-            case += &format!("  and {} more\n", self.brokers.len() - MAX_LISTED_BROKERS);
-        }
-
+        let case = describe_arguments(self.seed, self.topic, self.spec, self.brokers);
         Violation { case, ..violation }
     }
+}
+
+/// The arguments of a call, with one line for each broker.
+pub(super) fn describe_arguments(
+    seed: u64,
+    topic: &TopicDescription,
+    spec: PlacementSpec,
+    brokers: &[UsableBroker],
+) -> String {
+    let mut case = format!("seed {seed}, topic {}, {spec:?}, on\n", topic.name);
+
+    for broker in brokers.iter().take(MAX_LISTED_BROKERS) {
+        let rack = broker.rack.as_deref().unwrap_or("(none)");
+        case += &format!("  broker {} in rack {rack}", broker.id);
+        for (name, value) in broker.labels.iter() {
+            case += &format!(", {name}={value}");
+        }
+        if broker.weight != UsableBroker::DEFAULT_WEIGHT {
+            case += &format!(", weight {}", broker.weight);
+        }
+        if broker.fenced {
+            case += ", fenced";
+        }
+        if broker.replica_count > 0 {
+            let replicas = broker.replica_count;
+            let leaders = broker.leader_count;
+            case += &format!(", with {replicas} replicas and {leaders} leaders");
+        }
+        case += "\n";
+    }
+    if brokers.len() > MAX_LISTED_BROKERS {
+        case += &format!("  and {} more\n", brokers.len() - MAX_LISTED_BROKERS);
+    }
+
+    case
 }

@@ -30,9 +30,9 @@ impl Case {
         PlacerCall { placer, seed: *seed, topic, spec: *spec, brokers }
     }
 
-    /// Whether a placer without rules would find a placement.
-    pub(super) fn is_possible(&self) -> bool {
-        self.spec.validate(&self.brokers).is_ok()
+    /// Whether a placer without rules would place at least one partition.
+    pub(super) fn needs_placement(&self) -> bool {
+        self.spec.partitions > 0 && self.spec.validate(&self.brokers).is_ok()
     }
 
     /// The cases that are simpler by one step. No step adds anything, so shrinking ends.
@@ -73,8 +73,15 @@ impl Case {
 }
 
 impl PlacerSuite {
+    /// The random cases of a seed. They grow, because a small cluster often shows a violation.
+    pub(super) fn random_cases(&self, seed: u64) -> impl Iterator<Item = Case> {
+        let mut rng = Rng::new(seed);
+        let count = self.cases as u64;
+        (0..count).map(move |number| self.random_case(&mut rng, 1 + 9 * number / count, number))
+    }
+
     /// A cluster with up to `size` brokers in up to four racks, and partitions to place, which may be impossible.
-    pub(super) fn random_case(&self, rng: &mut Rng, size: u64, topic_number: u64) -> Case {
+    fn random_case(&self, rng: &mut Rng, size: u64, topic_number: u64) -> Case {
         let racks = rng.below(5);
         let fenced_one_in = rng.below(5);
         // Placers that choose brokers by id usually expect small ids.
@@ -104,7 +111,11 @@ impl PlacerSuite {
         Case { seed: rng.next_u64(), topic, spec, brokers }
     }
 
-    fn with_random_labels(&self, rng: &mut Rng, mut broker: UsableBroker) -> UsableBroker {
+    pub(super) fn with_random_labels(
+        &self,
+        rng: &mut Rng,
+        mut broker: UsableBroker,
+    ) -> UsableBroker {
         for (name, values) in &self.labels {
             if !rng.one_in(12) {
                 broker = broker.with_label(name, values[rng.index(values.len())]);
@@ -141,7 +152,7 @@ impl PlacerSuite {
 
 /// The replicas of the partitions before the new ones: on the brokers in turn, and on a missing one. They are added to
 /// the load of the brokers.
-pub(crate) fn existing_partitions(
+pub(super) fn existing_partitions(
     spec: PlacementSpec,
     brokers: &mut [UsableBroker],
 ) -> Vec<Vec<NodeId>> {

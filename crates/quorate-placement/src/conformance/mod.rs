@@ -6,7 +6,10 @@
 //! example after [`rebalance`](crate::rebalance::rebalance).
 //!
 //! The suite learns from a placer's [rules](ReplicaPlacer::check_rules) which brokers it may use. A random case that
-//! violates a property is shrunk.
+//! violates a property is shrunk. With the feature `proptest`, `PlacerSuite::any_case` generates the cases instead.
+//!
+//! A refusal satisfies most properties. The suite therefore fails, with an [explanation](Violation::is_unchecked), if the
+//! placer refuses every case, which usually means that the brokers lack a [label](PlacerSuite::label).
 //!
 //! ```
 //! use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};
@@ -29,26 +32,22 @@ mod cases;
 mod pool_balance;
 mod property;
 mod rules;
-#[cfg(test)]
-mod tests;
+#[cfg(feature = "proptest")]
+mod strategies;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_types::Rng;
 pub use quorate_types::Violation;
 
+use self::call::Checked;
 pub use self::call::Placement;
-use self::call::PlacerCall;
-#[cfg(any(test, feature = "proptest"))]
-pub(crate) use self::cases::existing_partitions;
 pub use self::property::{PlacerProperty, check_cluster};
-use crate::placer::{PlacementSpec, ReplicaPlacer, UsableBroker};
+#[cfg(feature = "proptest")]
+pub use self::strategies::PlacerCase;
+use crate::placer::{ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
-
-/// A placer that refuses this many possible requests, and accepts none, has not been tested.
-const REFUSALS_MAX: usize = 30;
 
 /// Checks all properties.
 ///
@@ -224,9 +223,9 @@ impl PlacerSuite {
     /// Checks all properties of the suite.
     ///
     /// # Errors
-    /// The first violation.
+    /// The first property that is violated, or that no case has exercised.
     pub fn check(&self, placer: &dyn ReplicaPlacer) -> Result<(), Violation<PlacerProperty>> {
-        PlacerProperty::ALL
+        self.enabled_properties()?
             .into_iter()
             .try_for_each(|property| self.check_property(property, placer))
     }
@@ -249,9 +248,8 @@ impl PlacerSuite {
             let seed = self.seed.wrapping_add(offset);
             if clusters.is_empty() {
                 self.check_random_cases(property, placer, seed)?;
-            }
-            for cluster in clusters {
-                self.check_balance(property, placer, seed, *cluster)?;
+            } else {
+                self.check_balance(property, placer, seed, clusters, clusters.len())?;
             }
         }
         Ok(())
@@ -262,63 +260,53 @@ impl PlacerSuite {
         property: PlacerProperty,
         placer: &dyn ReplicaPlacer,
         seed: u64,
-    ) -> Result<(), Violation<PlacerProperty>> {
-        let mut rng = Rng::new(seed);
-        let mut refusals = Vec::new();
-        let mut has_placed = false;
-        for number in 0..self.cases {
-            // The first violation is often in a small cluster.
-            let size = 1 + 9 * number as u64 / self.cases as u64;
-            let case = self.random_case(&mut rng, size, number as u64);
-            match case.call(placer).check(self, property) {
-                Err(violation) => return Err(self.shrink(property, placer, case, violation)),
-                Ok(Ok(_)) => has_placed = true,
-                Ok(Err(error)) if case.is_possible() => refusals.push(error),
-                Ok(Err(_)) => {}
+    ) -> Checked {
+        for case in self.random_cases(seed) {
+            if let Err(violation) = case.call(placer).check(self, property) {
+                return Err(self.shrink(property, placer, case, violation));
             }
         }
 
-        // Refusals satisfy most properties, so the suite would pass without having seen a placement.
-        let is_untested = !has_placed && refusals.len() >= REFUSALS_MAX;
-        match refusals.last() {
-            Some(error) if is_untested && property == PlacerProperty::Errors => {
-                let details = format!(
-                    "the placer refused every case, the last one with \"{error}\"; if it needs labels or \
-                     configurations, set them with PlacerSuite::label and PlacerSuite::topic"
-                );
-                Err(Violation::new(property, details))
-            }
-            _ => Ok(()),
+        // A refusal is as good a test for panics as a placement.
+        if property == PlacerProperty::NoPanic && self.cases > 0 {
+            return Ok(());
         }
+        self.require_placement(property, placer, seed)
     }
 
-    /// Checks one property with one case, if it belongs to the suite. This is for cases from a generator such as
-    /// `proptest`.
-    ///
-    /// The properties from [`PlacerProperty::AllRacksUsed`] on need many partitions and racks of the same size. They ignore
-    /// `topic`, `spec` and `brokers`: the seed selects one of the clusters of [`PlacerSuite::check`] for them.
-    ///
-    /// # Errors
-    /// The violation.
-    pub fn check_case(
+    /// Fails unless the placer places a partition in at least one of the random cases.
+    fn require_placement(
         &self,
         property: PlacerProperty,
         placer: &dyn ReplicaPlacer,
         seed: u64,
-        topic: &TopicDescription,
-        spec: PlacementSpec,
-        brokers: &[UsableBroker],
-    ) -> Result<(), Violation<PlacerProperty>> {
-        if !self.has_property(property) {
-            return Ok(());
-        }
-        let clusters = self.balance_clusters(property);
-        if let Some(cluster) = clusters.get(Rng::new(seed).index(clusters.len())) {
-            return self.check_balance(property, placer, seed, *cluster);
+    ) -> Checked {
+        let mut refusal = None;
+        for case in self.random_cases(seed).filter(|case| case.needs_placement()) {
+            match case.call(placer).check(self, PlacerProperty::NoPanic)? {
+                Ok(_) => return Ok(()),
+                Err(error) => refusal = Some(error),
+            }
         }
 
-        let call = PlacerCall { placer, seed, topic, spec, brokers };
-        call.check(self, property).map(drop)
+        let details = match refusal {
+            Some(error) => format!(
+                "the placer refused every case, the last one with \"{error}\"; if it needs labels \
+                 or configurations, set them with PlacerSuite::label and PlacerSuite::topic"
+            ),
+            None => "no case has a partition to place; raise PlacerSuite::cases".to_owned(),
+        };
+        Err(Violation::unchecked(property, details))
+    }
+
+    fn enabled_properties(&self) -> Checked<Vec<PlacerProperty>> {
+        let mut enabled = PlacerProperty::ALL.to_vec();
+        enabled.retain(|property| self.has_property(*property));
+        if enabled.is_empty() {
+            let details = "PlacerSuite::without has switched off every property";
+            return Err(Violation::unchecked(PlacerProperty::NoPanic, details));
+        }
+        Ok(enabled)
     }
 
     fn has_property(&self, property: PlacerProperty) -> bool {
@@ -338,21 +326,6 @@ impl PlacerSuite {
             ..TopicDescription::new(&self.topic_name(number))
         }
     }
-}
-
-/// Checks one property with one case: [`PlacerSuite::check_case`] with equal shares.
-///
-/// # Errors
-/// The violation.
-pub fn check_case(
-    property: PlacerProperty,
-    placer: &dyn ReplicaPlacer,
-    seed: u64,
-    topic: &TopicDescription,
-    spec: PlacementSpec,
-    brokers: &[UsableBroker],
-) -> Result<(), Violation<PlacerProperty>> {
-    PlacerSuite::new().check_case(property, placer, seed, topic, spec, brokers)
 }
 
 /// Expands to one test for each [`PlacerProperty`](crate::conformance::PlacerProperty) of a placer.

@@ -110,11 +110,15 @@ impl From<InvalidPlacement> for Violation<PlacerProperty> {
 /// brokers may differ by 1.
 ///
 /// # Errors
-/// The first fault.
+/// The first fault. A cluster without partitions also fails, because there is nothing to check.
 pub fn check_cluster(
     brokers: &[UsableBroker],
     partitions: &[Vec<NodeId>],
 ) -> Result<(), Violation<PlacerProperty>> {
+    if partitions.is_empty() {
+        return Err(Violation::unchecked(PlacerProperty::KnownBrokers, "there are no partitions"));
+    }
+
     let fenced: BTreeMap<NodeId, bool> =
         brokers.iter().map(|broker| (broker.id, broker.fenced)).collect();
 

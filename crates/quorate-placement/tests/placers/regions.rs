@@ -103,6 +103,14 @@ fn a_neglected_zone_violates_the_balance() {
     let placer = RegionPlacer { neglected_zone: Some("b") };
     let violation = suite().check_property(PlacerProperty::ReplicaBalance, &placer).unwrap_err();
     assert_eq!(violation.property, PlacerProperty::ReplicaBalance, "{violation}");
+
+    let violation = super::check_with_proptest(&suite(), &placer).unwrap_err();
+    assert!(violation.details.contains("its share is"), "{violation}");
+}
+
+#[test]
+fn both_routes_check_a_custom_property() {
+    super::assert_both_routes_find(&suite(), &StripedPlacer, PlacerProperty::Custom);
 }
 
 #[test]

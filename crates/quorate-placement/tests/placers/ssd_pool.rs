@@ -7,12 +7,16 @@ use quorate_placement::{
 };
 use quorate_types::{NodeId, Rng};
 
+use super::{assert_both_routes_find, check_with_proptest};
+
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
     MisleadingError,
     EmptyReason,
     RuleAboutFencing,
     FollowersOnAnyDisk,
+    UsesTheOtherDisks,
+    AllReplicasOnOneBroker,
     UndeclaredRule,
     IgnoresRacks,
     FixedSeed,
@@ -39,6 +43,14 @@ impl ReplicaPlacer for DiskPlacer {
         match self.0 {
             Some(Fault::FollowersOnAnyDisk) if spec.replication_factor > 1 => {
                 pool = brokers.to_vec()
+            }
+            Some(Fault::UsesTheOtherDisks) => {
+                pool = brokers.to_vec();
+                pool.retain(|broker| broker.label("disk") == Some("hdd"));
+            }
+            Some(Fault::AllReplicasOnOneBroker) => {
+                let placed = DiskPlacer(None).place(rng, topic, spec, brokers)?;
+                return Ok(placed.iter().map(|ids| vec![ids[0]; ids.len()]).collect());
             }
             Some(Fault::IgnoresRacks) => pool.iter_mut().for_each(|broker| broker.rack = None),
             Some(Fault::FixedSeed) => *rng = Rng::new(0),
@@ -82,28 +94,41 @@ mod conforms {
 }
 
 #[test]
+fn it_conforms_with_the_cases_of_proptest() {
+    check_with_proptest(&suite(), &DiskPlacer(None)).unwrap();
+}
+
+#[test]
 fn each_fault_violates_the_expected_property() {
     for (fault, property) in [
         (Fault::MisleadingError, PlacerProperty::Errors),
         (Fault::EmptyReason, PlacerProperty::Errors),
         (Fault::RuleAboutFencing, PlacerProperty::StableRules),
         (Fault::FollowersOnAnyDisk, PlacerProperty::ObeysRules),
+        (Fault::UsesTheOtherDisks, PlacerProperty::ObeysRules),
+        (Fault::AllReplicasOnOneBroker, PlacerProperty::DistinctBrokers),
         (Fault::UndeclaredRule, PlacerProperty::JustifiedRefusal),
         (Fault::IgnoresRacks, PlacerProperty::RackSpread),
         (Fault::SkipsABroker, PlacerProperty::ReplicaBalance),
         (Fault::FixedSeed, PlacerProperty::TopicBalance),
     ] {
-        let violation = suite().check(&DiskPlacer(Some(fault))).unwrap_err();
-        println!("{fault:?}: {violation}");
-        assert_eq!(violation.property, property, "{fault:?}: {violation}");
+        println!("{fault:?}");
+        assert_both_routes_find(&suite(), &DiskPlacer(Some(fault)), property);
     }
 }
 
 #[test]
 fn a_suite_without_the_labels_does_not_pass_on_refusals_alone() {
     let suite = PlacerSuite::new().topic("topic-*", &[("disk", "ssd")]);
-    let violation = suite.check(&DiskPlacer(None)).unwrap_err();
-    assert!(violation.details.contains("PlacerSuite::label"), "{violation}");
+    let placer = DiskPlacer(None);
+
+    let mut results = vec![suite.check(&placer), check_with_proptest(&suite, &placer)];
+    results.extend(PlacerProperty::ALL[1..].iter().map(|it| suite.check_property(*it, &placer)));
+    for result in results {
+        let violation = result.unwrap_err();
+        assert!(violation.is_unchecked, "{violation}");
+        assert!(violation.details.contains("PlacerSuite::label"), "{violation}");
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ use quorate_types::{MonoTime, Offset};
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
     None,
+    RefusesEveryCommand,
     PanicsOnACommand,
     PanicsOnAnExpiredCommand,
     ProposesAnInvalidRecord,
@@ -105,6 +106,7 @@ impl CommandHandler for Sum {
     ) -> Result<Option<u64>, EarlyReturn> {
         *proposal.soft_state_mut() += 1;
         match self.0 {
+            Fault::RefusesEveryCommand => return Ok(None),
             Fault::PanicsOnACommand => assert_ne!(*command, 13),
             Fault::ProposesAnInvalidRecord if *command == 13 => proposal.push(Record::Start)?,
             Fault::PausesForever if *command == 13 => return Err(proposal.pause(())),
@@ -177,4 +179,20 @@ fn each_faulty_controller_violates_the_expected_property() {
     for (fault, property) in FAULTS {
         super::assert_violated(&fault, suite(fault).check(), property);
     }
+}
+
+#[test]
+fn a_suite_that_checks_nothing_fails() {
+    for suite in [suite(Fault::RefusesEveryCommand), suite(Fault::None).histories(0)] {
+        for property in HandlerProperty::ALL {
+            assert!(suite.check_property(property).unwrap_err().is_unchecked, "{property:?}");
+        }
+    }
+}
+
+#[test]
+fn a_property_does_not_pass_if_another_violation_ends_every_history() {
+    let suite = suite(Fault::BootstrapsTwice).histories(3);
+    let violation = suite.check_property(HandlerProperty::SameStateOnStandby).unwrap_err();
+    assert_eq!(violation.property, HandlerProperty::Bootstrap);
 }

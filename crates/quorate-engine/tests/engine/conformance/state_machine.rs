@@ -163,3 +163,15 @@ fn a_violation_message_names_the_record_that_panicked() {
     let last = message.lines().last().unwrap();
     assert!(last.starts_with("  apply Add(13) at offset "), "{message}");
 }
+
+#[test]
+fn a_suite_that_checks_nothing_fails() {
+    let no_records = StateSuite::<Sum<CORRECT>>::new(|_| Vec::new());
+    for property in StateProperty::ALL {
+        let violation = no_records.check_property(property).unwrap_err();
+        assert_eq!(violation.property, StateProperty::ChangesState);
+    }
+
+    let no_errors = StateSuite::<Sum<CORRECT>>::new(|_| vec![Record::Add(1)]).errors_keep_state();
+    assert!(no_errors.check().unwrap_err().is_unchecked);
+}

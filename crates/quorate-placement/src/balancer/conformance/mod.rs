@@ -17,9 +17,11 @@
 //! }
 //!
 //! let suite = BalancerSuite::new().cases(20);
-//! suite.required_only().check(&Idle).unwrap(); // it does no harm
 //! let violation = suite.required_only().with(BalancerProperty::Drains).check(&Idle).unwrap_err();
-//! assert_eq!(violation.property, BalancerProperty::Drains); // and no good
+//! assert_eq!(violation.property, BalancerProperty::Drains);
+//!
+//! // The required properties are about moves, so a balancer cannot pass them by doing nothing.
+//! assert!(suite.required_only().check(&Idle).unwrap_err().is_unchecked);
 //! ```
 
 mod case;
@@ -138,14 +140,31 @@ impl BalancerSuite {
     /// Runs the balancer on the clusters.
     ///
     /// # Errors
-    /// The first violation, with a shrunk case.
+    /// The first violation, with a shrunk case. The check also fails if the balancer never makes a
+    /// move, because the properties of moves have then not been tested.
     pub fn check(&self, balancer: &dyn Balancer) -> Result<(), Violation<BalancerProperty>> {
+        if self.skipped_properties.trailing_ones() > BalancerProperty::RollingReplacement as u32 {
+            let details = "BalancerSuite::without has switched off every property";
+            return Err(Violation::unchecked(BalancerProperty::NoPanic, details));
+        }
+
         let mut rng = Rng::new(self.seed);
+        let mut moves = 0;
         for _ in 0..self.cases {
             let case = Case::random(&mut rng);
-            if let Err(violation) = run::run_case(self, balancer, &case) {
-                return Err(self.shrink(balancer, case, violation));
+            match run::run_case(self, balancer, &case) {
+                Ok(count) => moves += count,
+                Err(violation) => return Err(self.shrink(balancer, case, violation)),
             }
+        }
+
+        if moves == 0 {
+            let details = format!(
+                "the balancer made no move in {} clusters; raise BalancerSuite::cases, or check \
+                 whether the balancer needs labels or topics that these clusters lack",
+                self.cases
+            );
+            return Err(Violation::unchecked(BalancerProperty::ValidMoves, details));
         }
         Ok(())
     }

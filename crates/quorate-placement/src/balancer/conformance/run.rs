@@ -11,8 +11,19 @@ use crate::balancer::{
 
 type Outcome<T = ()> = Result<T, Violation<Property>>;
 
-pub(super) fn run_case(suite: &BalancerSuite, balancer: &dyn Balancer, case: &Case) -> Outcome {
-    let mut run = Run { suite, balancer, limits: case.limits, cluster: Cluster::new(case) };
+/// Returns the number of moves that the balancer has started.
+pub(super) fn run_case(
+    suite: &BalancerSuite,
+    balancer: &dyn Balancer,
+    case: &Case,
+) -> Outcome<usize> {
+    let mut run = Run {
+        suite,
+        balancer,
+        limits: case.limits,
+        cluster: Cluster::new(case),
+        balancer_moves: 0,
+    };
     run.settle_and_check()?;
     for (number, event) in case.events.iter().enumerate() {
         run.apply(*event).and_then(|()| run.settle_and_check()).map_err(|violation| Violation {
@@ -20,7 +31,7 @@ pub(super) fn run_case(suite: &BalancerSuite, balancer: &dyn Balancer, case: &Ca
             ..violation
         })?;
     }
-    Ok(())
+    Ok(run.balancer_moves)
 }
 
 struct Run<'a> {
@@ -28,6 +39,7 @@ struct Run<'a> {
     balancer: &'a dyn Balancer,
     limits: MoveLimits,
     cluster: Cluster,
+    balancer_moves: usize,
 }
 
 impl Run<'_> {
@@ -156,6 +168,7 @@ impl Run<'_> {
             self.report(property, format_args!("{next:?}: {invalid}"))?;
         }
 
+        self.balancer_moves += allowed.len();
         allowed.iter().for_each(|next| self.cluster.start_move(next));
         self.cluster.is_balancing = plan.is_balancing;
         Ok(plan.moves)

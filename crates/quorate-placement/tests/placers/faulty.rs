@@ -1,15 +1,13 @@
 //! The conformance suite names the fault of each faulty placer.
 
-use proptest::prelude::any;
-use proptest::test_runner::{Config, TestRng, TestRunner};
-use quorate_types::{NodeId, Rng};
-
-use crate::conformance::{self, PlacerProperty, PlacerSuite};
-use crate::proptest_strategies::any_request;
-use crate::{
+use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};
+use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, TopicDescription,
     UsableBroker,
 };
+use quorate_types::{NodeId, Rng};
+
+use super::{assert_both_routes_find, check_with_proptest};
 
 type PlacementResult = Result<Vec<Vec<NodeId>>, PlacementError>;
 
@@ -288,11 +286,11 @@ const FAULTY_PLACERS: [(&str, FnPlacer, PlacerProperty); 21] = [
 #[test]
 fn each_faulty_placer_violates_the_expected_property() {
     for (fault, placer, property) in FAULTY_PLACERS {
-        let violation = conformance::check(&placer).expect_err(fault);
-        assert_eq!(violation.property, property, "{fault}: {violation}");
+        println!("A placer that {fault}:");
+        let violation = assert_both_routes_find(&PlacerSuite::new(), &placer, property);
         let message = violation.to_string();
         assert!(message.lines().count() <= 20, "{message}");
-        println!("A placer that {fault}:\n{message}");
+        println!("{message}");
     }
 }
 
@@ -330,18 +328,31 @@ fn a_property_can_be_switched_off_by_name() {
 }
 
 #[test]
-fn the_cases_of_proptest_show_each_fault() {
-    for (fault, placer, property) in FAULTY_PLACERS {
-        let config = Config { failure_persistence: None, max_shrink_iters: 0, ..Config::default() };
-        let rng = TestRng::deterministic_rng(config.rng_algorithm);
-        let cases = (any_request(), any::<u64>());
-        let result = TestRunner::new_with_rng(config, rng).run(&cases, |(request, seed)| {
-            let (topic, spec, brokers) = request;
-            Ok(conformance::check_case(property, &placer, seed, &topic, spec, &brokers)?)
-        });
-        let message = result.expect_err(fault).to_string();
-        assert!(message.contains(&format!("{property:?} is violated")), "{fault}: {message}");
+fn a_suite_that_checks_nothing_fails() {
+    let places_only_nothing = FnPlacer(|rng, spec, brokers| match spec.partitions {
+        ..=0 => place_striped(rng, spec, brokers),
+        _ => Err(PlacementError::refused("never")),
+    });
+    let refuses_large_topics = FnPlacer(|rng, spec, brokers| match spec.partitions {
+        ..100 => place_striped(rng, spec, brokers),
+        _ => Err(PlacementError::refused("too large")),
+    });
+    let no_properties =
+        PlacerProperty::ALL.into_iter().fold(PlacerSuite::new(), PlacerSuite::without);
+
+    for (suite, placer, explanation) in [
+        (PlacerSuite::new(), places_only_nothing, "refused every case"),
+        (PlacerSuite::new(), refuses_large_topics, "refused all clusters"),
+        (PlacerSuite::new().cases(0), FnPlacer(place_striped), "raise PlacerSuite::cases"),
+        (no_properties, FnPlacer(place_striped), "switched off every property"),
+    ] {
+        for result in [suite.check(&placer), check_with_proptest(&suite, &placer)] {
+            let violation = result.expect_err(explanation);
+            assert!(violation.is_unchecked, "{violation}");
+            assert!(violation.details.contains(explanation), "{violation}");
+        }
     }
+    assert!(conformance::check_cluster(&[], &[]).unwrap_err().is_unchecked);
 }
 
 /// Rendezvous hashing: a partition is on the brokers with the lowest hashes, in as many racks as possible.
@@ -392,8 +403,8 @@ fn rendezvous_hashing_conforms() {
 
 #[test]
 fn hashing_without_the_index_of_a_new_partition_does_not_conform() {
-    let violation = conformance::check(&RendezvousPlacer { ignores_start_partition: true });
-    assert_eq!(violation.unwrap_err().property, PlacerProperty::GrowthBalance);
+    let placer = RendezvousPlacer { ignores_start_partition: true };
+    assert_both_routes_find(&PlacerSuite::new(), &placer, PlacerProperty::GrowthBalance);
 }
 
 /// Broker 0 has twice the capacity of others.
@@ -433,12 +444,10 @@ fn place_by_capacity(
 #[test]
 fn expected_shares_can_be_weighted() {
     let placer = FnPlacer(place_by_capacity);
-    let violation = conformance::check(&placer).unwrap_err();
-    assert_eq!(violation.property, PlacerProperty::ReplicaBalance);
+    assert_both_routes_find(&PlacerSuite::new(), &placer, PlacerProperty::ReplicaBalance);
     let weighted = PlacerSuite::new().replica_weight(capacity);
     weighted.check(&placer).unwrap();
-    let violation = weighted.check(&StripedPlacer).unwrap_err();
-    assert_eq!(violation.property, PlacerProperty::ReplicaBalance);
+    assert_both_routes_find(&weighted, &StripedPlacer, PlacerProperty::ReplicaBalance);
 }
 
 /// Panics unless the topic is `changes`, which is compacted.
@@ -463,8 +472,7 @@ impl ReplicaPlacer for SingleTopicPlacer {
 
 #[test]
 fn a_suite_can_set_the_topic_name_and_configs() {
-    let violation = conformance::check(&SingleTopicPlacer).unwrap_err();
-    assert_eq!(violation.property, PlacerProperty::NoPanic);
+    assert_both_routes_find(&PlacerSuite::new(), &SingleTopicPlacer, PlacerProperty::NoPanic);
     let suite = PlacerSuite::new().topic("changes", &[("cleanup.policy", "compact")]);
     suite.check(&SingleTopicPlacer).unwrap();
 }
