@@ -36,6 +36,10 @@ pub struct Args {
     #[arg(long)]
     pub tour: bool,
 
+    /// Print a timeline of a broker's start, a new topic and a controlled shutdown, and exit.
+    #[arg(long, conflicts_with_all = ["tour", "data_dir"])]
+    pub explain: bool,
+
     /// Print one JSON object per line instead of text.
     #[arg(long)]
     pub json: bool,

@@ -32,6 +32,8 @@ pub struct Cluster {
     pub state: ClusterState,
     /// Prints what happens.
     pub printer: EventPrinter,
+    /// Whether changes of the cluster are printed.
+    prints_changes: bool,
     events: Receiver<ReportedEvent>,
     stop: Arc<AtomicBool>,
 }
@@ -53,7 +55,14 @@ impl Cluster {
         ));
 
         let (nodes, events) = Nodes::start(args, data_dir)?;
-        Ok(Cluster { nodes, state: ClusterState::new(started), printer, events, stop })
+        Ok(Cluster {
+            nodes,
+            state: ClusterState::new(started),
+            printer,
+            prints_changes: !args.explain,
+            events,
+            stop,
+        })
     }
 
     /// The tokio runtime.
@@ -215,12 +224,18 @@ These brokers have no consumer groups. Without --partition, the console consumer
         self.stop.load(Ordering::Relaxed)
     }
 
+    fn process_event(&mut self, event: ReportedEvent) {
+        let changes = self.state.on_event(event);
+        if self.prints_changes {
+            self.printer.print_changes(&changes);
+        }
+    }
+
     /// Processes the events that are queued or about to arrive.
     fn process_queued_events(&mut self) {
         let deadline = Instant::now() + Duration::from_millis(20);
         while let Ok(event) = self.events.recv_timeout(Duration::from_millis(2)) {
-            let changes = self.state.on_event(event);
-            self.printer.print_changes(&changes);
+            self.process_event(event);
             if Instant::now() > deadline {
                 break;
             }
@@ -241,10 +256,7 @@ These brokers have no consumer groups. Without --partition, the console consumer
             }
 
             match self.events.recv_timeout(left.min(Duration::from_millis(20))) {
-                Ok(event) => {
-                    let changes = self.state.on_event(event);
-                    self.printer.print_changes(&changes);
-                }
+                Ok(event) => self.process_event(event),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return false,
             }

@@ -4,6 +4,7 @@
 //! ```text
 //! cargo run --example cluster              # runs until Ctrl-C
 //! cargo run --example cluster -- --tour    # demonstrates failovers and checks the results
+//! cargo run --example cluster -- --explain # follows three operations through the nodes
 //! cargo run --example cluster -- --help
 //! ```
 #![allow(clippy::disallowed_methods)] // This program waits and measures time.
@@ -13,10 +14,12 @@ mod args;
 mod cluster;
 mod cluster_state;
 mod event_printer;
+mod explain;
 mod layout;
 mod nodes;
 mod output;
 mod records;
+mod step_recorder;
 mod tour;
 
 use std::process::ExitCode;
@@ -25,16 +28,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use clap::Parser;
-use quorate::loggers::{BROKERS, CONNECTIONS, EVENTS, QUORUM};
+use quorate::loggers::{BROKERS, CONNECTIONS, EVENTS, QUORUM, REQUESTS};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
-use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::args::Args;
 use crate::cluster::{Cluster, TRY_TOPIC};
 use crate::output::Output;
+use crate::step_recorder::StepRecorder;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -53,12 +57,14 @@ fn main() -> ExitCode {
         .ok()
         .and_then(|levels| levels.parse::<Targets>().ok())
         .unwrap_or_else(default_levels);
+    let steps = StepRecorder::default();
+    let step_levels = Targets::new().with_target(REQUESTS, Level::DEBUG);
     tracing_subscriber::registry()
-        .with(tracing_subscriber::fmt::layer().with_writer(std::io::stderr))
-        .with(levels)
+        .with(tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_filter(levels))
+        .with(args.explain.then(|| steps.clone().with_filter(step_levels)))
         .init();
 
-    match run(&args, started) {
+    match run(&args, started, steps) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -69,7 +75,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs the cluster. Returns whether all checks of the tour have passed.
-fn run(args: &Args, started: Instant) -> anyhow::Result<bool> {
+fn run(args: &Args, started: Instant, steps: StepRecorder) -> anyhow::Result<bool> {
     // The temporary directory is removed when this function returns.
     let temporary;
     let data_dir = match &args.data_dir {
@@ -88,6 +94,10 @@ fn run(args: &Args, started: Instant) -> anyhow::Result<bool> {
 
     if args.tour {
         return tour::run(cluster);
+    }
+    if args.explain {
+        explain::run(cluster, &steps)?;
+        return Ok(true);
     }
 
     cluster.print_introduction(args.data_dir.is_none());

@@ -289,7 +289,7 @@ impl Tour {
 
 impl Cluster {
     /// Whether a condition holds for the metadata of all running nodes.
-    fn is_everywhere(&self, condition: impl Fn(&MetadataImage) -> bool) -> bool {
+    pub fn is_everywhere(&self, condition: impl Fn(&MetadataImage) -> bool) -> bool {
         self.nodes.metadata().is_some_and(|all| all.iter().all(|node| condition(&node.image)))
     }
 }

@@ -11,6 +11,7 @@ mod kill;
 mod lock_service;
 #[cfg(feature = "simulator")]
 mod managers;
+mod request_steps;
 #[cfg(feature = "simulator")]
 mod rolling_upgrade;
 #[cfg(feature = "cli")]

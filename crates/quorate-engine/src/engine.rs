@@ -91,6 +91,9 @@ impl<C: CommandHandler> Engine<C> {
             EngineRole::Leader(_) => {
                 if self.queue.push(command).is_err() {
                     self.respond_with_error(id, CommandError::QueueFull);
+                } else {
+                    #[cfg(feature = "tracing")]
+                    crate::trace::log_queued(id, priority);
                 }
             }
             EngineRole::Standby | EngineRole::Elected { .. } => {
@@ -235,6 +238,11 @@ impl<C: CommandHandler> Engine<C> {
         let output = self.outputs.pop_front();
         if output.is_none() {
             self.pending_responses.dropped.clear();
+        }
+
+        #[cfg(feature = "tracing")]
+        if let Some(output) = &output {
+            crate::trace::log_output(output);
         }
         output
     }

@@ -114,6 +114,11 @@
 //! 3. Call [`Engine::process`] when the [`Engine::deadline`] is reached.
 //! 4. After each of these calls, call [`Engine::poll`] until it returns `None`. Execute each output before the next
 //!    one.
+//!
+//! # Logging
+//! With the feature `tracing`, the engine logs when a command is queued, appended, applied and
+//! completed, at the level `debug` and with the target `quorate.requests`. The events contain
+//! command ids and offsets, but never the content of a command, record or response.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -135,6 +140,8 @@ mod round;
 mod single_node;
 mod state_machine;
 mod stats;
+#[cfg(feature = "tracing")]
+mod trace;
 
 pub use applied_state::{AppliedState, StateSnapshot};
 pub use command_queue::Priority;

@@ -279,6 +279,9 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
         match self.append_records(base, &proposal) {
             Ok(()) => {
+                #[cfg(feature = "tracing")]
+                crate::trace::log_appended(&job.kind, base, self.leader.speculative.end());
+
                 if matches!(outcome, JobOutcome::TaskDone(_)) {
                     round.task_records += proposal.records.len();
                 }

@@ -76,6 +76,16 @@ impl Loader {
     ) -> Result<(), ApplyError<Infallible>> {
         self.applied.apply_batches(batches)?;
         self.has_metadata_record |= batches.iter().any(|batch| !batch.records.is_empty());
+
+        #[cfg(feature = "tracing")]
+        if let Some(Offset(end)) = batches.last().map(|batch| batch.end) {
+            tracing::debug!(
+                target: "quorate.requests",
+                step = "applied",
+                end,
+                "committed records before {end}"
+            );
+        }
         Ok(())
     }
 
@@ -102,6 +112,14 @@ impl Loader {
             return None;
         }
         self.published_end = Some(end);
+
+        #[cfg(feature = "tracing")]
+        tracing::debug!(
+            target: "quorate.requests",
+            step = "published",
+            end = end.0,
+            "the image at {end}"
+        );
         Some((state.image.clone(), end))
     }
 

@@ -77,6 +77,11 @@ impl Responder {
         self.header.api
     }
 
+    /// The number that the client has given the request. Forwarding preserves it.
+    pub fn correlation_id(&self) -> i32 {
+        self.header.correlation_id
+    }
+
     /// The version of the request and its response.
     pub fn api_version(&self) -> i16 {
         self.header.version

@@ -165,6 +165,7 @@ impl<P> Raft<P> {
     /// Appends the batches that continue this log, up to the first that does not. Returns whether
     /// there were any.
     fn append_batches(&mut self, mut batches: Vec<RaftBatch<P>>) -> bool {
+        let base = self.log.end().0;
         let mut count = 0;
         for batch in &batches {
             if !self.continues_log(batch) {
@@ -176,6 +177,16 @@ impl<P> Raft<P> {
         if count == 0 {
             return false;
         }
+
+        let end = self.log.end().0;
+        tracing::debug!(
+            target: "quorate.requests",
+            step = "fetched",
+            node = self.config.local.id.0,
+            base,
+            end,
+            "records {base}..{end} from the leader"
+        );
 
         batches.truncate(count);
         self.append_to_disk(batches);

@@ -77,6 +77,14 @@ impl<P> Raft<P> {
         assert!(to <= durable_end, "high watermark {to} is beyond the durable end {durable_end}");
         self.high_watermark = Some(to);
         self.push_output(RaftOutput::HighWatermark(to));
+
+        tracing::debug!(
+            target: "quorate.requests",
+            step = "committed",
+            node = self.config.local.id.0,
+            end = to.0,
+            "the high watermark is {to}"
+        );
     }
 }
 

@@ -83,6 +83,9 @@
 //! denied the pre-vote of epoch 4 to node 1: its log ends at 7@4, behind 9@4 here node=2 epoch=4
 //! ```
 //!
+//! The target `quorate.requests` shows the progress of records at the same level: each fetched
+//! range of offsets, and each new high watermark.
+//!
 //! # Differences from Kafka 4.2
 //! - Only synced records count for the high watermark, also on the leader. A leader whose disk hangs
 //!   resigns.

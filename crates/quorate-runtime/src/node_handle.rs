@@ -282,7 +282,11 @@ impl<M> NodeHandle<M> {
         };
         let event_loop_thread = {
             let ShutdownTokens { abort_token: aborted, stop_token: stopping } = shutdown.clone();
+            // The engine and the loader do not know their node, and a process can run several nodes.
+            let span = tracing::error_span!(target: "quorate.requests", parent: None, "node", name);
             spawn_thread(name.to_owned(), move || {
+                let _entered = span.enter();
+
                 // Closes the sockets even after a panic, so that other nodes notice that this one is gone.
                 let abort = aborted.drop_guard();
                 let reason = event_loop.run();

@@ -12,6 +12,8 @@ pub const BROKERS: &str = "quorate.brokers";
 pub const TOPICS: &str = "quorate.topics";
 /// The metadata that this node has applied.
 pub const METADATA: &str = "quorate.metadata";
+/// The steps of each request, at the level `debug`. The span `node` has the name of the node.
+pub const REQUESTS: &str = "quorate.requests";
 /// Connections, authentication, certificates, and invalid requests.
 pub const CONNECTIONS: &str = "quorate.connections";
 /// Administrative requests, unless they are denied, and the moves of the balancer.

@@ -532,6 +532,13 @@ impl BrokerLifecycleManager {
         assert!(self.state < to, "invalid transition from {:?} to {to:?}", self.state);
         let from = std::mem::replace(&mut self.state, to);
         self.outputs.push_back(LifecycleOutput::State { from, to });
+
+        tracing::debug!(
+            target: "quorate.requests",
+            step = "entered",
+            node = self.config.node_id.0,
+            "the state {to:?}"
+        );
     }
 
     fn stop(&mut self, reason: ShutdownReason) {

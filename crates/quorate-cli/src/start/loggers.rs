@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use quorate::loggers::{
-    AUDIT, AUTHORIZER, BROKERS, CHANGES, CONNECTIONS, MANAGER, METADATA, QUORUM, REJECTIONS, TOPICS,
+    AUDIT, AUTHORIZER, BROKERS, CHANGES, CONNECTIONS, MANAGER, METADATA, QUORUM, REJECTIONS,
+    REQUESTS, TOPICS,
 };
 use quorate_kafka::configs::{LogLevel, Loggers, ROOT_LOGGER};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::reload::{Handle, Layer};
 
-const LOGGER_NAMES: [&str; 8] =
-    [AUDIT, AUTHORIZER, BROKERS, CONNECTIONS, MANAGER, METADATA, QUORUM, TOPICS];
+const LOGGER_NAMES: [&str; 9] =
+    [AUDIT, AUTHORIZER, BROKERS, CONNECTIONS, MANAGER, METADATA, QUORUM, REQUESTS, TOPICS];
 
 /// Whether the lines of a target belong to the audit trail of changes.
 pub fn is_audit_target(target: &str) -> bool {

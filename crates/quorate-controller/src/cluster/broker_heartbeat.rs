@@ -186,7 +186,17 @@ fn start_state_change<C: ControllerContext>(
     let epoch = BrokerEpoch(request.broker_epoch);
     let sessions = &proposal.managers().sessions;
     let next_state = sessions.next_control_state(proposal.image(), request);
-    let changes = next_state != sessions.broker_control_state(id, was_fenced);
+    let state = sessions.broker_control_state(id, was_fenced);
+    let changes = next_state != state;
+    if changes {
+        tracing::debug!(
+            target: "quorate.requests",
+            step = "decided",
+            broker = id.0,
+            base = proposal.next_offset().0,
+            "broker {id} goes from {state:?} to {next_state:?}"
+        );
+    }
 
     // A broker that is being fenced for an expired session has turned out to be alive. It may be
     // the only one that can lead some of the partitions that it has left.

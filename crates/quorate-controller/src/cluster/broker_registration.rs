@@ -96,6 +96,14 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
         let metadata_version = proposal.image().features().metadata_version();
         let broker_epoch = fields.epoch.0;
+        tracing::debug!(
+            target: "quorate.requests",
+            step = "decided",
+            broker = id.0,
+            base = proposal.next_offset().0,
+            "broker {id} is registered with epoch {broker_epoch}"
+        );
+
         proposal.push_metadata(register_broker_record(request, fields, metadata_version))?;
         push_registered_settings(proposal, request)?;
         Ok(BrokerRegistrationResponse { broker_epoch, ..Default::default() })

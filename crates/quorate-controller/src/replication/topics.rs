@@ -50,6 +50,15 @@ impl TopicPlan {
     pub fn replicas(&self) -> Vec<Vec<NodeId>> {
         self.partitions.iter().map(|partition| node_ids_from_wire(&partition.replicas)).collect()
     }
+
+    /// The replicas of the first few partitions, for a log line.
+    fn describe_replicas(&self) -> String {
+        let listed: Vec<_> = self.partitions.iter().take(4).map(|it| &it.replicas).collect();
+        match self.partitions.len() - listed.len() {
+            0 => format!("{listed:?}"),
+            more => format!("{listed:?}, with {more} more partitions"),
+        }
+    }
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
@@ -126,6 +135,16 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         proposal: &mut Proposal<'_, C>,
         plan: TopicPlan,
     ) -> Result<TopicId, EarlyReturn> {
+        tracing::debug!(
+            target: "quorate.requests",
+            step = "placed",
+            topic = plan.name,
+            base = proposal.next_offset().0,
+            "topic {} on {}",
+            plan.name,
+            plan.describe_replicas()
+        );
+
         let id = TopicId(proposal.rng().uuid());
         proposal.push_metadata(topic_record(&plan.name, id, plan.is_single_owner))?;
 

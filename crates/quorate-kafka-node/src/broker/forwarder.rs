@@ -9,12 +9,14 @@
 //! - A request that keeps breaking the connection is given up, because other clients share that connection.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use quorate_broker::BrokerRequestId;
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, OutboundError, PoolEvent};
 use quorate_node::io::{Address, NodeInput, NodeOutput};
-use quorate_protocol::messages::{ApiKey, Request, Response};
+use quorate_protocol::codec::Reader;
+use quorate_protocol::messages::{ApiKey, Request, RequestHeader, Response};
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, VersionRange};
 
@@ -169,6 +171,8 @@ impl RequestForwarder {
             };
             let timeout = pending.expires.map_or(limit, |expires| expires.since(now).min(limit));
             if let Some(pool) = self.channels.get_mut(&pending.channel) {
+                pending
+                    .log_step("forwarded", format_args!("to the active controller at {address}"));
                 pool.send_request(now, address, *id, pending.request.clone(), timeout);
             }
         }
@@ -233,6 +237,7 @@ impl RequestForwarder {
                     result = Err(OutboundError::TimedOut);
                 }
                 if let Some(pending) = self.requests.remove(&id) {
+                    pending.log_result(&result);
                     finished.push((pending.origin, result));
                 }
             }
@@ -255,12 +260,40 @@ impl RequestForwarder {
         expired
             .into_iter()
             .filter_map(|id| self.requests.remove(&id))
+            .inspect(|pending| pending.log_result(&Err(OutboundError::TimedOut)))
             .map(|pending| (pending.origin, Err(OutboundError::TimedOut)))
             .collect()
     }
 }
 
 impl PendingRequest {
+    /// Logs a step of a client's request. The body can contain secrets, so only the header is read.
+    fn log_step(&self, step: &str, text: impl Display) {
+        if tracing::enabled!(target: "quorate.requests", tracing::Level::DEBUG)
+            && let Request::Envelope(envelope) = &self.request
+            && let Ok(header) = RequestHeader::read_from(&mut Reader::new(&envelope.request_data))
+        {
+            let request = ApiKey::from_code(header.api_key);
+            tracing::debug!(
+                target: "quorate.requests",
+                step,
+                %request,
+                correlation_id = header.correlation_id,
+                "{request} {text}"
+            );
+        }
+    }
+
+    fn log_result(&self, result: &Result<Response, OutboundError>) {
+        match result {
+            Ok(Response::Envelope(response)) if !response.error_code.is_none() => {
+                self.log_step("failed", format_args!("was rejected with {}", response.error_code));
+            }
+            Ok(_) => self.log_step("answered", "with the controller's response"),
+            Err(error) => self.log_step("failed", format_args!("has no response: {error:?}")),
+        }
+    }
+
     /// Whether to send the request again although a controller may have acted on it. Even NOT_CONTROLLER does not rule
     /// that out: a leader that resigns responds so to changes that its successor may commit.
     fn is_safe_to_retry(&self) -> bool {
@@ -304,9 +337,8 @@ fn is_not_controller_response(response: &Response) -> bool {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_protocol::codec::Reader;
     use quorate_protocol::messages::api_versions::ApiVersion;
-    use quorate_protocol::messages::{ApiVersionsResponse, EnvelopeRequest, RequestHeader};
+    use quorate_protocol::messages::{ApiVersionsResponse, EnvelopeRequest};
 
     use super::*;
 

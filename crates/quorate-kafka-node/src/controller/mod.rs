@@ -360,6 +360,13 @@ impl ControllerNode {
         }
 
         let delta = self.published.publish(now.mono, image, end);
+        tracing::debug!(
+            target: "quorate.requests",
+            step = "published",
+            end = end.0,
+            "the image at {end}"
+        );
+
         self.crash_detector.on_published(&delta);
         if is_new {
             let mut changes = delta_events(&delta);

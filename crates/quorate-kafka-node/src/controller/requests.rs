@@ -241,6 +241,18 @@ impl ControllerNode {
             return self.respond(&to, response.into());
         }
 
+        tracing::debug!(
+            target: "quorate.requests",
+            step = "received",
+            command = id.0,
+            request = %to.api(),
+            correlation_id = to.correlation_id(),
+            "{} from {} as command {}",
+            to.api(),
+            context.host,
+            id.0
+        );
+
         context.request_bytes = body.len();
         context.kraft_version = self.replica.quorum.raft().kraft_version();
         context.voters = self.view().voter_ids();
@@ -300,6 +312,17 @@ impl ControllerNode {
         else {
             return;
         };
+
+        tracing::debug!(
+            target: "quorate.requests",
+            step = "answered",
+            command = id.0,
+            request = %to.api(),
+            correlation_id = to.correlation_id(),
+            "{} (command {})",
+            to.api(),
+            id.0
+        );
 
         match result {
             Ok(reply) => {
