@@ -23,6 +23,7 @@ use crate::rpc::RemoveVoterRequest;
 
 /// Whether a controller replaces the voter that has its id and another directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum DiskReplacement {
     /// It does not, unless [`auto_join`](crate::Config::auto_join) is set.
     #[default]

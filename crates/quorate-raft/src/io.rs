@@ -19,6 +19,7 @@ pub struct RequestId(pub u64);
 
 /// The id of a request that this node sends. An id is never used twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct OutboundId(pub u64);
 
 /// The id of a linearizable read. The driver numbers its reads in ascending order from 1.
@@ -32,6 +33,7 @@ pub struct DiskSeq(pub u64);
 /// A batch of the log. Raft reads its bounds and its control records. The payload is passed on to
 /// the disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct RaftBatch<P> {
     /// The offset of the first record.
     pub base: Offset,

@@ -105,7 +105,10 @@
 //! - If a controller starts with the node id of a voter that is still running, the new controller does not replace that
 //!   voter; see [`IdentityConflict`].
 //!
-//! To test a state machine, enable the feature `test-util` and use `InMemoryCluster`, which drives a quorum in memory.
+//! # Cargo features
+//! - `serde` implements `Serialize` and `Deserialize` for what a driver sends and stores: the
+//!   messages in [`rpc`], [`RaftBatch`], [`ElectionState`] and [`DiskReplacement`].
+//! - `test-util` adds `InMemoryCluster`, which drives a quorum in memory to test a state machine.
 //!
 //! # Example
 //! Three nodes in memory elect a leader and commit ten records:

@@ -12,6 +12,7 @@ use crate::RaftBatch;
 ///
 /// The state of a leader names itself as the leader and has no vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ElectionState {
     /// The largest epoch seen.
     pub epoch: Epoch,
@@ -105,6 +106,23 @@ impl LogSummary {
             }
         }
         summary
+    }
+
+    /// Summarizes a log that consists of one snapshot of `size` bytes and the `batches` after it.
+    ///
+    /// In a dynamic quorum, also insert the snapshot's `kraft.version` and voter set at the front
+    /// of [`control_records`](Self::control_records).
+    pub fn after_snapshot<P>(
+        id: OffsetAndEpoch,
+        size: u64,
+        batches: &[RaftBatch<P>],
+    ) -> LogSummary {
+        LogSummary {
+            start: batches.first().map_or(id.offset, |batch| batch.base),
+            end: batches.last().map_or(id.offset, |batch| batch.end),
+            snapshots: BTreeMap::from([(id, size)]),
+            ..LogSummary::of_batches(batches)
+        }
     }
 
     /// Checks that the ends, epochs and snapshots are consistent. They come from a disk, so a

@@ -15,6 +15,7 @@ use crate::RaftBatch;
 
 /// A request.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Request {
     /// Vote (52): a vote or a pre-vote.
     Vote(VoteRequest),
@@ -43,6 +44,7 @@ pub enum Request {
 
 /// The response of this node to a request.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Response {
     /// To [`Request::Vote`].
     Vote(VoteResponse),
@@ -70,6 +72,7 @@ pub enum Response {
 
 /// The response of a peer to a request of this node. `P` is the payload of batches and chunks.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum PeerResponse<P> {
     /// To [`Request::Vote`].
     Vote(VoteResponse),
@@ -93,6 +96,7 @@ pub enum PeerResponse<P> {
 
 /// An epoch and its leader, as the responding node knows them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct LeaderAndEpoch {
     /// The epoch.
     pub epoch: Epoch,
@@ -106,6 +110,7 @@ pub struct LeaderAndEpoch {
 
 /// Requests a vote or a pre-vote.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct VoteRequest {
     /// The addressee; `None` if the request has none.
     pub voter: Option<ReplicaKey>,
@@ -121,6 +126,7 @@ pub struct VoteRequest {
 
 /// The response to a Vote request.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct VoteResponse {
     /// The error of the request.
     pub error: ErrorCode,
@@ -132,6 +138,7 @@ pub struct VoteResponse {
 
 /// A new leader announces itself.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct BeginQuorumEpochRequest {
     /// The addressee; `None` if the request has none.
     pub voter: Option<ReplicaKey>,
@@ -145,6 +152,7 @@ pub struct BeginQuorumEpochRequest {
 
 /// A leader resigns.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct EndQuorumEpochRequest {
     /// The leader.
     pub leader: NodeId,
@@ -158,6 +166,7 @@ pub struct EndQuorumEpochRequest {
 
 /// The response to BeginQuorumEpoch, EndQuorumEpoch and UpdateRaftVoter.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct QuorumEpochResponse {
     /// The error of the request.
     pub error: ErrorCode,
@@ -167,6 +176,7 @@ pub struct QuorumEpochResponse {
 
 /// Requests the records from an offset on, and acknowledges all records before it.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct FetchRequest {
     /// The fetching replica; `None` for an observer without an id (−1), whose progress is not recorded.
     pub replica: Option<ReplicaKey>,
@@ -187,6 +197,7 @@ pub struct FetchRequest {
 /// of the range on, at least one, at most [`max_fetch_bytes`](crate::Config::max_fetch_bytes), and
 /// none with an epoch above that of `leadership`.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct FetchResponse {
     /// The error of the request.
     pub error: ErrorCode,
@@ -202,6 +213,7 @@ pub struct FetchResponse {
 
 /// The result of a fetch. `R` represents the records.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum FetchResult<R> {
     /// The fetcher's log is a prefix of the leader's log, and there are no new records.
     Nothing,
@@ -215,6 +227,7 @@ pub enum FetchResult<R> {
 
 /// The response of a peer to a fetch of this node.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct PeerFetchResponse<P> {
     /// The error of the request.
     pub error: ErrorCode,
@@ -231,6 +244,7 @@ pub struct PeerFetchResponse<P> {
 
 /// Requests a chunk of a snapshot.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct FetchSnapshotRequest {
     /// The fetching replica; `None` for a negative id.
     pub replica: Option<ReplicaKey>,
@@ -246,6 +260,7 @@ pub struct FetchSnapshotRequest {
 
 /// The response to FetchSnapshot. The driver adds the bytes from `position` on.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct FetchSnapshotResponse {
     /// The error of the request.
     pub error: ErrorCode,
@@ -263,6 +278,7 @@ pub struct FetchSnapshotResponse {
 
 /// The response of a peer to FetchSnapshot of this node.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct PeerFetchSnapshotResponse<P> {
     /// The error of the request.
     pub error: ErrorCode,
@@ -282,6 +298,7 @@ pub struct PeerFetchSnapshotResponse<P> {
 
 /// Adds a voter.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct AddVoterRequest {
     /// The new voter.
     pub voter: ReplicaKey,
@@ -293,6 +310,7 @@ pub struct AddVoterRequest {
 
 /// Removes a voter.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct RemoveVoterRequest {
     /// The voter.
     pub voter: ReplicaKey,
@@ -302,6 +320,7 @@ pub struct RemoveVoterRequest {
 
 /// Updates the endpoints and versions of a voter.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct UpdateVoterRequest {
     /// The epoch in which the receiver should lead.
     pub epoch: Epoch,
@@ -315,6 +334,7 @@ pub struct UpdateVoterRequest {
 
 /// The response to AddRaftVoter and RemoveRaftVoter.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct VoterChangeResponse {
     /// The error of the request.
     pub error: ErrorCode,
@@ -325,6 +345,7 @@ pub struct VoterChangeResponse {
 /// The response to TransferLeader. Without an error the leader has resigned, unless it is the
 /// successor itself. After an error the request has changed nothing.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct TransferLeaderResponse {
     /// The error of the request.
     pub error: ErrorCode,
@@ -336,6 +357,7 @@ pub struct TransferLeaderResponse {
 
 /// The response to ApiVersions.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ApiVersionsResponse {
     /// The error of the request.
     pub error: ErrorCode,
@@ -345,6 +367,7 @@ pub struct ApiVersionsResponse {
 
 /// The response to DescribeQuorum.
 #[derive(Debug, Clone, PartialEq, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct DescribeQuorumResponse {
     /// `NOT_LEADER_OR_FOLLOWER` if this node does not lead. Then only `leadership` is valid.
     pub error: ErrorCode,
@@ -362,6 +385,7 @@ pub struct DescribeQuorumResponse {
 
 /// The progress of a replica.
 #[derive(Debug, Clone, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReplicaStatus {
     /// The replica.
     pub replica: ReplicaKey,

@@ -5,6 +5,7 @@ use crate::{EpochStart, NodeId, RecoveryPoint, VoterSet, WallTime};
 /// The version of the quorum's protocol (feature `kraft.version`): 0 with static voters, 1 with the
 /// voter set in the log (KIP-853).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct KRaftVersion(pub i16);
 
 impl KRaftVersion {
@@ -18,6 +19,7 @@ impl KRaftVersion {
 
 /// The data of one control record.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ControlRecord {
     /// The first record of an epoch.
     LeaderChange {

@@ -7,6 +7,7 @@ use crate::{Epoch, Offset, RecoveryPoint};
 /// Only one leader writes in an epoch, and it appends to a log that is fixed when it is elected. So two
 /// logs with the same first batch of an epoch are equal up to the end of the shorter part of that epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct EpochStart {
     /// The epoch.
     pub epoch: Epoch,

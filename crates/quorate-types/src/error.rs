@@ -6,6 +6,8 @@ macro_rules! error_codes {
     ($($variant:ident = $code:literal $name:literal,)*) => {
         /// An error code of Kafka's protocol. Unknown codes are kept.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+        #[cfg_attr(feature = "serde", serde(from = "i16", into = "i16"))]
         #[non_exhaustive]
         pub enum ErrorCode {
             $(
@@ -231,6 +233,12 @@ impl fmt::Display for ErrorCode {
 impl fmt::Debug for ErrorCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
+    }
+}
+
+impl From<i16> for ErrorCode {
+    fn from(code: i16) -> ErrorCode {
+        ErrorCode::from_code(code)
     }
 }
 

@@ -8,6 +8,7 @@ use std::ops::{Add, AddAssign, Sub};
 
 /// A position in the metadata log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Offset(pub i64);
 
 impl Offset {
@@ -64,6 +65,7 @@ impl Sub for Offset {
 
 /// An epoch of the metadata quorum, which has at most one leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Epoch(pub i32);
 
 impl Epoch {
@@ -87,6 +89,7 @@ impl fmt::Display for Epoch {
 ///
 /// The order is by epoch first, as Raft compares logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct OffsetAndEpoch {
     /// The end, which is exclusive.
     pub offset: Offset,

@@ -22,6 +22,7 @@ use crate::{NodeId, Offset, OffsetAndEpoch};
 /// assert!(!point.lacks_records_of(OffsetAndEpoch::new(80, 5)));
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct RecoveryPoint {
     /// The id of the snapshot. Its offset and epoch are far beyond those of all earlier logs.
     pub start: OffsetAndEpoch,

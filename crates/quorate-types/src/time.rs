@@ -47,6 +47,7 @@ impl fmt::Display for MonoTime {
 
 /// A time of the wall clock, in milliseconds since 1970, as in Kafka's batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct WallTime(pub i64);
 
 impl fmt::Display for WallTime {

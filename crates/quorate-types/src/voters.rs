@@ -9,6 +9,7 @@ use crate::{DirectoryId, NodeId};
 ///
 /// A node with a new disk is another replica with the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReplicaKey {
     /// The node.
     pub id: NodeId,
@@ -44,6 +45,7 @@ impl fmt::Display for ReplicaKey {
 
 /// An endpoint of a node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Endpoint {
     /// The name of the listener, for instance `CONTROLLER`.
     pub name: String,
@@ -67,6 +69,7 @@ impl fmt::Display for Endpoint {
 
 /// An inclusive range of versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct VersionRange {
     /// The lowest supported version.
     pub min: i16,
@@ -89,6 +92,7 @@ impl fmt::Display for VersionRange {
 
 /// One voter of a [`VoterSet`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Voter {
     /// The directory of the voter; `None` in a static quorum.
     pub directory: Option<DirectoryId>,
@@ -115,6 +119,7 @@ impl Voter {
 /// assert!(voters.contains_id(NodeId(2)));
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct VoterSet {
     voters: BTreeMap<NodeId, Voter>,
 }

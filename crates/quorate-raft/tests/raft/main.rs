@@ -16,6 +16,7 @@ mod paced_observers;
 mod reads;
 mod responses;
 mod scripts;
+mod serialization;
 mod simulation;
 mod snapshots;
 mod test_node;
