@@ -50,8 +50,8 @@ pub enum BrokerRequestId {
 }
 
 impl BrokerRequestId {
-    /// After this time the broker sends the request again. The driver must give it up by then, or
-    /// there are two copies.
+    /// How long the broker waits for the response before it sends the request again. The driver
+    /// must stop retrying by then, so that only one copy of the request is in flight.
     pub fn timeout(self) -> Duration {
         match self {
             BrokerRequestId::Lifecycle(_) => lifecycle::REQUEST_TIMEOUT,
@@ -118,10 +118,12 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// A broker that has not started, and whose storage the driver has. It registers with the directories
-    /// of `storage`.
+    /// Creates a broker that stores replicas. Pass [`BrokerInput::Start`] to start it. The broker
+    /// registers with the directories of `storage`, which replace those of `lifecycle`.
     ///
-    /// The driver runs the [jobs](Broker::poll_storage_job), and sets a [waker](Broker::set_waker).
+    /// You keep the [`ReplicaStorage`](crate::replicas::ReplicaStorage) yourself, and run the
+    /// broker's [jobs](Broker::poll_storage_job) on it. If the storage uses other threads, also set
+    /// a [waker](Broker::set_waker).
     pub fn with_storage(
         mut lifecycle: LifecycleConfig,
         cache: MetadataCacheConfig,
@@ -162,8 +164,9 @@ impl Broker {
         }
     }
 
-    /// Sets the waker that other threads wake when they propose an ISR, fail a directory or release a grant. The
-    /// [`deadline`](Broker::deadline) has passed then.
+    /// Sets the waker through which other threads notify the driver, for example after they have
+    /// proposed an ISR change or failed a directory. When the waker is woken, pass
+    /// [`BrokerInput::Tick`].
     pub fn set_waker(&mut self, waker: Waker) {
         if let Some(shards) = &self.shards {
             shards.set_waker(waker.clone());
@@ -189,8 +192,11 @@ impl Broker {
         self.drive(now);
     }
 
-    /// The metadata log continues at `start` after the loss of its quorum. Call this before the images from then on are
-    /// published: the replicas that they lack are [unknown](crate::replicas::RemovalReason::Unknown), not deleted.
+    /// Tells the broker that the metadata log was restored by a disaster recovery, and continues at
+    /// offset `start`. Call this method before you publish any image from that offset on.
+    ///
+    /// A recovery can lose topics. The broker therefore treats a replica that such an image lacks
+    /// as [unknown](crate::replicas::RemovalReason::Unknown), and does not delete its data.
     pub fn set_last_recovery(&mut self, start: Offset) {
         self.replicas.set_last_recovery(start);
     }
@@ -220,13 +226,15 @@ impl Broker {
         self.drive(now);
     }
 
-    /// The next job for the driver's storage, unless one is running. Call it after the outputs are taken,
-    /// and run the job on another thread.
+    /// Returns the next job for your storage. Call this method after you have drained the outputs.
+    /// The job can block, so [run](StorageJob::run) it on another thread. There is no further job
+    /// until you pass its result to [`on_storage_job_done`](Self::on_storage_job_done).
     pub fn poll_storage_job(&mut self) -> Option<StorageJob> {
         self.replicas.poll_job()
     }
 
-    /// The storage has done its job. Take all outputs with [`poll`](Broker::poll) afterwards.
+    /// Reports the result of a storage job. Drain the outputs with [`poll`](Broker::poll)
+    /// afterwards.
     pub fn on_storage_job_done(&mut self, now: MonoTime, result: StorageJobResult) {
         self.replicas.on_job_done(result);
         self.drive(now);
@@ -237,7 +245,8 @@ impl Broker {
         self.outputs.pop_front()
     }
 
-    /// The latest time for the next [`BrokerInput::Tick`].
+    /// The time at which the driver must pass [`BrokerInput::Tick`], or `None` if no timer is
+    /// running. A time in the past means immediately.
     pub fn deadline(&self) -> Option<MonoTime> {
         if self.has_shard_results {
             return Some(MonoTime::ZERO);

@@ -10,7 +10,8 @@ use serde_json::Serializer;
 /// The name of the file in each log directory.
 pub const FILE_NAME: &str = ".kafka_cleanshutdown";
 
-/// The content of the file. Write it after all other files in the directory are closed.
+/// Returns the content of the clean-shutdown file. Write that file to each log directory, after you
+/// have synced and closed all other files there.
 pub fn encode_broker_epoch(epoch: BrokerEpoch) -> String {
     // The fields have Kafka's order, which a `Value` would not keep.
     let fields = [("version", 0), ("brokerEpoch", epoch.0)];
@@ -20,9 +21,11 @@ pub fn encode_broker_epoch(epoch: BrokerEpoch) -> String {
     String::from_utf8(bytes).expect("JSON is UTF-8")
 }
 
-/// The broker epoch of the previous process, from the files of all log directories. An element is
-/// `None` if the directory is offline or has no such file. The epoch is valid only if all
-/// directories have the same.
+/// Returns the broker epoch of the previous process, if that process shut down cleanly.
+///
+/// Pass the content of the clean-shutdown file of each log directory, or `None` for a directory
+/// that is offline or lacks the file. The shutdown counts as clean only if every directory has the
+/// same epoch.
 ///
 /// ```
 /// use quorate_broker::clean_shutdown::{encode_broker_epoch, read_broker_epoch};

@@ -62,13 +62,14 @@ impl AssignmentsManager {
         }
     }
 
-    /// The broker was registered with this epoch.
+    /// Sets the broker epoch for all further requests. Call this method after each registration.
     pub fn on_registered(&mut self, now: MonoTime, epoch: BrokerEpoch) {
         self.epoch = Some(epoch);
         self.tick(now);
     }
 
-    /// Queues an assignment: the replica is in `directory`, but the metadata has another one.
+    /// Queues a report that this broker's replica of `partition` is in `directory`. Call this
+    /// method if the metadata names a different directory.
     pub fn queue_assignment(
         &mut self,
         now: MonoTime,
@@ -80,13 +81,14 @@ impl AssignmentsManager {
         self.tick(now);
     }
 
-    /// Removes the queued replicas that are no longer on this broker.
+    /// Drops the queued reports of the partitions for which `has_replica` returns `false`.
     pub fn retain_assignments(&mut self, has_replica: impl Fn(PartitionId) -> bool) {
         self.queued.retain(|partition, _| has_replica(*partition));
     }
 
-    /// Handles a response; `None` if the request has failed. `has_replica` returns whether a replica
-    /// is still on this broker.
+    /// Processes the controller's response to the request `id`. Pass `None` if the request has
+    /// failed. Failed assignments are retried, unless `has_replica` says that the replica has left
+    /// this broker.
     pub fn on_response(
         &mut self,
         now: MonoTime,
@@ -114,7 +116,7 @@ impl AssignmentsManager {
         self.tick(now);
     }
 
-    /// Sends the request if it is due, and handles its timeout.
+    /// Processes the timers. Afterwards, [`poll`](Self::poll) returns a request if one is due.
     pub fn tick(&mut self, now: MonoTime) {
         if let Some(sent) = self.in_flight.take_if_expired(now) {
             self.backoff.on_failure(now);
@@ -128,8 +130,8 @@ impl AssignmentsManager {
         }
     }
 
-    /// The next request to the active controller, version 0, and the id for
-    /// [`on_response`](AssignmentsManager::on_response).
+    /// Returns the next request to send to the active controller, in version 0. Pass the request's
+    /// number to [`on_response`](Self::on_response).
     pub fn poll(&mut self) -> Option<(RequestNumber, AssignReplicasToDirsRequest)> {
         self.outputs.pop_front()
     }

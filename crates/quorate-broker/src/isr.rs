@@ -154,16 +154,17 @@ impl AlterPartitionManager {
         }
     }
 
-    /// The broker was registered with this epoch.
+    /// Sets the broker epoch for all further requests. Call this method after each registration.
     pub fn on_registered(&mut self, now: MonoTime, epoch: BrokerEpoch) {
         self.epoch = Some(epoch);
         self.tick(now);
     }
 
-    /// Submits a change.
+    /// Queues a new ISR for a partition that this broker leads. [`poll`](Self::poll) returns the
+    /// request to send, and later the outcome as [`IsrOutput::Resolved`].
     ///
     /// # Errors
-    /// If the partition has a pending change. Try again when that is resolved.
+    /// If an earlier change of this partition is not resolved yet.
     pub fn submit_change(
         &mut self,
         now: MonoTime,
@@ -187,7 +188,8 @@ impl AlterPartitionManager {
         self.pending.remove(&partition);
     }
 
-    /// Handles a response; `None` if the request has failed.
+    /// Processes the controller's response to the request `id`. Pass `None` if the request has
+    /// failed, and the manager will retry it.
     pub fn on_response(
         &mut self,
         now: MonoTime,
@@ -205,7 +207,7 @@ impl AlterPartitionManager {
         self.tick(now);
     }
 
-    /// Sends the request if it is due, and handles its timeout.
+    /// Processes the timers. Afterwards, [`poll`](Self::poll) returns a request if one is due.
     pub fn tick(&mut self, now: MonoTime) {
         if self.in_flight.take_if_expired(now).is_some() {
             self.backoff.on_failure(now);

@@ -56,13 +56,14 @@ const WEIGHTS: RangeInclusive<u32> = 1..=1_000_000;
 /// Labels are parsed for each placement, so their text is limited.
 const LABELS_BYTES_MAX: usize = 4096;
 
-/// Why a value of one of these keys is refused. The text does not name the key.
+/// The reason why a label, weight, mark or balancer setting is invalid. The message does not
+/// include the configuration key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidBalancingConfig(String);
 
-/// What an operator wants a broker to give up. A marked broker gets no new replicas or shards, and is elected only if no
-/// other replica can lead.
+/// An operator's request to keep work away from a broker or worker. A marked node receives no new
+/// replicas or shards, and is elected only if no other replica can lead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BrokerMark {
     /// It gives up its leaderships, and keeps its replicas. A worker gives up its shards.
@@ -104,7 +105,7 @@ pub struct BrokerSettings {
     pub mark: Option<BrokerMark>,
 }
 
-/// What a broker or worker still has.
+/// The work that remains on a broker or worker, which shows how far a drain has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DrainProgress {
@@ -117,7 +118,8 @@ pub struct DrainProgress {
 }
 
 impl DrainProgress {
-    /// Whether the broker has given up all that the mark asks for. A drained broker may then stop for good.
+    /// Whether all work that `mark` moves away has left the broker. After a completed drain, you
+    /// can remove the broker permanently.
     pub fn is_done(self, mark: BrokerMark) -> bool {
         match mark {
             BrokerMark::Demote => self.leaders == 0,
@@ -235,7 +237,8 @@ impl MetadataImage {
         })
     }
 
-    /// What a broker or worker still has. The cost grows with the pending reassignments.
+    /// Counts the work that remains on a broker or worker. The cost grows with the number of
+    /// pending reassignments.
     pub fn drain_progress(&self, id: NodeId) -> DrainProgress {
         let counts = self.topics().broker_counts(id);
         let moving = self.topics().reassigning().filter(|(_, it)| it.removing.contains(&id));
@@ -260,15 +263,17 @@ pub fn broker_resource(id: NodeId) -> ConfigResource {
     ConfigResource::new(ConfigKind::BROKER, id.to_string())
 }
 
-/// Whether a configuration of brokers is one of this module.
+/// Whether `key` is one of the broker configuration keys that this module defines.
 pub fn is_balancing_config(key: &str) -> bool {
     BROKER_CONFIGS.contains(&key) || key.starts_with(BALANCER_CONFIG_PREFIX)
 }
 
-/// Checks a value for one broker, or for all if `broker` is `None`. Keys of other modules pass.
+/// Validates a configuration value for one broker, or for the whole cluster if `broker` is `None`.
+/// Keys that this module does not define are accepted.
 ///
 /// # Errors
-/// If the value is invalid, the balancer has no such setting, or the key belongs to the other kind of resource.
+/// If the value is invalid, or the balancer has no such setting. Also if a key for single brokers
+/// is set for the cluster, or the other way round.
 pub fn check_config(
     broker: Option<NodeId>,
     key: &str,

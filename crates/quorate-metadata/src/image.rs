@@ -36,17 +36,18 @@ impl MetadataImage {
         &self.cluster
     }
 
-    /// The registered brokers by id.
+    /// All registered brokers and workers, including fenced ones, in the order of their ids.
     pub fn brokers(&self) -> impl Iterator<Item = &BrokerRegistration> {
         self.cluster.brokers()
     }
 
-    /// The broker with that id.
+    /// The registration of a broker or worker, or `None` if the id is not registered.
     pub fn broker(&self, id: NodeId) -> Option<&BrokerRegistration> {
         self.cluster.broker(id)
     }
 
-    /// The registered controllers by id.
+    /// All registered controllers, in the order of their ids. Registration is independent of being
+    /// a voter.
     pub fn controllers(&self) -> impl Iterator<Item = &ControllerRegistration> {
         self.cluster.controllers()
     }

@@ -58,7 +58,7 @@ impl MetadataVersion {
     /// The levels that have changed records. A downgrade below one of them loses data.
     const RECORDS_CHANGED: [i16; 10] = [8, 11, 13, 14, 15, 17, 23, 30, 32, 33];
 
-    /// The level, if it is supported.
+    /// Converts a feature level, or returns `None` if quorate does not support that level.
     pub fn from_level(level: i16) -> Option<MetadataVersion> {
         let version = MetadataVersion(level);
         (MetadataVersion::MINIMUM..=MetadataVersion::LATEST).contains(&version).then_some(version)
@@ -159,7 +159,7 @@ impl MetadataVersion {
         self.partition_record_version()
     }
 
-    /// The version of that record.
+    /// The version in which `record` must be encoded at this `metadata.version`.
     pub fn record_version(self, record: &MetadataRecord) -> i16 {
         match record {
             MetadataRecord::RegisterBroker(_) => self.register_broker_record_version(),
@@ -172,7 +172,7 @@ impl MetadataVersion {
         }
     }
 
-    /// The record with its version.
+    /// Pairs `record` with the version in which it must be encoded at this `metadata.version`.
     #[inline]
     pub fn versioned(self, record: impl Into<MetadataRecord>) -> VersionedRecord {
         let data = record.into();

@@ -38,7 +38,7 @@ impl ProgramLevels {
         ProgramLevels(VersionRange { min, max })
     }
 
-    /// The levels of a node that lists these features.
+    /// Reads the supported program levels from the features in a node's registration.
     pub fn of(features: &BTreeMap<String, VersionRange>) -> ProgramLevels {
         features.get(Features::PROGRAM).copied().map(ProgramLevels).unwrap_or_default()
     }
@@ -156,13 +156,15 @@ impl fmt::Display for NodeFeatures<'_> {
 }
 
 impl MetadataImage {
-    /// The finalized level of the user's program; 1 if there is none. Write a new form of your data only from its level
-    /// on: until then a node of the old version may read it.
+    /// The level of your program that the cluster has finalized, or 1 if it has finalized none.
+    ///
+    /// Check this level before you write data in a new format. Until the format's level is
+    /// finalized, nodes that cannot read the format may still be running.
     pub fn program_level(&self) -> i16 {
         self.features().level(Features::PROGRAM).max(1)
     }
 
-    /// The features of all registered nodes, first those of the controllers.
+    /// The supported features of each registered node. Controllers come before brokers and workers.
     pub fn node_features(&self) -> impl Iterator<Item = NodeFeatures<'_>> {
         let controllers = self.controllers().map(|controller| NodeFeatures {
             role: "controller",

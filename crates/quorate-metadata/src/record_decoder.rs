@@ -45,7 +45,10 @@ pub enum RecordDecodeError {
 /// The largest initial capacity for the records of a batch, whose header may claim any number.
 const MAX_INITIAL_CAPACITY: usize = 4096;
 
-/// The records of a data batch.
+/// Decodes the metadata records of a data batch.
+///
+/// # Errors
+/// If a record is malformed, or has an unknown type or version.
 pub fn decode_records(batch: &BatchView) -> Result<Vec<VersionedRecord>, RecordDecodeError> {
     let mut records = Vec::with_capacity(batch.record_count().min(MAX_INITIAL_CAPACITY));
     for_each_record(batch, |record| {
@@ -84,7 +87,11 @@ pub(crate) fn for_each_record<E: From<RecordDecodeError>>(
     Ok(())
 }
 
-/// A batch of the log as a state machine takes it: a control batch has no records for it.
+/// Decodes a batch of the log for the [`Loader`](crate::Loader) or the engine. A control batch
+/// keeps its offsets, but has no records in the result.
+///
+/// # Errors
+/// If a record is malformed, or has an unknown type or version.
 pub fn decode_batch(batch: &BatchView) -> Result<DecodedBatch<VersionedRecord>, RecordDecodeError> {
     let records = if batch.is_control() { Vec::new() } else { decode_records(batch)? };
     Ok(DecodedBatch {

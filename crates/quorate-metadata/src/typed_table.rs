@@ -108,18 +108,19 @@ where
         value.map(|value| self.decode(&key, &value.bytes)).transpose()
     }
 
-    /// All entries, in the order of the JSON of their keys: 10 comes before 9. An entry that cannot be
-    /// decoded is an error, and the others follow it.
+    /// Iterates over all entries, sorted by the JSON text of their keys. For example, 10 comes
+    /// before 9. An entry that cannot be decoded yields an error, and the iteration continues.
     pub fn iter(self, image: &MetadataImage) -> impl Iterator<Item = Result<(K, V), TableError>> {
         image.tables().entries(self.name).map(move |(key, value)| {
             Ok((self.decode(&key.key, &key.key)?, self.decode(&key.key, &value.bytes)?))
         })
     }
 
-    /// The record that sets the value of a key. With a `topic`, the entry is deleted with that topic.
+    /// Builds the record that sets the value of a key. The table changes only when that record is
+    /// applied. If you pass a `topic`, the entry is deleted together with that topic.
     ///
     /// # Errors
-    /// If the key or the value is too large, or could not be read again.
+    /// If the key or the value is too large, or if its JSON cannot be decoded again.
     pub fn put_record<Q>(
         self,
         topic: Option<TopicId>,

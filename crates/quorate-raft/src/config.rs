@@ -12,26 +12,29 @@ use crate::DiskReplacement;
 pub struct Config {
     /// This node and its metadata directory.
     pub local: ReplicaKey,
-    /// Whether the node has the controller role. Only such a node campaigns. It acknowledges only
-    /// records that are on its disk; a broker fetches on at once.
+    /// Whether the node can be a voter. A controller syncs fetched records before it fetches more,
+    /// because its next fetch acknowledges them. Set this to `false` for a node that only follows
+    /// the log, such as a broker.
     pub is_controller: bool,
     /// The listeners for the quorum's RPCs. The first is the default listener.
     pub endpoints: Vec<Endpoint>,
     /// The supported `kraft.version`s.
     pub kraft_versions: VersionRange,
-    /// How many bootstrap servers the driver can reach as
-    /// [`Destination::Bootstrap`](crate::Destination::Bootstrap). In a static quorum without a list
-    /// of its own these are the other voters.
+    /// The number of addresses at which a node without a known leader can look for one. Raft refers
+    /// to them by index, as [`Destination::Bootstrap`](crate::Destination::Bootstrap), and the
+    /// driver knows the addresses. In a static quorum, you can use the addresses of the other
+    /// voters.
     pub bootstrap_server_count: usize,
     /// Whether a controller outside the voter set requests to join
     /// (`controller.quorum.auto.join.enable`).
     pub auto_join: bool,
     /// Whether a controller without auto-join takes the place of its previous disk among the voters.
     pub disk_replacement: DiskReplacement,
-    /// The election timeout of a node without a leader. Each timeout is drawn from one to two times
-    /// this.
+    /// How long a voter without a leader waits before it starts an election. The actual wait is
+    /// random, between this time and twice this time.
     pub election_timeout: Duration,
-    /// The fetch timeout of a follower. The check-quorum timeout is 1.5 times this.
+    /// How long a follower waits for a successful fetch before it gives up on the leader. The
+    /// leader resigns if no majority has fetched for 1.5 times this time.
     pub fetch_timeout: Duration,
     /// The timeout of a request.
     pub request_timeout: Duration,
@@ -41,12 +44,13 @@ pub struct Config {
     pub max_election_backoff: Duration,
     /// The longest time that the leader may hold a fetch without new records.
     pub fetch_max_wait: Duration,
-    /// Once the process of the leader is known to be gone, a follower waits this long for each
-    /// voter with a smaller id.
+    /// Staggers the elections after [`PeerDown`](crate::RaftInput::PeerDown), to avoid a split
+    /// vote. A follower waits this long for each voter with a smaller id.
     pub failover_election_delay: Duration,
-    /// How often a node without the controller role asks all controllers for the leader while it has none that responds.
-    /// Its backoff then grows up to this time. With `None` it asks one at a time after its fetch has timed out, as in
-    /// Kafka.
+    /// Speeds up the search for a new leader on nodes that are not controllers. While its leader
+    /// does not respond, such a node asks all controllers at this interval, which also caps its
+    /// backoff. With `None`, the node waits for its fetch timeout and then asks one controller at a
+    /// time, as Kafka does.
     pub leader_search_interval: Option<Duration>,
     /// The leader forgets an observer that has not fetched for this long.
     pub observer_session_timeout: Duration,

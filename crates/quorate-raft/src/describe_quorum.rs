@@ -20,7 +20,9 @@ impl<P> Raft<P> {
         response
     }
 
-    /// The quorum as seen from here. Unlike the response to DescribeQuorum, it has the directories of static voters.
+    /// Describes the leader and the progress of each replica. Only the leader knows that progress.
+    /// Unlike the response to DescribeQuorum, the result includes the directory ids of static
+    /// voters.
     pub fn describe_quorum(&self, now: MonoTime) -> DescribeQuorumResponse {
         let Some(leader_state) = self.leader_state() else {
             return DescribeQuorumResponse {
@@ -55,14 +57,14 @@ impl<P> Raft<P> {
         }
     }
 
-    /// The number of observers that fetch from this leader.
+    /// The number of observers that fetch from this node, or `None` if this node is not the leader.
     pub fn observer_count(&self) -> Option<usize> {
         let is_observer = |key: ReplicaKey| !self.voters().contains(key);
         let replicas = self.leader_state()?.replicas();
         Some(replicas.filter(|(key, _)| is_observer(*key)).count())
     }
 
-    /// Whether a voter change is pending at this leader.
+    /// Whether a change of the voters is in progress, or `None` if this node is not the leader.
     pub fn is_changing_voters(&self) -> Option<bool> {
         Some(self.leader_state()?.voter_change.is_some())
     }

@@ -21,16 +21,19 @@ use quorate_types::{NodeId, Voter};
 use crate::Raft;
 use crate::rpc::RemoveVoterRequest;
 
-/// Whether a controller replaces the voter that has its id and another directory.
+/// Whether a controller that starts with a new disk takes the place of its previous disk in the
+/// voter set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum DiskReplacement {
-    /// It does not, unless [`auto_join`](crate::Config::auto_join) is set.
+    /// The controller stays an observer, unless [`auto_join`](crate::Config::auto_join) is set.
     #[default]
     Disabled,
-    /// It does. If no voter has its id, it stays an observer.
+    /// The controller replaces the voter that has the same node id. If there is no such voter, the
+    /// controller stays an observer.
     Enabled,
-    /// It has requested the removal of that voter, so it joins even if no voter has its id.
+    /// The controller has requested the removal of its previous disk, so it joins even if no voter
+    /// has its node id any more.
     InProgress,
 }
 

@@ -231,10 +231,12 @@ impl<P> Raft<P> {
         self.save_election();
     }
 
-    /// Whether this node leads, or its leader has responded within the election timeout and has not
-    /// failed since. Such a node denies votes and pre-votes, also of larger epochs, and keeps its
-    /// epoch. So no Vote request deposes a working leader (Ongaro's thesis, 4.2.3). A larger epoch
-    /// in a response, in BeginQuorumEpoch or EndQuorumEpoch, or in repeated fetches still does.
+    /// Whether this node is the leader, or has a working leader. A leader counts as working if it
+    /// has responded within the election timeout, and no request to it has failed since.
+    ///
+    /// While this is true, the node denies all votes and pre-votes, so that a candidate cannot
+    /// depose a working leader (Ongaro's thesis, 4.2.3). The node still adopts a larger epoch from
+    /// a response, from BeginQuorumEpoch or EndQuorumEpoch, or from repeated fetches.
     pub fn has_live_leader(&self) -> bool {
         match &self.role {
             RoleState::Leader(_) => true,

@@ -40,7 +40,8 @@ use crate::{Raft, RpcError};
 /// that it keeps its place during a restart.
 const RESTART_FETCH_TIMEOUTS: u32 = 5;
 
-/// Another running process has the identity of this node, which waits. The text says what to do.
+/// Another running process uses the node id of this node. This node waits until the conflict ends.
+/// The error message tells the operator what to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IdentityConflict {
@@ -173,7 +174,8 @@ enum ProcessStatus {
 }
 
 impl<P> Raft<P> {
-    /// The reason why this node waits, if another process with its id is known to run.
+    /// The conflict that this node is waiting for, if it has found another running process with its
+    /// node id.
     pub fn identity_conflict(&self) -> Option<IdentityConflict> {
         let id = self.config.local.id;
         if let Some(entry) = &self.identity.foreign_entry
@@ -200,8 +202,9 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Whether the voter with the id of this node may be another running process. This node must not
-    /// replace anything that the cluster stores under its id until that process is known to be gone.
+    /// Whether another process with the same node id may still be running as a voter. While this is
+    /// true, do not overwrite anything that the cluster stores for that id, such as its
+    /// registration.
     pub fn is_identity_contested(&self) -> bool {
         let entry = self.identity.foreign_entry.as_ref();
         entry.is_some_and(|entry| entry.probe.process != ProcessStatus::Gone)

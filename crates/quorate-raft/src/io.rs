@@ -48,7 +48,8 @@ pub struct RaftBatch<P> {
 }
 
 impl<P> RaftBatch<P> {
-    /// A batch of control records, as in [`DiskOp::AppendControl`].
+    /// Creates the batch to store for a [`DiskOp::AppendControl`]. The payload can be empty if you
+    /// store and send the whole `RaftBatch`.
     pub fn control(
         base: Offset,
         epoch: Epoch,
@@ -64,7 +65,8 @@ impl<P> RaftBatch<P> {
         }
     }
 
-    /// A batch of `count` data records.
+    /// Creates a batch of your own records. `payload` holds `count` records, which occupy the
+    /// offsets from `base` on.
     pub fn data(base: Offset, count: i64, epoch: Epoch, payload: P) -> RaftBatch<P> {
         RaftBatch { base, end: base + count, epoch, control_records: Vec::new(), payload }
     }
@@ -137,8 +139,9 @@ pub enum RaftInput<P> {
         /// The earliest remaining snapshot.
         earliest: OffsetAndEpoch,
     },
-    /// A linearizable read has begun. Ends with [`RaftOutput::ReadConfirmed`]. It fails if this node does
-    /// not lead, or if an [`RaftOutput::Leader`] comes first.
+    /// Asks the leader to confirm that it still leads, for a linearizable read. Success is reported
+    /// as [`RaftOutput::ReadConfirmed`]. There is no output for a failure: treat the read as failed
+    /// if this node is not the leader, or if a [`RaftOutput::Leader`] arrives first.
     Read {
         /// The read.
         id: ReadId,
@@ -165,16 +168,16 @@ pub enum RaftOutput<P> {
         /// The operation.
         op: DiskOp<P>,
     },
-    /// Send a response. It is withheld until the epoch and the vote are durable, and the response
-    /// to a voter change until the change is committed, unless `ack_when_committed` is false.
+    /// Send a response now. Raft has already waited for the disk writes and commits that the
+    /// response depends on.
     SendResponse {
         /// The request.
         to: RequestId,
         /// The answer.
         body: rpc::Response,
     },
-    /// Send a request. It is withheld until the epoch is durable, and a fetch of a controller until
-    /// all acknowledged records are durable.
+    /// Send a request now, and report its outcome with exactly one [`RaftInput::Response`]. Raft
+    /// has already waited for the disk writes that the request depends on.
     SendRequest {
         /// The id for the response.
         call: OutboundId,
@@ -229,7 +232,8 @@ pub enum RaftOutput<P> {
 /// A disk operation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum DiskOp<P> {
-    /// Replace `quorum-state` (temporary file, sync, rename, directory sync).
+    /// Replace the stored election state atomically. For a file: write a temporary file, sync it,
+    /// rename it, and sync the directory.
     SaveElection(ElectionState),
     /// Append these batches, at least one. The first starts at the end of the log.
     Append(Vec<RaftBatch<P>>),

@@ -19,11 +19,19 @@ use crate::rpc::{FetchRequest, FetchResponse, FetchResult, Request, Response};
 use crate::{Raft, RaftAppendError, RaftBatch, RequestId};
 
 impl<P> Raft<P> {
-    /// Appends records of the state machine. The batches must be contiguous from `base`, belong to
-    /// `epoch`, and contain no control records. Appended records are not committed yet.
+    /// Appends your records to the leader's log. Afterwards, drain the outputs with
+    /// [`poll`](Self::poll).
+    ///
+    /// `epoch` and `base` are the [`epoch`](Self::epoch) and the [`log_end`](Self::log_end) that
+    /// you saw when you created the records. The batches must follow each other from `base` without
+    /// gaps, must belong to `epoch`, and must not contain control records.
+    ///
+    /// Success does not mean that the records are committed. They are committed when the high
+    /// watermark passes them while this node still leads `epoch`. If the leader changes first, the
+    /// new leader may keep or replace them.
     ///
     /// # Errors
-    /// Nothing was appended; see [`RaftAppendError`].
+    /// See [`RaftAppendError`]. After an error, none of the batches is in the log.
     pub fn append(
         &mut self,
         now: MonoTime,

@@ -591,9 +591,12 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Raises `kraft.version` from 0 to 1: appends the version and the voter set that the voters
-    /// have reported. `validate_only` appends nothing. `Ok` means appended, not committed: the
-    /// caller appends a record after it, whose commit proves that of the upgrade.
+    /// Turns a quorum with fixed voters into one whose voters can change, by raising
+    /// `kraft.version` from 0 to 1. The leader appends the new version and the current voter set.
+    /// With `validate_only`, it only checks that the upgrade is possible.
+    ///
+    /// `Ok` means that the records are appended. The upgrade is complete when the high watermark
+    /// passes them.
     ///
     /// # Errors
     /// Nothing was appended; see [`UpgradeError`].

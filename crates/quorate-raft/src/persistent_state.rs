@@ -31,8 +31,8 @@ pub struct LogSummary {
     pub end: Offset,
     /// The epochs in the log with the offsets of their first records, both ascending.
     pub epochs: Vec<(Epoch, Offset)>,
-    /// The checksums of the first batches of the epochs. Raft does not read them, because it does not
-    /// know the bytes of batches. A driver needs them to tell this log from that of a formatted quorum.
+    /// The checksum of the first batch of each epoch. Raft does not read this field, so you can
+    /// leave it empty. quorate's own nodes use it to detect logs that have diverged.
     pub history: EpochHistory,
     /// All `Voters` and `KRaftVersion` records that are in force or later, by offset. Records of a
     /// snapshot have the offset before the end of the snapshot: −1 for the `0-0` checkpoint that
@@ -93,7 +93,8 @@ pub enum PersistentStateError {
 }
 
 impl LogSummary {
-    /// The summary of a log that starts at offset 0 and has no snapshots.
+    /// Summarizes a log that starts at offset 0 and has no snapshot. For a log with a snapshot, use
+    /// [`after_snapshot`](Self::after_snapshot).
     pub fn of_batches<P>(batches: &[RaftBatch<P>]) -> LogSummary {
         let mut summary = LogSummary::default();
         for batch in batches {

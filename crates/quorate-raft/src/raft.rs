@@ -80,10 +80,15 @@ struct LastReportedState {
 }
 
 impl<P> Raft<P> {
-    /// Starts from the persistent state. The first outputs are available at once.
+    /// Creates a node from the state on its disk. Call [`poll`](Self::poll) next, because the start
+    /// already produces outputs.
+    ///
+    /// `rng` randomizes the election timeouts, so seed it differently on each node. `now` can have
+    /// any origin, but all later calls must use the same clock.
     ///
     /// # Errors
-    /// The persistent state does not allow a safe start.
+    /// If the state contradicts itself, or the node has lost its vote. See
+    /// [`PersistentStateError`].
     pub fn new(
         config: Config,
         state: PersistentState,
@@ -133,7 +138,8 @@ impl<P> Raft<P> {
         Ok(raft)
     }
 
-    /// Handles an input. Take all outputs before the next call.
+    /// Processes one input, and any timeouts that have expired by `now`. Afterwards, call
+    /// [`poll`](Self::poll) until it returns `None`.
     pub fn handle(&mut self, now: MonoTime, input: RaftInput<P>) {
         self.now = self.now.max(now);
 
@@ -173,23 +179,25 @@ impl<P> Raft<P> {
         self.run_due_actions();
     }
 
-    /// The next output.
+    /// Removes and returns the next output. Execute the outputs in this order.
     pub fn poll(&mut self) -> Option<RaftOutput<P>> {
         self.outputs.pop_front()
     }
 
-    /// When [`RaftInput::Tick`] is due.
+    /// The time at which the driver must pass [`RaftInput::Tick`], or `None` if no timer is
+    /// running. Every input and every append can change the deadline.
     pub fn deadline(&self) -> Option<MonoTime> {
         self.deadline
     }
 
-    /// The largest epoch seen.
+    /// The current epoch, which is the largest epoch that this node has accepted.
     pub fn epoch(&self) -> Epoch {
         self.election.epoch
     }
 
-    /// The leader of the current epoch, if known. A resigned leader is still the leader of its
-    /// epoch.
+    /// The leader of the current epoch, if this node knows it. A leader that has resigned is
+    /// returned until the next epoch begins. To find out whether this node can append, use
+    /// [`role`](Self::role).
     pub fn leader(&self) -> Option<NodeId> {
         self.election.leader
     }
@@ -209,28 +217,30 @@ impl<P> Raft<P> {
         self.role.role()
     }
 
-    /// Whether this node is in the voter set in force.
+    /// Whether this node is one of the current [`voters`](Self::voters).
     pub fn is_voter(&self) -> bool {
         self.config.is_controller && self.voters().contains(self.config.local)
     }
 
-    /// The election state, durable or not.
+    /// The current epoch, leader and vote, which may not have reached the disk yet.
     pub fn election(&self) -> ElectionState {
         self.election
     }
 
-    /// The first offset of the log.
+    /// The offset of the oldest record in the log. Earlier records exist only in a snapshot.
     pub fn log_start(&self) -> Offset {
         self.log.start()
     }
 
-    /// The end of the log, durable or not.
+    /// The offset that the next record will have. The records before this offset are not
+    /// necessarily durable or committed.
     pub fn log_end(&self) -> Offset {
         self.log.end()
     }
 
-    /// Whether [`append`](Self::append) refuses batches because too many wait for the disk, or
-    /// because the leadership is about to be transferred.
+    /// Whether [`append`](Self::append) would fail with [`Full`](crate::RaftAppendError::Full),
+    /// because too many appends are waiting for the disk or the leadership is being transferred.
+    /// Both conditions are temporary, so apply backpressure instead of resigning.
     pub fn is_full(&self) -> bool {
         self.log.pending_len() >= self.config.max_unflushed_appends || self.is_draining()
     }
@@ -240,8 +250,8 @@ impl<P> Raft<P> {
         self.log.end_offset_and_epoch()
     }
 
-    /// The epoch of the record before the offset `end`. `None` unless the log contains that record, or the earliest
-    /// snapshot ends with it.
+    /// The epoch of the record at offset `end - 1`. Returns `None` if that record is neither in the
+    /// log nor the last record of the earliest snapshot.
     pub fn epoch_before(&self, end: Offset) -> Option<Epoch> {
         let snapshot = self.log.earliest_snapshot().filter(|id| id.offset == end);
         self.log.epoch_before(end).or(snapshot.map(|id| id.epoch))
@@ -253,13 +263,16 @@ impl<P> Raft<P> {
         self.log.truncation_point(theirs)
     }
 
-    /// The end of the durable part of the log.
+    /// The offset after the last record that the driver has reported as durable.
     pub fn durable_end(&self) -> Offset {
         self.log.durable_end()
     }
 
-    /// All records before this offset are committed, and durable on this node. `None` if it is
-    /// unknown. It never decreases, also across changes of leader.
+    /// The offset after the last record that is both committed and durable on this node. You can
+    /// apply all records before this offset.
+    ///
+    /// The high watermark never decreases while the node runs. After a restart it is the end of the
+    /// latest snapshot, or `None`, until the node learns of a later commit.
     pub fn high_watermark(&self) -> Option<Offset> {
         self.high_watermark
     }
@@ -274,28 +287,31 @@ impl<P> Raft<P> {
         }
     }
 
-    /// The voter set in force: the last one in the log, committed or not.
+    /// The current voter set. A voter set takes effect as soon as it is in the log, even before it
+    /// is committed. If the log contains no voter set, these are the static voters.
     pub fn voters(&self) -> &VoterSet {
         self.voter_set_history.voters()
     }
 
-    /// The `kraft.version` in force: the last one in the log, committed or not.
+    /// The current `kraft.version`: 0 if the voters are fixed, and 1 if they can change. Like a
+    /// voter set, a new version takes effect before it is committed.
     pub fn kraft_version(&self) -> KRaftVersion {
         self.voter_set_history.kraft_version()
     }
 
-    /// The `kraft.version` and the voter set for a snapshot that ends at `end`.
+    /// The `kraft.version` and the voter set that result from the records before `end`. Store both
+    /// in a snapshot that ends at `end`.
     pub fn version_and_voters_before(&self, end: Offset) -> (KRaftVersion, &VoterSet) {
         self.voter_set_history.members_before(end)
     }
 
-    /// Whether a snapshot of this node can have that id: it ends in the log, not above the high
-    /// watermark, and the record before its end has its epoch.
+    /// Whether Raft would accept `id` in [`RaftInput::SnapshotAdded`]. The record before
+    /// `id.offset` must be in the log, must be committed, and must have the epoch `id.epoch`.
     pub fn is_valid_snapshot_id(&self, id: OffsetAndEpoch) -> bool {
         Some(id.offset) <= self.high_watermark && self.log.epoch_before(id.offset) == Some(id.epoch)
     }
 
-    /// The number of the last disk operation.
+    /// The sequence number of the latest [`RaftOutput::Disk`], which may not be durable yet.
     pub fn last_disk_seq(&self) -> DiskSeq {
         self.disk.last_seq()
     }

@@ -42,7 +42,8 @@ pub enum Request {
     ApiVersions,
 }
 
-/// The response of this node to a request.
+/// A response as Raft emits it. It refers to records and snapshot chunks, but does not contain
+/// them. [`into_peer_response`](Self::into_peer_response) adds that data.
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Response {
@@ -445,13 +446,19 @@ impl Request {
 }
 
 impl Response {
-    /// The response as the requesting node receives it, for drivers without Kafka's wire format.
+    /// Adds the records or the snapshot chunk, and returns the message to send to the peer. Returns
+    /// `None` for DescribeQuorum and TransferLeader, whose responses go to clients.
     ///
-    /// `read_log` returns the batches in a range of the log. `read_snapshot` returns the bytes of a chunk and
-    /// their number. `None` for the responses to DescribeQuorum and TransferLeader, which no node requests.
+    /// `read_log` must return the batches at the start of the given range: at least one batch, and
+    /// as many as you want to send in a message.
     ///
-    /// Call it before the next input of Raft. A driver that reads the log later must send no records if the node
-    /// has lost its leadership meanwhile: they may be those that replaced its own.
+    /// `read_snapshot` must return the length and the bytes of the chunk that starts at `position`
+    /// and has at most `max_bytes`. It is also called for error responses, whose snapshot may not
+    /// exist. Return an empty chunk in that case.
+    ///
+    /// Call this method before you pass the next input to Raft. If you read the log later, send no
+    /// records if the node has lost its leadership in the meantime, because another leader may have
+    /// replaced them.
     pub fn into_peer_response<P>(
         self,
         read_log: impl FnOnce(Range<Offset>) -> Vec<RaftBatch<P>>,

@@ -14,11 +14,11 @@ const TIMED_OUT_REFUSALS: [&str; 2] =
     ["Request timed out waiting for ", "Aborted add voter operation for "];
 
 impl VoterChangeResponse {
-    /// Whether the response proves that the request has appended nothing. After any other error the
-    /// change may have taken effect, or may still do so.
+    /// Whether the leader has certainly not made the requested change. After any other error the
+    /// outcome is unknown: the change may have taken effect, or may still do so.
     ///
-    /// This holds for Kafka's leaders too. They send `NOT_LEADER_OR_FOLLOWER` also after the append,
-    /// so it is no such proof. [`Raft`](crate::Raft) sends it only before.
+    /// `NOT_LEADER_OR_FOLLOWER` does not count as a refusal, because Kafka's leaders can send that
+    /// error after they have appended the change.
     pub fn is_refusal(&self) -> bool {
         match self.error {
             // Kafka uses this code before and after the append. Only the message differs.

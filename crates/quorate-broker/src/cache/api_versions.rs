@@ -31,7 +31,8 @@ pub struct ApiVersionManager {
 }
 
 impl ApiVersionManager {
-    /// A broker that handles or forwards the APIs `own` and supports `features`.
+    /// Creates the manager for a listener. `own` lists the key and the versions of each API that
+    /// the broker handles or forwards. `features` are the broker's supported features.
     pub fn new(
         own: impl IntoIterator<Item = (i16, VersionRange)>,
         features: BTreeMap<String, VersionRange>,
@@ -43,7 +44,8 @@ impl ApiVersionManager {
         }
     }
 
-    /// Sets the APIs in the active controller's ApiVersions response.
+    /// Stores the API versions that the active controller supports. For a forwarded API, the broker
+    /// then offers only versions that the controller supports too.
     pub fn set_controller_apis(&mut self, apis: &BTreeMap<i16, VersionRange>) {
         if self.controller_apis.as_ref() != Some(apis) {
             self.controller_apis = Some(apis.clone());
@@ -55,13 +57,13 @@ impl ApiVersionManager {
         self.controller_apis.as_ref()
     }
 
-    /// The offered APIs by key.
+    /// The key and the versions of each API that clients may use, in the order of the keys.
     pub fn offered_apis(&self) -> impl Iterator<Item = (i16, VersionRange)> + '_ {
         self.broker_apis.keys().filter_map(|key| Some((*key, self.offered_versions(*key)?)))
     }
 
-    /// The offered versions of an API. `None` if it is not offered: the connection of such a request is
-    /// closed.
+    /// The versions of an API that clients may use, or `None` if the API is not offered. Close the
+    /// connection of a client that requests such an API.
     pub fn offered_versions(&self, key: i16) -> Option<VersionRange> {
         let own = *self.broker_apis.get(&key)?;
         match &self.controller_apis {
@@ -121,10 +123,11 @@ impl MetadataCache {
     }
 }
 
-/// The response of a broker or a controller to ApiVersions. `finalized` are the levels of features up
-/// to the offset `finalized_epoch`.
+/// Builds the response of a broker or a controller to ApiVersions. `finalized` lists the cluster's
+/// feature levels, and `finalized_epoch` is the log offset at which they apply.
 ///
-/// It does not compare the cluster and the node that the client expects. In Kafka only brokers do that.
+/// A request can name the cluster and the node that the client expects. This function ignores both,
+/// because only brokers check them.
 pub fn api_versions_response<'a>(
     request: &ApiVersionsRequest,
     version: i16,

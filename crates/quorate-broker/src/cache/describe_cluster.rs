@@ -11,9 +11,12 @@ use super::{ClientContext, MetadataCache};
 const ENDPOINT_TYPE_BROKERS: i8 = DescribeClusterRequest::BROKERS;
 
 impl MetadataCache {
-    /// Handles DescribeCluster. The response lists the brokers with the client's listener, and
-    /// fenced ones only on request (KIP-1073). `rng` chooses the broker that is returned as the
-    /// controller.
+    /// Builds the response to DescribeCluster. The response lists the brokers that have the
+    /// listener which the client is connected to. Fenced brokers are included only on request
+    /// (KIP-1073).
+    ///
+    /// Clients cannot reach the controllers, so the response names a broker as the controller.
+    /// `rng` chooses that broker.
     pub fn describe_cluster(
         &self,
         client: &ClientContext<'_>,

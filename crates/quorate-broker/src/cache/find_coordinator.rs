@@ -7,8 +7,8 @@ use quorate_types::ErrorCode;
 const ERROR: ErrorCode = ErrorCode::CoordinatorNotAvailable;
 const ERROR_MESSAGE: &str = "this cluster supports no groups and no transactions";
 
-/// Handles all versions of FindCoordinator. `COORDINATOR_NOT_AVAILABLE` makes clients retry later
-/// instead of failing.
+/// Builds the response to FindCoordinator for a broker that has no coordinators. The error is
+/// always `COORDINATOR_NOT_AVAILABLE`, which makes clients retry later.
 pub fn find_coordinator(version: i16, request: &FindCoordinatorRequest) -> FindCoordinatorResponse {
     if version < 4 {
         return FindCoordinatorResponse {

@@ -45,7 +45,11 @@ enum TopicFilter {
 }
 
 impl MetadataCache {
-    /// Handles Metadata. `rng` chooses the broker that is returned as the controller.
+    /// Builds the response to Metadata. The result also lists the missing topics that you should
+    /// ask the controller to create automatically.
+    ///
+    /// Clients cannot reach the controllers, so the response names a broker as the controller.
+    /// `rng` chooses that broker.
     pub fn handle_metadata_request(
         &self,
         client: &ClientContext<'_>,

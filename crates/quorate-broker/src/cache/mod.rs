@@ -30,7 +30,7 @@ pub use metadata::MetadataResult;
 /// The value of "authorized operations" in a response if the client did not request them.
 pub const AUTHORIZED_OPERATIONS_OMITTED: i32 = i32::MIN;
 
-/// Whether a topic contains the state of coordinators.
+/// Whether this is one of Kafka's internal topics, such as `__consumer_offsets`.
 pub fn is_internal_topic(name: &str) -> bool {
     matches!(name, "__consumer_offsets" | "__transaction_state" | "__share_group_state")
 }
@@ -127,7 +127,7 @@ impl MetadataCache {
         &self.image
     }
 
-    /// The end offset of the image.
+    /// The offset after the last record that the image contains.
     pub fn end(&self) -> Offset {
         self.end
     }

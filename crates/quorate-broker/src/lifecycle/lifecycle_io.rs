@@ -56,7 +56,9 @@ pub enum LifecycleInput {
         /// The response; `None` if the request has failed.
         response: Option<Response>,
     },
-    /// An image was published.
+    /// The broker has published a new metadata image. Report every image: heartbeats carry its
+    /// offset, and the controller waits for that offset before it unfences this broker or lets
+    /// another broker shut down.
     Published {
         /// The end offset of the image.
         end: Offset,

@@ -133,7 +133,12 @@ struct PublishedImage {
 }
 
 impl BrokerLifecycleManager {
-    /// A broker that has not started.
+    /// Creates the lifecycle of a broker. It sends nothing until you pass
+    /// [`LifecycleInput::Start`].
+    ///
+    /// The controller unfences the broker only after two further inputs:
+    /// [`LifecycleInput::Published`] with an image that contains the broker's registration, and
+    /// [`LifecycleInput::ReadyToUnfence`].
     pub fn new(config: LifecycleConfig) -> BrokerLifecycleManager {
         BrokerLifecycleManager {
             lists_tables: config.worker.is_some() || config.features.contains_key(Features::TABLES),
@@ -206,7 +211,8 @@ impl BrokerLifecycleManager {
         self.outputs.pop_front()
     }
 
-    /// The latest time for the next [`LifecycleInput::Tick`].
+    /// The time at which the driver must pass [`LifecycleInput::Tick`], or `None` before the start
+    /// and after the stop. Every input can change the deadline.
     pub fn deadline(&self) -> Option<MonoTime> {
         if self.state == BrokerState::ShuttingDown {
             return None;
@@ -233,13 +239,14 @@ impl BrokerLifecycleManager {
         self.state
     }
 
-    /// The epoch of the last successful registration.
+    /// The broker epoch, which identifies this process in requests to the controller. Returns
+    /// `None` until the first registration has succeeded.
     pub fn epoch(&self) -> Option<BrokerEpoch> {
         self.epoch
     }
 
-    /// Whether the broker is fenced, according to the last heartbeat response. True before the
-    /// first one.
+    /// Whether the latest heartbeat response said that the broker is fenced. A broker counts as
+    /// fenced until the first response arrives.
     pub fn is_fenced(&self) -> bool {
         self.is_fenced
     }
@@ -249,7 +256,8 @@ impl BrokerLifecycleManager {
         &self.config
     }
 
-    /// The timeout of its requests: [`REQUEST_TIMEOUT`], or what follows from the session of a worker.
+    /// How long the lifecycle waits for a response. A broker uses [`REQUEST_TIMEOUT`], and a worker
+    /// derives the timeout from the length of its session.
     pub fn request_timeout(&self) -> Duration {
         self.request_timeout
     }

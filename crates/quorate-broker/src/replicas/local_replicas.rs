@@ -129,7 +129,8 @@ impl LocalReplicas {
         self.replicas.contains_key(&partition)
     }
 
-    /// The number of partitions that this broker leads, and of its other replicas.
+    /// Returns two numbers: the replicas on this broker that are leaders, and all its other
+    /// replicas.
     pub fn role_counts(&self) -> (usize, usize) {
         let leaders = self.replicas.values().filter_map(Replica::isr).count();
         (leaders, self.replicas.len() - leaders)

@@ -133,8 +133,11 @@ struct Fetch {
 }
 
 impl PartitionIsr {
-    /// The state at the start of a leader epoch. It refuses requests until [`start`](Self::start).
-    /// `image` has the registrations of the brokers, and `min_isr` is `min.insync.replicas`.
+    /// Creates the state for a partition that the broker `leader` has just begun to lead. All
+    /// requests are refused until you call [`start`](Self::start).
+    ///
+    /// `image` provides the registrations of the followers, and `min_isr` is the topic's
+    /// `min.insync.replicas`.
     pub fn new(
         leader: NodeId,
         partition: &Partition,
@@ -159,8 +162,8 @@ impl PartitionIsr {
         isr
     }
 
-    /// Starts the epoch at the leader's log end. `high_watermark` is the last one that this replica has
-    /// learned, or zero. Only the first call has an effect.
+    /// Begins to serve the partition. Pass the end of the leader's log, and the latest high
+    /// watermark that this replica knows, or zero. Only the first call has an effect.
     pub fn start(&mut self, log_end: Offset, high_watermark: Offset) {
         if self.phase != Phase::WaitingForStart {
             return;
@@ -189,8 +192,11 @@ impl PartitionIsr {
         self.high_watermark
     }
 
-    /// The log end at the start of the epoch. While the high watermark is below it, the previous leader
-    /// may have shown a higher one, so ListOffsets responds with `OFFSET_NOT_AVAILABLE` (KIP-207).
+    /// The offset at which the log ended when this leader epoch began.
+    ///
+    /// Until the high watermark reaches this offset, respond to ListOffsets with
+    /// `OFFSET_NOT_AVAILABLE`. A client may have seen a larger high watermark at the previous
+    /// leader (KIP-207).
     pub fn epoch_start(&self) -> Offset {
         self.epoch_start
     }
@@ -200,11 +206,12 @@ impl PartitionIsr {
         &self.isr
     }
 
-    /// Checks the leader epoch of a request. `None` is a request without one.
+    /// Checks that a request is meant for this leader epoch. Pass `None` if the request names no
+    /// epoch.
     ///
     /// # Errors
-    /// `NOT_LEADER_OR_FOLLOWER` outside the epoch, `FENCED_LEADER_EPOCH` for an older one, and
-    /// `UNKNOWN_LEADER_EPOCH` for a newer one.
+    /// `NOT_LEADER_OR_FOLLOWER` if this epoch has not started or has ended. `FENCED_LEADER_EPOCH`
+    /// if the request's epoch is older, and `UNKNOWN_LEADER_EPOCH` if it is newer.
     pub fn check_leader_epoch(&self, requested: Option<LeaderEpoch>) -> Result<(), ErrorCode> {
         if self.phase != Phase::Leading {
             return Err(ErrorCode::NotLeaderOrFollower);
@@ -216,10 +223,12 @@ impl PartitionIsr {
         }
     }
 
-    /// Checks that the leader may append. `needs_min_isr` is true for `acks=all`.
+    /// Checks that the leader may append records. Set `needs_min_isr` for a request with
+    /// `acks=all`.
     ///
     /// # Errors
-    /// `NOT_LEADER_OR_FOLLOWER` outside the epoch, and `NOT_ENOUGH_REPLICAS`.
+    /// `NOT_LEADER_OR_FOLLOWER` if this epoch has not started or has ended. `NOT_ENOUGH_REPLICAS`
+    /// if `needs_min_isr` is set and the ISR is smaller than `min.insync.replicas`.
     pub fn check_append(&self, needs_min_isr: bool) -> Result<(), ErrorCode> {
         self.check_leader_epoch(None)?;
         if needs_min_isr && self.is_below_min_isr() {
@@ -228,11 +237,12 @@ impl PartitionIsr {
         Ok(())
     }
 
-    /// Whether the records before `end` are committed, so that `acks=all` can be acknowledged.
+    /// Whether the records before `end` are committed, so that you can acknowledge a request with
+    /// `acks=all`.
     ///
     /// # Errors
-    /// `NOT_LEADER_OR_FOLLOWER` if the epoch has ended before that. The next leader may keep the records
-    /// or not.
+    /// `NOT_LEADER_OR_FOLLOWER` if the epoch has ended before the commit. The next leader may keep
+    /// or discard the records.
     pub fn is_committed(&self, end: Offset) -> Result<bool, ErrorCode> {
         if end <= self.high_watermark {
             return Ok(true);
@@ -243,20 +253,22 @@ impl PartitionIsr {
         }
     }
 
-    /// The leader's log has grown to `log_end`. Call it before a follower can read the new records.
+    /// Reports that the leader's log has grown to `log_end`. Call this method before any follower
+    /// can read the new records.
     pub fn on_append(&mut self, log_end: Offset) {
         self.log_end = self.log_end.max(log_end);
         self.advance_high_watermark();
     }
 
-    /// A follower fetches from `offset`, so it has all records before it. A negative `broker_epoch`
-    /// stands for a request without one.
+    /// Reports that a follower fetches from `offset`, which acknowledges all earlier records. This
+    /// can advance the high watermark, or propose the follower for the ISR. Pass a negative
+    /// `broker_epoch` if the request contains none.
     ///
-    /// First check that the follower's log does not diverge from the leader's. Otherwise other records
-    /// would count as copies.
+    /// Before this call, check that the follower's log has not diverged from the leader's log.
+    /// Otherwise different records at the same offsets would count as replicated.
     ///
     /// # Errors
-    /// The error for the response. Nothing has changed then.
+    /// The error code to send to the follower. The fetch is then ignored.
     pub fn on_follower_fetch(
         &mut self,
         now: MonoTime,
@@ -294,19 +306,20 @@ impl PartitionIsr {
         Ok(())
     }
 
-    /// A follower has the leader's records before `offset`. This replaces
-    /// [`on_follower_fetch`](Self::on_follower_fetch) in a system that copies or shares its data in
-    /// another way, and has the same rules.
+    /// Reports that a follower has all of the leader's records before `offset`. Use this method
+    /// instead of [`on_follower_fetch`](Self::on_follower_fetch) if your system replicates without
+    /// Kafka's fetches, or shares its storage. The same rules apply.
     ///
-    /// A follower that copies sends the end of its copy, because the leader may append while the report is
-    /// on its way. A system without offsets starts at zero, never appends, and passes zero.
+    /// `offset` must be the end of the follower's copy, because the leader may append while the
+    /// report is in transit. If your system has no offsets, start the epoch at zero, never append,
+    /// and pass zero.
     ///
-    /// The follower sends both epochs, from its [`FollowedLeader`](super::FollowedLeader) and
-    /// [`AssignedReplica`](super::AssignedReplica). It must report in every leader epoch, after appends,
-    /// and repeatedly while it is outside the ISR.
+    /// The follower takes the two epochs from its [`FollowedLeader`](super::FollowedLeader) and its
+    /// [`AssignedReplica`](super::AssignedReplica). It must report in every leader epoch, after
+    /// appends, and repeatedly while it is outside the ISR.
     ///
     /// # Errors
-    /// The error for the follower. Nothing has changed then.
+    /// The error code to send to the follower. The report is then ignored.
     pub fn on_follower_caught_up(
         &mut self,
         now: MonoTime,
@@ -346,8 +359,8 @@ impl PartitionIsr {
         self.advance_high_watermark();
     }
 
-    /// Applies the state of the partition, the registrations of the brokers, and `min.insync.replicas`.
-    /// A newer leader epoch ends this one.
+    /// Updates this state from a new image, with the same arguments as [`new`](Self::new). If the
+    /// partition has a newer leader epoch, this leader [resigns](Self::resign).
     pub fn apply_metadata(&mut self, partition: &Partition, image: &MetadataImage, min_isr: usize) {
         if partition.leader_epoch > self.leader_epoch {
             return self.resign();
@@ -378,7 +391,8 @@ impl PartitionIsr {
         self.advance_high_watermark();
     }
 
-    /// The proposal to send to the controller. Each is returned once.
+    /// Returns the ISR change to send to the controller, if there is a new one. Pass the outcome to
+    /// [`on_isr_response`](Self::on_isr_response).
     pub fn take_proposal(&mut self) -> Option<IsrChange> {
         let proposal = self.proposal.as_mut().filter(|proposal| !proposal.is_taken)?;
         proposal.is_taken = true;

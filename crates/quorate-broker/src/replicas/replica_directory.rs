@@ -51,9 +51,11 @@ impl ReplicaDirectory {
         &self.0.path
     }
 
-    /// Whether the previous process has marked its stop as clean. The controller then trusts that this
-    /// broker has all its records, so damage must [fail the replica](Self::fail_replica) instead of being
-    /// repaired. The next start is not clean, and may repair it.
+    /// Whether the previous process shut down cleanly.
+    ///
+    /// After a clean shutdown, the controller assumes that this broker has lost no records. If you
+    /// find a damaged replica, do not truncate it, but [fail the replica](Self::fail_replica). The
+    /// next start then counts as unclean, and may repair the damage.
     pub fn was_closed_cleanly(&self) -> bool {
         self.0.was_closed_cleanly
     }
@@ -73,12 +75,16 @@ impl ReplicaDirectory {
         self.0.has_failed.load(Ordering::SeqCst)
     }
 
-    /// Takes one replica in this directory offline until the broker restarts, for example because its records are
-    /// damaged. The broker logs the first `reason`, and assigns it the role [`Idle`](super::ReplicaRole::Idle). The
-    /// controller removes it from the ISR, and elects another leader if an eligible replica runs.
+    /// Takes one replica in this directory offline until the broker restarts, for example because
+    /// its records are damaged.
     ///
-    /// The broker's next stop is not clean. Before metadata.version 3.7-IV2 the whole directory fails,
-    /// because the controller cannot be told of one replica.
+    /// The broker logs the first `reason`, and gives the replica the role
+    /// [`Idle`](super::ReplicaRole::Idle). The controller removes the replica from the ISR, and
+    /// elects another leader if an eligible replica is running. The broker's next shutdown counts
+    /// as unclean.
+    ///
+    /// Before metadata.version 3.7-IV2, a broker cannot report a single replica, so the whole
+    /// directory fails.
     pub fn fail_replica(&self, partition: PartitionId, reason: impl fmt::Display) {
         let directory = self.id();
         let reason = reason.to_string();

@@ -11,19 +11,24 @@ use super::{ReplicaDirectory, SharedIsr};
 
 /// Stores a broker's replicas, and starts and stops their fetchers.
 ///
-/// The methods are called one at a time and may block. An error or a panic in `assign` costs that replica, and in
-/// the other methods the directory. The module `conformance`, with the feature of that name, tests an implementation.
+/// The methods are called one at a time and may block. An error or a panic in `assign` takes that
+/// replica offline. In any other method, it takes the whole directory offline. To test your
+/// implementation, use the module `conformance`, which needs the Cargo feature of that name.
 pub trait ReplicaStorage: Send {
-    /// Returns all replicas in a directory. Called once for each directory, before all other methods.
+    /// Returns the replicas that exist in a directory. The broker calls this method once for each
+    /// directory, before all other methods.
     ///
-    /// Delete nothing. Return also the replicas that are not in `assigned`, without opening them:
-    /// [`remove`](Self::remove) follows for each, and says whether it has moved or is unknown. The directory
-    /// may also hold the metadata log. A replica without records may be left out of the result.
+    /// `assigned` lists the replicas that the metadata expects on this broker. Return other
+    /// replicas too, but do not open or delete them: the broker will call [`remove`](Self::remove)
+    /// for each. You may omit replicas that have no records. The directory can also contain the
+    /// metadata log, which is not a replica.
     ///
-    /// Remove damaged records only if the directory was not
-    /// [closed cleanly](ReplicaDirectory::was_closed_cleanly). Otherwise [fail that replica](ReplicaDirectory::fail_replica)
-    /// and still return it, or let `assign` return an error for it. If several
-    /// directories have a replica, return it for each: [`assign`](Self::assign) names the copy to use.
+    /// Remove damaged records only if the directory was not [closed
+    /// cleanly](ReplicaDirectory::was_closed_cleanly). Otherwise return the damaged replica, and
+    /// either [fail it](ReplicaDirectory::fail_replica) here or return an error from `assign`.
+    ///
+    /// If a replica exists in several directories, return it for each of them.
+    /// [`assign`](Self::assign) will name the copy to use.
     ///
     /// # Errors
     /// If the directory cannot be used.
@@ -44,8 +49,9 @@ pub trait ReplicaStorage: Send {
     /// [fail](ReplicaDirectory::fail) that as well.
     fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()>;
 
-    /// Stops a replica, and deletes its records or sets them aside, as `reason` says. It may have failed, or never have been
-    /// assigned. Afterwards [`recover`](Self::recover) must not return it.
+    /// Stops a replica, and either deletes or quarantines its records, depending on `reason`. The
+    /// broker can call this method for a replica that has failed or was never assigned. Afterwards,
+    /// [`recover`](Self::recover) must not return the replica.
     ///
     /// # Errors
     /// If the directory cannot be used.

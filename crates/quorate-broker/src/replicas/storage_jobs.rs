@@ -33,7 +33,7 @@ pub struct StorageJobResult {
 }
 
 impl StorageJob {
-    /// Makes the calls of the job. It blocks as long as they do.
+    /// Calls the methods of `storage` that this job requires, and blocks until they have returned.
     ///
     /// An `assign` that returns an error or panics [fails its replica](ReplicaDirectory::fail_replica), and any other
     /// call [fails its directory](ReplicaDirectory::fail). The remaining calls are still made.

@@ -22,7 +22,8 @@ use crate::{AclOperation, MetadataImage, ResourceType};
 /// that also runs Raft. So an authorizer must not block: load policies in the background, and decide from memory.
 /// A panic denies the action, and the node reports it.
 pub trait Authorizer: Send + Sync {
-    /// Decides one action. `metadata` is that of the node, with the ACLs and the tables of a manager.
+    /// Decides whether a client may perform an action. `metadata` is the current image of this
+    /// node, which includes the ACLs and your manager's tables.
     fn authorize(&self, action: &Action<'_>, metadata: &MetadataImage) -> AuthorizationResult;
 }
 
@@ -87,7 +88,8 @@ impl AuthorizerPlugin {
         AuthorizerPlugin { authorizer: Arc::new(authorizer), panics: Arc::default() }
     }
 
-    /// A line for the log if the authorizer has panicked; at most one in ten seconds.
+    /// Returns a message to log if the authorizer has panicked. Returns at most one message in ten
+    /// seconds.
     pub fn take_fault(&self, now: MonoTime) -> Option<String> {
         let mut panics = self.panics();
         if now < panics.next_report {

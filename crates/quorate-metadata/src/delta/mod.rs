@@ -13,11 +13,12 @@ use crate::{
     TableKey, TableValue, Topic,
 };
 
-/// Two images and their differences.
+/// The changes between two images.
 ///
-/// The images are compared on demand, and parts that both share are skipped. So a delta can be made
-/// of any two images, also of a loaded snapshot or after several missed updates. It does not
-/// contain changes that were undone in between.
+/// A delta does not record changes. It compares the images when you call a method, and skips the
+/// parts that they share. You can therefore create a delta from any two images, for example after
+/// you have skipped some updates or loaded a snapshot. A change that was undone between the two
+/// images does not appear.
 #[derive(Debug, Clone, Default)]
 pub struct Delta {
     before: MetadataImage,
@@ -40,8 +41,8 @@ impl Delta {
         &self.after
     }
 
-    /// Whether anything in that section differs. This takes no time for a section that no record
-    /// has changed.
+    /// Whether the two images differ in `section`. If no record has touched the section, this only
+    /// compares pointers.
     pub fn has_changed(&self, section: ImageSection) -> bool {
         section.differs_between(&self.before, &self.after)
     }
@@ -78,12 +79,14 @@ impl Delta {
         self.before.cluster.controller_changes(&self.after.cluster)
     }
 
-    /// The created topics, including those that were deleted and created again.
+    /// The topics that exist only in the newer image. A topic that was deleted and created again
+    /// has a new id, so it appears both here and in [`topics_deleted`](Self::topics_deleted).
     pub fn topics_created(&self) -> impl Iterator<Item = Topic<'_>> {
         self.after.topics.missing_from(&self.before.topics)
     }
 
-    /// The deleted topics, including those that were deleted and created again.
+    /// The topics that exist only in the older image, even if a new topic has the same name.
+    /// Process these topics before [`topics_created`](Self::topics_created).
     pub fn topics_deleted(&self) -> impl Iterator<Item = Topic<'_>> {
         self.before.topics.missing_from(&self.after.topics)
     }
@@ -93,13 +96,13 @@ impl Delta {
         self.before.topics.partition_changes(&self.after.topics)
     }
 
-    /// The partitions that have another leader than before, or none any more. Created and deleted
-    /// partitions are not included.
+    /// The partitions whose leader has changed, including those that have lost or regained a
+    /// leader. Created and deleted partitions are not included.
     pub fn leader_changes(&self) -> impl Iterator<Item = PartitionLeaderChange> {
         self.before.topics.leader_changes(&self.after.topics)
     }
 
-    /// The changes for the replicas of that broker.
+    /// What `broker` has to do after this delta: which replicas to lead, to follow and to delete.
     pub fn local_changes(&self, broker: NodeId) -> LocalChanges {
         LocalChanges::new(self, broker)
     }

@@ -251,9 +251,9 @@ impl BrokerRegistration {
         !self.fenced && !self.in_controlled_shutdown
     }
 
-    /// Whether a replica in that directory is online: the directory is not assigned yet, or it is
-    /// registered, or the broker was registered without directories by an older version.
-    /// [`DirectoryId::LOST`] is never online.
+    /// Whether a replica in `directory` counts as online on this broker. That is the case if the
+    /// broker has registered the directory, if the replica has no assigned directory yet, or if the
+    /// registration predates directory ids. [`DirectoryId::LOST`] is never online.
     pub fn has_online_dir(&self, directory: DirectoryId) -> bool {
         match directory {
             DirectoryId::UNASSIGNED | DirectoryId::MIGRATING => true,

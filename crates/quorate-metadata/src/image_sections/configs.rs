@@ -24,12 +24,12 @@ impl ConfigResource {
         ConfigResource { kind, name: name.into() }
     }
 
-    /// A topic.
+    /// The resource that holds the configuration of a topic.
     pub fn topic(name: impl Into<Arc<str>>) -> ConfigResource {
         ConfigResource::new(ConfigKind::TOPIC, name)
     }
 
-    /// All brokers.
+    /// The resource that holds the cluster-wide defaults for brokers.
     pub fn cluster() -> ConfigResource {
         ConfigResource::new(ConfigKind::BROKER, "")
     }
@@ -66,12 +66,13 @@ impl Configs {
         self.by_resource.get(resource)?.get(key).map(|value| &**value)
     }
 
-    /// The value of one key of a topic, without defaults.
+    /// The value that is set for the topic `name` itself. Cluster-wide and built-in defaults are
+    /// not considered.
     pub fn topic_config(&self, name: &str, key: &str) -> Option<&str> {
         self.get(&ConfigResource::topic(name), key)
     }
 
-    /// The value of one key for all brokers.
+    /// The cluster-wide default that is set for `key`. Built-in defaults are not considered.
     pub fn cluster_config(&self, key: &str) -> Option<&str> {
         self.get(&ConfigResource::cluster(), key)
     }
@@ -169,13 +170,14 @@ impl<'a> ConfigChange<'a> {
         self.resource
     }
 
-    /// The keys whose values differ: first the existing ones, then the new ones, both in order.
+    /// The keys whose values have changed. Updated and removed keys come before added keys, and
+    /// each group is sorted.
     pub fn value_changes(&self) -> impl Iterator<Item = Change<&'a str, &'a str>> + use<'a> {
         diff_entries(self.before, self.after)
             .map(|change| change.map_key(|key| &**key).map(|value| &**value))
     }
 
-    /// The current configuration, by key.
+    /// All keys and values of the resource in the newer image, sorted by key.
     pub fn after(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         key_value_pairs(self.after)
     }

@@ -143,7 +143,8 @@ impl<'a> QuotaChange<'a> {
         self.entity
     }
 
-    /// The keys whose limits differ: first the existing ones, then the new ones, both in order.
+    /// The keys whose limits have changed. Updated and removed keys come before added keys, and
+    /// each group is sorted.
     pub fn value_changes(&self) -> impl Iterator<Item = Change<&'a str, f64>> + use<'a> {
         diff_entries(self.before, self.after)
             .map(|change| change.map_key(|key| &**key).map(|value| value.get()))

@@ -12,8 +12,9 @@ use crate::MetadataImage;
 /// The target size of a batch in bytes. Records can be long, so a batch may be larger.
 const TARGET_BATCH_BYTES: usize = 1024 * 1024;
 
-/// Yields the batches of a snapshot file: header, data, footer. The caller appends them to the
-/// file, at any speed. The image can change meanwhile.
+/// Encodes an image as a snapshot file, one batch at a time. Append the batches to the file in
+/// order. The encoder owns a clone of the image, so the node can keep applying records in the
+/// meantime.
 #[derive(Debug, Clone)]
 pub struct SnapshotBatches {
     state: SnapshotBatchesState,
@@ -46,7 +47,11 @@ pub enum SnapshotWriteError {
 }
 
 impl SnapshotBatches {
-    /// The snapshot of an image whose last record has `epoch` and the time `at`.
+    /// Begins to encode `image`. `epoch` and `at` are the epoch and the append time of the last
+    /// record that the image contains.
+    ///
+    /// # Errors
+    /// See [`SnapshotWriteError`].
     pub fn new(
         image: MetadataImage,
         header: &SnapshotHeader,
@@ -63,7 +68,10 @@ impl SnapshotBatches {
         })
     }
 
-    /// The next batch; `None` after the footer.
+    /// Encodes the next batch, or returns `None` when the file is complete.
+    ///
+    /// # Errors
+    /// If a record cannot be encoded.
     pub fn next_batch(&mut self) -> Result<Option<Bytes>, SnapshotWriteError> {
         match std::mem::replace(&mut self.state, SnapshotBatchesState::Done) {
             SnapshotBatchesState::Header(writer, header) => {

@@ -90,8 +90,14 @@ impl SnapshotLoader {
         }
     }
 
-    /// Reads the next chunk of the snapshot `id`, which starts again if `loading` is about another
-    /// one. Returns the snapshot after the last chunk, which is empty.
+    /// Combines [`new`](Self::new), [`feed`](Self::feed) and [`finish`](Self::finish), for a caller
+    /// that receives chunks as events and keeps its loader in `loading`.
+    ///
+    /// A chunk with a different `id` discards the unfinished snapshot and begins a new one. Pass an
+    /// empty chunk at the end of the file to receive the loaded snapshot.
+    ///
+    /// # Errors
+    /// If the snapshot is damaged or incomplete, or contains an invalid record.
     pub fn load_chunk(
         loading: &mut Option<SnapshotLoader>,
         id: OffsetAndEpoch,
@@ -107,7 +113,10 @@ impl SnapshotLoader {
         Ok(None)
     }
 
-    /// Reads the next chunk of the file.
+    /// Decodes and applies the next chunk of the file. A chunk can end in the middle of a batch.
+    ///
+    /// # Errors
+    /// If the snapshot is damaged, or contains an invalid record.
     pub fn feed(&mut self, bytes: Bytes) -> Result<(), SnapshotLoadError> {
         self.reader.feed(bytes);
         while let Some(part) = self.reader.next_entry()? {
@@ -127,7 +136,10 @@ impl SnapshotLoader {
         Ok(())
     }
 
-    /// The image, after all chunks have been read.
+    /// Returns the loaded snapshot. Call this method after the last chunk.
+    ///
+    /// # Errors
+    /// If the snapshot is incomplete or invalid.
     pub fn finish(mut self) -> Result<LoadedSnapshot, SnapshotLoadError> {
         match self.header {
             Some(header) if self.reader.is_complete() => {

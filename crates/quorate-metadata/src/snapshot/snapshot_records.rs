@@ -15,10 +15,10 @@ use crate::{
 /// The approximate number of records in one call.
 const TARGET_BATCH_RECORDS: usize = 1024;
 
-/// Yields the records of an image in Kafka's order, with the record versions of its
-/// `metadata.version`, about a thousand in each call.
+/// Converts an image into the records that rebuild it, in groups of about a thousand. The records
+/// have Kafka's order, and the versions that the image's `metadata.version` requires.
 ///
-/// It has a clone of the image, so the image can change meanwhile.
+/// The converter owns a clone of the image, so the node can keep applying records in the meantime.
 #[derive(Debug, Clone)]
 pub struct SnapshotRecords {
     image: MetadataImage,
@@ -45,10 +45,11 @@ enum SnapshotStage {
 }
 
 impl SnapshotRecords {
-    /// The records of the image for its own `metadata.version`.
+    /// Begins to convert `image`.
     ///
     /// # Errors
-    /// The version does not support a part of the image. This needs an invalid log.
+    /// If the image contains metadata that its own `metadata.version` cannot represent. A valid log
+    /// never produces such an image.
     pub fn new(image: MetadataImage) -> Result<SnapshotRecords, UnwritableMetadataError> {
         let version = image.features.metadata_version();
         let lost = image.unsupported_metadata(version);

@@ -115,19 +115,19 @@ impl Topics {
         self.topic_in_slot(*self.by_id.get(&id)?)
     }
 
-    /// All topics by name.
+    /// All topics, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = Topic<'_>> {
         self.iter_from("")
     }
 
-    /// The topics by name, starting at `first`.
+    /// The topics whose name is `first` or sorts after it, sorted by name.
     pub fn iter_from<'a>(&'a self, first: &str) -> impl Iterator<Item = Topic<'a>> + use<'a> {
         self.by_name
             .range::<_, str>((Bound::Included(first), Bound::Unbounded))
             .filter_map(|(_, slot)| self.topic_in_slot(*slot))
     }
 
-    /// One partition.
+    /// A copy of the partition's state, or `None` if the topic or the partition does not exist.
     pub fn partition(&self, id: PartitionId) -> Option<Partition> {
         self.by_id(id.topic)?.partition(id.index)
     }
@@ -192,7 +192,8 @@ impl Topics {
         self.indexes.not_preferred().len()
     }
 
-    /// The numbers of partitions by the role of the broker, without iterating over them.
+    /// Counts the partitions in which the broker has each role, such as replica or leader. The
+    /// counts come from an index, without a scan of the partitions.
     pub fn broker_counts(&self, broker: NodeId) -> BrokerCounts {
         self.indexes.broker_counts(broker)
     }
@@ -206,8 +207,8 @@ impl Topics {
         }
     }
 
-    /// The first index that differs from one rebuilt from the partitions; `None` if all are
-    /// correct. For tests and simulators.
+    /// Rebuilds the internal indexes from the partitions, and returns the name of the first index
+    /// that differs. This consistency check is slow, and is meant for tests and simulators.
     pub fn find_index_error(&self) -> Option<&'static str> {
         let mut rebuilt = TopicIndexes::default();
         let mut count = 0;

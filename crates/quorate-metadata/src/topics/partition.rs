@@ -88,12 +88,13 @@ pub struct Partition {
 }
 
 impl Partition {
-    /// The preferred leader.
+    /// The first replica, which should lead the partition whenever it is in sync.
     pub fn preferred_leader(&self) -> Option<NodeId> {
         self.replicas.first().copied()
     }
 
-    /// Whether the preferred leader is the leader. Also true without replicas and leader.
+    /// Whether the first replica is the current leader. Also true if the partition has neither
+    /// replicas nor a leader.
     pub fn has_preferred_leader(&self) -> bool {
         self.leader == self.preferred_leader()
     }
