@@ -102,6 +102,7 @@ pub enum BrokerOutput {
 
 /// A broker. See the [module](self).
 #[derive(Debug)]
+#[doc(alias = "BrokerMetadataPublisher")]
 pub struct Broker {
     lifecycle: BrokerLifecycleManager,
     metadata_cache: MetadataCache,

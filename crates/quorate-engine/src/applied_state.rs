@@ -43,6 +43,7 @@ use crate::state_machine::{ApplyError, DecodedBatch, ReplicatedState, Transactio
 /// assert_eq!(applied.end(), Offset(3));
 /// assert_eq!(applied.stable_state(), (&1, Offset(1))); // without the open transaction
 /// ```
+#[doc(alias = "SnapshotRegistry")]
 pub struct AppliedState<M: ReplicatedState> {
     state: M::State,
     end: OffsetAndEpoch,

@@ -12,6 +12,7 @@ use crate::state_machine::ReplicatedState;
 ///
 /// The implementor holds immutable configuration and policies only. A command may depend on the state, the
 /// soft state, the time and the random generator, all of which the [`Proposal`] provides.
+#[doc(alias = "ControllerWriteOperation")]
 pub trait CommandHandler: ReplicatedState {
     /// A request that may change the state.
     type Command;

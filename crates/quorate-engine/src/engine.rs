@@ -35,6 +35,7 @@ use crate::stats::EngineStats;
 /// [`install_snapshot`](Self::install_snapshot)) and [`submit`](Self::submit) commands. Call
 /// [`process`](Self::process) at the [`deadline`](Self::deadline), and execute the outputs of
 /// [`poll`](Self::poll) in their order.
+#[doc(alias = "KafkaEventQueue", alias = "DeferredEventQueue")]
 pub struct Engine<C: CommandHandler> {
     controller: C,
     config: EngineConfig,

@@ -43,6 +43,7 @@ pub(crate) enum EarlyReturnReason<E> {
 }
 
 /// The proposal of one command, task or bootstrap.
+#[doc(alias = "ControllerResult")]
 pub struct Proposal<'a, C: CommandHandler> {
     context: ProposalContext<'a, C>,
     base: Offset,

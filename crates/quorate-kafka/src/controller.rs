@@ -25,6 +25,15 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, KafkaController>;
 
 /// Kafka's controller: its configuration, which does not change. Its state is the [`MetadataImage`],
 /// its soft state the [`SoftState`].
+#[doc(
+    alias = "ConfigurationControlManager",
+    alias = "FeatureControlManager",
+    alias = "AclControlManager",
+    alias = "ClientQuotaControlManager",
+    alias = "ScramControlManager",
+    alias = "DelegationTokenControlManager",
+    alias = "ProducerIdControlManager"
+)]
 pub struct KafkaController {
     config: ControllerConfig,
     /// Each plan that is being computed holds a clone, also if an earlier leadership has begun it.

@@ -41,6 +41,7 @@ use crate::{InvalidRecord, LoadedSnapshot, MetadataImage, MetadataStateMachine};
 /// # Ok::<(), quorate_engine::ApplyError<std::convert::Infallible>>(())
 /// ```
 #[derive(Debug, Default)]
+#[doc(alias = "MetadataLoader")]
 pub struct Loader {
     applied: AppliedState<SkipInvalidRecords>,
     high_watermark: Option<Offset>,

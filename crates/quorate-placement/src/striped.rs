@@ -44,6 +44,7 @@ use crate::topic::TopicDescriber;
 /// assert!(placed.iter().all(|replicas| replicas.iter().filter(|id| id.0 < 2).count() == 1));
 /// ```
 #[derive(Debug, Clone, Copy, Default)]
+#[doc(alias = "StripedReplicaPlacer")]
 pub struct StripedPlacer;
 
 impl ReplicaPlacer for StripedPlacer {

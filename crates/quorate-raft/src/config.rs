@@ -9,6 +9,7 @@ use crate::DiskReplacement;
 /// The identity and the timeouts of a node. [`Config::new`] uses Kafka's defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(alias = "QuorumConfig")]
 pub struct Config {
     /// This node and its metadata directory.
     pub local: ReplicaKey,

@@ -34,6 +34,7 @@ use crate::{
 ///
 /// `P` is the payload of batches and snapshot chunks, such as their bytes. Raft never reads it.
 #[derive(Debug, Clone)]
+#[doc(alias = "KafkaRaftClient")]
 pub struct Raft<P> {
     pub(crate) config: Config,
     pub(crate) rng: Rng,

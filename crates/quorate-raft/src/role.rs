@@ -61,6 +61,7 @@ use crate::{DiskOp, DiskSeq, ElectionState, PersistentStateError, Raft, RaftBatc
 
 /// The roles of a node in the quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[doc(alias = "EpochState")]
 pub enum Role {
     /// Searches for a leader.
     Unattached,

@@ -98,6 +98,7 @@ impl Default for MetadataCacheConfig {
 
 /// A broker's metadata: the last published image.
 #[derive(Debug, Clone)]
+#[doc(alias = "KRaftMetadataCache")]
 pub struct MetadataCache {
     cluster_id: String,
     config: MetadataCacheConfig,

@@ -63,6 +63,7 @@ struct Replica {
 
 /// The replicas of a [`Broker`](crate::Broker). See the [module](super).
 #[derive(Debug)]
+#[doc(alias = "ReplicaManager")]
 pub struct LocalReplicas {
     broker: NodeId,
     epoch: Option<BrokerEpoch>,

@@ -75,6 +75,7 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// # Ok::<(), quorate_types::ErrorCode>(())
 /// ```
 #[derive(Debug, Clone)]
+#[doc(alias = "Partition")]
 pub struct PartitionIsr {
     leader: NodeId,
     leader_broker_epoch: Option<BrokerEpoch>,

@@ -14,6 +14,7 @@ use super::{ReplicaDirectory, SharedIsr};
 /// The methods are called one at a time and may block. An error or a panic in `assign` takes that
 /// replica offline. In any other method, it takes the whole directory offline. To test your
 /// implementation, use the module `conformance`, which needs the Cargo feature of that name.
+#[doc(alias = "LogManager")]
 pub trait ReplicaStorage: Send {
     /// Returns the replicas that exist in a directory. The broker calls this method once for each
     /// directory, before all other methods.

@@ -9,6 +9,7 @@ use crate::{Partition, PartitionId, Topics};
 
 /// The changes for the replicas of one broker. Each list is ordered by partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[doc(alias = "LocalReplicaChanges")]
 pub struct LocalChanges {
     /// The replicas to delete, because the topic was deleted or the replica was moved.
     pub deletes: Vec<LocalDelete>,

@@ -20,6 +20,7 @@ use crate::{
 /// you have skipped some updates or loaded a snapshot. A change that was undone between the two
 /// images does not appear.
 #[derive(Debug, Clone, Default)]
+#[doc(alias = "MetadataDelta")]
 pub struct Delta {
     before: MetadataImage,
     after: MetadataImage,

@@ -41,6 +41,7 @@ pub use self::topics_diff::PartitionLeaderChange;
 
 /// All topics with their partitions.
 #[derive(Clone, Default)]
+#[doc(alias = "TopicsImage")]
 pub struct Topics {
     by_id: OrdMap<TopicId, u32>,
     by_name: OrdMap<Arc<str>, u32>,

@@ -62,6 +62,7 @@ impl LeaderRecovery {
 
 /// The state of a partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[doc(alias = "PartitionRegistration")]
 pub struct Partition {
     /// The replicas. The first one is the preferred leader.
     pub replicas: NodeList,

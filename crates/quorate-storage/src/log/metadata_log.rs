@@ -51,6 +51,7 @@ const EMPTY_PRODUCER_SNAPSHOT: [u8; 10] = [0, 1, 0x48, 0x67, 0x4b, 0xc7, 0, 0, 0
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
+#[doc(alias = "KafkaMetadataLog", alias = "KafkaRaftLog")]
 pub struct MetadataLog {
     pub(super) vfs: Arc<dyn Vfs>,
     pub(super) log_dir: PathBuf,

@@ -24,6 +24,7 @@ use crate::health::HealthCheck;
 
 /// A running controller, from [`ControllerSpec::start`](crate::ControllerSpec::start). Dropping it is a
 /// [`crash`](Self::crash), which blocks the calling thread. In async code, await [`shutdown`](Self::shutdown).
+#[doc(alias = "ControllerServer")]
 pub struct RunningController {
     id: NodeId,
     pub(super) handle: NodeHandle<KafkaMetrics>,

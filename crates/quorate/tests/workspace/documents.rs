@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::markdown::Page;
 use crate::tree;
+use crate::type_names::declared_name;
 
 /// A name with one of these endings is a file of the repository. Kafka's tools and data files have others.
 const SOURCE_ENDINGS: [&str; 7] = [".rs", ".py", ".md", ".toml", ".patch", ".yml", ".txt"];
@@ -308,6 +309,33 @@ fn types_and_functions_in_pages_exist() {
     assert!(checked > 200, "only {checked} names were found");
     let hint = "A name of another project belongs in FOREIGN_NAMES.";
     assert!(problems.is_empty(), "\n{}\n{hint}\n", problems.join("\n"));
+}
+
+#[test]
+fn rustdoc_finds_each_of_kafkas_classes_on_the_type_that_the_book_names() {
+    let page = tree::read(&tree::root().join("docs/kafka-classes.md"));
+    let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
+    assert!(rows.len() > 20, "only {} rows were found", rows.len());
+
+    for row in rows {
+        let row = row.replace('`', "");
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let [_, classes, name, package, ..] = cells[..] else { panic!("{row}") };
+
+        // The attributes of a type are in the same paragraph as its declaration.
+        let files = tree::rust_files(&tree::root().join("crates").join(package).join("src"));
+        let source: String = files.iter().map(|file| tree::read(file)).collect();
+        let declares =
+            |paragraph: &&str| paragraph.lines().any(|it| declared_name(it) == Some(name));
+        let item = source.split("\n\n").find(declares).unwrap_or_else(|| panic!("no type: {row}"));
+
+        for class in classes.split(", ").filter(|class| *class != name) {
+            assert!(
+                item.contains(&format!("alias = \"{class}\"")),
+                "{name} lacks the alias {class}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -24,7 +24,7 @@ const EXEMPT_DIRECTORIES: [&str; 4] = [
 ];
 
 /// The name of the type or trait that a line declares at the top level of a file.
-fn declared_name(line: &str) -> Option<&str> {
+pub fn declared_name(line: &str) -> Option<&str> {
     let keywords = ["pub struct ", "pub enum ", "pub trait "];
     let rest = keywords.iter().find_map(|keyword| line.strip_prefix(keyword))?;
     rest.split(|character: char| !character.is_alphanumeric()).next()

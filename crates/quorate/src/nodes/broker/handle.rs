@@ -300,6 +300,7 @@ impl Drop for ShutdownGuard {
 
 /// The owner of a running broker. It has all methods of a [`BrokerHandle`]. Dropping it is a
 /// [`crash`](RunningBroker::crash), which blocks the calling thread. In async code, await [`shutdown`](Self::shutdown).
+#[doc(alias = "BrokerServer")]
 pub struct RunningBroker {
     handle: BrokerHandle,
     metrics: MetricsReader<KafkaMetrics>,
