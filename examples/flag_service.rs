@@ -2,18 +2,18 @@
 //!
 //! `FlagService` defines the records and the commands. The engine runs commands on the leader,
 //! applies committed records on every node, and responds when a command is committed. Raft
-//! replicates the log, here in memory.
+//! replicates the log, here in memory, and `RaftEngine` connects the two.
 //!
 //! `cargo run --example flag_service`, `cargo test --example flag_service`
 
 use std::collections::BTreeMap;
 
-use quorate_engine::{CommandError, CommandId, EngineOutput, Log, Priority, ReplicatedState};
 use quorate_engine::{
-    CommandHandler, DecodedBatch, EarlyReturn, Engine, EngineConfig, LogAppendError, Proposal,
+    CommandError, CommandHandler, CommandId, EarlyReturn, EngineConfig, EngineOutput, Priority,
+    Proposal, RaftEngine, ReplicatedState,
 };
-use quorate_raft::{ClusterEvent, InMemoryCluster, PersistentStateError, Raft};
-use quorate_types::{Epoch, MonoTime, NodeId, Offset, Rng, WallTime};
+use quorate_raft::{InMemoryCluster, PersistentStateError};
+use quorate_types::{MonoTime, NodeId, Offset, Rng, WallTime};
 
 /// The command and the record: a flag is turned on or off.
 #[derive(Clone, Copy)]
@@ -69,41 +69,15 @@ impl CommandHandler for FlagService {
     }
 }
 
-/// The log of a node's engine, which Raft replicates.
-struct RaftLog<'a> {
-    quorum: &'a mut InMemoryCluster<SetFlag>,
-    node: NodeId,
-}
-
-impl Log<SetFlag> for RaftLog<'_> {
-    fn end(&self) -> Offset {
-        self.quorum.raft(self.node).map_or(Offset::ZERO, Raft::log_end)
-    }
-
-    fn append(
-        &mut self,
-        epoch: Epoch,
-        base: Offset,
-        batches: &[&[SetFlag]],
-    ) -> Result<(), LogAppendError> {
-        let payloads: Vec<Vec<SetFlag>> = batches.iter().map(|batch| batch.to_vec()).collect();
-        self.quorum.append(self.node, epoch, base, &payloads).map_err(|_| LogAppendError::NotLeader)
-    }
-
-    fn resign(&mut self, epoch: Epoch) {
-        self.quorum.resign(self.node, epoch);
-    }
-}
-
 struct Cluster {
     quorum: InMemoryCluster<SetFlag>,
-    engines: BTreeMap<NodeId, Engine<FlagService>>,
+    engines: BTreeMap<NodeId, RaftEngine<FlagService>>,
 }
 
 impl Cluster {
     fn start() -> Result<Cluster, PersistentStateError> {
         let quorum = InMemoryCluster::new([1, 2, 3], 7)?;
-        let engine = || Engine::new(FlagService, Rng::new(7), EngineConfig::default());
+        let engine = || RaftEngine::new(FlagService, Rng::new(7), EngineConfig::default());
         let engines = quorum.running_nodes().map(|id| (id, engine())).collect();
         Ok(Cluster { quorum, engines })
     }
@@ -111,8 +85,9 @@ impl Cluster {
     /// Sets a flag. The command goes to all nodes until the leader accepts it.
     fn set_flag(&mut self, name: &'static str, is_on: bool) -> Offset {
         loop {
-            for engine in self.engines.values_mut() {
-                engine.submit(CommandId(0), Priority::Admin, SetFlag { name, is_on }, None);
+            for (id, engine) in &mut self.engines {
+                let raft = self.quorum.raft(*id).expect("only running nodes have an engine");
+                engine.submit(raft, CommandId(0), Priority::Admin, SetFlag { name, is_on }, None);
             }
 
             // Every engine responds exactly once, a standby with an error.
@@ -129,40 +104,25 @@ impl Cluster {
 
     /// Delivers a message or advances the time, and runs all engines. Returns their responses.
     fn step(&mut self) -> Vec<Result<Offset, CommandError>> {
-        let due = self.engines.values().filter_map(Engine::deadline).min();
+        let due = self.engines.values().filter_map(RaftEngine::deadline).min();
         self.quorum.step(due);
 
         let mut responses = Vec::new();
         for (id, engine) in &mut self.engines {
-            // 1. The engine learns the events of Raft, in their order.
-            while let Some(event) = self.quorum.poll(*id) {
-                match event {
-                    ClusterEvent::HighWatermark(end) => engine.update_high_watermark(end),
-                    ClusterEvent::BecameLeader(epoch, start) => engine.become_leader(epoch, start),
-                    ClusterEvent::BecameFollower(_) => engine.step_down(),
-                }
+            // 1. The engine learns who leads, and what is committed.
+            while let Some(output) = self.quorum.poll(*id) {
+                engine.on_raft_output(&output);
             }
 
             // 2. A standby applies the committed batches. A leader has its records already.
-            if let Some(from) = engine.next_apply_offset() {
-                let batches: Vec<_> = self
-                    .quorum
-                    .committed_batches(*id, from)
-                    .into_iter()
-                    .map(|batch| DecodedBatch {
-                        base: batch.base,
-                        end: batch.end,
-                        epoch: batch.epoch,
-                        appended_at: WallTime(0),
-                        records: batch.payload,
-                    })
-                    .collect();
-                engine.apply_committed(&batches);
+            if let Some(offsets) = engine.unapplied_offsets() {
+                engine.apply_committed(self.quorum.committed_batches(*id, offsets.start));
             }
 
             // 3. A leader handles the queued commands, and appends their records.
             let now = self.quorum.now();
-            engine.process(now, WallTime(0), &mut RaftLog { quorum: &mut self.quorum, node: *id });
+            let raft = self.quorum.raft_mut(*id).expect("only running nodes have an engine");
+            engine.process(now, WallTime(0), raft, |records| Some(records.to_vec()));
 
             // 4. The responses are collected. A successful one comes only after the commit.
             while let Some(output) = engine.poll() {

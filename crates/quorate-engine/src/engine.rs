@@ -60,7 +60,10 @@ enum EngineRole<C: CommandHandler> {
 }
 
 impl<C: CommandHandler> Engine<C> {
-    /// A standby with an empty state.
+    /// Creates a standby with an empty state.
+    ///
+    /// `rng` is the source of [`Proposal::rng`](crate::Proposal::rng). The nodes of one cluster may
+    /// use the same seed, because each new leader mixes its epoch into the generator.
     pub fn new(controller: C, rng: Rng, config: EngineConfig) -> Engine<C> {
         Engine {
             controller,
@@ -382,6 +385,10 @@ impl<C: CommandHandler> Engine<C> {
         now: MonoTime,
         log: &mut dyn Log<C::Record>,
     ) {
+        // Nodes can have the same seed, and a restarted node starts its sequence again. No two
+        // leaders have the same epoch, so this keeps a leader from repeating its predecessors' ids.
+        self.rng = Rng::new(self.rng.next_u64().wrapping_add_signed(epoch.0.into()));
+
         match catch_panic(|| LeaderState::new(&self.controller, epoch, start, &self.committed, now))
         {
             Ok(leader) => self.role = EngineRole::Leader(Box::new(leader)),

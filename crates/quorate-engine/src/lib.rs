@@ -107,6 +107,9 @@
 //!
 //! # How to drive it
 //!
+//! On `quorate-raft`, enable the feature `raft` and use `RaftEngine`, which implements the [`Log`]
+//! and the first and last of these steps. On another log:
+//!
 //! 1. Report the log's events in the order in which they happen: [`Engine::become_leader`], [`Engine::step_down`],
 //!    [`Engine::update_high_watermark`]. While [`Engine::next_apply_offset`] returns an offset, read committed batches
 //!    from that offset and pass them to [`Engine::apply_committed`].
@@ -114,6 +117,8 @@
 //! 3. Call [`Engine::process`] when the [`Engine::deadline`] is reached.
 //! 4. After each of these calls, call [`Engine::poll`] until it returns `None`. Execute each output before the next
 //!    one.
+//! 5. Pass the responses to commands of [`Priority::Admin`] through [`UnconfirmedResponses`], so that
+//!    a deposed leader does not respond from its stale state.
 //!
 //! # Logging
 //! With the feature `tracing`, the engine logs when a command is queued, appended, applied and
@@ -135,6 +140,8 @@ mod memory_log;
 mod output;
 mod pending_responses;
 mod proposal;
+#[cfg(feature = "raft")]
+mod raft_engine;
 mod round;
 #[cfg(feature = "test-util")]
 mod single_node;
@@ -142,6 +149,7 @@ mod state_machine;
 mod stats;
 #[cfg(feature = "tracing")]
 mod trace;
+mod unconfirmed_responses;
 
 pub use applied_state::{AppliedState, StateSnapshot};
 pub use command_queue::Priority;
@@ -152,10 +160,13 @@ pub use log::{Log, LogAppendError};
 pub use memory_log::MemoryLog;
 pub use output::{CommandError, CommandId, EngineError, EngineOutput, ErrorCause};
 pub use proposal::{EarlyReturn, Proposal};
+#[cfg(feature = "raft")]
+pub use raft_engine::RaftEngine;
 #[cfg(feature = "test-util")]
 pub use single_node::SingleNode;
 pub use state_machine::{ApplyError, DecodedBatch, ReplicatedState, TransactionMarker};
 pub use stats::EngineStats;
+pub use unconfirmed_responses::UnconfirmedResponses;
 
 /// Runs the code in the README as a doctest.
 #[cfg(doctest)]

@@ -12,7 +12,12 @@ pub trait Log<R> {
     /// The offset of the next record.
     fn end(&self) -> Offset;
 
-    /// Whether too much waits for the disk or the followers. The engine asks before it handles commands.
+    /// Whether too many records wait for the disk or the followers. While this returns `true`,
+    /// commands stay in the engine's queue.
+    ///
+    /// This is the only form of backpressure, and the engine checks it once before each round. After
+    /// returning `false`, the log must accept all appends of that round, because a refusal makes the
+    /// leader resign. A log with a hard limit buffers them until [`flush`](Self::flush).
     fn is_full(&self) -> bool {
         false
     }

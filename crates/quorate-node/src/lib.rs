@@ -94,4 +94,3 @@ mod snapshot_trigger;
 pub mod snapshots;
 pub mod startup;
 pub mod storage_monitor;
-mod unconfirmed_responses;

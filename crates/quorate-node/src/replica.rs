@@ -17,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_engine::{
     CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig, EngineError,
-    EngineOutput, Priority, ReplicatedState,
+    EngineOutput, Priority, ReplicatedState, UnconfirmedResponses,
 };
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::codec::Sink;
@@ -37,7 +37,6 @@ use crate::quorum::{CommittedRead, Quorum, QuorumConfig, QuorumEvent};
 use crate::quorum_log::QuorumLog;
 use crate::snapshots::SnapshotContent;
 use crate::storage_monitor::StorageMonitor;
-use crate::unconfirmed_responses::UnconfirmedResponses;
 
 /// Bytes of committed batches that are applied per round: some thousand records.
 const APPLY_BYTES: usize = 128 * 1024;
@@ -429,7 +428,7 @@ impl<C: Codec> Replica<C> {
                 // `apply_committed` continues reading.
                 QuorumEvent::ReadReady => continue,
                 QuorumEvent::ReadConfirmed { upto, end } => {
-                    self.unconfirmed_responses.on_read_confirmed(upto);
+                    self.unconfirmed_responses.on_read_confirmed(upto.0);
                     self.push_confirmed_responses();
                     ReplicaEvent::ReadConfirmed { upto, end }
                 }
@@ -514,7 +513,7 @@ impl<C: Codec> Replica<C> {
                     }
 
                     let stable_end = self.engine.stable_end();
-                    let begin_read = || self.quorum.begin_linearizable_read(now);
+                    let begin_read = || self.quorum.begin_linearizable_read(now).map(|id| id.0);
                     let responses = &mut self.unconfirmed_responses;
                     match responses.on_result(now.mono, id, result, stable_end, begin_read) {
                         Some(result) => ReplicaEvent::CommandResponse { id, result },

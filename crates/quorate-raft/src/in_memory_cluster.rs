@@ -16,17 +16,6 @@ use crate::{
     RpcError,
 };
 
-/// The events of a node of an [`InMemoryCluster`] for its state machine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ClusterEvent {
-    /// All records before this offset are committed.
-    HighWatermark(Offset),
-    /// This node leads the epoch, which begins at this offset.
-    BecameLeader(Epoch, Offset),
-    /// This node does not lead the epoch, or no longer.
-    BecameFollower(Epoch),
-}
-
 #[derive(Debug)]
 struct InMemoryNode<R> {
     /// `None` while the node is down.
@@ -34,7 +23,7 @@ struct InMemoryNode<R> {
     /// The content of the disk: the vote and the log.
     election: Option<ElectionState>,
     log: Vec<RaftBatch<Vec<R>>>,
-    events: VecDeque<ClusterEvent>,
+    events: VecDeque<RaftOutput<Vec<R>>>,
 }
 
 /// A request without a response.
@@ -125,6 +114,16 @@ impl<R: Clone> InMemoryCluster<R> {
     /// Delivers the next message. Without one, advances the time to the next deadline, but not
     /// beyond `until`.
     pub fn step(&mut self, until: Option<MonoTime>) {
+        let ids: Vec<NodeId> = self.running_nodes().collect();
+        let mut has_outputs = false;
+        for id in &ids {
+            has_outputs |= self.process_outputs(*id);
+        }
+
+        // No time passes before the state machines have seen the results of their own calls.
+        if has_outputs && self.messages.is_empty() {
+            return;
+        }
         if let Some(Message { to, input }) = self.messages.pop_front() {
             return self.deliver_input(to, input);
         }
@@ -133,14 +132,14 @@ impl<R: Clone> InMemoryCluster<R> {
         let due = running.filter_map(Raft::deadline).chain(until).min();
         self.now = due.unwrap_or(self.now).max(self.now);
 
-        let ids: Vec<NodeId> = self.running_nodes().collect();
         for id in ids {
             self.deliver_input(id, RaftInput::Tick);
         }
     }
 
-    /// The next event of a node.
-    pub fn poll(&mut self, id: NodeId) -> Option<ClusterEvent> {
+    /// Takes the next output of a node that concerns its state machine, such as a new leader or high
+    /// watermark. The cluster executes the outputs for the disk and the network itself.
+    pub fn poll(&mut self, id: NodeId) -> Option<RaftOutput<Vec<R>>> {
         self.nodes.get_mut(&id)?.events.pop_front()
     }
 
@@ -258,7 +257,9 @@ impl<R: Clone> InMemoryCluster<R> {
         log.iter().filter(within).cloned().collect()
     }
 
-    fn raft_mut(&mut self, id: NodeId) -> Option<&mut Raft<Vec<R>>> {
+    /// The Raft state machine of a running node, for appends and other inputs. The next
+    /// [`step`](Self::step) executes the resulting outputs.
+    pub fn raft_mut(&mut self, id: NodeId) -> Option<&mut Raft<Vec<R>>> {
         self.nodes.get_mut(&id)?.raft.as_mut()
     }
 
@@ -270,9 +271,11 @@ impl<R: Clone> InMemoryCluster<R> {
         }
     }
 
-    /// Executes all outputs of a node in order.
-    fn process_outputs(&mut self, id: NodeId) {
+    /// Executes all outputs of a node in order, and returns whether there were any.
+    fn process_outputs(&mut self, id: NodeId) -> bool {
+        let mut has_outputs = false;
         while let Some(output) = self.raft_mut(id).and_then(Raft::poll) {
+            has_outputs = true;
             match output {
                 RaftOutput::Disk { seq, op } => {
                     if let Some(node) = self.nodes.get_mut(&id) {
@@ -286,31 +289,14 @@ impl<R: Clone> InMemoryCluster<R> {
                 }
                 RaftOutput::SendResponse { to, body } => self.send_response(id, to, body),
 
-                RaftOutput::HighWatermark(end) => {
-                    self.push_event(id, ClusterEvent::HighWatermark(end));
+                for_state_machine => {
+                    if let Some(node) = self.nodes.get_mut(&id) {
+                        node.events.push_back(for_state_machine);
+                    }
                 }
-                RaftOutput::Leader { epoch, epoch_start, .. } => {
-                    let event = match epoch_start {
-                        Some(start) => ClusterEvent::BecameLeader(epoch, start),
-                        None => ClusterEvent::BecameFollower(epoch),
-                    };
-                    self.push_event(id, event);
-                }
-
-                // This quorum has no snapshots, reads, voter changes or disk failures.
-                RaftOutput::LoadSnapshot { .. }
-                | RaftOutput::ReadConfirmed { .. }
-                | RaftOutput::VotersChanged { .. }
-                | RaftOutput::Fatal { .. }
-                | RaftOutput::Stopped => {}
             }
         }
-    }
-
-    fn push_event(&mut self, id: NodeId, event: ClusterEvent) {
-        if let Some(node) = self.nodes.get_mut(&id) {
-            node.events.push_back(event);
-        }
+        has_outputs
     }
 
     fn queue_input(&mut self, to: NodeId, input: RaftInput<Vec<R>>) {

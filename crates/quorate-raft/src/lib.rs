@@ -235,7 +235,7 @@ pub use config::Config;
 pub use disk_replacement::DiskReplacement;
 pub use identity::IdentityConflict;
 #[cfg(feature = "test-util")]
-pub use in_memory_cluster::{ClusterEvent, InMemoryCluster};
+pub use in_memory_cluster::InMemoryCluster;
 pub use io::{
     Destination, DiskOp, DiskSeq, FatalError, OutboundId, RaftAppendError, RaftBatch, RaftInput,
     RaftOutput, ReadId, RequestId, RpcError,

@@ -62,8 +62,9 @@ use crate::state_machine::DecodedBatch;
 /// The number of random histories for each property.
 const HISTORIES: u64 = 30;
 
-/// After so many rounds without a commit the suite stops to wait for a full log.
-const UNCOMMITTED_ROUNDS: usize = 100;
+/// The suite tries to fill a log with so many rounds without a commit. That is more than the 1,024
+/// appends that `quorate-raft` lets wait for its disk by default.
+const UNCOMMITTED_ROUNDS: usize = 1_100;
 
 /// A property of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,6 +115,9 @@ impl LogProperty {
 }
 
 /// A log, and the cluster around it.
+///
+/// Let disks and peers make progress only in [`become_leader`](Self::become_leader) and
+/// [`commit`](Self::commit). The suite can then fill the log, as a stalled disk would.
 pub trait LogUnderTest {
     /// The records of the log.
     type Record: Clone + Debug + PartialEq;
@@ -410,7 +414,8 @@ impl<L: LogUnderTest> History<'_, L> {
 
         // A log may merge batches, but must not split one.
         let is_whole = |batch: &&DecodedBatch<L::Record>| {
-            committed.iter().any(|whole| whole.base <= batch.base && batch.end <= whole.end)
+            let index = committed.partition_point(|whole| whole.end < batch.end);
+            committed.get(index).is_some_and(|whole| whole.base <= batch.base)
         };
         match self.model.accepted.iter().find(|batch| !is_whole(batch)) {
             Some(DecodedBatch { base, end, .. }) => {

@@ -6,6 +6,7 @@ mod leadership;
 mod lease;
 mod limits;
 mod panics;
+mod raft;
 mod random_histories;
 mod responses;
 mod steps;

@@ -109,10 +109,15 @@ fn dependencies_equal_the_architecture_document() {
 #[test]
 fn generic_cores_depend_only_on_the_types() {
     let actual = actual_dependencies();
-    for core in ["quorate-raft", "quorate-engine", "quorate-placement"] {
+    for core in ["quorate-raft", "quorate-placement"] {
         assert_eq!(actual[core], name_set(&["quorate-types"]), "{core}");
     }
     assert_eq!(actual["quorate-types"], name_set(&[]));
+
+    // The engine runs on any log, so it needs our Raft only for `RaftEngine`.
+    assert_eq!(actual["quorate-engine"], name_set(&["quorate-types", "quorate-raft"]));
+    let manifest = tree::read(&tree::root().join("crates/quorate-engine/Cargo.toml"));
+    assert!(is_optional(&manifest, "quorate-raft"));
 }
 
 #[test]

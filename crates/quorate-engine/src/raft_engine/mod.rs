@@ -1,0 +1,270 @@
+//! Connects the engine to `quorate-raft`.
+
+mod raft_log;
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::ops::Range;
+use std::time::Duration;
+
+use quorate_raft::{Raft, RaftBatch, RaftInput, RaftOutput, ReadId};
+use quorate_types::{MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
+
+use self::raft_log::RaftLog;
+use crate::{
+    CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig, EngineOutput,
+    Priority, UnconfirmedResponses,
+};
+
+/// A leader that receives fetches but cannot connect to the voters confirms no read, and does not
+/// resign either. Its unconfirmed responses fail after this time, so that they do not pile up.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An [`Engine`] whose log is a [`Raft`]. Needs the feature `raft`.
+///
+/// You keep the `Raft`, and run its network and disk. This type takes care of the rest:
+///
+/// - **Leadership and commits** reach the engine in the order in which they happened.
+/// - **Backpressure.** While Raft waits for a slow disk, commands stay in the queue, and the node
+///   remains the leader.
+/// - **Linearizable responses.** If a command of [`Priority::Admin`] writes no records, its response
+///   waits until a majority has confirmed that this node still leads. This uses Raft's
+///   [reads](RaftInput::Read), so do not start any yourself: submit a command that writes nothing.
+///
+/// # The event loop
+///
+/// [Submit](Self::submit) commands at any time. Run these steps after each input of Raft, and when
+/// the [`deadline`](Self::deadline) is reached:
+///
+/// ```
+/// use quorate_engine::{CommandHandler, EngineOutput, RaftEngine};
+/// use quorate_raft::InMemoryCluster;
+/// use quorate_types::{NodeId, WallTime};
+///
+/// fn drive<C: CommandHandler>(
+///     engine: &mut RaftEngine<C>,
+///     quorum: &mut InMemoryCluster<C::Record>,
+///     node: NodeId,
+/// ) {
+///     // 1. Pass on the outputs of Raft.
+///     while let Some(output) = quorum.poll(node) {
+///         engine.on_raft_output(&output);
+///     }
+///
+///     // 2. Read the committed batches that the engine lacks.
+///     if let Some(offsets) = engine.unapplied_offsets() {
+///         engine.apply_committed(quorum.committed_batches(node, offsets.start));
+///     }
+///
+///     // 3. Handle commands. In memory, the payload of a batch is a copy of its records.
+///     let now = quorum.now();
+///     if let Some(raft) = quorum.raft_mut(node) {
+///         engine.process(now, WallTime(0), raft, |records| Some(records.to_vec()));
+///     }
+///
+///     // 4. Send the responses, and log the errors.
+///     while let Some(output) = engine.poll() {
+///         match output {
+///             EngineOutput::Response { id, result } => println!("{id:?}: {}", result.is_ok()),
+///             EngineOutput::Error(error) => eprintln!("{error}"),
+///             _ => {}
+///         }
+///     }
+/// }
+/// ```
+pub struct RaftEngine<C: CommandHandler> {
+    engine: Engine<C>,
+    /// The time of the latest round.
+    now: MonoTime,
+    high_watermark: Offset,
+    /// The last high watermark that this node reached as the leader. The commits of a successor
+    /// confirm none of this node's responses.
+    own_high_watermark: Offset,
+    unconfirmed: UnconfirmedResponses<C::Response>,
+    last_read: u64,
+    /// Whether a response waits for a read that the next round has to start.
+    is_read_due: bool,
+    outputs: VecDeque<EngineOutput<C::Response, C::Error>>,
+}
+
+impl<C: CommandHandler> RaftEngine<C> {
+    /// Creates a standby with an empty state; see [`Engine::new`]. Create it together with the
+    /// node's `Raft`, because it must see all outputs of that `Raft`.
+    pub fn new(controller: C, rng: Rng, config: EngineConfig) -> RaftEngine<C> {
+        RaftEngine {
+            engine: Engine::new(controller, rng, config),
+            now: MonoTime::ZERO,
+            high_watermark: Offset::ZERO,
+            own_high_watermark: Offset::ZERO,
+            unconfirmed: UnconfirmedResponses::new(C::response_size),
+            last_read: 0,
+            is_read_due: false,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Queues a command. Exactly one [`EngineOutput::Response`] with this id follows, so the id must
+    /// differ from those of all pending commands.
+    ///
+    /// The command fails with [`CommandError::NotActive`] if this node does not lead, and with
+    /// [`CommandError::Expired`] if it is still in the queue at `expires_at`.
+    pub fn submit<P>(
+        &mut self,
+        raft: &Raft<P>,
+        id: CommandId,
+        priority: Priority,
+        command: C::Command,
+        expires_at: Option<MonoTime>,
+    ) {
+        if priority == Priority::Admin {
+            self.unconfirmed.on_command(id, raft.log_end());
+        }
+        self.engine.submit(id, priority, command, expires_at);
+        self.collect_outputs();
+    }
+
+    /// Reports an output of Raft. Pass all outputs, in their order.
+    ///
+    /// You still execute the outputs that need I/O. For [`RaftOutput::LoadSnapshot`], read the
+    /// snapshot and call [`install_snapshot`](Self::install_snapshot).
+    pub fn on_raft_output<P>(&mut self, output: &RaftOutput<P>) {
+        match *output {
+            RaftOutput::HighWatermark(end) => {
+                self.high_watermark = end;
+                if self.engine.active_epoch().is_some() {
+                    self.own_high_watermark = end;
+                }
+                self.engine.update_high_watermark(end);
+            }
+            RaftOutput::Leader { epoch, epoch_start: Some(start), .. } => {
+                self.engine.become_leader(epoch, start);
+                self.fail_unconfirmed();
+            }
+            RaftOutput::Leader { .. } | RaftOutput::Fatal { .. } | RaftOutput::Stopped => {
+                self.engine.step_down();
+                self.fail_unconfirmed();
+            }
+            RaftOutput::ReadConfirmed { upto, .. } => self.unconfirmed.on_read_confirmed(upto.0),
+            _ => return,
+        }
+        self.collect_outputs();
+    }
+
+    /// The committed offsets that you have to read from the log and pass to
+    /// [`apply_committed`](Self::apply_committed), if there are any. A leader has none, because it
+    /// applies its records when it creates them.
+    pub fn unapplied_offsets(&self) -> Option<Range<Offset>> {
+        let start = self.engine.next_apply_offset()?;
+        (start < self.high_watermark).then_some(start..self.high_watermark)
+    }
+
+    /// Applies the batches at the start of [`unapplied_offsets`](Self::unapplied_offsets), with their
+    /// payloads decoded. Include the control batches, with empty payloads. Batches that are already
+    /// applied or not yet committed are ignored.
+    pub fn apply_committed(&mut self, batches: Vec<RaftBatch<Vec<C::Record>>>) {
+        let committed = batches.into_iter().filter(|batch| batch.end <= self.high_watermark);
+        let decoded: Vec<_> = committed.map(DecodedBatch::from).collect();
+        self.engine.apply_committed(&decoded);
+        self.collect_outputs();
+    }
+
+    /// Replaces the state by that of the snapshot with the id `end`.
+    pub fn install_snapshot(&mut self, state: C::State, end: OffsetAndEpoch) {
+        self.engine.install_snapshot(state, end, WallTime(0));
+        self.collect_outputs();
+    }
+
+    /// Handles queued commands and due tasks, and appends their records to `raft`. Execute the
+    /// outputs of `raft` afterwards.
+    ///
+    /// `encode` turns the records of one batch into its payload. If the batch is too large for your
+    /// storage or transport, return `None`. The engine then splits the batch if the command allows
+    /// that, and otherwise fails the command with [`CommandError::TooLarge`].
+    pub fn process<P>(
+        &mut self,
+        now: MonoTime,
+        wall_time: WallTime,
+        raft: &mut Raft<P>,
+        encode: impl FnMut(&[C::Record]) -> Option<P>,
+    ) {
+        self.now = now;
+        self.engine.process(now, wall_time, &mut RaftLog::new(raft, now, encode));
+        self.collect_outputs();
+
+        // One read confirms all responses that have become ready since the previous read.
+        if self.is_read_due {
+            self.is_read_due = false;
+            self.last_read += 1;
+            raft.handle(now, RaftInput::Read { id: ReadId(self.last_read) });
+        }
+
+        while let Some(id) = self.unconfirmed.pop_expired(now, CONFIRMATION_TIMEOUT) {
+            self.outputs.push_back(not_active(id));
+        }
+    }
+
+    /// Takes the next output.
+    pub fn poll(&mut self) -> Option<EngineOutput<C::Response, C::Error>> {
+        self.outputs.pop_front()
+    }
+
+    /// The latest time for the next run of the event loop. A time in the past means at once.
+    pub fn deadline(&self) -> Option<MonoTime> {
+        if self.is_read_due || !self.outputs.is_empty() {
+            return Some(MonoTime::ZERO);
+        }
+        self.engine.deadline()
+    }
+
+    /// The engine, for its [state](Engine::state), [soft state](Engine::soft_state) and
+    /// [snapshots](Engine::snapshot).
+    pub fn engine(&self) -> &Engine<C> {
+        &self.engine
+    }
+
+    /// Takes the outputs of the engine, and holds back the responses that need a confirmation.
+    fn collect_outputs(&mut self) {
+        let committed = self.own_high_watermark;
+        while let Some(output) = self.engine.poll() {
+            let EngineOutput::Response { id, result } = output else {
+                self.outputs.push_back(output);
+                continue;
+            };
+
+            let begin_read = || {
+                self.engine.active_epoch()?;
+                self.is_read_due = true;
+                Some(self.last_read + 1)
+            };
+            let ready = self.unconfirmed.on_result(self.now, id, result, committed, begin_read);
+            self.outputs.extend(ready.map(|result| EngineOutput::Response { id, result }));
+        }
+
+        while let Some((id, response)) = self.unconfirmed.pop_confirmed(committed) {
+            self.outputs.push_back(EngineOutput::Response { id, result: Ok(response) });
+        }
+    }
+
+    /// Fails the responses whose reads have ended with their epoch.
+    fn fail_unconfirmed(&mut self) {
+        self.outputs.extend(self.unconfirmed.drain().map(not_active));
+    }
+}
+
+fn not_active<R, E>(id: CommandId) -> EngineOutput<R, E> {
+    EngineOutput::Response { id, result: Err(CommandError::NotActive) }
+}
+
+impl<C: CommandHandler> fmt::Debug for RaftEngine<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RaftEngine").field("engine", &self.engine).finish_non_exhaustive()
+    }
+}
+
+/// Converts a batch whose payload is decoded. Raft keeps no time of the append, so that time is zero.
+impl<R> From<RaftBatch<Vec<R>>> for DecodedBatch<R> {
+    fn from(batch: RaftBatch<Vec<R>>) -> DecodedBatch<R> {
+        let RaftBatch { base, end, epoch, payload, .. } = batch;
+        DecodedBatch { base, end, epoch, appended_at: WallTime(0), records: payload }
+    }
+}
