@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::task::Waker;
 use std::time::Duration;
 
-use quorate_metadata::{Delta, Features, ImageSection, MetadataImage};
+use quorate_metadata::{Delta, Features, ImageSection, MetadataImage, MetadataPublisher};
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{BrokerEpoch, DirectoryId, MonoTime, Offset};
 
@@ -206,8 +206,8 @@ impl Broker {
     /// [`poll`](Broker::poll) afterwards.
     pub fn publish_image(&mut self, now: MonoTime, image: MetadataImage, end: Offset) {
         let before = self.metadata_cache.image().clone();
-        self.metadata_cache.publish(image.clone(), end);
         let delta = Delta::new(before, image);
+        self.metadata_cache.on_metadata_update(&delta, delta.after(), end);
 
         if self.is_worker() {
             self.apply_delta_to_shards(now, &delta, end);

@@ -237,9 +237,14 @@ impl ObserverNode {
         if !self.can_publish() {
             return false;
         }
-        let Some((image, end)) = self.loader.poll_image() else {
+
+        let mut update = None;
+        self.loader.publish(&mut |delta: &Delta, _: &_, end| update = Some((delta.clone(), end)));
+        let Some((delta, end)) = update else {
             return false;
         };
+
+        let image = delta.after().clone();
         let is_new = self.replay.on_published(end);
         // A new log has only the records of Raft at first. Kafka publishes nothing then either.
         if !image.features().has_metadata_version() {
@@ -252,7 +257,6 @@ impl ObserverNode {
         }
 
         if is_new {
-            let delta = Delta::new(std::mem::take(&mut self.published_image), image.clone());
             self.events.extend(delta_events(&delta).events);
         }
         self.published_image = image.clone();

@@ -205,9 +205,9 @@ impl ImageReader<'_> {
     fn finish(mut self) -> StoredMetadata {
         // There is nothing to catch up with. The end of the log would not do: it may be within a transaction.
         self.loader.update_high_watermark(Offset::ZERO);
-        if let Some((image, _)) = self.loader.poll_image() {
-            self.found.image = image;
-        }
+        self.loader
+            .publish(&mut |_: &_, image: &MetadataImage, _| self.found.image = image.clone());
+
         let InvalidRecords { count, last } = self.loader.invalid_records();
         self.found.problems.extend(last.as_ref().map(|last| match count {
             1 => last.to_string(),

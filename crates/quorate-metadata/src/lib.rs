@@ -11,7 +11,8 @@
 //! - [`MetadataStateMachine`] applies records to an image. It is a state machine for `quorate-engine`.
 //! - A [`Delta`] lists the differences between two images. [`LocalChanges`] describes how those differences affect the
 //!   replicas of one broker.
-//! - A [`Loader`] applies the committed log on a broker.
+//! - A [`Loader`] applies the committed log on a broker, and passes each image with its delta to a
+//!   [`MetadataPublisher`].
 //! - [`SnapshotBatches`] writes an image as a snapshot, and [`SnapshotLoader`] loads a snapshot into an image.
 //! - The [`authorizer`] checks a client's permissions against the ACLs in an image.
 //! - With the feature `directory`, `directory::StoredMetadata` reads the metadata in a log directory.
@@ -89,7 +90,7 @@ pub use image_sections::{
     RegisteredListener, ResourceType, ScramCredentials, TableKey, TableValue, Tables,
 };
 pub use invalid_record::{InvalidRecord, InvalidRecordKind};
-pub use loader::{InvalidRecords, Loader};
+pub use loader::{InvalidRecords, Loader, MetadataPublisher};
 pub use metadata_version::{MetadataVersion, UnknownMetadataVersion};
 pub use program_levels::{NodeFeatures, ProgramLevelError, ProgramLevels};
 pub use quorate_types::SecurityProtocol;

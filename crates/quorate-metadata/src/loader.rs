@@ -10,9 +10,27 @@ use quorate_engine::{
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::Offset;
 
-use crate::{InvalidRecord, LoadedSnapshot, MetadataImage, MetadataStateMachine};
+use crate::{Delta, InvalidRecord, LoadedSnapshot, MetadataImage, MetadataStateMachine};
 
-/// Applies the committed log and provides new images.
+/// Receives each new version of the metadata from a [`Loader`], as in Kafka.
+///
+/// Closures implement this trait, if their first two arguments have type annotations. So does the
+/// `MetadataCache` of `quorate-broker`.
+pub trait MetadataPublisher {
+    /// Handles a new `image`, which contains all records before the offset `end`.
+    ///
+    /// `delta` leads from the previous image to this one, also after a snapshot was loaded. The
+    /// first delta starts at the empty image. A delta is empty if the new records changed nothing.
+    fn on_metadata_update(&mut self, delta: &Delta, image: &MetadataImage, end: Offset);
+}
+
+impl<F: FnMut(&Delta, &MetadataImage, Offset)> MetadataPublisher for F {
+    fn on_metadata_update(&mut self, delta: &Delta, image: &MetadataImage, end: Offset) {
+        self(delta, image, end);
+    }
+}
+
+/// Applies the committed log, and passes the resulting images to a [`MetadataPublisher`].
 ///
 /// - There is no image before the node has *caught up* for the first time: it has applied all
 ///   records below the high watermark, and at least one of them was a metadata record.
@@ -21,7 +39,7 @@ use crate::{InvalidRecord, LoadedSnapshot, MetadataImage, MetadataStateMachine};
 ///
 /// ```
 /// use quorate_engine::DecodedBatch;
-/// use quorate_metadata::Loader;
+/// use quorate_metadata::{Delta, Loader, MetadataImage};
 /// use quorate_protocol::records::{FeatureLevelRecord, VersionedRecord};
 /// use quorate_types::{Epoch, Offset, WallTime};
 ///
@@ -33,11 +51,15 @@ use crate::{InvalidRecord, LoadedSnapshot, MetadataImage, MetadataStateMachine};
 /// let records = vec![VersionedRecord::new(0, level)];
 /// let mut loader = Loader::new();
 /// loader.apply_committed(&[DecodedBatch::data(Offset(0), Epoch(1), WallTime(0), records)])?;
-/// assert!(loader.poll_image().is_none(), "the high watermark is not known yet");
 /// loader.update_high_watermark(Offset(1));
-/// let (image, end) = loader.poll_image().unwrap();
-/// assert_eq!(image.features().metadata_version().level(), 29);
-/// assert_eq!(end, Offset(1));
+///
+/// let mut levels = Vec::new();
+/// loader.publish(&mut |delta: &Delta, image: &MetadataImage, end| {
+///     if delta.metadata_version().is_some() {
+///         levels.push((image.features().metadata_version().level(), end));
+///     }
+/// });
+/// assert_eq!(levels, [(29, Offset(1))]);
 /// # Ok::<(), quorate_engine::ApplyError<std::convert::Infallible>>(())
 /// ```
 #[derive(Debug, Default)]
@@ -49,6 +71,7 @@ pub struct Loader {
     has_caught_up: bool,
     /// The end of the last image.
     published_end: Option<Offset>,
+    published_image: MetadataImage,
 }
 
 /// The records of a log that could not be applied.
@@ -103,15 +126,18 @@ impl Loader {
         self.high_watermark = Some(end);
     }
 
-    /// The next image and its end, if there is one. It differs from the last one at least in its
-    /// end.
-    pub fn poll_image(&mut self) -> Option<(MetadataImage, Offset)> {
+    /// Passes the newest image to `publisher`, with the changes since the previous image.
+    ///
+    /// Does nothing before the loader has caught up, or if no record has become visible since the
+    /// previous call. To serve several publishers, pass a closure that calls them in order.
+    pub fn publish(&mut self, publisher: &mut (impl MetadataPublisher + ?Sized)) {
         let (state, end) = self.applied.stable_state();
         self.has_caught_up |=
             self.has_metadata_record && self.high_watermark.is_some_and(|hw| hw <= end);
         if !self.has_caught_up || self.published_end == Some(end) {
-            return None;
+            return;
         }
+
         self.published_end = Some(end);
 
         #[cfg(feature = "tracing")]
@@ -121,7 +147,10 @@ impl Loader {
             end = end.0,
             "the image at {end}"
         );
-        Some((state.image.clone(), end))
+
+        let before = std::mem::replace(&mut self.published_image, state.image.clone());
+        let delta = Delta::new(before, state.image.clone());
+        publisher.on_metadata_update(&delta, &state.image, end);
     }
 
     /// The offset after the last applied batch, where reading continues.

@@ -110,7 +110,11 @@ fn a_log_can_be_loaded_from_each_of_its_snapshots() {
             loader.load_snapshot(load_snapshot(id, &bytes));
             loader.apply_committed(&batches).unwrap();
             loader.update_high_watermark(end);
-            let published = loader.poll_image().unwrap();
+            let mut published = None;
+            loader.publish(&mut |_: &_, image: &MetadataImage, end| {
+                published = Some((image.clone(), end))
+            });
+            let published = published.unwrap();
             assert_eq!(loader.invalid_records().count, 0);
             assert_eq!(published, (whole.clone(), end), "{cluster} from {id}");
         }

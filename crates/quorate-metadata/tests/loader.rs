@@ -3,7 +3,7 @@
 use crate::common::*;
 use quorate_engine::{DecodedBatch, ReplicatedState};
 use quorate_metadata::{
-    Features, LoadedSnapshot, Loader, MetadataImage, MetadataStateMachine, MetadataVersion,
+    Delta, Features, LoadedSnapshot, Loader, MetadataImage, MetadataStateMachine, MetadataVersion,
     SnapshotBatches, SnapshotLoadError, SnapshotLoader, SnapshotRecords,
 };
 use quorate_protocol::records::*;
@@ -16,7 +16,8 @@ fn batch(base: i64, records: Vec<MetadataRecord>) -> DecodedBatch<VersionedRecor
 }
 
 fn poll_topics(loader: &mut Loader) -> Option<(Vec<String>, i64)> {
-    let (image, end) = loader.poll_image()?;
+    let (delta, end) = publish(loader)?;
+    let image = delta.after();
     Some((topic_names(image.topics().iter()), end.0))
 }
 
@@ -94,7 +95,7 @@ fn a_snapshot_is_published_unless_it_is_empty() {
     let mut loader = Loader::new();
     loader.update_high_watermark(Offset(10));
     loader.load_snapshot(loaded(MetadataImage::default()));
-    assert!(loader.poll_image().is_none());
+    assert!(publish(&mut loader).is_none());
     loader.load_snapshot(loaded(image([topic("a", 1)])));
     assert_eq!(poll_topics(&mut loader), Some((vec!["a".into()], 10)));
     let next = loader.snapshot().unwrap();
@@ -274,4 +275,31 @@ fn a_snapshot_without_its_footer_or_with_an_invalid_record_is_rejected() {
     loader.feed(first).unwrap();
     let error = loader.feed(writer.encode_data_batch(WallTime(6), &[value]).unwrap()).unwrap_err();
     assert!(error.to_string().contains("there is no topic"), "{error}");
+}
+
+fn publish(loader: &mut Loader) -> Option<(Delta, Offset)> {
+    let mut update = None;
+    loader.publish(&mut |delta: &Delta, image: &MetadataImage, end| {
+        assert_eq!(delta.after(), image);
+        update = Some((delta.clone(), end));
+    });
+    update
+}
+
+#[test]
+fn each_delta_starts_at_the_previously_published_image() {
+    let created = |loader: &mut Loader| -> Vec<String> {
+        let (delta, _) = publish(loader).unwrap();
+        delta.topics_created().map(|topic| topic.name().to_string()).collect()
+    };
+
+    let mut loader = Loader::new();
+    loader.update_high_watermark(Offset(1));
+    loader.apply_committed(&[batch(0, vec![topic("a", 1)])]).unwrap();
+    assert_eq!(created(&mut loader), ["a"]);
+
+    loader.apply_committed(&[batch(1, vec![topic("b", 2)])]).unwrap();
+    loader.apply_committed(&[batch(2, vec![topic("c", 3)])]).unwrap();
+    assert_eq!(created(&mut loader), ["b", "c"]);
+    assert!(publish(&mut loader).is_none());
 }

@@ -18,7 +18,7 @@ mod metadata;
 mod tests;
 
 use quorate_metadata::authorizer::ClientAuthorizer;
-use quorate_metadata::{AclOperation, MetadataImage, check_topic_name};
+use quorate_metadata::{AclOperation, Delta, MetadataImage, MetadataPublisher, check_topic_name};
 use quorate_types::{ErrorCode, Offset};
 
 pub use api_versions::{
@@ -106,6 +106,14 @@ pub struct MetadataCache {
     end: Offset,
 }
 
+/// Replaces the image from which the cache responds.
+impl MetadataPublisher for MetadataCache {
+    fn on_metadata_update(&mut self, _: &Delta, image: &MetadataImage, end: Offset) {
+        self.image = image.clone();
+        self.end = end;
+    }
+}
+
 impl MetadataCache {
     /// An empty cache.
     pub fn new(cluster_id: &str, config: MetadataCacheConfig) -> MetadataCache {
@@ -115,12 +123,6 @@ impl MetadataCache {
             image: MetadataImage::default(),
             end: Offset::ZERO,
         }
-    }
-
-    /// Replaces the image. The new one contains all records before `end`.
-    pub fn publish(&mut self, image: MetadataImage, end: Offset) {
-        self.image = image;
-        self.end = end;
     }
 
     /// The image.

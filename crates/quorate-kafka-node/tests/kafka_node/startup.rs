@@ -70,7 +70,9 @@ fn image_of(disk: &MemVfs) -> (MetadataImage, Offset) {
         loader.apply_committed(&decoded).unwrap();
     }
     loader.update_high_watermark(from);
-    let (image, _) = loader.poll_image().unwrap();
+    let mut published = None;
+    loader.publish(&mut |_: &_, image: &MetadataImage, _| published = Some(image.clone()));
+    let image = published.unwrap();
     (image, from)
 }
 

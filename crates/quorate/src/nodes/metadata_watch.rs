@@ -4,14 +4,14 @@ use quorate_kafka_node::events::PublishedMetadata;
 use tokio::sync::watch;
 
 /// The event loop owns it, so the channel closes when the node ends.
-pub(super) type MetadataPublisher = watch::Sender<Option<PublishedMetadata>>;
+pub(super) type MetadataSender = watch::Sender<Option<PublishedMetadata>>;
 
 /// The newest metadata that a node has published; clones share it.
 #[derive(Clone)]
 pub(super) struct LatestMetadata(watch::Receiver<Option<PublishedMetadata>>);
 
 impl LatestMetadata {
-    pub(super) fn channel() -> (MetadataPublisher, LatestMetadata) {
+    pub(super) fn channel() -> (MetadataSender, LatestMetadata) {
         let (publisher, receiver) = watch::channel(None);
         (publisher, LatestMetadata(receiver))
     }

@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::metadata_watch::MetadataPublisher;
+use super::metadata_watch::MetadataSender;
 use super::{LatestMetadata, MetadataUpdate};
 
 /// The pause after a leader could not be confirmed.
@@ -27,7 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct UpdateSender {
     sender: mpsc::Sender<MetadataUpdate>,
     /// It also gets the images in which only the offset has changed.
-    publisher: MetadataPublisher,
+    publisher: MetadataSender,
     /// The image of the last update.
     sent: MetadataImage,
     /// The newest image, until it is sent.

@@ -34,7 +34,7 @@ fn log_with_three_brokers() -> TestMetadataLog {
 
 fn cache_from_log(log: &TestMetadataLog) -> MetadataCache {
     let mut cache = MetadataCache::new("cluster", MetadataCacheConfig::default());
-    cache.publish(log.image.clone(), log.end);
+    cache.on_metadata_update(&Delta::default(), &log.image, log.end);
     cache
 }
 

@@ -1,6 +1,7 @@
 //! Comparison with recorded responses of a Kafka 4.2.0 broker.
 
 use bytes::Bytes;
+use quorate_metadata::{Delta, MetadataPublisher};
 use quorate_protocol::messages::{
     DescribeClusterRequest, MetadataRequest, MetadataResponse, decode_response, encode_response,
 };
@@ -88,7 +89,7 @@ fn add_recorded_topics(log: &mut TestMetadataLog) {
 
 fn recorded_cache(log: &TestMetadataLog) -> MetadataCache {
     let mut cache = MetadataCache::new("mTGiFOYvQA-l7MVmesF4UQ", MetadataCacheConfig::default());
-    cache.publish(log.image.clone(), log.end);
+    cache.on_metadata_update(&Delta::default(), &log.image, log.end);
     cache
 }
 

@@ -1,5 +1,6 @@
 //! DescribeTopicPartitions.
 
+use quorate_metadata::{Delta, MetadataPublisher};
 use quorate_protocol::messages::describe_topic_partitions::{Cursor, TopicRequest};
 use quorate_protocol::messages::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
 use quorate_types::ErrorCode;
@@ -129,7 +130,7 @@ fn the_partition_limit_of_the_broker_applies_too() {
     let config = MetadataCacheConfig { max_partitions_per_response: 2, ..Default::default() };
     let mut cache = MetadataCache::new("cluster", config);
     let log = log_with_three_topics();
-    cache.publish(log.image, log.end);
+    cache.on_metadata_update(&Delta::default(), &log.image, log.end);
     let client = ClientContext::unrestricted(PLAINTEXT, 0);
     for limit in [2, 100, i32::MAX] {
         let response = cache.describe_topic_partitions(&client, &paged_request(&[], limit, None));

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::handle::SharedBroker;
 use super::storage_thread::StorageCommand;
-use crate::nodes::metadata_watch::MetadataPublisher;
+use crate::nodes::metadata_watch::MetadataSender;
 
 type ResponseSender = oneshot::Sender<Result<Response, OutboundError>>;
 
@@ -62,7 +62,7 @@ pub(super) struct HostedNode {
     node: BrokerNode,
     shared: Arc<SharedBroker>,
     user_code: UserCode,
-    publisher: MetadataPublisher,
+    publisher: MetadataSender,
     /// The tasks that wait for the active controller, by the ids of their requests.
     callers: BTreeMap<u64, ResponseSender>,
     last_request_id: u64,
@@ -77,7 +77,7 @@ impl HostedNode {
         node: BrokerNode,
         shared: Arc<SharedBroker>,
         user_code: UserCode,
-        publisher: MetadataPublisher,
+        publisher: MetadataSender,
     ) -> HostedNode {
         HostedNode {
             node,
