@@ -5,14 +5,13 @@ use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, 
 use quorate_benches::group;
 use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority};
 use quorate_kafka::{
-    Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController,
-    RequestContext,
+    Command, ControllerConfig, ControllerRequest, KafkaController, RequestContext,
 };
 use quorate_metadata::Features;
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
-    BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest,
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, Response,
 };
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng, Uuid, WallTime};
@@ -50,7 +49,7 @@ impl ActiveController {
 
     fn add_broker(&mut self, id: i32) {
         let response = self.handle(registration(id).into());
-        let Some(ControllerResponse::BrokerRegistration(response)) = response else {
+        let Some(Response::BrokerRegistration(response)) = response else {
             panic!("broker {id} was not registered: {response:?}");
         };
         assert_eq!(response.error_code, ErrorCode::None);
@@ -61,7 +60,7 @@ impl ActiveController {
             ..Default::default()
         };
         let response = self.handle(heartbeat.into());
-        let Some(ControllerResponse::BrokerHeartbeat(response)) = response else {
+        let Some(Response::BrokerHeartbeat(response)) = response else {
             panic!("the heartbeat of broker {id} got {response:?}");
         };
         assert!(!response.is_fenced, "broker {id} has caught up");
@@ -75,13 +74,13 @@ impl ActiveController {
         self.engine.submit(id, Priority::Admin, command, None);
     }
 
-    fn handle(&mut self, operation: ControllerRequest) -> Option<ControllerResponse> {
+    fn handle(&mut self, operation: ControllerRequest) -> Option<Response> {
         self.submit(operation);
         self.process().pop()
     }
 
     /// Processes and commits the queued commands. Returns their responses.
-    fn process(&mut self) -> Vec<ControllerResponse> {
+    fn process(&mut self) -> Vec<Response> {
         let mut responses = Vec::new();
         self.engine.process(NOW, WALL, &mut self.log);
         self.engine.update_high_watermark(self.log.end());

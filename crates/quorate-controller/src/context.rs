@@ -14,7 +14,10 @@ use crate::manager_state::ManagerState;
 /// A controller that contains the managers. Its state contains a [`MetadataImage`], its records
 /// include Kafka's, and its soft state contains a [`ManagerState`].
 ///
-/// Its [`CommandHandler`] must do the following. The suite in the module `conformance` checks each
+/// Implement this trait only if you need record types of your own. Otherwise use the ready-made
+/// [`QuorumController`](crate::QuorumController).
+///
+/// Your [`CommandHandler`] must do the following. The suite in the module `conformance` checks each
 /// row.
 ///
 /// | In | it | or else |
@@ -28,16 +31,16 @@ use crate::manager_state::ManagerState;
 /// | a periodic task | calls [`run_session_expiry`](crate::cluster::ClusterControlManager::run_session_expiry) | dead brokers keep their partitions |
 /// | a task that a new leader runs at once | calls [`run_missing_leader_election`](crate::replication::ReplicationControlManager::run_missing_leader_election) | partitions stay without a leader after an interrupted fencing |
 pub trait ControllerContext: CommandHandler {
-    /// The metadata in the state.
+    /// Returns the metadata image inside your replicated state.
     fn image(state: &Self::State) -> &MetadataImage;
 
-    /// The controller's record for one of Kafka's.
+    /// Wraps one of Kafka's records in your record type.
     fn record(record: VersionedRecord) -> Self::Record;
 
-    /// The state of the managers in the soft state.
+    /// Returns the managers' state inside your soft state.
     fn manager_state(soft: &Self::SoftState) -> &ManagerState;
 
-    /// The same state, to change it.
+    /// Returns the same value as [`manager_state`](Self::manager_state), mutably.
     fn manager_state_mut(soft: &mut Self::SoftState) -> &mut ManagerState;
 
     /// The rules for the partitions of a topic. The default is [`TopicRules::from_image`].
@@ -55,7 +58,8 @@ pub trait ControllerContext: CommandHandler {
         TopicRules::from_image(Self::image(state), topic)
     }
 
-    /// The placer that chooses the first and all later workers of a shard.
+    /// The one placer of this controller. It chooses the replicas of new partitions and the owners of
+    /// shards, and its rules apply to manual assignments and reassignments.
     ///
     /// A cluster has single-owner topics only if it has finalized the feature for tables. Its controller must then run
     /// [`run_shard_maintenance`](crate::cluster::ClusterControlManager::run_shard_maintenance) as a periodic

@@ -1,25 +1,52 @@
-//! Components for writing your own controller: heartbeats, broker registration and partition replication.
+//! The decisions of a KRaft controller: which brokers are alive, where replicas go, and who leads.
 //!
-//! A controller must track which nodes are alive, elect partition leaders, and move replicas safely. This crate
-//! implements those decisions as four *managers*, which turn requests into Kafka's metadata records. Kafka's
-//! controller in `quorate-kafka` is built from these managers. Use them directly if you need a controller with its own
-//! commands and records. If you only want to add requests and tables to the existing controller, use the crate
-//! `quorate`.
+//! A controller turns requests into metadata records. [`QuorumController`] is a complete one, and
+//! Kafka's controller in the `quorate` binary is built around it. You can give it your own replica
+//! placer, and your own [`manager`] with requests and replicated tables.
 //!
-//! The managers use Kafka's terms. In a system other than Kafka, read "broker" as a worker, "topic" as a collection,
-//! and "partition" as a shard.
+//! The controller does no I/O. `quorate-engine` runs it on a replicated log: `RaftEngine` on
+//! `quorate-raft`, `Engine` on any other log, and `SingleNode` in tests. `docs/controller.md` and
+//! `examples/composed` show a whole cluster.
+//!
+//! ```
+//! use quorate_controller::{ControllerCommand, QuorumController};
+//! use quorate_engine::SingleNode;
+//! use quorate_placement::StripedPlacer;
+//! use quorate_protocol::messages::{ApiKey, BrokerRegistrationRequest, Response};
+//! use quorate_types::{ErrorCode, NodeId};
+//!
+//! let controller = QuorumController::new("search").with_placer(StripedPlacer);
+//! let mut node = SingleNode::new(controller, 1);
+//!
+//! // A broker of another cluster tries to register.
+//! let cluster_id = "billing".to_owned();
+//! let request = BrokerRegistrationRequest { broker_id: 4, cluster_id, ..Default::default() };
+//! let response = node.execute(ControllerCommand::new(request, node.now()))?;
+//! let Response::BrokerRegistration(response) = response else { unreachable!() };
+//! assert_eq!(response.error_code, ErrorCode::InconsistentClusterId);
+//!
+//! let rejections = &node.soft_state().managers.rejections;
+//! let reason = rejections.latest(ApiKey::BrokerRegistration, NodeId(4)).unwrap();
+//! assert!(reason.to_string().contains("billing"));
+//! # Ok::<(), quorate_engine::CommandError>(())
+//! ```
+//!
+//! # The built-in managers
+//!
+//! As in Kafka, the logic is divided into *managers*. Their modules describe the states and rules.
+//! You need the rest of this page only for a controller with record types of your own.
 //!
 //! | Manager | Owns | Calls |
 //! |---|---|---|
 //! | [`heartbeat`] | sessions and their expiry; whether a broker is fenced, unfenced, in controlled shutdown, or allowed to stop | no other manager |
-//! | [`replication`] | topics, partitions, leaders, in-sync replicas (ISR), eligible leader replicas (ELR), reassignments, directories | a [`ReplicaPlacer`](quorate_placement::ReplicaPlacer), which you pass with each call; the shard manager |
+//! | [`replication`] | topics, partitions, leaders, in-sync replicas (ISR), eligible leader replicas (ELR), reassignments, directories | the controller's [placer](ControllerContext::placer); the shard manager |
 //! | [`cluster`] | registrations, broker epochs, fencing, controlled shutdown | the other managers |
 //! | [`shards`] | the owners of the shards of single-owner topics; the health of workers and shards | the heartbeat manager |
 //!
-//! Your controller is run by `quorate-engine`. It implements the engine's trait
+//! Such a controller implements the engine's trait
 //! [`CommandHandler`](quorate_engine::CommandHandler), with its own commands, records and state. The managers access
 //! your controller through the trait [`ControllerContext`], whose documentation lists the requirements.
-//! `examples/own_controller.rs` is a complete controller. The feature `conformance` adds the module `conformance`,
+//! The feature `conformance` adds the module `conformance`,
 //! which contains a test suite for such controllers and the sandbox that the examples here run in.
 //!
 //! The managers accept and return Kafka's messages, and never access the log or the network. Your controller is
@@ -42,7 +69,6 @@
 //! use quorate_controller::ItemError;
 //! use quorate_controller::conformance::ManagerSandbox;
 //! use quorate_controller::replication::ReplicationControlManager;
-//! use quorate_placement::StripedPlacer;
 //! use quorate_protocol::messages::create_topics::CreatableTopic;
 //!
 //! let mut sandbox = ManagerSandbox::with_brokers(3);
@@ -57,7 +83,7 @@
 //!             replication_factor: -1,
 //!             ..Default::default()
 //!         };
-//!         ItemError::separate(replication.create_topic(proposal, &topic, &StripedPlacer))
+//!         ItemError::separate(replication.create_topic(proposal, &topic))
 //!     }).collect::<Result<Vec<_>, _>>()
 //! })?;
 //!
@@ -74,8 +100,10 @@ pub mod conformance;
 mod context;
 mod error;
 pub mod heartbeat;
+pub mod manager;
 mod manager_state;
 mod partitions;
+mod quorum_controller;
 pub mod records;
 mod rejection_log;
 pub mod replication;
@@ -84,4 +112,26 @@ pub mod shards;
 pub use context::{ControllerContext, TopicRules, check_broker_epoch};
 pub use error::{ApiError, ItemError, error_code_and_message};
 pub use manager_state::ManagerState;
+pub use quorum_controller::command::ControllerCommand;
+pub use quorum_controller::wiring::ControllerTask;
+pub use quorum_controller::{ControllerSoftState, QuorumController};
 pub use rejection_log::RejectionLog;
+
+/// For `quorate-kafka`, which builds Kafka's controller around a [`QuorumController`]. This module can
+/// change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::error::policy_error;
+    pub use crate::manager::dispatch::InstalledManager;
+    pub use crate::manager::leader_state::UserLeaderState;
+    pub use crate::manager::messages::TABLES_DISABLED;
+    pub use crate::quorum_controller::command::request_priority;
+    pub use crate::quorum_controller::extension::{
+        ControllerExtension, MutationQuota, RequestView,
+    };
+    pub use crate::quorum_controller::topics::{
+        create_partitions_error_response, create_topics_error_response,
+        delete_topics_error_response,
+    };
+    pub use crate::quorum_controller::{config_values, controller_with_plugins, wiring};
+}

@@ -64,8 +64,9 @@ impl ManagerState {
         self.shards.is_cold_start()
     }
 
-    /// Call it for each of Kafka's records that this controller has appended. It is not done when
-    /// the record is pushed, because a proposal can still be dropped then.
+    /// Updates the sessions for a record that this controller has appended. Call this for each of
+    /// Kafka's records. The managers cannot do so when they push the record, because a proposal can
+    /// still be dropped then.
     pub fn on_record_appended(&mut self, record: &VersionedRecord, now: MonoTime) {
         match &record.data {
             MetadataRecord::RegisterBroker(record) => {
@@ -93,8 +94,8 @@ impl ManagerState {
         }
     }
 
-    /// Call it when all records of a heartbeat are appended, which end before `end`. A controlled
-    /// shutdown that they start completes after the other brokers have applied them.
+    /// Reports that all records of a heartbeat are appended, and end before `end`. If the heartbeat
+    /// starts a controlled shutdown, the broker may stop once the others have applied those records.
     pub fn on_heartbeat_appended(
         &mut self,
         request: &BrokerHeartbeatRequest,
@@ -108,7 +109,7 @@ impl ManagerState {
         }
     }
 
-    /// Call it for a heartbeat that waited too long in the queue. It still extends the session and
+    /// Reports a heartbeat that expired in the queue. That heartbeat still extends the session and
     /// reports the applied offset, so an overloaded controller does not fence live brokers.
     pub fn on_heartbeat_expired(
         &mut self,

@@ -102,19 +102,6 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         Proposal { base: context.state.end(), context, result }
     }
 
-    /// Borrows this proposal for a shorter lifetime, so that another type can wrap it by value. Records that are added
-    /// through the result belong to this proposal.
-    pub fn reborrow(&mut self) -> Proposal<'_, C> {
-        let context = &mut self.context;
-        let context = ProposalContext {
-            state: context.state,
-            soft: context.soft,
-            rng: context.rng,
-            ..*context
-        };
-        Proposal { context, base: self.base, result: self.result }
-    }
-
     /// Adds a record and applies it to [`state`](Self::state).
     ///
     /// # Errors

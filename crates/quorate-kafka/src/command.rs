@@ -1,9 +1,9 @@
-//! The commands and responses of the controller: the bodies of Kafka's messages, and the context of
-//! each request.
+//! The commands of the controller: the bodies of Kafka's requests, and the context of each request.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_controller::__private::request_priority;
 use quorate_controller::ApiError;
 use quorate_engine::{CommandError, Priority};
 use quorate_protocol::extensions::{Extension, ShardReports};
@@ -73,53 +73,32 @@ impl RequestContext {
     }
 }
 
+/// A request that the controller handles in the engine.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ControllerRequest(Request);
+
+impl ControllerRequest {
+    /// The key of the request's API.
+    pub fn api_key(&self) -> ApiKey {
+        self.0.key()
+    }
+
+    /// The request.
+    pub fn body(&self) -> &Request {
+        &self.0
+    }
+}
+
 macro_rules! operations {
-    ($($name:ident($request:ident, $response:ident),)*) => {
-        /// The requests that the controller handles in the engine.
-        #[derive(Debug, Clone, PartialEq)]
-        #[non_exhaustive]
-        pub enum ControllerRequest {
-            $(
-                #[doc = concat!("[`", stringify!($request), "`]")]
-                $name($request),
-            )*
-        }
-
-        /// The responses to [`ControllerRequest`]s.
-        #[derive(Debug, Clone, PartialEq)]
-        #[non_exhaustive]
-        pub enum ControllerResponse {
-            $(
-                #[doc = concat!("[`", stringify!($response), "`]")]
-                $name($response),
-            )*
-        }
-
-        impl ControllerRequest {
-            /// The key of the request's API.
-            pub fn api_key(&self) -> ApiKey {
-                match self {
-                    $(ControllerRequest::$name(_) => ApiKey::$name,)*
-                }
-            }
-        }
-
+    ($($name:ident($request:ident),)*) => {
         impl TryFrom<Request> for ControllerRequest {
             type Error = Request;
 
             /// Returns the request unchanged if the controller does not handle it in the engine.
             fn try_from(request: Request) -> Result<ControllerRequest, Request> {
                 match request {
-                    $(Request::$name(request) => Ok(ControllerRequest::$name(request)),)*
+                    $(Request::$name(_))|* => Ok(ControllerRequest(request)),
                     other => Err(other),
-                }
-            }
-        }
-
-        impl From<ControllerResponse> for Response {
-            fn from(response: ControllerResponse) -> Response {
-                match response {
-                    $(ControllerResponse::$name(response) => Response::$name(response),)*
                 }
             }
         }
@@ -127,24 +106,7 @@ macro_rules! operations {
         $(
             impl From<$request> for ControllerRequest {
                 fn from(request: $request) -> ControllerRequest {
-                    ControllerRequest::$name(request)
-                }
-            }
-
-            impl From<$response> for ControllerResponse {
-                fn from(response: $response) -> ControllerResponse {
-                    ControllerResponse::$name(response)
-                }
-            }
-
-            impl TryFrom<ControllerResponse> for $response {
-                type Error = ControllerResponse;
-
-                fn try_from(response: ControllerResponse) -> Result<$response, ControllerResponse> {
-                    match response {
-                        ControllerResponse::$name(response) => Ok(response),
-                        other => Err(other),
-                    }
+                    ControllerRequest(request.into())
                 }
             }
         )*
@@ -152,57 +114,43 @@ macro_rules! operations {
 }
 
 operations! {
-    BrokerHeartbeat(BrokerHeartbeatRequest, BrokerHeartbeatResponse),
-    BrokerRegistration(BrokerRegistrationRequest, BrokerRegistrationResponse),
-    ControllerRegistration(ControllerRegistrationRequest, ControllerRegistrationResponse),
-    UnregisterBroker(UnregisterBrokerRequest, UnregisterBrokerResponse),
-    UnregisterController(UnregisterControllerRequest, UnregisterControllerResponse),
-    AlterPartition(AlterPartitionRequest, AlterPartitionResponse),
-    AssignReplicasToDirs(AssignReplicasToDirsRequest, AssignReplicasToDirsResponse),
-    AllocateProducerIds(AllocateProducerIdsRequest, AllocateProducerIdsResponse),
-    CreateTopics(CreateTopicsRequest, CreateTopicsResponse),
-    DeleteTopics(DeleteTopicsRequest, DeleteTopicsResponse),
-    CreatePartitions(CreatePartitionsRequest, CreatePartitionsResponse),
-    ElectLeaders(ElectLeadersRequest, ElectLeadersResponse),
-    AlterPartitionReassignments(
-        AlterPartitionReassignmentsRequest,
-        AlterPartitionReassignmentsResponse
-    ),
-    ListPartitionReassignments(
-        ListPartitionReassignmentsRequest,
-        ListPartitionReassignmentsResponse
-    ),
-    AlterConfigs(AlterConfigsRequest, AlterConfigsResponse),
-    IncrementalAlterConfigs(IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse),
-    UpdateFeatures(UpdateFeaturesRequest, UpdateFeaturesResponse),
-    AlterClientQuotas(AlterClientQuotasRequest, AlterClientQuotasResponse),
-    AlterUserScramCredentials(AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse),
-    DescribeAcls(DescribeAclsRequest, DescribeAclsResponse),
-    CreateAcls(CreateAclsRequest, CreateAclsResponse),
-    DeleteAcls(DeleteAclsRequest, DeleteAclsResponse),
-    CreateDelegationToken(CreateDelegationTokenRequest, CreateDelegationTokenResponse),
-    RenewDelegationToken(RenewDelegationTokenRequest, RenewDelegationTokenResponse),
-    ExpireDelegationToken(ExpireDelegationTokenRequest, ExpireDelegationTokenResponse),
-    CallManager(CallManagerRequest, CallManagerResponse),
+    BrokerHeartbeat(BrokerHeartbeatRequest),
+    BrokerRegistration(BrokerRegistrationRequest),
+    ControllerRegistration(ControllerRegistrationRequest),
+    UnregisterBroker(UnregisterBrokerRequest),
+    UnregisterController(UnregisterControllerRequest),
+    AlterPartition(AlterPartitionRequest),
+    AssignReplicasToDirs(AssignReplicasToDirsRequest),
+    AllocateProducerIds(AllocateProducerIdsRequest),
+    CreateTopics(CreateTopicsRequest),
+    DeleteTopics(DeleteTopicsRequest),
+    CreatePartitions(CreatePartitionsRequest),
+    ElectLeaders(ElectLeadersRequest),
+    AlterPartitionReassignments(AlterPartitionReassignmentsRequest),
+    ListPartitionReassignments(ListPartitionReassignmentsRequest),
+    AlterConfigs(AlterConfigsRequest),
+    IncrementalAlterConfigs(IncrementalAlterConfigsRequest),
+    UpdateFeatures(UpdateFeaturesRequest),
+    AlterClientQuotas(AlterClientQuotasRequest),
+    AlterUserScramCredentials(AlterUserScramCredentialsRequest),
+    DescribeAcls(DescribeAclsRequest),
+    CreateAcls(CreateAclsRequest),
+    DeleteAcls(DeleteAclsRequest),
+    CreateDelegationToken(CreateDelegationTokenRequest),
+    RenewDelegationToken(RenewDelegationTokenRequest),
+    ExpireDelegationToken(ExpireDelegationTokenRequest),
+    CallManager(CallManagerRequest),
 }
 
 impl Command {
     /// The priority in the engine's queue.
     pub fn priority(&self) -> Priority {
-        match &self.request {
-            ControllerRequest::BrokerHeartbeat(_) => Priority::Heartbeat,
-            ControllerRequest::BrokerRegistration(_)
-            | ControllerRequest::ControllerRegistration(_)
-            | ControllerRequest::AlterPartition(_)
-            | ControllerRequest::AssignReplicasToDirs(_)
-            | ControllerRequest::AllocateProducerIds(_) => Priority::Cluster,
-            _ => Priority::Admin,
-        }
+        request_priority(self.request.api_key())
     }
 
     /// Whether the response can renew the lease of a worker. A replaced leader must not send it.
     pub fn renews_lease(&self) -> bool {
-        let ControllerRequest::BrokerHeartbeat(request) = &self.request else {
+        let Request::BrokerHeartbeat(request) = self.request.body() else {
             return false;
         };
         request.unknown_tags.as_slice().iter().any(|field| field.tag == ShardReports::TAG)
@@ -212,16 +160,16 @@ impl Command {
     /// others for the timeout in the request, or without a limit. The wait for the commit has no
     /// limit.
     pub fn queue_deadline(&self, config: &ControllerConfig) -> Option<MonoTime> {
-        let timeout_ms = match &self.request {
-            ControllerRequest::BrokerHeartbeat(_) => {
+        let timeout_ms = match self.request.body() {
+            Request::BrokerHeartbeat(_) => {
                 return Some(self.context.received_at + config.broker_heartbeat_interval / 2);
             }
-            ControllerRequest::CreateTopics(request) => request.timeout_ms,
-            ControllerRequest::DeleteTopics(request) => request.timeout_ms,
-            ControllerRequest::CreatePartitions(request) => request.timeout_ms,
-            ControllerRequest::ElectLeaders(request) => request.timeout_ms,
-            ControllerRequest::AlterPartitionReassignments(request) => request.timeout_ms,
-            ControllerRequest::CallManager(request) => request.timeout_ms,
+            Request::CreateTopics(request) => request.timeout_ms,
+            Request::DeleteTopics(request) => request.timeout_ms,
+            Request::CreatePartitions(request) => request.timeout_ms,
+            Request::ElectLeaders(request) => request.timeout_ms,
+            Request::AlterPartitionReassignments(request) => request.timeout_ms,
+            Request::CallManager(request) => request.timeout_ms,
             _ => return None,
         };
 

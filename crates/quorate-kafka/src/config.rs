@@ -13,7 +13,7 @@ use crate::authorizer::AuthorizerConfig;
 use crate::configs::{Loggers, NodeSetting};
 use crate::features;
 use crate::plugins::Plugins;
-use crate::topics::ProtectedTopics;
+use crate::protected_topics::ProtectedTopics;
 
 /// The settings of one controller. They do not change while it runs.
 #[derive(Debug, Clone)]

@@ -1,24 +1,28 @@
-//! The engine's controller, which passes every command to its handler.
+//! Kafka's controller. It shares the requests and tasks of a [`QuorumController`], and adds its own.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_controller::__private::{controller_with_plugins, wiring};
 use quorate_controller::cluster::ClusterControlManager;
 use quorate_controller::records::version_0_record;
-use quorate_controller::replication::{ReplicationControlManager, list_reassignments};
-use quorate_controller::{ApiError, ControllerContext, ManagerState, TopicRules};
+use quorate_controller::replication::ReplicationControlManager;
+use quorate_controller::{
+    ApiError, ControllerContext, ControllerTask, ManagerState, QuorumController, TopicRules,
+};
 use quorate_engine::{CommandHandler, EarlyReturn, ReplicatedState, TransactionMarker};
 use quorate_metadata::{InvalidRecord, MetadataImage, MetadataStateMachine};
 use quorate_placement::ReplicaPlacer;
+use quorate_protocol::messages::{Request, Response};
 use quorate_protocol::records::{MetadataRecord, NoOpRecord, VersionedRecord};
 use quorate_types::{ErrorCode, MonoTime, Offset};
 
 use crate::authorizer::ClientAuthorizer;
-use crate::command::{Command, ControllerRequest, ControllerResponse, RequestContext};
+use crate::command::{Command, RequestContext};
 use crate::config::ControllerConfig;
 use crate::configs::{self, TopicConfigResolver};
 use crate::soft_state::SoftState;
-use crate::{balancer, bootstrap, features, manager, producer_ids, security, topics};
+use crate::{balancer, bootstrap, features, producer_ids, security};
 
 /// A proposal of this controller.
 pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, KafkaController>;
@@ -36,6 +40,7 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, KafkaController>;
 )]
 pub struct KafkaController {
     config: ControllerConfig,
+    pub(crate) base: QuorumController,
     /// Each plan that is being computed holds a clone, also if an earlier leadership has begun it.
     pub(crate) running_plans: Arc<()>,
 }
@@ -43,7 +48,16 @@ pub struct KafkaController {
 impl KafkaController {
     /// A controller with this configuration.
     pub fn new(config: ControllerConfig) -> KafkaController {
-        KafkaController { config, running_plans: Arc::new(()) }
+        let plugins = &config.plugins;
+        let cluster_id = config.cluster_id.clone();
+        let base =
+            controller_with_plugins(cluster_id, plugins.placer.clone(), plugins.manager.clone())
+                .with_sessions(config.session_config())
+                .with_topic_defaults(config.num_partitions, config.default_replication_factor)
+                .with_preferred_election_interval(config.leader_imbalance_check_interval)
+                .with_unclean_election_interval(config.unclean_election_interval);
+
+        KafkaController { config, base, running_plans: Arc::new(()) }
     }
 
     /// The configuration of this controller.
@@ -71,12 +85,11 @@ impl KafkaController {
     }
 
     pub(crate) fn cluster(&self) -> ClusterControlManager<'_, KafkaController> {
-        ClusterControlManager::new(self, &self.config.cluster_id)
+        wiring::cluster(self)
     }
 
     pub(crate) fn replication(&self) -> ReplicationControlManager<'_, KafkaController> {
-        ReplicationControlManager::new(self)
-            .with_topic_defaults(self.config.num_partitions, self.config.default_replication_factor)
+        wiring::replication(self)
     }
 }
 
@@ -108,7 +121,7 @@ impl ControllerContext for KafkaController {
     }
 
     fn placer(&self) -> &dyn ReplicaPlacer {
-        &*self.config.plugins.placer
+        self.base.placer()
     }
 
     fn effective_topic_config(
@@ -125,18 +138,12 @@ impl ControllerContext for KafkaController {
 /// The periodic tasks of an active controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Task {
-    /// Fences brokers whose session has expired, or that have crashed.
-    FenceStaleBrokers,
-    /// Moves leaders back to the preferred replicas.
-    ElectPreferredLeaders,
-    /// Elects leaders of leaderless partitions, also uncleanly if the topic allows it.
-    ElectMissingLeaders,
+    /// A task of the [`QuorumController`].
+    Base(ControllerTask),
     /// Removes expired delegation tokens.
     ExpireDelegationTokens,
     /// Writes a NoOp record, so that the log advances.
     WriteNoOp,
-    /// The [tick](crate::manager::Manager::tick) of a user's manager.
-    ManagerTick,
     /// Gives unowned shards to workers, and completes the deletion of their topics.
     MaintainShards,
     /// Begins a plan of the [balancer], or starts its moves.
@@ -166,7 +173,7 @@ impl ReplicatedState for KafkaController {
 
 impl CommandHandler for KafkaController {
     type Command = Command;
-    type Response = ControllerResponse;
+    type Response = Response;
     type SoftState = SoftState;
     type Task = Task;
 
@@ -182,14 +189,12 @@ impl CommandHandler for KafkaController {
         &self,
         proposal: &mut Proposal<'_>,
         command: &Command,
-    ) -> Result<ControllerResponse, EarlyReturn> {
+    ) -> Result<Response, EarlyReturn> {
         // If this command fails, only the tokens that it has taken itself are given back.
         proposal.soft_state_mut().mutation_quota.commit_quota_tokens();
 
         let context = &command.context;
-        let version = context.api_version;
         let cluster = self.cluster();
-        let replication = self.replication();
 
         // The command changes the state, so the authorizer gets a copy.
         let image = self.config.has_authorizer().then(|| proposal.state().clone());
@@ -198,96 +203,61 @@ impl CommandHandler for KafkaController {
             None => ClientAuthorizer::allow_all(),
         };
 
-        Ok(match &command.request {
-            ControllerRequest::BrokerHeartbeat(request) => {
-                cluster.handle_heartbeat(proposal, request, context.received_at)?.into()
-            }
-            ControllerRequest::BrokerRegistration(request) => {
-                let kraft_version = context.kraft_version;
-                cluster
-                    .handle_broker_registration(proposal, request, version, kraft_version)?
-                    .into()
-            }
-            ControllerRequest::ControllerRegistration(request) => {
+        if let Some(response) = wiring::handle_request(self, proposal, command, &authorizer)? {
+            return Ok(response);
+        }
+
+        Ok(match command.request.body() {
+            Request::ControllerRegistration(request) => {
                 cluster.handle_controller_registration(proposal, request)?.into()
             }
-            ControllerRequest::UnregisterBroker(request) => {
-                cluster.handle_unregister_broker(proposal, request)?.into()
-            }
-            ControllerRequest::UnregisterController(request)
+            Request::UnregisterController(request)
                 if request.controller_id == self.config.node_id.0 =>
             {
                 let message = "Controller cannot unregister itself while it is active.";
                 command.request.error_response(&ApiError::new(ErrorCode::InvalidRequest, message))
             }
-            ControllerRequest::UnregisterController(request) => {
+            Request::UnregisterController(request) => {
                 cluster.handle_unregister_controller(proposal, request)?.into()
             }
-            ControllerRequest::AlterPartition(request) => {
-                replication.handle_alter_partition(proposal, request, version)?.into()
-            }
-            ControllerRequest::AssignReplicasToDirs(request) => {
-                replication.handle_assign_replicas_to_dirs(proposal, request)?.into()
-            }
-            ControllerRequest::AllocateProducerIds(request) => {
+            Request::AllocateProducerIds(request) => {
                 producer_ids::allocate_producer_ids(proposal, request)?.into()
             }
-            ControllerRequest::CreateTopics(request) => {
-                topics::create_topics(self, proposal, request, context, &authorizer)?.into()
-            }
-            ControllerRequest::DeleteTopics(request) => {
-                topics::delete_topics(self, proposal, request, context, &authorizer)?.into()
-            }
-            ControllerRequest::CreatePartitions(request) => {
-                topics::create_partitions(self, proposal, request, context, &authorizer)?.into()
-            }
-            ControllerRequest::ElectLeaders(request) => {
-                replication.handle_elect_leaders(proposal, request)?.into()
-            }
-            ControllerRequest::AlterPartitionReassignments(request) => {
-                replication.handle_alter_partition_reassignments(proposal, request)?.into()
-            }
-            ControllerRequest::ListPartitionReassignments(request) => {
-                list_reassignments(proposal.state(), request).into()
-            }
-            ControllerRequest::AlterConfigs(request) => {
+            Request::AlterConfigs(request) => {
                 configs::legacy_alter_configs(self, proposal, request, context, &authorizer)?.into()
             }
-            ControllerRequest::IncrementalAlterConfigs(request) => {
+            Request::IncrementalAlterConfigs(request) => {
                 configs::incremental_alter_configs(self, proposal, request, context, &authorizer)?
                     .into()
             }
-            ControllerRequest::UpdateFeatures(request) => {
+            Request::UpdateFeatures(request) => {
                 features::update_features(self, proposal, request, context)?.into()
             }
-            ControllerRequest::AlterClientQuotas(request) => {
+            Request::AlterClientQuotas(request) => {
                 security::alter_client_quotas(proposal, request, context)?.into()
             }
-            ControllerRequest::AlterUserScramCredentials(request) => {
+            Request::AlterUserScramCredentials(request) => {
                 security::alter_scram_credentials(proposal, request)?.into()
             }
-            ControllerRequest::CreateDelegationToken(request) => {
+            Request::CreateDelegationToken(request) => {
                 security::create_token(self, proposal, request, context, &authorizer)?.into()
             }
-            ControllerRequest::RenewDelegationToken(request) => {
+            Request::RenewDelegationToken(request) => {
                 security::renew_token(self, proposal, request, context)?.into()
             }
-            ControllerRequest::ExpireDelegationToken(request) => {
+            Request::ExpireDelegationToken(request) => {
                 security::expire_token(self, proposal, request, context)?.into()
             }
-            ControllerRequest::DescribeAcls(request) if self.config.has_authorizer() => {
+            Request::DescribeAcls(request) if self.config.has_authorizer() => {
                 security::describe_acls(proposal.state().acls(), request).into()
             }
-            ControllerRequest::CreateAcls(request) if self.config.has_authorizer() => {
+            Request::CreateAcls(request) if self.config.has_authorizer() => {
                 security::create_acls(proposal, request)?.into()
             }
-            ControllerRequest::DeleteAcls(request) if self.config.has_authorizer() => {
+            Request::DeleteAcls(request) if self.config.has_authorizer() => {
                 security::delete_acls(proposal, request)?.into()
             }
-            ControllerRequest::CallManager(request) => {
-                manager::handle_call(self, proposal, request, context).into()
-            }
-            other => other.unsupported_request_response(),
+            _ => command.request.unsupported_request_response(),
         })
     }
 
@@ -301,25 +271,15 @@ impl CommandHandler for KafkaController {
 
     fn tasks(&self) -> Vec<(Task, Duration)> {
         let config = &self.config;
-        let mut tasks = vec![
-            (Task::FenceStaleBrokers, config.session_config().check_interval()),
-            // The first run is at once, because the previous leader may have been interrupted while
-            // it fenced a broker.
-            (Task::ElectMissingLeaders, Duration::ZERO),
-            (Task::Balance, balancer::IDLE_INTERVAL),
-        ];
+        let shared = wiring::tasks(self).into_iter();
+        let mut tasks: Vec<_> = shared.map(|(task, delay)| (Task::Base(task), delay)).collect();
 
-        if let Some(interval) = config.leader_imbalance_check_interval {
-            tasks.push((Task::ElectPreferredLeaders, interval));
-        }
+        tasks.push((Task::Balance, balancer::IDLE_INTERVAL));
         if let Some(interval) = config.max_idle_interval {
             tasks.push((Task::WriteNoOp, interval));
         }
         if let Some(tokens) = &config.delegation_tokens {
             tasks.push((Task::ExpireDelegationTokens, tokens.check_interval));
-        }
-        if let Some(manager) = &config.plugins.manager {
-            tasks.push((Task::ManagerTick, manager.tick_interval));
         }
         if config.supports_tables() {
             tasks.push((Task::MaintainShards, Duration::ZERO));
@@ -335,18 +295,7 @@ impl CommandHandler for KafkaController {
         let next_run = |more: bool, interval| if more { TASK_CONTINUE_DELAY } else { interval };
 
         Ok(match task {
-            Task::FenceStaleBrokers => Some(self.cluster().run_session_expiry(proposal)?),
-            Task::ElectMissingLeaders => {
-                self.replication().run_missing_leader_election(proposal)?;
-                Some(self.config.unclean_election_interval)
-            }
-            Task::ElectPreferredLeaders => {
-                // The balancer does the same gradually.
-                if !proposal.state().balancer_settings().returns_leaders {
-                    self.replication().run_preferred_leader_election(proposal)?;
-                }
-                self.config.leader_imbalance_check_interval
-            }
+            Task::Base(task) => wiring::run_task(self, proposal, task)?,
             Task::ExpireDelegationTokens => {
                 let more = security::sweep_expired_tokens(proposal)?;
                 let tokens = self.config.delegation_tokens.as_ref();
@@ -356,7 +305,6 @@ impl CommandHandler for KafkaController {
                 proposal.push(version_0_record(NoOpRecord::default()))?;
                 self.config.max_idle_interval
             }
-            Task::ManagerTick => manager::run_tick(self, proposal)?,
             Task::MaintainShards => Some(self.cluster().run_shard_maintenance(proposal)?),
             Task::Balance => Some(balancer::run_task(self, proposal)?),
         })
@@ -383,27 +331,18 @@ impl CommandHandler for KafkaController {
     }
 
     fn on_command_expired(&self, soft: &mut SoftState, state: &MetadataImage, command: &Command) {
-        if let ControllerRequest::BrokerHeartbeat(request) = &command.request {
-            soft.managers.on_heartbeat_expired(state, request, command.context.received_at);
-        }
+        wiring::on_command_expired::<Self>(soft, state, command);
     }
 
     fn on_command_appended(
         &self,
         soft: &mut SoftState,
         command: &Command,
-        response: &ControllerResponse,
+        response: &Response,
         end: Offset,
     ) {
         soft.mutation_quota.commit_quota_tokens();
-
-        if let (
-            ControllerRequest::BrokerHeartbeat(request),
-            ControllerResponse::BrokerHeartbeat(response),
-        ) = (&command.request, response)
-        {
-            soft.managers.on_heartbeat_appended(request, response, end);
-        }
+        wiring::on_command_appended::<Self>(soft, command, response, end);
     }
 
     fn on_command_failed(&self, soft: &mut SoftState) {
@@ -411,7 +350,9 @@ impl CommandHandler for KafkaController {
     }
 
     fn on_task_failed(&self, soft: &mut SoftState, task: Task) -> Option<Duration> {
-        let manager = self.config.plugins.manager.as_ref().filter(|_| task == Task::ManagerTick)?;
-        Some(soft.user_state.on_tick_failed().max(manager.tick_interval))
+        match task {
+            Task::Base(task) => wiring::on_task_failed(self, soft, task),
+            _ => None,
+        }
     }
 }

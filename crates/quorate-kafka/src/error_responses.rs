@@ -3,6 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use quorate_controller::__private::{
+    create_partitions_error_response, create_topics_error_response, delete_topics_error_response,
+};
 use quorate_controller::ApiError;
 use quorate_controller::replication::elect_leaders_error_response;
 use quorate_protocol::messages::alter_client_quotas::ResponseEntryData;
@@ -16,8 +19,7 @@ use quorate_protocol::messages::delete_acls::DeleteAclsFilterResult;
 use quorate_protocol::messages::*;
 use quorate_types::ErrorCode;
 
-use crate::command::{ControllerRequest, ControllerResponse};
-use crate::topics;
+use crate::command::ControllerRequest;
 
 /// A response or a result with the code of an error.
 macro_rules! with_code {
@@ -39,60 +41,46 @@ macro_rules! with_message {
 
 impl ControllerRequest {
     /// The response to a request that fails as a whole.
-    pub fn error_response(&self, error: &ApiError) -> ControllerResponse {
-        match self {
-            ControllerRequest::BrokerHeartbeat(_) => {
-                with_code!(error, BrokerHeartbeatResponse).into()
-            }
-            ControllerRequest::BrokerRegistration(_) => {
-                with_code!(error, BrokerRegistrationResponse).into()
-            }
-            ControllerRequest::ControllerRegistration(_) => {
+    pub fn error_response(&self, error: &ApiError) -> Response {
+        match self.body() {
+            Request::BrokerHeartbeat(_) => with_code!(error, BrokerHeartbeatResponse).into(),
+            Request::BrokerRegistration(_) => with_code!(error, BrokerRegistrationResponse).into(),
+            Request::ControllerRegistration(_) => {
                 with_message!(omit_active_controller(error), ControllerRegistrationResponse).into()
             }
-            ControllerRequest::UnregisterBroker(_) => {
-                with_message!(error, UnregisterBrokerResponse).into()
-            }
-            ControllerRequest::UnregisterController(_) => {
+            Request::UnregisterBroker(_) => with_message!(error, UnregisterBrokerResponse).into(),
+            Request::UnregisterController(_) => {
                 with_message!(error, UnregisterControllerResponse).into()
             }
 
-            ControllerRequest::AlterPartition(_) => {
-                with_code!(error, AlterPartitionResponse).into()
-            }
-            ControllerRequest::AssignReplicasToDirs(_) => {
+            Request::AlterPartition(_) => with_code!(error, AlterPartitionResponse).into(),
+            Request::AssignReplicasToDirs(_) => {
                 with_code!(error, AssignReplicasToDirsResponse).into()
             }
-            ControllerRequest::AllocateProducerIds(_) => {
+            Request::AllocateProducerIds(_) => {
                 with_code!(error, AllocateProducerIdsResponse).into()
             }
 
-            ControllerRequest::CreateTopics(request) => {
-                topics::create_topics_error_response(request, error).into()
+            Request::CreateTopics(request) => create_topics_error_response(request, error).into(),
+            Request::DeleteTopics(request) => delete_topics_error_response(request, error).into(),
+            Request::CreatePartitions(request) => {
+                create_partitions_error_response(request, error).into()
             }
-            ControllerRequest::DeleteTopics(request) => {
-                topics::delete_topics_error_response(request, error).into()
-            }
-            ControllerRequest::CreatePartitions(request) => {
-                topics::create_partitions_error_response(request, error).into()
-            }
-            ControllerRequest::ElectLeaders(request) => {
-                elect_leaders_error_response(request, error).into()
-            }
-            ControllerRequest::AlterPartitionReassignments(request) => {
+            Request::ElectLeaders(request) => elect_leaders_error_response(request, error).into(),
+            Request::AlterPartitionReassignments(request) => {
                 reassignments_error_response(request, error).into()
             }
-            ControllerRequest::ListPartitionReassignments(_) => {
+            Request::ListPartitionReassignments(_) => {
                 with_message!(error, ListPartitionReassignmentsResponse).into()
             }
 
-            ControllerRequest::AlterConfigs(request) => {
+            Request::AlterConfigs(request) => {
                 let resources = request.resources.iter();
                 let failed = resources
                     .map(|it| config_resource_response(it.resource_type, &it.resource_name, error));
                 AlterConfigsResponse { responses: failed.collect(), ..Default::default() }.into()
             }
-            ControllerRequest::IncrementalAlterConfigs(request) => {
+            Request::IncrementalAlterConfigs(request) => {
                 let resources = request.resources.iter();
                 let failed = resources
                     .map(|it| config_resource_response(it.resource_type, &it.resource_name, error));
@@ -103,33 +91,31 @@ impl ControllerRequest {
                 .into()
             }
 
-            ControllerRequest::UpdateFeatures(_) => {
-                with_message!(error, UpdateFeaturesResponse).into()
-            }
-            ControllerRequest::CallManager(_) => with_message!(error, CallManagerResponse).into(),
-            other => other.security_request_error_response(error),
+            Request::UpdateFeatures(_) => with_message!(error, UpdateFeaturesResponse).into(),
+            Request::CallManager(_) => with_message!(error, CallManagerResponse).into(),
+            _ => self.security_request_error_response(error),
         }
     }
 
-    fn security_request_error_response(&self, error: &ApiError) -> ControllerResponse {
-        match self {
-            ControllerRequest::AlterClientQuotas(request) => {
+    fn security_request_error_response(&self, error: &ApiError) -> Response {
+        match self.body() {
+            Request::AlterClientQuotas(request) => {
                 let error = omit_active_controller(error);
                 let entries = request.entries.iter();
                 let failed = entries
                     .map(|it| with_message!(error, ResponseEntryData, entity: it.entity.clone()));
                 AlterClientQuotasResponse { entries: failed.collect(), ..Default::default() }.into()
             }
-            ControllerRequest::AlterUserScramCredentials(request) => {
+            Request::AlterUserScramCredentials(request) => {
                 scram_credentials_error_response(request, error).into()
             }
 
-            ControllerRequest::CreateAcls(request) => CreateAclsResponse {
+            Request::CreateAcls(request) => CreateAclsResponse {
                 results: vec![with_message!(error, AclCreationResult); request.creations.len()],
                 ..Default::default()
             }
             .into(),
-            ControllerRequest::DeleteAcls(request) => DeleteAclsResponse {
+            Request::DeleteAcls(request) => DeleteAclsResponse {
                 filter_results: vec![
                     with_message!(error, DeleteAclsFilterResult);
                     request.filters.len()
@@ -138,13 +124,13 @@ impl ControllerRequest {
             }
             .into(),
 
-            ControllerRequest::CreateDelegationToken(_) => {
+            Request::CreateDelegationToken(_) => {
                 with_code!(error, CreateDelegationTokenResponse).into()
             }
-            ControllerRequest::RenewDelegationToken(_) => {
+            Request::RenewDelegationToken(_) => {
                 with_code!(error, RenewDelegationTokenResponse).into()
             }
-            ControllerRequest::ExpireDelegationToken(_) => {
+            Request::ExpireDelegationToken(_) => {
                 with_code!(error, ExpireDelegationTokenResponse).into()
             }
             _ => with_message!(error, DescribeAclsResponse).into(),
@@ -152,11 +138,11 @@ impl ControllerRequest {
     }
 
     /// The response to a request that is not handled, because its feature is disabled.
-    pub(crate) fn unsupported_request_response(&self) -> ControllerResponse {
-        self.error_response(&match self {
-            ControllerRequest::DescribeAcls(_)
-            | ControllerRequest::CreateAcls(_)
-            | ControllerRequest::DeleteAcls(_) => no_authorizer_error(self.api_key()),
+    pub(crate) fn unsupported_request_response(&self) -> Response {
+        self.error_response(&match self.body() {
+            Request::DescribeAcls(_) | Request::CreateAcls(_) | Request::DeleteAcls(_) => {
+                no_authorizer_error(self.api_key())
+            }
             _ => ErrorCode::UnsupportedVersion.into(),
         })
     }

@@ -7,10 +7,10 @@
 //! [`KafkaController`] implements the engine's [`CommandHandler`](quorate_engine::CommandHandler). Its replicated state
 //! is the [`MetadataImage`](quorate_metadata::MetadataImage), and it writes Kafka's metadata records. State that exists
 //! only on the leader, such as broker sessions, is in [`SoftState`]. A [`Command`] is the body of a request together
-//! with its [`RequestContext`], and a [`ControllerResponse`] is the body of the response.
+//! with its [`RequestContext`].
 //!
-//! The managers of [`quorate_controller`] handle brokers, topics and partitions. This crate adds the parts that are
-//! specific to Kafka:
+//! A [`QuorumController`](quorate_controller::QuorumController) inside it handles brokers, topics and
+//! partitions. This crate adds the parts that are specific to Kafka:
 //!
 //! - permissions, quotas and policies for creating and deleting topics;
 //! - [`configs`]: the effective values of configurations, and changes to them;
@@ -31,11 +31,9 @@
 //! then check the permissions on each resource that the request names.
 //!
 //! ```
-//! use quorate_kafka::{
-//!     Command, ControllerConfig, ControllerResponse, KafkaController, RequestContext,
-//! };
+//! use quorate_kafka::{Command, ControllerConfig, KafkaController, RequestContext};
 //! use quorate_engine::SingleNode;
-//! use quorate_protocol::messages::{CreateTopicsRequest, create_topics::CreatableTopic};
+//! use quorate_protocol::messages::{CreateTopicsRequest, Response, create_topics::CreatableTopic};
 //! use quorate_types::{ErrorCode, NodeId};
 //!
 //! let config = ControllerConfig::new(NodeId(1), "example");
@@ -51,7 +49,7 @@
 //! let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
 //! let context = RequestContext::anonymous(7, node.now());
 //! let response = node.execute(Command { context, request: request.into() })?;
-//! let ControllerResponse::CreateTopics(response) = response else { unreachable!() };
+//! let Response::CreateTopics(response) = response else { unreachable!() };
 //! // No broker is registered that could have a replica.
 //! assert_eq!(response.topics[0].error_code, ErrorCode::InvalidReplicationFactor);
 //! # Ok::<(), quorate_engine::CommandError>(())
@@ -69,20 +67,20 @@ mod controller;
 mod describe_cluster;
 mod empty_requests;
 mod error_responses;
+mod extension;
 pub mod features;
 pub mod manager;
 mod plugins;
 mod policy;
 mod producer_ids;
+mod protected_topics;
 mod record_builders;
 mod security;
 mod soft_state;
 pub mod successors;
-mod topics;
 
 pub use command::{
-    Command, ControllerRequest, ControllerResponse, RequestContext, command_api_error,
-    not_controller_error,
+    Command, ControllerRequest, RequestContext, command_api_error, not_controller_error,
 };
 pub use config::{ControllerConfig, DelegationTokenConfig};
 pub use configs::describe_configs;
@@ -91,13 +89,13 @@ pub use describe_cluster::{DescribeClusterContext, describe_cluster};
 pub use error_responses::no_authorizer_error;
 pub use plugins::Plugins;
 pub use policy::{AlterConfigPolicy, CreateTopicPolicy, NewTopic, NewTopicReplicas};
-pub use quorate_controller::ApiError;
+pub use protected_topics::ProtectedTopics;
 pub use quorate_controller::heartbeat::FenceReason;
 pub use quorate_controller::replication::list_reassignments;
+pub use quorate_controller::{ApiError, ControllerTask};
 pub use quorate_metadata::authorizer::{AuthorizerConfig, ParsePrincipalError, Principal};
 pub use security::{
     ControllerMutationQuotaManager, TokenIdsBySecret, TokenSecret, describe_acls, hosts_to_resolve,
     token_secret,
 };
 pub use soft_state::SoftState;
-pub use topics::ProtectedTopics;

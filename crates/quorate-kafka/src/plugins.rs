@@ -5,13 +5,14 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use quorate_config::ConfigKey;
+use quorate_controller::__private::InstalledManager;
 use quorate_metadata::ProgramLevels;
 use quorate_metadata::authorizer::{Authorizer, AuthorizerPlugin};
 use quorate_placement::balancer::{Balancer, DefaultBalancer};
 use quorate_placement::{LabelPlacer, ReplicaPlacer};
 
 use crate::configs::TopicConfigKeys;
-use crate::manager::{InstalledManager, RawManager};
+use crate::manager::RawManager;
 use crate::policy::{AlterConfigPolicy, CreateTopicPolicy};
 
 /// The placer, the balancer, the policies, the authorizer and the manager of a controller. By default replicas are placed and

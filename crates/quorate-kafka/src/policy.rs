@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_controller::ApiError;
 use quorate_metadata::ConfigResource;
-use quorate_types::{ErrorCode, NodeId};
+use quorate_types::NodeId;
 
 /// A topic that a request creates. It has passed validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,14 +53,4 @@ pub trait AlterConfigPolicy: Send + Sync {
         resource: &ConfigResource,
         changes: &BTreeMap<&str, Option<&str>>,
     ) -> Result<(), ApiError>;
-}
-
-/// The error of a policy. Clients would read one without an error code as a success, so it becomes
-/// POLICY_VIOLATION.
-pub(crate) fn policy_error(error: ApiError) -> ApiError {
-    let code = match error.code {
-        ErrorCode::None => ErrorCode::PolicyViolation,
-        code => code,
-    };
-    ApiError { code, ..error }
 }

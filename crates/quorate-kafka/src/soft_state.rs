@@ -1,12 +1,12 @@
 //! The state of the active controller that is not replicated. It is lost with the leadership.
 
+use quorate_controller::__private::UserLeaderState;
 use quorate_controller::ManagerState;
 use quorate_metadata::MetadataImage;
 use quorate_types::MonoTime;
 
 use crate::balancer::BalancerState;
 use crate::config::ControllerConfig;
-use crate::manager::UserLeaderState;
 use crate::security::{ControllerMutationQuotaManager, TokenIdsBySecret};
 
 /// The soft state of an active controller.

@@ -6,7 +6,7 @@
 //!
 //! Implement [`Manager`], and pass your implementation to [`Plugins::with_manager`] on every controller. Test the
 //! manager with `ManagerHarness` (feature `test-util`), and send requests to it with [`ManagerClient`].
-//! [`quorate_kafka::manager`] has an example, the rules and the limits.
+//! [`quorate_controller::manager`] has an example, the rules and the limits.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -13,11 +13,11 @@ use crate::context::ControllerContext;
 use crate::manager_state::ManagerState;
 
 /// Turns a request and the time of its arrival into a command.
-pub(super) type ToCommand<C> =
+pub(crate) type ToCommand<C> =
     fn(ManagerRequest, MonoTime) -> Option<<C as CommandHandler>::Command>;
 
 /// A controller on a single node. Errors are the details of a violation.
-pub(super) struct Driver<C: ControllerContext> {
+pub(crate) struct Driver<C: ControllerContext> {
     pub node: SingleNode<C>,
     to_command: ToCommand<C>,
     cluster_id: String,
@@ -26,7 +26,7 @@ pub(super) struct Driver<C: ControllerContext> {
 }
 
 impl<C: ControllerContext> Driver<C> {
-    pub(super) fn new(
+    pub(crate) fn new(
         controller: C,
         limits: EngineConfig,
         cluster_id: &str,
@@ -40,21 +40,21 @@ impl<C: ControllerContext> Driver<C> {
         }
     }
 
-    pub(super) fn image(&self) -> &MetadataImage {
+    pub(crate) fn image(&self) -> &MetadataImage {
         C::image(self.node.state())
     }
 
-    pub(super) fn managers(&self) -> &ManagerState {
+    pub(crate) fn managers(&self) -> &ManagerState {
         C::manager_state(self.node.soft_state())
     }
 
     /// Whether the broker is fenced or not registered.
-    pub(super) fn is_fenced(&self, id: NodeId) -> bool {
+    pub(crate) fn is_fenced(&self, id: NodeId) -> bool {
         self.image().broker(id).is_none_or(|broker| broker.fenced)
     }
 
     /// The registration of a new process of the broker, which supports the finalized features.
-    pub(super) fn registration(&mut self, id: NodeId) -> BrokerRegistrationRequest {
+    pub(crate) fn registration(&mut self, id: NodeId) -> BrokerRegistrationRequest {
         let finalized = self.image().features();
         let mut levels: BTreeMap<&str, i16> = finalized.iter().collect();
         levels.insert(MetadataVersion::FEATURE, finalized.metadata_version().level());
@@ -85,7 +85,7 @@ impl<C: ControllerContext> Driver<C> {
     }
 
     /// The heartbeat of a broker that has applied all records and requests to be unfenced.
-    pub(super) fn heartbeat(&self, id: NodeId) -> BrokerHeartbeatRequest {
+    pub(crate) fn heartbeat(&self, id: NodeId) -> BrokerHeartbeatRequest {
         BrokerHeartbeatRequest {
             broker_id: id.0,
             broker_epoch: self.image().broker(id).map_or(-1, |broker| broker.epoch.0),
@@ -95,11 +95,11 @@ impl<C: ControllerContext> Driver<C> {
     }
 
     /// The heartbeat of a broker that requests to be fenced.
-    pub(super) fn fence_request(&self, id: NodeId) -> ManagerRequest {
+    pub(crate) fn fence_request(&self, id: NodeId) -> ManagerRequest {
         ManagerRequest::Heartbeat(BrokerHeartbeatRequest { want_fence: true, ..self.heartbeat(id) })
     }
 
-    pub(super) fn command(
+    pub(crate) fn command(
         &self,
         request: &ManagerRequest,
         at: MonoTime,
@@ -108,7 +108,7 @@ impl<C: ControllerContext> Driver<C> {
             .ok_or_else(|| format!("the controller has no command for {request:?}"))
     }
 
-    pub(super) fn send(&mut self, request: ManagerRequest) -> Result<(), String> {
+    pub(crate) fn send(&mut self, request: ManagerRequest) -> Result<(), String> {
         let command = self.command(&request, self.node.now())?;
         match self.node.execute(command) {
             Ok(_) => Ok(()),
@@ -116,12 +116,12 @@ impl<C: ControllerContext> Driver<C> {
         }
     }
 
-    pub(super) fn send_heartbeat(&mut self, id: NodeId) -> Result<(), String> {
+    pub(crate) fn send_heartbeat(&mut self, id: NodeId) -> Result<(), String> {
         self.send(ManagerRequest::Heartbeat(self.heartbeat(id)))
     }
 
     /// Registers and unfences brokers 1 to `count`.
-    pub(super) fn start_brokers(&mut self, count: i32) -> Result<(), String> {
+    pub(crate) fn start_brokers(&mut self, count: i32) -> Result<(), String> {
         for id in (1..=count).map(NodeId) {
             let registration = self.registration(id);
             self.send(ManagerRequest::RegisterBroker(registration))?;

@@ -17,7 +17,7 @@
 //! suite.check().unwrap();
 //! ```
 
-mod driver;
+pub(crate) mod driver;
 mod properties;
 mod sandbox;
 #[cfg(test)]

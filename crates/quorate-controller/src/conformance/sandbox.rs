@@ -10,7 +10,6 @@ use quorate_engine::{
 use quorate_metadata::{
     Features, InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion,
 };
-use quorate_placement::StripedPlacer;
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{KRaftVersion, MonoTime, NodeId, Offset};
@@ -143,9 +142,9 @@ pub(super) fn handle_request<C: ControllerContext>(
         ManagerRequest::Heartbeat(request) => {
             Box::new(cluster.handle_heartbeat(proposal, request, received_at)?)
         }
-        ManagerRequest::CreateTopic(topic) => Box::new(ItemError::separate(
-            replication.create_topic(proposal, topic, &StripedPlacer),
-        )?),
+        ManagerRequest::CreateTopic(topic) => {
+            Box::new(ItemError::separate(replication.create_topic(proposal, topic))?)
+        }
         ManagerRequest::SetMinIsr { topic, min_isr } => {
             let value = min_isr.to_string();
             let set =

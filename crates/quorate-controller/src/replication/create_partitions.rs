@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_engine::Proposal;
 use quorate_metadata::MetadataImage;
-use quorate_placement::{PlacementSpec, ReplicaPlacer};
+use quorate_placement::PlacementSpec;
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_types::{ErrorCode, LeaderEpoch, TopicId};
 
@@ -31,8 +31,8 @@ struct AddedPartitions {
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Adds partitions to a topic, so that it has `request.count`. `placer` chooses their replicas,
-    /// unless the request lists them.
+    /// Adds partitions to a topic, so that it has `request.count`. The
+    /// [controller's placer](ControllerContext::placer) chooses their replicas, unless the request lists them.
     ///
     /// # Errors
     /// Those of [`count_new_partitions`]. Also if the listed replicas are invalid, there are too few
@@ -41,9 +41,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         &self,
         proposal: &mut Proposal<'_, C>,
         request: &CreatePartitionsTopic,
-        placer: &dyn ReplicaPlacer,
     ) -> Result<(), ItemError> {
         let added = added_partitions(proposal.image(), request)?;
+        let placer = self.controller.placer();
 
         // All partitions are checked before the first is written, so a rejection changes nothing.
         let partitions = match &request.assignments {

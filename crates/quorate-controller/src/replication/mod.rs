@@ -47,7 +47,6 @@
 //! use quorate_controller::conformance::ManagerSandbox;
 //! use quorate_controller::replication::ReplicationControlManager;
 //! use quorate_metadata::PartitionId;
-//! use quorate_placement::StripedPlacer;
 //! use quorate_protocol::messages::create_topics::CreatableTopic;
 //!
 //! let mut sandbox = ManagerSandbox::with_brokers(3);
@@ -59,7 +58,7 @@
 //! };
 //! let topic_id = sandbox.run(move |controller, proposal| {
 //!     let replication = ReplicationControlManager::new(controller);
-//!     ItemError::separate(replication.create_topic(proposal, &topic, &StripedPlacer))
+//!     ItemError::separate(replication.create_topic(proposal, &topic))
 //! })??;
 //!
 //! // When the leader is fenced, another member of the ISR takes over.

@@ -1,11 +1,9 @@
 //! The building blocks, combined in one command as Kafka's controller does not combine them.
 
 use quorate_metadata::Partition;
-use quorate_placement::{PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer};
-use quorate_placement::{TopicDescriber, UsableBroker};
 use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
-use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
-use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, Rng, TopicId};
+use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
+use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, TopicId};
 
 use super::{IsrRemovalCursor, IsrRemovalReason, ReplicationControlManager};
 use crate::cluster::ClusterControlManager;
@@ -17,14 +15,10 @@ fn topic(name: &str, num_partitions: i32, replication_factor: i16) -> CreatableT
     CreatableTopic { name: name.into(), num_partitions, replication_factor, ..Default::default() }
 }
 
-fn create(
-    sandbox: &mut ManagerSandbox,
-    topic: CreatableTopic,
-    placer: &'static dyn ReplicaPlacer,
-) -> Result<TopicId, ApiError> {
+fn create(sandbox: &mut ManagerSandbox, topic: CreatableTopic) -> Result<TopicId, ApiError> {
     let created = sandbox.run(move |controller, proposal| {
         let replication = ReplicationControlManager::new(controller);
-        ItemError::separate(replication.create_topic(proposal, &topic, placer))
+        ItemError::separate(replication.create_topic(proposal, &topic))
     });
     created.unwrap()
 }
@@ -33,42 +27,10 @@ fn replicas(sandbox: &ManagerSandbox, topic: &str) -> Vec<NodeId> {
     sandbox.image().topics().by_name(topic).unwrap().partition(0).unwrap().replicas.to_vec()
 }
 
-/// Puts every partition on the broker in the topic's configuration `home`.
-struct HomePlacer;
-
-impl ReplicaPlacer for HomePlacer {
-    fn place(
-        &self,
-        _: &mut Rng,
-        topic: &dyn TopicDescriber,
-        spec: PlacementSpec,
-        _: &[UsableBroker],
-    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
-        let home = NodeId(topic.config("home").unwrap().parse().unwrap());
-        Ok(vec![vec![home]; spec.partitions as usize])
-    }
-}
-
-fn topic_at_home(name: &str, home: &str) -> CreatableTopic {
-    let config = CreatableTopicConfig {
-        name: "home".into(),
-        value: Some(home.into()),
-        ..Default::default()
-    };
-    CreatableTopic { configs: vec![config], ..topic(name, 1, 1) }
-}
-
-#[test]
-fn the_placer_of_a_call_sees_configurations_that_kafka_does_not_know() {
-    let mut sandbox = ManagerSandbox::with_brokers(3);
-    create(&mut sandbox, topic_at_home("a", "2"), &HomePlacer).unwrap();
-    assert_eq!(replicas(&sandbox, "a"), [NodeId(2)]);
-}
-
 #[test]
 fn a_rejected_topic_changes_nothing() {
     let mut sandbox = ManagerSandbox::with_brokers(3);
-    create(&mut sandbox, topic("a.b", 1, 1), &StripedPlacer).unwrap();
+    create(&mut sandbox, topic("a.b", 1, 1)).unwrap();
     let before = sandbox.image().clone();
 
     for (rejected, code) in [
@@ -77,9 +39,8 @@ fn a_rejected_topic_changes_nothing() {
         (topic("a/b", 1, 1), ErrorCode::InvalidTopicException),
         (topic("__cluster_metadata", 1, 1), ErrorCode::InvalidRequest),
         (topic("c", i32::MAX, 1), ErrorCode::PolicyViolation),
-        (topic_at_home("c", "9"), ErrorCode::UnknownServerError),
     ] {
-        assert_eq!(create(&mut sandbox, rejected, &HomePlacer).unwrap_err().code, code);
+        assert_eq!(create(&mut sandbox, rejected).unwrap_err().code, code);
         assert_eq!(*sandbox.image(), before);
     }
 }
@@ -87,8 +48,10 @@ fn a_rejected_topic_changes_nothing() {
 #[test]
 fn one_command_reassigns_a_partition_and_deletes_a_topic() {
     let mut sandbox = ManagerSandbox::with_brokers(3);
-    create(&mut sandbox, topic_at_home("moved", "1"), &HomePlacer).unwrap();
-    let deleted = create(&mut sandbox, topic("deleted", 1, 1), &StripedPlacer).unwrap();
+    let assignments =
+        vec![CreatableReplicaAssignment { broker_ids: vec![1], ..Default::default() }];
+    create(&mut sandbox, CreatableTopic { assignments, ..topic("moved", -1, -1) }).unwrap();
+    let deleted = create(&mut sandbox, topic("deleted", 1, 1)).unwrap();
 
     let second_deletion = sandbox.run(move |controller, proposal| {
         let replication = ReplicationControlManager::new(controller);
@@ -106,7 +69,7 @@ fn one_command_reassigns_a_partition_and_deletes_a_topic() {
 #[test]
 fn a_broker_does_not_inherit_the_cursor_of_another() {
     let mut sandbox = ManagerSandbox::with_brokers(3);
-    create(&mut sandbox, topic("a", 3000, 3), &StripedPlacer).unwrap();
+    create(&mut sandbox, topic("a", 3000, 3)).unwrap();
     let set = sandbox.run(|controller, proposal| {
         let replication = ReplicationControlManager::new(controller);
         ItemError::separate(replication.set_topic_config(
@@ -167,7 +130,7 @@ fn the_cache_of_online_directories_confuses_neither_brokers_nor_directories() {
 #[test]
 fn fencing_with_a_stale_epoch_does_nothing() {
     let mut sandbox = ManagerSandbox::with_brokers(1);
-    create(&mut sandbox, topic("a", 1, 1), &StripedPlacer).unwrap();
+    create(&mut sandbox, topic("a", 1, 1)).unwrap();
     let before = sandbox.image().clone();
 
     let next = sandbox.run(|controller, proposal| {
@@ -182,8 +145,8 @@ fn fencing_with_a_stale_epoch_does_nothing() {
 fn a_default_of_no_partitions_creates_no_topic() {
     let created = ManagerSandbox::with_brokers(1).run(|controller, proposal| {
         let replication = ReplicationControlManager::new(controller).with_topic_defaults(0, 1);
-        let topic = CreatableTopic { num_partitions: -1, ..topic_at_home("a", "1") };
-        ItemError::separate(replication.create_topic(proposal, &topic, &HomePlacer))
+        let topic = topic("a", -1, 1);
+        ItemError::separate(replication.create_topic(proposal, &topic))
     });
     assert_eq!(created.unwrap().unwrap_err().code, ErrorCode::InvalidPartitions);
 }
@@ -191,7 +154,7 @@ fn a_default_of_no_partitions_creates_no_topic() {
 #[test]
 fn setting_the_same_minimum_isr_again_clears_no_elr() {
     let mut sandbox = ManagerSandbox::with_brokers(3);
-    create(&mut sandbox, topic("a", 1, 3), &StripedPlacer).unwrap();
+    create(&mut sandbox, topic("a", 1, 3)).unwrap();
 
     let mut count_records = || {
         sandbox.run(|controller, proposal| {

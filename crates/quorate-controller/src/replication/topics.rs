@@ -6,7 +6,7 @@ use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::shards::deleted_topic_record;
 use quorate_metadata::{ConfigResource, MetadataImage, check_topic_name};
-use quorate_placement::{PlacementSpec, ReplicaPlacer};
+use quorate_placement::PlacementSpec;
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_types::{ErrorCode, LeaderEpoch, METADATA_TOPIC, NodeId, TopicId};
 
@@ -62,8 +62,10 @@ impl TopicPlan {
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Creates a topic with its configuration and its partitions, and returns its id. `placer`
-    /// chooses the replicas, unless `topic` lists them. The caller validates the configuration.
+    /// Creates a topic with its configuration and its partitions, and returns its id.
+    ///
+    /// The [controller's placer](ControllerContext::placer) chooses the replicas, unless `topic` lists
+    /// them. The caller validates the configuration.
     /// With [`SINGLE_OWNER_CONFIG`](quorate_metadata::shards::SINGLE_OWNER_CONFIG) the
     /// partitions are shards.
     ///
@@ -75,17 +77,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         &self,
         proposal: &mut Proposal<'_, C>,
         topic: &CreatableTopic,
-        placer: &dyn ReplicaPlacer,
     ) -> Result<TopicId, ItemError> {
         check_new_topic_name(proposal.image(), &topic.name)?;
-        let plan = self.plan_topic(proposal, topic, placer)?;
+        let plan = self.plan_topic(proposal, topic)?;
         Ok(self.write_topic(proposal, plan)?)
     }
 
     /// Chooses the replicas of a new topic, and pushes no records. A controller can then apply its
     /// policies and quotas, before it calls [`write_topic`](Self::write_topic).
-    ///
-    /// `placer` chooses replicas. The owners of shards are always chosen by [`ControllerContext::placer`].
     ///
     /// It does not look for similar names; [`check_new_topic_name`] does.
     ///
@@ -97,12 +96,12 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         &self,
         proposal: &mut Proposal<'_, C>,
         topic: &CreatableTopic,
-        placer: &dyn ReplicaPlacer,
     ) -> Result<TopicPlan, ApiError> {
         check_name_is_available(proposal.image(), &topic.name)?;
         let mut configs = new_topic_configs(topic)?;
         let is_single_owner = take_single_owner_config(&mut configs)?;
 
+        let placer = self.controller.placer();
         let partitions = if is_single_owner {
             check_single_owner_topic(proposal.image(), topic)?;
             let spec = PlacementSpec { replication_factor: 1, ..self.placement_spec(topic)? };

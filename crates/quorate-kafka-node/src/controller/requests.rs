@@ -6,9 +6,9 @@ use bytes::Bytes;
 use quorate_engine::{CommandError, CommandId};
 use quorate_kafka::configs::{DescribeConfigsContext, alter_broker_loggers};
 use quorate_kafka::{
-    ApiError, Command, ControllerRequest, ControllerResponse, DescribeClusterContext,
-    RequestContext, command_api_error, describe_acls, describe_cluster, describe_configs,
-    hosts_to_resolve, list_reassignments, no_authorizer_error, not_controller_error,
+    ApiError, Command, ControllerRequest, DescribeClusterContext, RequestContext,
+    command_api_error, describe_acls, describe_cluster, describe_configs, hosts_to_resolve,
+    list_reassignments, no_authorizer_error, not_controller_error,
 };
 use quorate_node::bootstrap::{NodeStatus, StatusRequest, add_cluster_identity};
 use quorate_node::io::{ConnId, NodeOutput, Now};
@@ -259,10 +259,8 @@ impl ControllerNode {
         let command = Command { context, request: operation };
         self.pending.commands.insert(id, PendingCommand { to, request_body: body });
 
-        let hosts = match &command.request {
-            ControllerRequest::AlterClientQuotas(request) if self.is_active() => {
-                hosts_to_resolve(request)
-            }
+        let hosts = match command.request.body() {
+            Request::AlterClientQuotas(request) if self.is_active() => hosts_to_resolve(request),
             _ => BTreeSet::new(),
         };
         if hosts.is_empty() {
@@ -298,7 +296,7 @@ impl ControllerNode {
         &mut self,
         now: Now,
         id: CommandId,
-        result: Result<ControllerResponse, CommandError>,
+        result: Result<Response, CommandError>,
     ) {
         if self.pending.tables_upgrade.take_if(|upgrade| *upgrade == id).is_some() {
             return;
@@ -493,8 +491,8 @@ impl ControllerNode {
         if let Some(response) = operation.response_if_empty() {
             return response.into();
         }
-        match &operation {
-            ControllerRequest::ListPartitionReassignments(request) if self.is_active() => {
+        match operation.body() {
+            Request::ListPartitionReassignments(request) if self.is_active() => {
                 list_reassignments(&self.published.image, request).into()
             }
             _ => {

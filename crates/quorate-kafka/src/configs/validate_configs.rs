@@ -6,11 +6,11 @@ use quorate_config::{
     CORDONED_LOG_DIRS, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS, MIN_INSYNC_REPLICAS,
     REMOTE_STORAGE_ENABLE, Scope, config_key, java,
 };
+use quorate_controller::__private::{config_values, policy_error};
 use quorate_controller::ApiError;
 use quorate_metadata::{
-    ConfigKind, ConfigResource, MetadataImage, MetadataVersion, balancing, check_topic_name,
+    ConfigKind, ConfigResource, MetadataImage, MetadataVersion, check_topic_name,
 };
-use quorate_placement::LabelPlacer;
 use quorate_types::{ErrorCode, NodeId};
 
 use super::config_change::{ConfigChanges, NewConfigValues, apply_config_changes};
@@ -19,10 +19,6 @@ use super::unloadable_values::reject_unloadable_values;
 use super::{client_metrics, group_configs, tiered_storage};
 use crate::command::RequestContext;
 use crate::controller::KafkaController;
-use crate::policy::policy_error;
-
-/// The maximum length of a value, in UTF-16 code units.
-const MAX_CONFIG_VALUE_LENGTH: usize = 32_767;
 
 /// Whether the resource must exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,16 +54,7 @@ pub(crate) fn check_config_values(
 ) -> Result<(), ApiError> {
     for (name, value) in values {
         check_min_insync_replicas(image, resource, name, value.as_deref())?;
-        if value
-            .as_ref()
-            .is_some_and(|value| value.encode_utf16().count() > MAX_CONFIG_VALUE_LENGTH)
-        {
-            let message = format!(
-                "The configuration value cannot be added because it exceeds the maximum value size \
-                 of {MAX_CONFIG_VALUE_LENGTH} bytes."
-            );
-            return Err(ApiError::new(ErrorCode::InvalidConfig, message));
-        }
+        value.as_deref().map_or(Ok(()), config_values::check_length)?;
     }
 
     if let ResourceExistence::MustExist(context) = existence {
@@ -115,12 +102,8 @@ fn check_balancing_configs(
     resource: &ConfigResource,
     values: &NewConfigValues,
 ) -> Result<(), ApiError> {
-    let broker = resource.name.parse().ok().map(NodeId);
     for (name, value) in values.iter().filter_map(|(name, value)| Some((name, value.as_ref()?))) {
-        balancing::check_config(broker, name, value).map_err(|error| {
-            let message = format!("Invalid value {value} for configuration {name}: {error}.");
-            ApiError::new(ErrorCode::InvalidConfig, message)
-        })?;
+        config_values::check_broker_value(resource, name, value)?;
     }
     Ok(())
 }
@@ -217,12 +200,7 @@ fn check_topic_configs(
         let Some(key) = controller.config().plugins.topic_config_keys().get(name) else {
             return reject(format!("Unknown topic config name: {name}"));
         };
-        if let Err(error) = key.parse(value) {
-            return reject(error.to_string());
-        }
-        if let Err(error) = LabelPlacer::validate_config(name, value) {
-            return reject(error.to_string());
-        }
+        config_values::check_topic_value(name, Some(key), value)?;
     }
 
     let resolver = controller.topic_config_resolver(image);

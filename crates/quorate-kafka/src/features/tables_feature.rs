@@ -14,6 +14,7 @@
 //! Controllers that are not voters count too, because they may still follow the log. So the
 //! registration of a retired controller must be removed or replaced first.
 
+use quorate_controller::__private::TABLES_DISABLED;
 use quorate_controller::ApiError;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::UpdateFeaturesRequest;
@@ -22,9 +23,6 @@ use quorate_types::{ErrorCode, NodeId};
 use super::program_feature::{check_program_support, first_program_level};
 use super::{FeatureSupportError, check_feature_support, feature_upgrade};
 use crate::config::ControllerConfig;
-
-/// The error while the feature is not finalized yet.
-pub(crate) const TABLES_DISABLED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
 /// The reason why users' tables cannot be written yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

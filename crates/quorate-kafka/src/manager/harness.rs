@@ -16,15 +16,13 @@ use quorate_protocol::extensions::{
     Extension, ShardLoad, ShardLoads, ShardReport, ShardReports, WorkerLabel, WorkerRegistration,
 };
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
-use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
+use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest, Response};
 use quorate_types::{NodeId, Offset, Rng};
 
 use super::{Manager, Plugins, decode_response, encode_request};
 use crate::authorizer::Principal;
 use crate::balancer::BalancerStatus;
-use crate::command::{
-    Command, ControllerRequest, ControllerResponse, RequestContext, command_api_error,
-};
+use crate::command::{Command, ControllerRequest, RequestContext, command_api_error};
 use crate::config::ControllerConfig;
 use crate::controller::KafkaController;
 
@@ -36,11 +34,42 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// How often the workers act while the balancer runs.
 const BALANCER_STEP: Duration = Duration::from_millis(50);
 
-/// Kafka's controller with a manager, in memory; the [module](super) has an example. Needs the feature `test-util`.
+/// Kafka's controller with a manager, in memory. Needs the feature `test-util`.
 ///
 /// Records are committed at once, time passes only on request, and brokers stay alive until they are
 /// [fenced](Self::fence_broker). Requests and responses are encoded as on the network. For crashes and partitions,
 /// use the simulator `quorate-sim`.
+///
+/// ```
+/// use quorate_kafka::manager::{ApiError, Manager, ManagerHarness, Table, TopicSpec, Tx};
+///
+/// const SCHEMAS: Table<String, String> = Table::new("schemas");
+///
+/// struct Search;
+///
+/// impl Manager for Search {
+///     /// The name and the schema of a new collection.
+///     type Request = (String, String);
+///     type Response = ();
+///
+///     fn handle(&self, tx: &mut Tx<'_>, (name, schema): Self::Request) -> Result<(), ApiError> {
+///         // The request has been retried.
+///         if tx.get(SCHEMAS, &name)?.as_ref() == Some(&schema) {
+///             return Ok(());
+///         }
+///
+///         // The topic and its schema are committed together, and deleted together.
+///         let topic = tx.create_topic(&TopicSpec::new(&name, 8, 3))?;
+///         tx.put_for_topic(SCHEMAS, topic, &name, &schema)
+///     }
+/// }
+///
+/// let mut cluster = ManagerHarness::new(Search, 3);
+/// cluster.call(&("books".to_owned(), "title, author".to_owned()))?;
+/// assert_eq!(SCHEMAS.get(cluster.image(), "books")?.unwrap(), "title, author");
+/// assert_eq!(cluster.image().topics().by_name("books").unwrap().partition_count(), 8);
+/// # Ok::<(), ApiError>(())
+/// ```
 pub struct ManagerHarness<M> {
     node: SingleNode<KafkaController>,
     principal: Principal,
@@ -177,7 +206,7 @@ impl<M: Manager> ManagerHarness<M> {
     /// The error that a client would get.
     pub fn call_as<N: Manager>(&mut self, request: &N::Request) -> Result<N::Response, ApiError> {
         match self.execute(encode_request::<N>(request, Duration::MAX)?) {
-            Ok(ControllerResponse::CallManager(response)) => decode_response::<N>(response),
+            Ok(Response::CallManager(response)) => decode_response::<N>(response),
             Ok(other) => unreachable!("{other:?} is the response to another request"),
             Err(error) => Err(command_api_error(error, None)),
         }
@@ -307,10 +336,7 @@ impl<M: Manager> ManagerHarness<M> {
         ShardLoads { shard_count, loads, ..Default::default() }
     }
 
-    fn execute(
-        &mut self,
-        request: impl Into<ControllerRequest>,
-    ) -> Result<ControllerResponse, CommandError> {
+    fn execute(&mut self, request: impl Into<ControllerRequest>) -> Result<Response, CommandError> {
         let request = request.into();
         let version = request.api_key().versions().map_or(0, |versions| versions.max);
         let context = RequestContext {

@@ -18,12 +18,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_controller::__private::MutationQuota;
 use quorate_controller::ApiError;
 use quorate_metadata::{ClientQuotas, QuotaEntity};
 use quorate_types::{ErrorCode, MonoTime};
 
-use crate::command::RequestContext;
-use crate::controller::Proposal;
+use crate::command::Command;
+use crate::controller::{KafkaController, Proposal};
 
 /// The key of the quota.
 const CONTROLLER_MUTATION_RATE: &str = "controller_mutation_rate";
@@ -133,17 +134,16 @@ impl ControllerMutationQuotaManager {
 
 /// The quota of one request.
 #[derive(Debug)]
-pub(crate) struct ControllerMutationQuota {
+pub struct ControllerMutationQuota {
     applicable_quota: Option<(BucketOwner, f64)>,
     is_strict: bool,
     throttle_time: Duration,
 }
 
-impl ControllerMutationQuota {
-    /// The quota of a request, which is strict from API version `strict_since` on.
-    pub(crate) fn for_request(
+impl MutationQuota<KafkaController> for ControllerMutationQuota {
+    fn for_request(
         proposal: &Proposal<'_>,
-        context: &RequestContext,
+        Command { context, .. }: &Command,
         strict_since: i16,
     ) -> ControllerMutationQuota {
         let client = context.client_id.as_deref().unwrap_or("");
@@ -158,8 +158,7 @@ impl ControllerMutationQuota {
         }
     }
 
-    /// Takes a token for each partition.
-    pub(crate) fn take_quota_tokens(
+    fn take_quota_tokens(
         &mut self,
         proposal: &mut Proposal<'_>,
         partitions: usize,
@@ -189,8 +188,7 @@ impl ControllerMutationQuota {
         Ok(())
     }
 
-    /// The throttle time of the response, in milliseconds.
-    pub(crate) fn throttle_time_ms(&self) -> i32 {
+    fn throttle_time_ms(&self) -> i32 {
         i32::try_from(self.throttle_time.as_millis()).unwrap_or(i32::MAX)
     }
 }

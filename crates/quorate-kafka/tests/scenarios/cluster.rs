@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate_engine::{CommandError, CommandId, EngineConfig, SingleNode};
 use quorate_kafka::{
-    Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController, Plugins,
-    Principal, RequestContext,
+    Command, ControllerConfig, ControllerRequest, KafkaController, Plugins, Principal,
+    RequestContext,
 };
 use quorate_metadata::{
     BrokerRegistration, Features, MetadataImage, MetadataVersion, NodeList, Partition,
@@ -24,11 +24,11 @@ use quorate_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
 use quorate_protocol::messages::{
-    BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
+    ApiKey, BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
     BrokerRegistrationResponse, CreatePartitionsRequest, CreatePartitionsResponse,
     CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
     ElectLeadersRequest, ElectLeadersResponse, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResponse, UnregisterBrokerRequest, UnregisterBrokerResponse,
+    IncrementalAlterConfigsResponse, Response, UnregisterBrokerRequest, UnregisterBrokerResponse,
 };
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, TopicId, Uuid};
@@ -143,7 +143,7 @@ impl TestController {
     /// Sends a request of the latest version and returns the response.
     pub fn send_request<R>(&mut self, request: impl Into<ControllerRequest>) -> R
     where
-        R: TryFrom<ControllerResponse, Error = ControllerResponse>,
+        R: TryFrom<Response, Error = ApiKey>,
     {
         self.try_send_request(request).expect("the engine handles it")
     }
@@ -154,7 +154,7 @@ impl TestController {
         request: impl Into<ControllerRequest>,
     ) -> Result<R, CommandError>
     where
-        R: TryFrom<ControllerResponse, Error = ControllerResponse>,
+        R: TryFrom<Response, Error = ApiKey>,
     {
         let command = self.new_command(request.into());
         let before = self.node.errors().len();
@@ -173,7 +173,7 @@ impl TestController {
     /// The response to a submitted request, if it is done.
     pub fn take_response<R>(&mut self, id: CommandId) -> Option<R>
     where
-        R: TryFrom<ControllerResponse, Error = ControllerResponse>,
+        R: TryFrom<Response, Error = ApiKey>,
     {
         let reply = self.node.take_response(id)?.expect("the engine handles it");
         Some(R::try_from(reply).unwrap_or_else(|other| panic!("unexpected response: {other:?}")))

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use quorate_kafka::authorizer::ClientAuthorizer;
 use quorate_kafka::configs::{DescribeConfigsContext, TopicConfigKeys};
 use quorate_kafka::manager::*;
-use quorate_kafka::{CreateTopicPolicy, NewTopic, describe_configs};
+use quorate_kafka::{AlterConfigPolicy, CreateTopicPolicy, NewTopic, describe_configs};
+use quorate_metadata::ConfigResource;
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, UsableBroker,
 };
@@ -371,6 +372,41 @@ fn the_operators_rules_apply_to_a_manager() {
     cluster.start_brokers(3);
     assert_eq!(call_raw(&mut cluster, r#""a""#).error_code, ErrorCode::PolicyViolation);
     assert_eq!(call_raw(&mut cluster, r#""delete""#).error_code, ErrorCode::TopicDeletionDisabled);
+}
+
+struct NoConfigChanges;
+
+impl AlterConfigPolicy for NoConfigChanges {
+    fn check(
+        &self,
+        _: &ConfigResource,
+        changes: &BTreeMap<&str, Option<&str>>,
+    ) -> Result<(), ApiError> {
+        if changes.is_empty() { Ok(()) } else { Err(ErrorCode::PolicyViolation.into()) }
+    }
+}
+
+#[test]
+fn the_policy_for_configurations_and_the_gate_for_shards_apply_to_a_manager() {
+    let manager = script(|tx, request| {
+        match request {
+            "topic" => tx.set_topic_config("orders", "retention.ms", Some("1"))?,
+            "broker" => tx.drain_broker(NodeId(1))?,
+            _ => _ = tx.create_topic(&TopicSpec::single_owner("shards", 1))?,
+        }
+        Ok(String::new())
+    });
+    let plugins =
+        Plugins::default().with_manager(manager).with_alter_config_policy(NoConfigChanges);
+    let mut cluster = TestController::with_plugins(plugins);
+    cluster.start_brokers(1);
+    cluster.create_assigned_topic("orders", &[&[1]]);
+
+    for request in [r#""topic""#, r#""broker""#] {
+        assert_eq!(call_raw(&mut cluster, request).error_code, ErrorCode::PolicyViolation);
+    }
+    let refusal = call_raw(&mut cluster, r#""shards""#);
+    assert!(is_transient(refusal.error_code), "{refusal:?}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use quorate_metadata::{MetadataImage, MetadataStateMachine, decode_batch};
 use quorate_protocol::batch::split_batches;
 use quorate_protocol::messages::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerHeartbeatRequest,
-    BrokerRegistrationRequest, ElectLeadersRequest, Request, UnregisterBrokerRequest,
+    BrokerRegistrationRequest, ElectLeadersRequest, Request, Response, UnregisterBrokerRequest,
     decode_request, decode_response,
 };
 use quorate_protocol::records::{
@@ -116,7 +116,7 @@ fn run_request(
     end: Offset,
     version: i16,
     operation: impl Into<ControllerRequest>,
-) -> (Vec<VersionedRecord>, quorate_kafka::ControllerResponse) {
+) -> (Vec<VersionedRecord>, Response) {
     let mut config = ControllerConfig::new(NodeId(2), CLUSTER_ID);
     config.max_idle_interval = None;
     let mut engine =

@@ -5,8 +5,9 @@ use crate::sources::{code_lines, contains_identifier};
 use crate::tree;
 
 /// The hidden items of all crates. Make a new item private, move it to an internal crate, or document it instead.
-const ALLOWED: [&str; 3] = [
+const ALLOWED: [&str; 4] = [
     "crates/quorate/src/lib.rs: pub mod __private {",
+    "crates/quorate-controller/src/lib.rs: pub mod __private {",
     "crates/quorate-protocol/src/codec/mod.rs: pub mod __private {",
     "crates/quorate-sim/src/lib.rs: pub mod __private {",
 ];

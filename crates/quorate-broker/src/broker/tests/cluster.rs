@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use quorate_engine::SingleNode;
 use quorate_kafka::{
-    Command, ControllerConfig, ControllerRequest, ControllerResponse, KafkaController,
-    RequestContext,
+    Command, ControllerConfig, ControllerRequest, KafkaController, RequestContext,
 };
 use quorate_metadata::{RegisteredListener, SecurityProtocol};
 use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
-use quorate_protocol::messages::{CreateTopicsRequest, UnregisterBrokerRequest};
+use quorate_protocol::messages::{CreateTopicsRequest, Response, UnregisterBrokerRequest};
 use quorate_types::{BrokerEpoch, IncarnationId, NodeId, Rng, Uuid};
 
 use crate::broker::*;
@@ -300,10 +299,7 @@ impl BrokersWithController {
     }
 
     /// Sends a request to the controller.
-    pub(super) fn send_request(
-        &mut self,
-        request: impl Into<ControllerRequest>,
-    ) -> ControllerResponse {
+    pub(super) fn send_request(&mut self, request: impl Into<ControllerRequest>) -> Response {
         let operation = request.into();
         let version = operation.api_key().versions().map_or(0, |range| range.max);
         let context = RequestContext::anonymous(version, self.controller.now());

@@ -2,11 +2,11 @@
 
 use quorate_controller::ApiError;
 use quorate_metadata::{Features, ProgramLevelError};
-use quorate_protocol::messages::{UnregisterBrokerRequest, UpdateFeaturesRequest};
+use quorate_protocol::messages::{Response, UnregisterBrokerRequest, UpdateFeaturesRequest};
 use quorate_types::NodeId;
 
 use super::{ManagerHarness, controller_config, listed_features};
-use crate::command::{ControllerResponse, command_api_error};
+use crate::command::command_api_error;
 use crate::controller::KafkaController;
 use crate::features::feature_upgrade;
 use crate::manager::{Manager, Plugins};
@@ -49,10 +49,8 @@ impl<M: Manager> ManagerHarness<M> {
     pub fn finalize_program_level(&mut self, level: i16) -> Result<(), ApiError> {
         let feature_updates = vec![feature_upgrade(Features::PROGRAM, level)];
         match self.execute(UpdateFeaturesRequest { feature_updates, ..Default::default() }) {
-            Ok(ControllerResponse::UpdateFeatures(response)) if response.error_code.is_none() => {
-                Ok(())
-            }
-            Ok(ControllerResponse::UpdateFeatures(response)) => {
+            Ok(Response::UpdateFeatures(response)) if response.error_code.is_none() => Ok(()),
+            Ok(Response::UpdateFeatures(response)) => {
                 Err(ApiError::new(response.error_code, response.error_message.unwrap_or_default()))
             }
             Ok(other) => unreachable!("{other:?} is the response to another request"),

@@ -3,9 +3,7 @@
 use std::borrow::Borrow;
 use std::fmt;
 
-use quorate_controller::records::{config_record, version_0_record};
-use quorate_controller::replication::check_new_topic_name;
-use quorate_controller::{ApiError, ItemError};
+use quorate_metadata::authorizer::Principal;
 use quorate_metadata::balancing::{
     BrokerMark, LABELS_CONFIG, MARK_CONFIG, PAUSED_CONFIG, WEIGHT_CONFIG, broker_resource,
     format_labels, parse_labels,
@@ -15,17 +13,16 @@ use quorate_metadata::{ConfigResource, MetadataImage, Table, Topic};
 use quorate_protocol::messages::alter_partition_reassignments::ReassignablePartition;
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
-use quorate_protocol::records::{TableEntryRecord, VersionedRecord};
+use quorate_protocol::records::TableEntryRecord;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng, TopicId, WallTime};
 use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
 use super::manager_view::ManagerView;
-use crate::authorizer::Principal;
-use crate::configs::{ConfigChange, ResourceExistence, check_config_changes};
-use crate::controller::{KafkaController, Proposal};
-use crate::features::check_tables_enabled;
-use crate::topics;
+use super::tx_proposal::{TxChange, TxProposal};
+use crate::records::version_0_record;
+use crate::replication::check_new_topic_name;
+use crate::{ApiError, ItemError};
 
 /// The maximum size of the entries that one [`Tx`] writes, with their keys and the names of their tables. It leaves
 /// half of a batch to other records.
@@ -48,12 +45,14 @@ impl TopicSpec {
 
     /// A topic with that many shards, each of which one worker owns at a time.
     ///
-    /// It can be created while no worker runs. The controller's [placer](crate::Plugins::with_placer) chooses all owners.
+    /// It can be created while no worker runs. The controller's placer chooses all owners.
+    /// Only the full node supports such topics; a [`QuorumController`](crate::QuorumController) refuses them.
     pub fn single_owner(name: impl Into<String>, shards: i32) -> TopicSpec {
         TopicSpec::new(name, shards, 1).with_config(SINGLE_OWNER_CONFIG, "true")
     }
 
-    /// Sets one of Kafka's configurations or of [your own](crate::Plugins::with_topic_config).
+    /// Sets one of Kafka's configurations or of your own. The full node accepts your own keys only
+    /// if they are declared with `Plugins::with_topic_config`.
     #[must_use]
     pub fn with_config(mut self, key: impl Into<String>, value: impl Into<String>) -> TopicSpec {
         let name = key.into();
@@ -69,21 +68,21 @@ impl TopicSpec {
 /// A method that returns an error has changed nothing, so the manager can go on. But once the changes exceed a
 /// limit, all of them are dropped, whatever the manager returns.
 pub struct Tx<'a> {
-    controller: &'a KafkaController,
     view: ManagerView<'a>,
     principal: Option<&'a Principal>,
+    active_since: MonoTime,
     /// The size of the entries so far, including one that was refused for it.
     entry_bytes: usize,
 }
 
-/// The circumstances.
+/// The metadata, the client and the time.
 impl<'a> Tx<'a> {
     pub(super) fn new(
-        controller: &'a KafkaController,
-        proposal: &'a mut Proposal<'_>,
+        proposal: &'a mut dyn TxProposal,
         principal: Option<&'a Principal>,
     ) -> Tx<'a> {
-        Tx { controller, view: ManagerView::new(proposal.reborrow()), principal, entry_bytes: 0 }
+        let active_since = proposal.user_state().active_since;
+        Tx { view: ManagerView::new(proposal), principal, active_since, entry_bytes: 0 }
     }
 
     /// The metadata, with the changes so far. A clone is cheap, and lets you iterate while you change.
@@ -101,7 +100,7 @@ impl<'a> Tx<'a> {
         self.view.proposal().state()
     }
 
-    /// The finalized [level of your program](crate::Plugins::with_program_levels). Write a new form of a value only from
+    /// The finalized [level of your program](quorate_metadata::ProgramLevels). Write a new form of a value only from
     /// its level on, because until then a controller of the old version can become active.
     ///
     /// It is 1 until the controllers of a new cluster have registered. No entry can be written before that.
@@ -126,7 +125,7 @@ impl<'a> Tx<'a> {
 
     /// When this controller became active. The leader state knows nothing of the time before.
     pub fn active_since(&self) -> MonoTime {
-        self.view.proposal().soft_state().user_state.active_since
+        self.active_since
     }
 
     /// A random generator, which a simulation can replay. It is not for secrets.
@@ -139,7 +138,7 @@ impl<'a> Tx<'a> {
     ///
     /// Its changes stay even if the request fails or panics. So change it after everything that can fail.
     pub fn leader_state<T: Default + Send + 'static>(&mut self) -> &mut T {
-        self.view.proposal_without_records().soft_state_mut().user_state.value()
+        self.view.proposal_without_records().user_state().value()
     }
 
     /// How many more records fit in the batch. An entry, a topic, a configuration and a partition take one each, and
@@ -228,18 +227,18 @@ impl Tx<'_> {
             );
             return Err(ApiError::new(ErrorCode::InvalidRequest, message));
         }
-        check_tables_enabled(self.controller.config(), self.image())?;
+        self.view.proposal().check_tables_enabled()?;
 
         // The log would refuse the batch only after all entries have taken memory.
         let value_bytes = record.value.as_ref().map_or(0, |value| value.len());
         self.entry_bytes += record.table.len() + record.key.len() + value_bytes;
         self.check_entry_bytes()?;
 
-        self.push(version_0_record(record))
+        self.apply(TxChange::WriteEntry(version_0_record(record)))
     }
 
-    fn push(&mut self, record: VersionedRecord) -> Result<(), ApiError> {
-        self.view.change(|proposal| proposal.push(record)).map_err(|halt| to_api_error(halt.into()))
+    fn apply(&mut self, change: TxChange<'_>) -> Result<(), ApiError> {
+        self.view.change(|proposal| proposal.apply(change)).map_err(to_api_error)
     }
 
     /// Fails from the first entry on that has exceeded the limit.
@@ -258,7 +257,7 @@ impl Tx<'_> {
 /// Topics. Configurations are validated, and policies apply, as for Kafka's requests. The client's ACLs on topics and
 /// its mutation quota do not apply.
 impl Tx<'_> {
-    /// Creates a topic whose replicas or owners the controller's [placer](crate::Plugins::with_placer) chooses, and returns its id.
+    /// Creates a topic whose replicas or owners the controller's placer chooses, and returns its id.
     ///
     /// # Errors
     /// `TOPIC_ALREADY_EXISTS` if the name is taken, and `INVALID_REPLICATION_FACTOR` if there are too few brokers.
@@ -267,11 +266,7 @@ impl Tx<'_> {
     pub fn create_topic(&mut self, topic: &TopicSpec) -> Result<TopicId, ApiError> {
         check_new_topic_name(self.image_with_deleted_topics(), &topic.0.name)?;
 
-        self.view.change(|proposal| {
-            let (plan, _) = topics::plan_topic(self.controller, proposal, &topic.0)?;
-            let written = self.controller.replication().write_topic(proposal, plan);
-            written.map_err(|halt| to_api_error(halt.into()))
-        })
+        self.view.change(|proposal| proposal.create_topic(&topic.0)).map_err(to_api_error)
     }
 
     /// Adds partitions, so that the topic has `total`. It does nothing if the topic has that many.
@@ -289,11 +284,7 @@ impl Tx<'_> {
             assignments: None,
             ..Default::default()
         };
-        let replication = self.controller.replication();
-        let placer = self.controller.config().plugins.placer();
-        self.view
-            .change(|proposal| replication.create_partitions(proposal, &request, placer))
-            .map_err(to_api_error)
+        self.apply(TxChange::CreatePartitions(&request))
     }
 
     /// Sets a configuration of a topic, or deletes it if there is no value. It writes nothing if the topic has that
@@ -308,17 +299,7 @@ impl Tx<'_> {
         value: Option<&str>,
     ) -> Result<(), ApiError> {
         self.topic(topic)?;
-
-        let change = value.map_or(ConfigChange::Delete, |it| ConfigChange::Set(it.to_owned()));
-        let resource = ConfigResource::topic(topic);
-        let changes = [(key.to_owned(), change)].into();
-        let existence = ResourceExistence::NotChecked;
-        check_config_changes(self.controller, self.image(), &resource, &changes, existence)?;
-
-        let replication = self.controller.replication();
-        self.view
-            .change(|proposal| replication.set_topic_config(proposal, topic, key, value))
-            .map_err(to_api_error)
+        self.apply(TxChange::SetTopicConfig { topic, key, value })
     }
 
     /// Starts to move a partition to `replicas`. The others are removed when the new ones are in sync.
@@ -337,10 +318,7 @@ impl Tx<'_> {
             replicas: Some(replicas.iter().map(|id| id.0).collect()),
             ..Default::default()
         };
-        let replication = self.controller.replication();
-        self.view
-            .change(|proposal| replication.reassign_partition(proposal, topic, &target))
-            .map_err(to_api_error)
+        self.apply(TxChange::Reassign { topic, target: &target })
     }
 
     /// Starts to move a shard of a single-owner topic: `worker` prepares, the owner closes, and `worker` opens. It does
@@ -370,18 +348,10 @@ impl Tx<'_> {
     /// failed five times, and leaves their data behind.
     ///
     /// # Errors
-    /// If it does not exist, is [protected](crate::ProtectedTopics), or `delete.topic.enable` is off.
+    /// If it does not exist. In the full node, also if `quorate.protected.topics` matches it, or
+    /// `delete.topic.enable` is off.
     pub fn delete_topic(&mut self, topic: &str) -> Result<(), ApiError> {
-        if !self.controller.config().delete_topic_enable {
-            return Err(ApiError::with_default_message(ErrorCode::TopicDeletionDisabled));
-        }
-
-        let id = find_topic(self.image_with_deleted_topics(), topic)?.id();
-        if let Some(protected) = &self.controller.config().protected_topics {
-            protected.check_deletion(topic)?;
-        }
-        let replication = self.controller.replication();
-        self.view.change(|proposal| replication.delete_topic(proposal, id)).map_err(to_api_error)
+        self.apply(TxChange::DeleteTopic(topic))
     }
 
     fn topic(&self, name: &str) -> Result<Topic<'_>, ApiError> {
@@ -457,10 +427,7 @@ impl Tx<'_> {
     /// # Errors
     /// If it still has replicas or shards.
     pub fn unregister_broker(&mut self, id: NodeId) -> Result<(), ApiError> {
-        let cluster = self.controller.cluster();
-        self.view
-            .change(|proposal| cluster.unregister_drained_broker(proposal, id))
-            .map_err(to_api_error)
+        self.apply(TxChange::UnregisterBroker(id))
     }
 
     /// Pauses or resumes the balancer. Moves in flight complete.
@@ -494,11 +461,7 @@ impl Tx<'_> {
             return Ok(());
         }
 
-        let change = value.map_or(ConfigChange::Delete, |it| ConfigChange::Set(it.to_owned()));
-        let changes = [(key.to_owned(), change)].into();
-        let existence = ResourceExistence::NotChecked;
-        check_config_changes(self.controller, self.image(), resource, &changes, existence)?;
-        self.push(config_record(resource, key, value))
+        self.apply(TxChange::SetBrokerConfig { resource, key, value })
     }
 }
 
@@ -508,7 +471,7 @@ impl fmt::Debug for Tx<'_> {
     }
 }
 
-fn find_topic<'a>(image: &'a MetadataImage, name: &str) -> Result<Topic<'a>, ApiError> {
+pub(super) fn find_topic<'a>(image: &'a MetadataImage, name: &str) -> Result<Topic<'a>, ApiError> {
     image.topics().by_name(name).ok_or_else(|| {
         let message = format!("The topic '{name}' does not exist.");
         ApiError::new(ErrorCode::UnknownTopicOrPartition, message)

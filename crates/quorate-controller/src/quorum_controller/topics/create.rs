@@ -14,35 +14,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_config::ConfigKey;
-use quorate_controller::replication::{
-    NEW_PARTITIONS_MAX, TopicPlan, check_new_topic_name, new_topic_configs,
-};
-use quorate_controller::{ApiError, ItemError};
-use quorate_engine::EarlyReturn;
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{AclOperation, ConfigResource};
 use quorate_protocol::messages::create_topics::{
-    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
-    CreateTopicsResponse,
+    CreatableTopic, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
 };
 use quorate_types::{ErrorCode, METADATA_TOPIC};
 
 use super::UniqueAndDuplicates;
-use crate::authorizer::ClientAuthorizer;
-use crate::command::RequestContext;
-use crate::configs::{self, ConfigChange};
-use crate::controller::{KafkaController, Proposal};
-use crate::features::check_tables_enabled;
-use crate::policy::{NewTopic, NewTopicReplicas, policy_error};
-use crate::security::ControllerMutationQuota;
+use crate::quorum_controller::extension::{ControllerExtension, MutationQuota};
+use crate::quorum_controller::wiring::replication;
+use crate::replication::{NEW_PARTITIONS_MAX, TopicPlan, check_new_topic_name, new_topic_configs};
+use crate::{ApiError, ItemError};
 
 /// Handles CreateTopics.
-pub(crate) fn create_topics(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
+pub(crate) fn create_topics<C: ControllerExtension>(
+    controller: &C,
+    proposal: &mut Proposal<'_, C>,
     request: &CreateTopicsRequest,
-    context: &RequestContext,
+    command: &C::Command,
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<CreateTopicsResponse, EarlyReturn> {
     if request.validate_only {
@@ -69,7 +61,7 @@ pub(crate) fn create_topics(
     let name_checks: Vec<Result<(), ApiError>> =
         wanted.iter().map(|topic| check_new_topic_name(proposal.state(), &topic.name)).collect();
 
-    let mut quota = ControllerMutationQuota::for_request(proposal, context, 6);
+    let mut quota = C::Quota::for_request(proposal, command, 6);
     let mut topics = Vec::with_capacity(request.topics.len());
     for (topic, name_check) in wanted.into_iter().zip(name_checks) {
         let result = match name_check {
@@ -103,7 +95,7 @@ pub(crate) fn create_topics(
 }
 
 /// The response to a request that fails as a whole.
-pub(crate) fn create_topics_error_response(
+pub fn create_topics_error_response(
     request: &CreateTopicsRequest,
     error: &ApiError,
 ) -> CreateTopicsResponse {
@@ -134,20 +126,20 @@ fn hide_topic_configs(created: CreatableTopicResult) -> CreatableTopicResult {
     }
 }
 
-fn count_partitions(controller: &KafkaController, topics: &[&CreatableTopic]) -> i64 {
+fn count_partitions<C: ControllerExtension>(controller: &C, topics: &[&CreatableTopic]) -> i64 {
     let of = |topic: &&CreatableTopic| match topic.num_partitions {
         _ if !topic.assignments.is_empty() => topic.assignments.len() as i64,
-        -1 => i64::from(controller.config().num_partitions),
+        -1 => i64::from(controller.base().default_partitions),
         number => i64::from(number.max(0)),
     };
     topics.iter().map(of).sum()
 }
 
-fn create_topic(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
+fn create_topic<C: ControllerExtension>(
+    controller: &C,
+    proposal: &mut Proposal<'_, C>,
     topic: &CreatableTopic,
-    quota: &mut ControllerMutationQuota,
+    quota: &mut C::Quota,
 ) -> Result<CreatableTopicResult, ItemError> {
     let (plan, config) = plan_topic(controller, proposal, topic)?;
     let partitions = plan.partition_count();
@@ -156,108 +148,37 @@ fn create_topic(
     // The quota comes last, so that a topic that is rejected costs no tokens.
     quota.take_quota_tokens(proposal, partitions)?;
 
-    let id = controller.replication().write_topic(proposal, plan)?;
+    let id = replication(controller).write_topic(proposal, plan)?;
     Ok(CreatableTopicResult {
         name: topic.name.clone(),
         topic_id: id.0,
         num_partitions: i32::try_from(partitions).unwrap_or(i32::MAX),
         replication_factor: i16::try_from(factor).unwrap_or(i16::MAX),
-        configs: Some(effective_topic_configs(controller, proposal, &config)),
+        configs: Some(controller.describe_new_topic(proposal.state(), &config)),
         ..Default::default()
     })
 }
 
 /// Validates the configuration of a new topic, chooses its replicas, and applies the policy. Returns the plan and
 /// the configuration.
-pub(crate) fn plan_topic(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
+pub(crate) fn plan_topic<C: ControllerExtension>(
+    controller: &C,
+    proposal: &mut Proposal<'_, C>,
     topic: &CreatableTopic,
 ) -> Result<(TopicPlan, BTreeMap<String, String>), ApiError> {
     let config = new_topic_configs(topic)?;
     if config.contains_key(SINGLE_OWNER_CONFIG) {
-        check_shards_enabled(controller, proposal)?;
+        controller.check_shards_enabled(proposal.state())?;
     }
-    validate_topic_config(controller, proposal, &topic.name, &config)?;
 
-    let placer = controller.config().plugins.placer();
-    let plan = controller.replication().plan_topic(proposal, topic, placer)?;
-    check_create_topic_policy(controller, topic, &config, &plan)?;
+    let stored = config.iter().filter(|(name, _)| *name != SINGLE_OWNER_CONFIG);
+    let changes: Vec<_> = stored.map(|(name, value)| (&name[..], Some(&value[..]))).collect();
+    let resource = ConfigResource::topic(topic.name.as_str());
+    controller.check_configs(proposal.state(), &resource, &changes)?;
+
+    let plan = replication(controller).plan_topic(proposal, topic)?;
+    controller.check_new_topic(topic, &config, &plan)?;
     Ok((plan, config))
-}
-
-fn check_shards_enabled(
-    controller: &KafkaController,
-    proposal: &Proposal<'_>,
-) -> Result<(), ApiError> {
-    if !controller.config().supports_tables() {
-        let message =
-            format!("{SINGLE_OWNER_CONFIG} needs quorate.shards.enable=true on all controllers.");
-        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
-    }
-    Ok(check_tables_enabled(controller.config(), proposal.state())?)
-}
-
-fn validate_topic_config(
-    controller: &KafkaController,
-    proposal: &Proposal<'_>,
-    topic: &str,
-    config: &BTreeMap<String, String>,
-) -> Result<(), ApiError> {
-    let set = |(name, value): (&String, &String)| (name.clone(), ConfigChange::Set(value.clone()));
-    let changes = config.iter().filter(|(name, _)| *name != SINGLE_OWNER_CONFIG).map(set).collect();
-
-    let resource = ConfigResource::topic(topic);
-    let existence = configs::ResourceExistence::NotChecked;
-    configs::check_config_changes(controller, proposal.state(), &resource, &changes, existence)?;
-    Ok(())
-}
-
-fn check_create_topic_policy(
-    controller: &KafkaController,
-    topic: &CreatableTopic,
-    config: &BTreeMap<String, String>,
-    plan: &TopicPlan,
-) -> Result<(), ApiError> {
-    let Some(policy) = &controller.config().plugins.create_topic_policy else {
-        return Ok(());
-    };
-
-    let replicas = if topic.assignments.is_empty() {
-        NewTopicReplicas::Automatic {
-            partitions: plan.partition_count(),
-            replication_factor: plan.replication_factor(),
-        }
-    } else {
-        NewTopicReplicas::Manual(plan.replicas())
-    };
-    policy.check(&NewTopic { name: &topic.name, replicas, configs: config }).map_err(policy_error)
-}
-
-fn effective_topic_configs(
-    controller: &KafkaController,
-    proposal: &Proposal<'_>,
-    config: &BTreeMap<String, String>,
-) -> Vec<CreatableTopicConfigs> {
-    let resolver = controller.topic_config_resolver(proposal.state());
-    let shown = |key: &&ConfigKey| !key.is_internal || config.contains_key(key.name);
-
-    let keys = controller.config().plugins.topic_config_keys();
-    keys.iter()
-        .filter(shown)
-        .map(|key| {
-            let own = config.get(key.name).map(String::as_str);
-            let layer = resolver.effective_config_with_own_value(key, own);
-            CreatableTopicConfigs {
-                name: key.name.to_string(),
-                value: layer.value,
-                read_only: false,
-                config_source: layer.source.to_wire(),
-                is_sensitive: false,
-                ..Default::default()
-            }
-        })
-        .collect()
 }
 
 fn failed_topic(name: &str, error: &ApiError) -> CreatableTopicResult {

@@ -5,30 +5,29 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_controller::{ApiError, ItemError, error_code_and_message};
-use quorate_engine::EarlyReturn;
-use quorate_metadata::AclOperation;
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_metadata::{AclOperation, MetadataImage};
 use quorate_protocol::messages::delete_topics::{
     DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse,
 };
 use quorate_types::{ErrorCode, TopicId, Uuid};
 
 use super::UniqueAndDuplicates;
-use crate::authorizer::{ClientAuthorizer, authorization_error};
-use crate::command::RequestContext;
-use crate::controller::{KafkaController, Proposal};
-use crate::security::ControllerMutationQuota;
+use crate::quorum_controller::extension::{ControllerExtension, MutationQuota};
+use crate::quorum_controller::wiring::replication;
+use crate::{ApiError, ItemError, error_code_and_message};
 
 /// Handles DeleteTopics.
-pub(crate) fn delete_topics(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
+pub(crate) fn delete_topics<C: ControllerExtension>(
+    controller: &C,
+    proposal: &mut Proposal<'_, C>,
     request: &DeleteTopicsRequest,
-    context: &RequestContext,
+    command: &C::Command,
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<DeleteTopicsResponse, EarlyReturn> {
-    if !controller.config().delete_topic_enable {
-        let error = match context.api_version {
+    if !controller.is_topic_deletion_enabled() {
+        let error = match C::request(command).api_version {
             ..3 => ApiError::new(
                 ErrorCode::InvalidRequest,
                 "This version does not support topic deletion.",
@@ -39,9 +38,9 @@ pub(crate) fn delete_topics(
     }
 
     let mut wanted = TopicsToDelete::from_request(request);
-    let found = wanted.find_deletable_topics(proposal, authorizer);
+    let found = wanted.find_deletable_topics(proposal.state(), authorizer);
 
-    let mut quota = ControllerMutationQuota::for_request(proposal, context, 5);
+    let mut quota = C::Quota::for_request(proposal, command, 5);
     for (id, name) in found {
         let (error_code, error_message) =
             error_code_and_message(delete_topic(controller, proposal, id, &name, &mut quota))?;
@@ -61,25 +60,23 @@ pub(crate) fn delete_topics(
     })
 }
 
-fn delete_topic(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
+fn delete_topic<C: ControllerExtension>(
+    controller: &C,
+    proposal: &mut Proposal<'_, C>,
     id: TopicId,
     name: &str,
-    quota: &mut ControllerMutationQuota,
+    quota: &mut C::Quota,
 ) -> Result<(), ItemError> {
-    if let Some(protected) = &controller.config().protected_topics {
-        protected.check_deletion(name)?;
-    }
+    controller.check_topic_deletion(name)?;
 
     let topic = proposal.state().topics().by_id(id);
     let partitions = topic.map_or(0, |topic| topic.partition_count());
     quota.take_quota_tokens(proposal, partitions)?;
-    controller.replication().delete_topic(proposal, id)
+    replication(controller).delete_topic(proposal, id)
 }
 
 /// The response to a request that fails as a whole.
-pub(crate) fn delete_topics_error_response(
+pub fn delete_topics_error_response(
     request: &DeleteTopicsRequest,
     error: &ApiError,
 ) -> DeleteTopicsResponse {
@@ -143,16 +140,17 @@ impl TopicsToDelete {
     /// others.
     fn find_deletable_topics(
         &mut self,
-        proposal: &Proposal<'_>,
+        image: &MetadataImage,
         authorizer: &ClientAuthorizer<'_>,
     ) -> BTreeMap<TopicId, String> {
-        let topics = proposal.state().topics();
+        let topics = image.topics();
         let can_delete_all = authorizer.allows_cluster(AclOperation::DELETE);
         let is_allowed =
             |operation, name: &str| can_delete_all || authorizer.allows_topic(operation, name);
         let can_delete = |name: &str| is_allowed(AclOperation::DELETE, name);
         let can_describe = |name: &str| is_allowed(AclOperation::DESCRIBE, name);
-        let unauthorized = authorization_error(ErrorCode::TopicAuthorizationFailed);
+        let unauthorized =
+            ApiError::new(ErrorCode::TopicAuthorizationFailed, "Topic authorization failed.");
 
         let mut found = BTreeMap::new();
         for id in &self.ids {

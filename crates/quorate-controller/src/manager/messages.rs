@@ -3,17 +3,22 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_controller::ApiError;
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_types::ErrorCode;
 
 use super::Manager;
-use crate::features::TABLES_DISABLED;
+use crate::ApiError;
+
+/// The error of a full node whose cluster has not finalized the feature for tables yet.
+pub const TABLES_DISABLED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
 /// The maximum size of an encoded request or response. It is handled in one piece, on the thread that Raft needs too.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 
-/// The message for a request that may wait for `timeout` in the controller's queue. Clients use it.
+/// Encodes a request for the manager `M` as a CallManager request.
+///
+/// `timeout` limits the time in the queue of a full node. If you drive the engine yourself, the
+/// `expires_at` with which you submit the command applies instead.
 ///
 /// # Errors
 /// If the request has no JSON, or is too large.
@@ -31,7 +36,8 @@ pub fn encode_request<M: Manager>(
     Ok(CallManagerRequest { timeout_ms, payload: payload.into(), ..Default::default() })
 }
 
-/// The manager's response in a message. Clients use it.
+/// Decodes the response of the manager `M`. To get the argument from a
+/// [`Response`](quorate_protocol::messages::Response), use `try_into`.
 ///
 /// # Errors
 /// The error in the message, or `CORRUPT_MESSAGE` if the request succeeded and its response cannot be decoded.

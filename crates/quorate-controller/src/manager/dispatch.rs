@@ -4,43 +4,45 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_controller::ApiError;
-use quorate_engine::EarlyReturn;
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::authorizer::Principal;
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_types::ErrorCode;
 
 use super::messages::check_payload_size;
+use super::tx_proposal::ControllerProposal;
 use super::{RawManager, Tx};
-use crate::command::RequestContext;
-use crate::controller::{KafkaController, Proposal};
-use crate::policy::policy_error;
+use crate::ApiError;
+use crate::error::policy_error;
+use crate::quorum_controller::extension::ControllerExtension;
 
 /// Tasks run before requests. Without a pause, the tick would be due again in the same round, and fill it.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// A manager among the plugins.
 #[derive(Clone)]
-pub(crate) struct InstalledManager {
+pub struct InstalledManager {
     manager: Arc<dyn RawManager>,
     /// It is read in advance. The engine asks for it when a leadership begins, and a panic then would end that.
     pub(crate) tick_interval: Duration,
 }
 
 impl InstalledManager {
-    pub(crate) fn new(manager: impl RawManager) -> InstalledManager {
+    /// Wraps a manager, and reads its tick interval.
+    pub fn new(manager: impl RawManager) -> InstalledManager {
         let tick_interval = manager.tick_interval_raw().max(TICK_INTERVAL_MIN);
         InstalledManager { manager: Arc::new(manager), tick_interval }
     }
 }
 
 /// Handles CallManager.
-pub(crate) fn handle_call(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
+pub(crate) fn handle_call<C: ControllerExtension>(
+    controller: &C,
+    proposal: &mut Proposal<'_, C>,
     request: &CallManagerRequest,
-    context: &RequestContext,
+    principal: &Principal,
 ) -> CallManagerResponse {
-    match call_manager(controller, proposal, &request.payload, context) {
+    match call_manager(controller, proposal, &request.payload, principal) {
         Ok(payload) => CallManagerResponse { payload, ..Default::default() },
         Err(error) => {
             // The manager may have pushed records before it failed.
@@ -53,18 +55,19 @@ pub(crate) fn handle_call(
     }
 }
 
-fn call_manager(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
+fn call_manager<C: ControllerExtension>(
+    controller: &C,
+    proposal: &mut Proposal<'_, C>,
     request: &Bytes,
-    context: &RequestContext,
+    principal: &Principal,
 ) -> Result<Bytes, ApiError> {
-    let Some(installed) = &controller.config().plugins.manager else {
+    let Some(installed) = &controller.base().manager else {
         return Err(ApiError::new(ErrorCode::UnsupportedVersion, "the controller has no manager"));
     };
     check_payload_size("request", request)?;
 
-    let mut tx = Tx::new(controller, proposal, Some(&context.principal));
+    let mut changes = ControllerProposal { controller, proposal };
+    let mut tx = Tx::new(&mut changes, Some(principal));
     let response = installed.manager.handle_raw(&mut tx, request);
     tx.check_entry_bytes()?;
 
@@ -75,16 +78,17 @@ fn call_manager(
 }
 
 /// Runs the periodic task, and returns the delay of its next run.
-pub(crate) fn run_tick(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
+pub(crate) fn run_tick<C: ControllerExtension>(
+    controller: &C,
+    proposal: &mut Proposal<'_, C>,
 ) -> Result<Option<Duration>, EarlyReturn> {
-    let Some(installed) = &controller.config().plugins.manager else {
+    let Some(installed) = &controller.base().manager else {
         return Ok(None);
     };
-    proposal.soft_state_mut().user_state.on_tick_started();
+    C::user_state(proposal.soft_state_mut()).on_tick_started();
 
-    let mut tx = Tx::new(controller, proposal, None);
+    let mut changes = ControllerProposal { controller, proposal };
+    let mut tx = Tx::new(&mut changes, None);
     let result = installed.manager.tick_raw(&mut tx);
     match tx.check_entry_bytes().and(result) {
         Ok(()) => Ok(Some(installed.tick_interval)),

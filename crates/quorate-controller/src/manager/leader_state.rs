@@ -13,7 +13,7 @@ const TICK_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The state of a user's manager that is lost with the leadership.
 #[derive(Debug)]
-pub(crate) struct UserLeaderState {
+pub struct UserLeaderState {
     /// When this controller became active.
     pub(super) active_since: MonoTime,
     /// The manager's values, one of each type.
@@ -23,7 +23,8 @@ pub(crate) struct UserLeaderState {
 }
 
 impl UserLeaderState {
-    pub(crate) fn new(now: MonoTime) -> UserLeaderState {
+    /// The state of a controller that becomes active at `now`.
+    pub fn new(now: MonoTime) -> UserLeaderState {
         UserLeaderState {
             active_since: now,
             values: BTreeMap::new(),

@@ -1,9 +1,8 @@
 //! CreatePartitions adds partitions to existing topics.
 
-use quorate_controller::replication::count_new_partitions;
-use quorate_controller::{ApiError, ItemError, error_code_and_message};
-use quorate_engine::EarlyReturn;
+use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::AclOperation;
+use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_protocol::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
     CreatePartitionsTopicResult,
@@ -11,24 +10,24 @@ use quorate_protocol::messages::create_partitions::{
 use quorate_types::ErrorCode;
 
 use super::UniqueAndDuplicates;
-use crate::authorizer::ClientAuthorizer;
-use crate::command::RequestContext;
-use crate::controller::{KafkaController, Proposal};
-use crate::security::ControllerMutationQuota;
+use crate::quorum_controller::extension::{ControllerExtension, MutationQuota};
+use crate::quorum_controller::wiring::replication;
+use crate::replication::count_new_partitions;
+use crate::{ApiError, ItemError, error_code_and_message};
 
 /// Handles CreatePartitions.
-pub(crate) fn create_partitions(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
+pub(crate) fn create_partitions<C: ControllerExtension>(
+    controller: &C,
+    proposal: &mut Proposal<'_, C>,
     request: &CreatePartitionsRequest,
-    context: &RequestContext,
+    command: &C::Command,
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<CreatePartitionsResponse, EarlyReturn> {
     if request.validate_only {
         proposal.set_dry_run();
     }
 
-    let mut quota = ControllerMutationQuota::for_request(proposal, context, 3);
+    let mut quota = C::Quota::for_request(proposal, command, 3);
     let names = request.topics.iter().map(|topic| topic.name.as_str());
     let duplicates = names.collect::<UniqueAndDuplicates<_>>().duplicates;
     let mut results = Vec::with_capacity(request.topics.len());
@@ -57,7 +56,7 @@ pub(crate) fn create_partitions(
 }
 
 /// The response to a request that fails as a whole.
-pub(crate) fn create_partitions_error_response(
+pub fn create_partitions_error_response(
     request: &CreatePartitionsRequest,
     error: &ApiError,
 ) -> CreatePartitionsResponse {
@@ -68,17 +67,16 @@ pub(crate) fn create_partitions_error_response(
     CreatePartitionsResponse { results, ..Default::default() }
 }
 
-fn add_partitions(
-    controller: &KafkaController,
-    proposal: &mut Proposal<'_>,
+fn add_partitions<C: ControllerExtension>(
+    controller: &C,
+    proposal: &mut Proposal<'_, C>,
     request: &CreatePartitionsTopic,
-    quota: &mut ControllerMutationQuota,
+    quota: &mut C::Quota,
 ) -> Result<(), ItemError> {
     let count = count_new_partitions(proposal.state(), request)?;
     quota.take_quota_tokens(proposal, count)?;
 
-    let placer = &*controller.config().plugins.placer;
-    controller.replication().create_partitions(proposal, request, placer)
+    replication(controller).create_partitions(proposal, request)
 }
 
 fn create_partitions_result(

@@ -1,0 +1,168 @@
+//! Your own requests, replicated tables and periodic task inside a controller.
+//!
+//! The built-in managers register brokers and elect leaders, but most systems have metadata of their
+//! own, such as schemas or tenants. A [`Manager`] handles the requests that change such metadata. It
+//! receives a [`Tx`], through which it reads the image and changes tables and topics atomically. The
+//! tables are part of the image, so snapshots and brokers need no further code for them.
+//!
+//! The same manager runs in a [`QuorumController`](crate::QuorumController) and in the full node of
+//! the crate `quorate`. This example uses `SingleNode`, from the engine's feature `test-util`:
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! use quorate_controller::manager::{ApiError, Manager, Table, Tx, decode_response, encode_request};
+//! use quorate_controller::{ControllerCommand, QuorumController};
+//! use quorate_engine::SingleNode;
+//!
+//! const OWNERS: Table<String, String> = Table::new("owners");
+//!
+//! struct Names;
+//!
+//! impl Manager for Names {
+//!     /// A name, and the team that wants it.
+//!     type Request = (String, String);
+//!     /// The team that has the name.
+//!     type Response = String;
+//!
+//!     fn handle(&self, tx: &mut Tx<'_>, (name, team): Self::Request) -> Result<String, ApiError> {
+//!         let owner = tx.get(OWNERS, &name)?.unwrap_or(team);
+//!         tx.put(OWNERS, &name, &owner)?;
+//!         Ok(owner)
+//!     }
+//! }
+//!
+//! let mut node = SingleNode::new(QuorumController::new("cluster").with_manager(Names), 1);
+//! for team in ["search", "billing"] {
+//!     let request = encode_request::<Names>(&("books".into(), team.into()), Duration::MAX)?;
+//!     let response = node.execute(ControllerCommand::new(request, node.now()))?;
+//!     assert_eq!(decode_response::<Names>(response.try_into().unwrap())?, "search");
+//! }
+//! assert_eq!(OWNERS.get(node.state(), "books")?.unwrap(), "search");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Rules
+//!
+//! - **A request is one batch.** Its changes are committed together, before the response is sent. A request
+//!   without changes writes nothing. For a larger change, record the intention, and carry it out in
+//!   [`tick`](Manager::tick).
+//! - **Requests must be idempotent,** because a client cannot know what a controller did before it failed. So the
+//!   second run of a request must do no harm, and should respond like the first.
+//! - **A manager must not block.** It runs on the thread that handles heartbeats and Raft. For outside work,
+//!   follow the published metadata, and remove the entry when the work is done.
+//! - **There are no hooks in the controller's own commands,** since a panic in one would stop fencing. `tick`
+//!   sees their results.
+//! - **The node decides who may call the manager.** If the full node has an authorizer, clients need
+//!   ALTER on the cluster, which also lets them change ACLs and passwords. So admit clients that are
+//!   no administrators with `Plugins::with_manager_acl_topic`. A `QuorumController` admits everyone.
+//!   Finer rules are up to the manager, which knows the [principal](Tx::principal).
+//!
+//! # Errors of a manager
+//!
+//! In each case one request is refused, and the metadata does not change.
+//!
+//! | Cause | Error |
+//! |---|---|
+//! | the manager returns an error | that error |
+//! | the manager, its placer or its serde code panics | `UNKNOWN_SERVER_ERROR`; the controller logs the panic |
+//! | more than 10,000 records, or entries of more than [`TX_ENTRY_BYTES_MAX`] | `POLICY_VIOLATION` |
+//! | a request or a response of more than [`PAYLOAD_BYTES_MAX`] | `MESSAGE_TOO_LARGE` |
+//! | the request cannot be decoded | `INVALID_REQUEST` |
+
+pub(crate) mod dispatch;
+pub(crate) mod leader_state;
+mod manager_view;
+pub(crate) mod messages;
+mod tx;
+mod tx_proposal;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+pub use quorate_metadata::Table;
+pub use quorate_types::ErrorCode;
+use serde_core::Serialize;
+use serde_core::de::DeserializeOwned;
+
+pub(crate) use self::dispatch::{InstalledManager, handle_call, run_tick};
+pub use self::messages::{PAYLOAD_BYTES_MAX, decode_response, encode_request, is_transient};
+pub use self::tx::{TX_ENTRY_BYTES_MAX, TopicSpec, Tx};
+pub use crate::ApiError;
+
+const DEFAULT_TICK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The part of a control plane that is particular to your system; see the [module](self). Pass it to
+/// [`QuorumController::with_manager`](crate::QuorumController::with_manager), or to
+/// `Plugins::with_manager` of the full node.
+///
+/// Any controller can become active, so the value holds only settings. State belongs in [tables](Tx::put) or in
+/// the [leader state](Tx::leader_state).
+pub trait Manager: Send + Sync + 'static {
+    /// A request of a client. It is sent as JSON.
+    type Request: Serialize + DeserializeOwned;
+    /// The response to a request. It is sent as JSON.
+    type Response: Serialize + DeserializeOwned;
+
+    /// Handles a request on the active controller.
+    ///
+    /// # Errors
+    /// An error drops all changes of `tx`, and is sent to the client.
+    fn handle(&self, tx: &mut Tx<'_>, request: Self::Request) -> Result<Self::Response, ApiError>;
+
+    /// Runs periodically on the active controller, with the same limits as a request.
+    ///
+    /// # Errors
+    /// An error drops all changes of `tx`, and is logged. After an error, a panic or too many changes, the next
+    /// tick is delayed by 1 s, then by twice as long, up to 30 s. So skip an item that cannot proceed yet, instead
+    /// of returning its error.
+    fn tick(&self, tx: &mut Tx<'_>) -> Result<(), ApiError> {
+        let _ = tx;
+        Ok(())
+    }
+
+    /// The time between two ticks: 1 s by default, and at least 10 ms. It is read once.
+    fn tick_interval(&self) -> Duration {
+        DEFAULT_TICK_INTERVAL
+    }
+}
+
+/// A [`Manager`] whose requests and responses are bytes. Every `Manager` is one. Implement it to use another
+/// encoding than JSON; clients then send
+/// [`CallManagerRequest`](quorate_protocol::messages::CallManagerRequest) themselves.
+pub trait RawManager: Send + Sync + 'static {
+    /// See [`Manager::handle`].
+    ///
+    /// # Errors
+    /// An error drops all changes of `tx`, and is sent to the client.
+    fn handle_raw(&self, tx: &mut Tx<'_>, request: &Bytes) -> Result<Bytes, ApiError>;
+
+    /// See [`Manager::tick`].
+    ///
+    /// # Errors
+    /// An error drops all changes of `tx`, and is logged.
+    fn tick_raw(&self, tx: &mut Tx<'_>) -> Result<(), ApiError> {
+        let _ = tx;
+        Ok(())
+    }
+
+    /// See [`Manager::tick_interval`].
+    fn tick_interval_raw(&self) -> Duration {
+        DEFAULT_TICK_INTERVAL
+    }
+}
+
+impl<M: Manager> RawManager for M {
+    fn handle_raw(&self, tx: &mut Tx<'_>, request: &Bytes) -> Result<Bytes, ApiError> {
+        let response = self.handle(tx, messages::decode_request::<M>(request)?)?;
+        messages::encode_response::<M>(&response)
+    }
+
+    fn tick_raw(&self, tx: &mut Tx<'_>) -> Result<(), ApiError> {
+        self.tick(tx)
+    }
+
+    fn tick_interval_raw(&self) -> Duration {
+        self.tick_interval()
+    }
+}

@@ -1,0 +1,253 @@
+//! The ready-made controller on a single node.
+
+use quorate_engine::{CommandError, EngineConfig, Priority};
+use quorate_metadata::Partition;
+use quorate_placement::{
+    PlacementError, PlacementSpec, RuleViolations, TopicDescriber, UsableBroker,
+};
+use quorate_protocol::extensions::{Extension, WorkerRegistration};
+use quorate_protocol::messages::alter_partition_reassignments::{
+    ReassignablePartition, ReassignableTopic,
+};
+use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
+use quorate_protocol::messages::*;
+use quorate_types::{ErrorCode, MonoTime, NodeId, Rng};
+
+use super::*;
+use crate::conformance::driver::Driver;
+use crate::conformance::{ContextSuite, ManagerRequest};
+use crate::manager::{Manager, Table, TopicSpec, Tx, decode_response, encode_request};
+use crate::{ApiError, ControllerCommand};
+
+const CLUSTER_ID: &str = "test";
+const TICKS: Table<String, u32> = Table::new("ticks");
+
+type Cluster = Driver<QuorumController>;
+
+/// Runs requests such as "create a home 2", and counts its ticks.
+struct Script;
+
+impl Manager for Script {
+    type Request = String;
+    type Response = ();
+
+    fn handle(&self, tx: &mut Tx<'_>, request: String) -> Result<(), ApiError> {
+        match request.split(' ').collect::<Vec<_>>()[..] {
+            ["create", topic, key, value] => {
+                tx.create_topic(&TopicSpec::new(topic, 1, 1).with_config(key, value)).map(drop)
+            }
+            ["create-shards"] => tx.create_topic(&TopicSpec::single_owner("s", 1)).map(drop),
+            ["set", topic, key, value] => tx.set_topic_config(topic, key, Some(value)),
+            ["move", topic, to] => tx.reassign(topic, 0, &[NodeId(to.parse().unwrap())]),
+            ["grow", topic] => tx.add_partitions(topic, 2),
+            ["delete", topic] => tx.delete_topic(topic),
+            ["weigh", weight] => tx.set_broker_weight(NodeId(1), weight.parse().unwrap()),
+            _ => panic!("an unknown request"),
+        }
+    }
+
+    fn tick(&self, tx: &mut Tx<'_>) -> Result<(), ApiError> {
+        let count = tx.get(TICKS, "count")?.unwrap_or(0);
+        tx.put(TICKS, "count", &(count + 1))
+    }
+}
+
+/// Puts every partition on the broker in the topic's configuration `home`, and forbids broker 3.
+struct HomePlacer;
+
+impl ReplicaPlacer for HomePlacer {
+    fn place(
+        &self,
+        _: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        _: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        let home = NodeId(topic.config("home").unwrap().parse().unwrap());
+        Ok(vec![vec![home]; spec.partitions as usize])
+    }
+
+    fn check_rules(
+        &self,
+        _: &dyn TopicDescriber,
+        replicas: &[&UsableBroker],
+    ) -> Option<RuleViolations> {
+        let mut violations = RuleViolations::default();
+        if replicas.iter().any(|broker| broker.id == NodeId(3)) {
+            violations.add(format_args!("Broker 3 is forbidden."));
+        }
+        Some(violations)
+    }
+}
+
+fn script_request(text: &str) -> CallManagerRequest {
+    encode_request::<Script>(&text.to_owned(), Duration::MAX).unwrap()
+}
+
+fn create_request(topic: CreatableTopic) -> CreateTopicsRequest {
+    CreateTopicsRequest { topics: vec![topic], ..Default::default() }
+}
+
+fn assigned_topic(name: &str, replicas: &[i32]) -> CreateTopicsRequest {
+    let assignment =
+        CreatableReplicaAssignment { broker_ids: replicas.to_vec(), ..Default::default() };
+    create_request(CreatableTopic {
+        name: name.to_owned(),
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments: vec![assignment],
+        ..Default::default()
+    })
+}
+
+fn reassignment(topic: &str, replicas: &[i32]) -> AlterPartitionReassignmentsRequest {
+    let target = ReassignablePartition { replicas: Some(replicas.to_vec()), ..Default::default() };
+    let topic =
+        ReassignableTopic { name: topic.into(), partitions: vec![target], ..Default::default() };
+    AlterPartitionReassignmentsRequest { topics: vec![topic], ..Default::default() }
+}
+
+fn to_command(request: ManagerRequest, received_at: MonoTime) -> Option<ControllerCommand> {
+    let request: Request = match request {
+        ManagerRequest::RegisterBroker(request) => request.into(),
+        ManagerRequest::Heartbeat(request) => request.into(),
+        ManagerRequest::CreateTopic(topic) => create_request(topic).into(),
+        ManagerRequest::SetMinIsr { topic, min_isr } => {
+            script_request(&format!("set {topic} min.insync.replicas {min_isr}")).into()
+        }
+    };
+    Some(ControllerCommand::new(request, received_at))
+}
+
+fn composed() -> QuorumController {
+    QuorumController::new(CLUSTER_ID).with_placer(HomePlacer).with_manager(Script)
+}
+
+fn start(controller: QuorumController) -> Cluster {
+    let mut cluster = Driver::new(controller, EngineConfig::default(), CLUSTER_ID, to_command);
+    cluster.start_brokers(3).unwrap();
+    cluster
+}
+
+fn execute(cluster: &mut Cluster, request: impl Into<Request>) -> Result<Response, CommandError> {
+    cluster.node.execute(ControllerCommand::new(request, cluster.node.now()))
+}
+
+/// The error code of a request with one item.
+fn error_code(cluster: &mut Cluster, request: impl Into<Request>) -> ErrorCode {
+    let mut found = None;
+    execute(cluster, request).unwrap().for_each_error_code(|code| found = Some(code));
+    found.unwrap()
+}
+
+fn call(cluster: &mut Cluster, text: &str) -> Result<(), ApiError> {
+    decode_response::<Script>(execute(cluster, script_request(text)).unwrap().try_into().unwrap())
+}
+
+fn partition(cluster: &Cluster, topic: &str, index: i32) -> Partition {
+    cluster.image().topics().by_name(topic).unwrap().partition(index).unwrap()
+}
+
+#[test]
+fn the_controller_gives_the_managers_all_that_they_need() {
+    let controller = || QuorumController::new(CLUSTER_ID).with_manager(Script);
+    ContextSuite::new(CLUSTER_ID, controller, to_command).check().unwrap();
+}
+
+#[test]
+fn one_placer_decides_new_partitions_and_checks_all_assignments() {
+    let mut cluster = start(composed());
+    call(&mut cluster, "create a home 2").unwrap();
+    call(&mut cluster, "grow a").unwrap();
+    for index in [0, 1] {
+        assert_eq!(partition(&cluster, "a", index).replicas[..], [NodeId(2)]);
+    }
+
+    let before = cluster.image().clone();
+    let refusal = call(&mut cluster, "move a 3").unwrap_err();
+    assert!(refusal.to_string().contains("Broker 3 is forbidden."), "{refusal}");
+    assert_eq!(error_code(&mut cluster, reassignment("a", &[3])), refusal.code);
+    assert_eq!(error_code(&mut cluster, assigned_topic("b", &[3])), refusal.code);
+    assert_eq!(*cluster.image(), before);
+
+    call(&mut cluster, "move a 1").unwrap();
+}
+
+#[test]
+fn invalid_values_and_faulty_plugins_change_nothing() {
+    let mut cluster = start(composed());
+    call(&mut cluster, "create a home 1").unwrap();
+    let before = cluster.image().clone();
+
+    for (request, code) in [
+        ("create b home 9", ErrorCode::UnknownServerError),
+        ("create b min.insync.replicas 0", ErrorCode::InvalidConfig),
+        ("set a min.insync.replicas two", ErrorCode::InvalidConfig),
+        (&format!("set a own {}", "x".repeat(32_768)), ErrorCode::InvalidConfig),
+        ("weigh 0", ErrorCode::InvalidConfig),
+    ] {
+        assert_eq!(call(&mut cluster, request).unwrap_err().code, code, "{request:.40}");
+    }
+    for panics in ["create b home nowhere", "unknown"] {
+        assert_eq!(execute(&mut cluster, script_request(panics)), Err(CommandError::Failed));
+    }
+
+    assert_eq!(*cluster.image(), before);
+    call(&mut cluster, "delete a").unwrap();
+}
+
+#[test]
+fn workers_and_single_owner_topics_are_refused_with_the_way_out() {
+    let mut cluster = start(composed());
+    let before = cluster.image().clone();
+    let topic_error = call(&mut cluster, "create-shards").unwrap_err();
+
+    let mut request = cluster.registration(NodeId(4));
+    request.log_dirs.clear();
+    WorkerRegistration { address: "worker:1".into(), ..Default::default() }
+        .add_to(&mut request.unknown_tags);
+    assert_eq!(error_code(&mut cluster, request), ErrorCode::UnsupportedVersion);
+    let worker_error = cluster.managers().rejections.latest(ApiKey::BrokerRegistration, NodeId(4));
+
+    for error in [&topic_error, worker_error.unwrap()] {
+        assert!(error.to_string().contains("ControllerSpec"), "{error}");
+    }
+    assert_eq!(*cluster.image(), before);
+}
+
+#[test]
+fn an_unsupported_api_is_named() {
+    let mut cluster = start(composed());
+    assert_eq!(execute(&mut cluster, CreateAclsRequest::default()), Err(CommandError::Failed));
+    assert!(cluster.node.errors()[0].to_string().contains("does not handle CreateAcls"));
+}
+
+#[test]
+fn leadership_returns_to_the_preferred_replica() {
+    let interval = Duration::from_secs(5);
+    let mut cluster = start(composed().with_preferred_election_interval(Some(interval)));
+    assert_eq!(error_code(&mut cluster, assigned_topic("a", &[1, 2])), ErrorCode::None);
+    assert_eq!(error_code(&mut cluster, reassignment("a", &[2, 1])), ErrorCode::None);
+    assert_eq!(partition(&cluster, "a", 0).leader, Some(NodeId(1)));
+
+    cluster.node.advance_time(interval);
+    assert_eq!(partition(&cluster, "a", 0).leader, Some(NodeId(2)));
+}
+
+#[test]
+fn a_manager_can_be_added_to_an_existing_cluster() {
+    let mut cluster = start(QuorumController::new(CLUSTER_ID));
+    assert!(!cluster.image().features().has_tables());
+
+    cluster.node.fail_over_to(composed());
+    cluster.node.advance_time(Duration::from_secs(3));
+    assert_eq!(TICKS.get(cluster.image(), "count").unwrap(), Some(3));
+}
+
+#[test]
+fn heartbeats_go_first_and_clients_last() {
+    let priority = |request: Request| ControllerCommand::new(request, MonoTime::ZERO).priority();
+    assert_eq!(priority(BrokerHeartbeatRequest::default().into()), Priority::Heartbeat);
+    assert_eq!(priority(AlterPartitionRequest::default().into()), Priority::Cluster);
+    assert_eq!(priority(script_request("any").into()), Priority::Admin);
+}
