@@ -1,0 +1,118 @@
+//! Runs the nodes in virtual time, and prints each change of the metadata.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use quorate_controller::manager::{decode_response, encode_request};
+use quorate_metadata::{Delta, Loader, MetadataImage};
+use quorate_protocol::messages::Response;
+use quorate_types::{MonoTime, NodeId, Rng};
+
+use crate::broker::BrokerNode;
+use crate::controllers::Controllers;
+use crate::search::Search;
+
+const STEP: Duration = Duration::from_millis(10);
+
+pub struct Cluster {
+    pub now: MonoTime,
+    pub controllers: Controllers,
+    pub brokers: BTreeMap<i32, BrokerNode>,
+    /// The committed metadata, as any observer of the log sees it.
+    pub image: MetadataImage,
+    loader: Loader,
+}
+
+impl Cluster {
+    pub fn start(seed: u64) -> anyhow::Result<Cluster> {
+        let now = MonoTime::ZERO;
+        let mut rng = Rng::new(seed);
+        let brokers = [(11, "ssd"), (12, "ssd"), (13, "ssd"), (14, "hdd")]
+            .map(|(id, disk)| (id, BrokerNode::start(NodeId(id), disk, now, &mut rng)))
+            .into();
+
+        let controllers = Controllers::start(seed)?;
+        let image = MetadataImage::default();
+        Ok(Cluster { now, controllers, brokers, image, loader: Loader::new() })
+    }
+
+    pub fn run_for(&mut self, seconds: u64) -> anyhow::Result<()> {
+        let end = self.now + Duration::from_secs(seconds);
+        while self.now < end {
+            self.now += STEP;
+            self.controllers.run_until(self.now);
+            for broker in self.brokers.values_mut() {
+                broker.run(self.now, &mut self.controllers)?;
+            }
+            for follower in self.brokers.values() {
+                self.brokers.values().for_each(|leader| follower.report_to(leader, self.now));
+            }
+
+            if let Some((batches, high_watermark)) = self.controllers.fetch(self.loader.end()) {
+                self.loader.apply_committed(&batches)?;
+                self.loader.update_high_watermark(high_watermark);
+            }
+            self.loader.publish(&mut |delta: &Delta, image: &MetadataImage, _| {
+                print_delta(delta);
+                self.image = image.clone();
+            });
+        }
+        Ok(())
+    }
+
+    /// Calls the manager, and retries until a controller responds.
+    pub fn create_index(&mut self, name: &str, schema: &str) -> anyhow::Result<()> {
+        let request = encode_request::<Search>(&(name.into(), schema.into()), Duration::MAX)?;
+        for _ in 0..10 {
+            let command = self.controllers.send(request.clone().into());
+            self.run_for(1)?;
+
+            let result = command.and_then(|id| self.controllers.responses.remove(&id));
+            if let Some(Ok(Response::CallManager(response))) = result {
+                return Ok(decode_response::<Search>(response)?);
+            }
+        }
+        bail!("no controller has responded")
+    }
+
+    /// Checks that every partition has exactly these in-sync replicas, and that one of them leads.
+    pub fn check_isrs(&self, expected: &[i32]) -> anyhow::Result<()> {
+        ensure!(self.image.topics().iter().next().is_some(), "there is no topic");
+        for (_, partition) in self.image.topics().iter().flat_map(|topic| topic.partitions()) {
+            let has_leader = partition.leader.is_some_and(|id| expected.contains(&id.0));
+            let has_isr = sorted_ids(&partition.isr) == expected;
+            ensure!(has_leader && has_isr, "expected {expected:?}, but found {partition:?}");
+        }
+        Ok(())
+    }
+}
+
+fn print_delta(delta: &Delta) {
+    for change in delta.brokers() {
+        let event = match (change.before, change.after) {
+            (None, _) => "registered",
+            (_, None) => "unregistered",
+            (_, Some(broker)) if broker.fenced => "fenced",
+            (_, Some(broker)) if broker.in_controlled_shutdown => "shutting down",
+            _ => "unfenced",
+        };
+        println!("  broker {} is {event}", change.key);
+    }
+
+    for change in delta.partitions() {
+        if let Some(topic) = delta.after().topics().by_id(change.key.topic)
+            && let Some(partition) = change.after
+        {
+            let leader = partition.leader.map_or(-1, |id| id.0);
+            let isr = sorted_ids(&partition.isr);
+            println!("  {}-{}: leader {leader}, in sync {isr:?}", topic.name(), change.key.index);
+        }
+    }
+}
+
+fn sorted_ids(ids: &[NodeId]) -> Vec<i32> {
+    let mut ids: Vec<i32> = ids.iter().map(|id| id.0).collect();
+    ids.sort();
+    ids
+}
