@@ -1,0 +1,68 @@
+//! Three controllers on raft-rs, in place of the file of this name in `examples/composed`.
+
+use std::collections::BTreeMap;
+
+use quorate_controller::ControllerCommand;
+use quorate_engine::{CommandError, CommandId, DecodedBatch};
+use quorate_protocol::messages::{Request, Response};
+use quorate_protocol::records::VersionedRecord;
+use quorate_types::{MonoTime, Offset};
+
+use crate::node::{Disk, Node};
+
+const VOTERS: [u64; 3] = [1, 2, 3];
+
+pub struct Controllers {
+    now: MonoTime,
+    pub nodes: BTreeMap<u64, Node>,
+    last_command: CommandId,
+    pub responses: BTreeMap<CommandId, Result<Response, CommandError>>,
+}
+
+impl Controllers {
+    pub fn start(seed: u64) -> anyhow::Result<Controllers> {
+        let mut nodes = BTreeMap::new();
+        for id in VOTERS {
+            nodes.insert(id, Node::start(id, Disk::new(&VOTERS), seed)?);
+        }
+        let responses = BTreeMap::new();
+        Ok(Controllers { now: MonoTime::ZERO, nodes, last_command: CommandId(0), responses })
+    }
+
+    pub fn leader(&self) -> Option<u64> {
+        let active =
+            self.nodes.iter().filter_map(|(id, it)| Some((it.engine.active_epoch()?, *id)));
+        active.max().map(|(_, id)| id)
+    }
+
+    pub fn send(&mut self, request: Request) -> Option<CommandId> {
+        let leader = self.nodes.get_mut(&self.leader()?)?;
+        self.last_command.0 += 1;
+        leader.submit(self.last_command, ControllerCommand::new(request, self.now));
+        Some(self.last_command)
+    }
+
+    pub fn fetch(&self, from: Offset) -> Option<(Vec<DecodedBatch<VersionedRecord>>, Offset)> {
+        let leader = &self.nodes[&self.leader()?];
+        let batches = leader.committed.iter().filter(|batch| batch.base >= from).cloned();
+        Some((batches.collect(), leader.high_watermark))
+    }
+
+    /// Each call is one tick of raft-rs, and a message needs one tick to arrive.
+    pub fn run_until(&mut self, now: MonoTime) {
+        self.now = now;
+        let mut messages = Vec::new();
+        for node in self.nodes.values_mut() {
+            node.log.node.tick();
+            messages.extend(node.run_raft(now).expect("the log is valid"));
+            node.run_engine(now).expect("the engine reports no error");
+            self.responses.extend(node.responses.drain(..));
+        }
+
+        for message in messages {
+            if let Some(receiver) = self.nodes.get_mut(&message.to) {
+                receiver.log.node.step(message).expect("the sender is a voter");
+            }
+        }
+    }
+}

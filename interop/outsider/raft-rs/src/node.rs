@@ -1,0 +1,189 @@
+//! One controller: a node of raft-rs, and the engine that it drives.
+
+use std::mem;
+
+use anyhow::{Context, bail};
+use quorate_controller::{ControllerCommand, QuorumController};
+use quorate_engine::{
+    CommandError, CommandId, DecodedBatch, Engine, EngineConfig, EngineOutput, Log, Priority,
+    UnconfirmedResponses,
+};
+use quorate_metadata::{SnapshotBatches, SnapshotLoader};
+use quorate_protocol::messages::Response;
+use quorate_protocol::records::VersionedRecord;
+use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
+use raft::prelude::{Config, Entry, Message, RawNode};
+use raft::storage::MemStorage;
+
+use crate::log::{self, RaftRsLog};
+use crate::search;
+
+/// Everything that survives a crash.
+#[derive(Clone)]
+pub struct Disk {
+    log: MemStorage,
+    snapshot: Option<Snapshot>,
+}
+
+#[derive(Clone)]
+struct Snapshot {
+    /// The last entry in the snapshot, by the numbering of raft-rs.
+    index: u64,
+    id: OffsetAndEpoch,
+    /// The image, in the format of Kafka's snapshot files.
+    bytes: Vec<u8>,
+}
+
+impl Disk {
+    pub fn new(voters: &[u64]) -> Disk {
+        Disk { log: MemStorage::new_with_conf_state((voters.to_vec(), vec![])), snapshot: None }
+    }
+}
+
+pub struct Node {
+    pub disk: Disk,
+    pub log: RaftRsLog,
+    pub engine: Engine<QuorumController>,
+    /// The batches that were committed since the start of this process, for brokers to fetch.
+    pub committed: Vec<DecodedBatch<VersionedRecord>>,
+    pub high_watermark: Offset,
+    leader_epoch: Option<Epoch>,
+    unconfirmed: UnconfirmedResponses<Response>,
+    last_read: u64,
+    pub responses: Vec<(CommandId, Result<Response, CommandError>)>,
+}
+
+impl Node {
+    pub fn start(id: u64, disk: Disk, seed: u64) -> anyhow::Result<Node> {
+        let mut engine = Engine::new(search::controller(), Rng::new(seed), EngineConfig::default());
+        let mut config = Config { check_quorum: true, pre_vote: true, ..Config::new(id) };
+
+        if let Some(snapshot) = &disk.snapshot {
+            let mut loader = SnapshotLoader::new(snapshot.id);
+            loader.feed(snapshot.bytes.clone().into())?;
+            engine.install_snapshot(loader.finish()?.image, snapshot.id, WallTime(0));
+            config.applied = snapshot.index;
+        }
+
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        Ok(Node {
+            log: RaftRsLog::new(RawNode::new(&config, disk.log.clone(), &logger)?),
+            disk,
+            committed: Vec::new(),
+            high_watermark: engine.stable_end(),
+            engine,
+            leader_epoch: None,
+            unconfirmed: UnconfirmedResponses::new(|_| 0),
+            last_read: 0,
+            responses: Vec::new(),
+        })
+    }
+
+    /// Writes a snapshot, and deletes the entries before it.
+    pub fn write_snapshot(&mut self) -> anyhow::Result<()> {
+        let state = self.engine.snapshot().context("a transaction is open")?;
+        let id = state.end;
+        let mut batches =
+            SnapshotBatches::new(state.state.clone(), &Default::default(), id.epoch, WallTime(0))?;
+        let mut bytes = Vec::new();
+        while let Some(batch) = batches.next_batch()? {
+            bytes.extend(batch);
+        }
+
+        let index = self.log.node.raft.raft_log.applied;
+        self.disk.snapshot = Some(Snapshot { index, id, bytes });
+        Ok(self.disk.log.wl().compact(index)?)
+    }
+
+    pub fn submit(&mut self, id: CommandId, command: ControllerCommand) {
+        if command.priority() == Priority::Admin {
+            self.unconfirmed.on_command(id, self.log.end());
+        }
+        self.engine.submit(id, command.priority(), command, None);
+    }
+
+    /// Does the work of raft-rs, and returns the messages to send.
+    pub fn run_raft(&mut self, now: MonoTime) -> anyhow::Result<Vec<Message>> {
+        // The engine must step down before it sees the commits of another leader.
+        if mem::replace(&mut self.leader_epoch, self.log.leader_epoch()) != self.leader_epoch {
+            self.engine.step_down();
+            self.collect_responses(now)?;
+            let failed = self.unconfirmed.drain().map(|id| (id, Err(CommandError::NotActive)));
+            self.responses.extend(failed);
+        }
+
+        let mut ready = self.log.node.ready();
+        self.disk.log.wl().append(ready.entries())?;
+        if let Some(state) = ready.hs() {
+            self.disk.log.wl().set_hardstate(state.clone());
+        }
+        for read in ready.take_read_states() {
+            self.unconfirmed
+                .on_read_confirmed(u64::from_be_bytes(read.request_ctx[..].try_into()?));
+        }
+        let mut messages = [ready.take_messages(), ready.take_persisted_messages()].concat();
+        self.apply(ready.take_committed_entries())?;
+
+        let mut rest = self.log.node.advance(ready);
+        if let Some(commit) = rest.commit_index() {
+            self.disk.log.wl().mut_hard_state().commit = commit;
+        }
+        messages.extend(rest.take_messages());
+        self.apply(rest.take_committed_entries())?;
+        self.log.node.advance_apply();
+        Ok(messages)
+    }
+
+    pub fn run_engine(&mut self, now: MonoTime) -> anyhow::Result<()> {
+        self.engine.process(now, WallTime(0), &mut self.log);
+        self.collect_responses(now)
+    }
+
+    fn apply(&mut self, entries: Vec<Entry>) -> anyhow::Result<()> {
+        for entry in entries {
+            let epoch = log::epoch_of(entry.term);
+            if !entry.data.is_empty() {
+                let batch = log::decode(&entry)?;
+                self.high_watermark = batch.end;
+                self.engine.update_high_watermark(batch.end);
+                self.engine.apply_committed(std::slice::from_ref(&batch));
+                self.committed.push(batch);
+            } else if self.leader_epoch == Some(epoch) {
+                // This is the first entry of this node's own term. All entries of earlier leaders
+                // are applied now, so the next offset is known.
+                self.log.proposed_end = self.high_watermark;
+                self.engine.become_leader(epoch, self.high_watermark);
+            }
+        }
+        Ok(())
+    }
+
+    /// A response without records waits for a read index, which proves that this node still leads.
+    fn collect_responses(&mut self, now: MonoTime) -> anyhow::Result<()> {
+        let committed = self.high_watermark;
+        while let Some(output) = self.engine.poll() {
+            match output {
+                EngineOutput::Response { id, result } => {
+                    let begin_read = || {
+                        self.engine.active_epoch()?;
+                        self.last_read += 1;
+                        self.log.node.read_index(self.last_read.to_be_bytes().into());
+                        Some(self.last_read)
+                    };
+                    let ready = self.unconfirmed.on_result(now, id, result, committed, begin_read);
+                    self.responses.extend(ready.map(|result| (id, result)));
+                }
+                EngineOutput::Active { .. } => {
+                    println!("  controller {} is active", self.log.node.raft.id)
+                }
+                EngineOutput::Error(error) => bail!(error),
+                EngineOutput::Inactive { .. } | EngineOutput::Stable { .. } => {}
+            }
+        }
+
+        while let Some((id, response)) = self.unconfirmed.pop_confirmed(committed) {
+            self.responses.push((id, Ok(response)));
+        }
+        Ok(())
+    }
+}
