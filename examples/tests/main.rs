@@ -1,6 +1,7 @@
 //! The examples as processes, and the unit tests of the examples that `cargo test` builds as programs.
 
 mod common;
+mod composed;
 #[cfg(feature = "cli")]
 mod custom_authorizer;
 #[cfg(feature = "cli")]

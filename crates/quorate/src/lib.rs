@@ -1,20 +1,30 @@
-//! A control plane for distributed systems: cluster membership, failure detection, shard assignment and replicated
-//! metadata.
+//! KRaft, the metadata control plane of Apache Kafka, as Rust crates.
 //!
-//! A service that runs on many machines must agree on which machines are alive and which machine owns which data, even
-//! while machines crash. quorate keeps this metadata in a log that a few *controllers* replicate with Raft. Your
-//! *workers* register with the controllers, send heartbeats, and follow the log. The design and the wire protocol are
-//! those of Kafka's control plane, KRaft, so the controllers can also manage Kafka brokers.
+//! The machines of a distributed system must agree on which machines are alive, where each partition
+//! of the data is stored, and which copy leads. quorate keeps this metadata in a log that a few
+//! *controllers* replicate with Raft. The *brokers*, which hold the data, register with the
+//! controllers, send heartbeats, and follow the log.
 //!
-//! Use this crate to embed controllers, workers or brokers in your own program.
+//! Four crates do this work without any I/O. They are re-exported here, and you can use each alone:
+//!
+//! | Crate | Its job | Start with |
+//! |---|---|---|
+//! | [`raft`] | replicates a log, and tracks what is committed | [`raft::Raft`] |
+//! | [`controller`] | detects dead brokers, places replicas, elects leaders | [`controller::QuorumController`] |
+//! | [`metadata`] | turns the log into immutable images and deltas | [`metadata::Loader`] |
+//! | [`broker`] | registers a node, sends heartbeats, shuts down gracefully | [`broker::Broker`] |
+//!
+//! This crate runs them in your program, on real sockets and disks and with Kafka's protocol. It also
+//! adds *shards*, which are partitions without replicas, and the *workers* that own them.
 //!
 //! | To … | start with |
 //! |---|---|
+//! | compose a controller on your own transport or log | [`controller`], [`engine::RaftEngine`] |
 //! | run controllers in your process | [`ControllerSpec`] |
 //! | add your own request types and replicated tables to the controllers | [`manager`] |
-//! | assign each shard to one worker, and route requests to that worker | [`shards`] |
 //! | run a Kafka broker with your own replicated storage | [`BrokerSpec`] |
 //! | follow the metadata of a running cluster | [`ObserverSpec`] |
+//! | assign each shard to one worker, and route requests to that worker | [`shards`] |
 //! | drain or label a worker, move a shard, or end a quarantine | [`admin`] |
 //! | take a backup, or check whether a node can be stopped safely | [`backup`], [`health`] |
 //! | find the leader of a partition, or send any request | [`client::Client`] |
@@ -110,10 +120,10 @@
 //! | `test-util` | helpers for your tests, such as `manager::ManagerHarness` |
 //! | `conformance` | test suites for your implementations of the traits |
 //!
-//! # The parts
+//! # The supporting crates
 //!
-//! [`raft`], [`engine`], [`controller`], [`metadata`], [`placement`], [`broker`], [`protocol`], [`storage`], [`client`]
-//! and [`types`] are crates that you can also use alone. The `quorate` binary is in the crate `quorate-cli`.
+//! [`engine`], [`placement`], [`protocol`], [`storage`], [`client`] and [`types`] can also be used alone.
+//! The `quorate` binary is in the crate `quorate-cli`.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -374,19 +374,36 @@ fn the_guide_to_managers_has_the_code_of_its_example() {
     assert!(tests.contains(test.split("```").next().unwrap()), "the page's test is not there");
 }
 
-#[test]
-fn the_guide_to_shards_quotes_its_example() {
+/// Checks that each block of a page that is not compiled occurs in one of the files.
+#[track_caller]
+fn assert_quotes(page: &str, files: &[PathBuf]) {
     let without_spaces = |text: &str| text.split_whitespace().collect::<String>();
-    let read = |path: &str| tree::read(&tree::root().join(path));
-    let example = without_spaces(
-        &(read("examples/sharded_store.rs") + &read("examples/tests/sharded_store.rs")),
-    );
+    let read = |path: &PathBuf| tree::read(&tree::root().join(path));
+    let code = without_spaces(&files.iter().map(read).collect::<String>());
 
-    let page = read("docs/shards.md");
+    let page = read(&page.into());
     for quote in page.split("```rust,ignore\n").skip(1).filter_map(|rest| rest.split("```").next())
     {
-        assert!(example.contains(&without_spaces(quote)), "the example does not have:\n{quote}");
+        assert!(code.contains(&without_spaces(quote)), "the example does not have:\n{quote}");
     }
+}
+
+#[test]
+fn the_guide_to_shards_quotes_its_example() {
+    let files = ["examples/sharded_store.rs", "examples/tests/sharded_store.rs"];
+    assert_quotes("docs/shards.md", &files.map(PathBuf::from));
+}
+
+#[test]
+fn the_guide_to_controllers_quotes_its_example() {
+    let mut files = tree::rust_files(&tree::root().join("examples/composed"));
+    files.push("examples/tests/composed.rs".into());
+    assert_quotes("docs/controller.md", &files);
+
+    let example = tree::read(&tree::root().join("examples/composed/search.rs"));
+    let (_header, code) = example.split_once("\n\n").unwrap();
+    let page = tree::read(&tree::root().join("docs/controller.md"));
+    assert!(page.contains(code), "change the page and search.rs in the same way");
 }
 
 /// The first release removes this test; see `docs/releasing.md`.
