@@ -58,14 +58,18 @@ pub trait CommandHandler: ReplicatedState {
         0
     }
 
-    /// The size of a record, if small commands can have large ones. It counts like that of its command. A round ends
-    /// after such records were dropped, because the work for them can be large too.
+    /// The size of a record in bytes. Override this if a small command can produce large records.
+    ///
+    /// The size counts towards the same limit as [`command_size`](Self::command_size). A round also
+    /// ends early when it has to undo records that have a size, because undoing them can be slow.
     fn record_size(record: &Self::Record) -> usize {
         let _ = record;
         0
     }
 
-    /// The size of a response, if small commands can have large ones. It counts like that of its command, and for
+    /// The size of a response in bytes. Override this if a small command can have a large response.
+    ///
+    /// The size counts towards the same limit as [`command_size`](Self::command_size), and towards
     /// [`Engine::pending_response_bytes`](crate::Engine::pending_response_bytes).
     fn response_size(response: &Self::Response) -> usize {
         let _ = response;
@@ -139,8 +143,8 @@ pub trait CommandHandler: ReplicatedState {
         let _ = (soft, state, command);
     }
 
-    /// Reverts what the last command counted in the soft state: the command failed, because it panicked or
-    /// its records were rejected.
+    /// Undoes the last command's changes to the soft state. The engine calls this if the command
+    /// panicked, or if its records were rejected.
     fn on_command_failed(&self, soft: &mut Self::SoftState) {
         let _ = soft;
     }

@@ -115,8 +115,8 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// This node leads `epoch`, whose first record is at `start`. The engine becomes active in the first
-    /// round after it has applied everything before that.
+    /// Reports that this node leads `epoch`, whose first record is at `start`. The engine becomes
+    /// active in the first [round](Self::process) after it has applied all records before `start`.
     ///
     /// A leader of the previous epoch stays active, because nobody else can have appended in between.
     /// Otherwise the engine steps down first.
@@ -146,10 +146,11 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// This node does not lead.
+    /// Reports that this node is no longer the leader. Does nothing on a standby.
     ///
-    /// Responses to committed commands follow while the log is read again from
-    /// [`next_apply_offset`](Self::next_apply_offset). The other commands are rejected.
+    /// Queued commands fail with [`CommandError::NotActive`], and commands with uncommitted records
+    /// with [`CommandError::OutcomeUnknown`]. Committed commands still succeed, at the latest when
+    /// their records are passed to [`apply_committed`](Self::apply_committed).
     pub fn step_down(&mut self) {
         match std::mem::replace(&mut self.role, EngineRole::Standby) {
             EngineRole::Leader(leader) => self.end_leadership(*leader),
@@ -158,10 +159,10 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// Everything before `high_watermark` is committed.
+    /// Reports that all records before `high_watermark` are committed.
     ///
-    /// While this node leads, it takes that for its own records. So call [`step_down`](Self::step_down)
-    /// before reporting what another leader committed.
+    /// A leader assumes that these are the records which it has appended, and releases their
+    /// responses. So call [`step_down`](Self::step_down) before you report a commit of another leader.
     pub fn update_high_watermark(&mut self, high_watermark: Offset) {
         if high_watermark <= self.high_watermark {
             return;
@@ -214,8 +215,11 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// Becomes active if everything before the epoch is applied; then handles queued commands and due tasks
-    /// and appends their records.
+    /// Runs one *round*: handles queued commands and due tasks, and appends their records to `log`.
+    ///
+    /// A round is limited by the [`EngineConfig`], so check the [`deadline`](Self::deadline) again
+    /// afterwards. A newly elected node becomes active here, and a standby does nothing. `now` drives
+    /// all timeouts. `wall_time` is used for timestamps, and commands can read it.
     pub fn process(&mut self, now: MonoTime, wall_time: WallTime, log: &mut dyn Log<C::Record>) {
         match self.role {
             EngineRole::Failed { ref mut resign } => {
@@ -237,7 +241,7 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// The next output.
+    /// Takes the next output. After every input, call this until it returns `None`.
     pub fn poll(&mut self) -> Option<EngineOutput<C::Response, C::Error>> {
         let output = self.outputs.pop_front();
         if output.is_none() {
@@ -251,9 +255,11 @@ impl<C: CommandHandler> Engine<C> {
         output
     }
 
-    /// The response that a command would have got in place of [`CommandError::OutcomeUnknown`], unless it was paused.
-    /// It says what the command has changed if its records are committed, so it is for an audit, and not for the client.
-    /// Call this before the next [`poll`](Self::poll).
+    /// Takes the response of a command that has just failed with [`CommandError::OutcomeUnknown`].
+    /// Call this before the next [`poll`](Self::poll). A command that was paused has no response.
+    ///
+    /// The response describes changes that may or may not be committed. Use it for an audit log, and
+    /// never send it to the client.
     pub fn take_dropped_response(&mut self, id: CommandId) -> Option<C::Response> {
         self.pending_responses.dropped.remove(&id)
     }
@@ -301,23 +307,25 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// The latest stable state.
+    /// The state with all committed records, except those of an open transaction. This *stable*
+    /// state is the one to show to readers.
     pub fn state(&self) -> &C::State {
         self.committed.stable_state().0
     }
 
-    /// The end of [`state`](Self::state).
+    /// The offset after the last record in [`state`](Self::state).
     pub fn stable_end(&self) -> Offset {
         self.committed.stable_state().1
     }
 
-    /// The content of a snapshot. `None` while a transaction is open.
+    /// The committed state with its offset and epoch, from which you can write a snapshot. Returns
+    /// `None` while a transaction is open.
     pub fn snapshot(&self) -> Option<StateSnapshot<'_, C::State>> {
         self.committed.snapshot()
     }
 
-    /// The end of what this node has applied, and when the last of it was appended. A leader also counts
-    /// uncommitted records.
+    /// The offset after the last applied record, and the time at which that record was appended. On
+    /// a leader, this includes uncommitted records.
     pub fn last_applied(&self) -> (Offset, WallTime) {
         let applied = self.leader_state().map_or(&self.committed, |leader| &leader.speculative);
         (applied.end(), applied.last_append_time())
@@ -349,12 +357,12 @@ impl<C: CommandHandler> Engine<C> {
         &self.controller
     }
 
-    /// The soft state, while this node leads.
+    /// The controller's unreplicated [soft state](CommandHandler::SoftState), if this node leads.
     pub fn soft_state(&self) -> Option<&C::SoftState> {
         self.leader_state().map(|leader| &leader.soft)
     }
 
-    /// The same state, to tell it what the node has observed or to take its outputs.
+    /// Mutable access to the [soft state](Self::soft_state), for events that are not commands.
     pub fn soft_state_mut(&mut self) -> Option<&mut C::SoftState> {
         match &mut self.role {
             EngineRole::Leader(leader) => Some(&mut leader.soft),

@@ -42,7 +42,7 @@ pub(crate) enum EarlyReturnReason<E> {
     Abandoned(String),
 }
 
-/// The proposal of one command, task or bootstrap.
+/// Collects the records of one command, task or bootstrap, and gives it access to the state.
 #[doc(alias = "ControllerResult")]
 pub struct Proposal<'a, C: CommandHandler> {
     context: ProposalContext<'a, C>,
@@ -191,7 +191,7 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         self.context.progress?.downcast_ref()
     }
 
-    /// Drops the records in the end: only the response is needed.
+    /// Makes this command a dry run: the engine sends its response, but discards its records.
     pub fn set_dry_run(&mut self) {
         self.result.dry_run = true;
     }
@@ -207,7 +207,8 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         }
     }
 
-    /// The soft state, to change. [`CommandHandler::on_command_failed`] has to revert such changes.
+    /// Mutable access to the soft state. The engine does not undo such changes if the command fails,
+    /// so revert them in [`CommandHandler::on_command_failed`].
     pub fn soft_state_mut(&mut self) -> &mut C::SoftState {
         self.context.soft
     }

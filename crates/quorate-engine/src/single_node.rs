@@ -70,14 +70,14 @@ pub struct SingleNode<C: CommandHandler> {
 }
 
 impl<C: CommandHandler> SingleNode<C> {
-    /// A leader with an empty log that has bootstrapped.
+    /// Starts a leader on an empty log, and runs the controller's bootstrap.
     ///
     /// The monotonic time starts at one hour, so that tests can subtract from it.
     pub fn new(controller: C, seed: u64) -> SingleNode<C> {
         SingleNode::with_config(controller, seed, EngineConfig::default())
     }
 
-    /// The same with other limits.
+    /// Like [`new`](Self::new), with other limits for the engine.
     pub fn with_config(controller: C, seed: u64, config: EngineConfig) -> SingleNode<C> {
         let mut node = SingleNode {
             engine: Engine::new(controller, Rng::new(seed), config.clone()),
@@ -238,7 +238,7 @@ impl<C: CommandHandler> SingleNode<C> {
         self.engine.soft_state().expect("the node leads")
     }
 
-    /// The same state, to change it.
+    /// Mutable access to the leader's soft state.
     ///
     /// # Panics
     /// When the leader has resigned after an error.
