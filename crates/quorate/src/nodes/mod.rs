@@ -1,7 +1,7 @@
 //! Controllers, brokers and observers of Kafka's metadata in this process.
 
 pub(crate) mod authorizer_settings;
-mod broker;
+pub(crate) mod broker;
 pub(crate) mod controller;
 mod event_handler;
 pub(crate) mod format;
@@ -10,9 +10,7 @@ mod http;
 pub(crate) mod log_directories;
 mod metadata_watch;
 mod observer;
-mod observer_updates;
-mod router_status;
-mod routes;
+pub(crate) mod observer_updates;
 mod running_controller;
 
 use std::collections::BTreeSet;
@@ -25,16 +23,13 @@ use quorate_runtime::StartError;
 use quorate_types::NodeId;
 
 pub use broker::{
-    BrokerHandle, BrokerListener, BrokerSpec, CallStats, ClientConnection, Routed, RunningBroker,
-    RunningWorker, Session, ShardCounts, WorkerHandle, WorkerSpec, WorkerStatus,
+    BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, Routed, RunningBroker, Session,
 };
 pub use controller::{ControllerSpec, ListenerSecurity, ListenerSpec};
 pub use format::FormatOptions;
 use metadata_watch::LatestMetadata;
 pub use metadata_watch::MetadataWatch;
 pub use observer::{MetadataUpdate, ObserverError, ObserverSpec, RunningObserver};
-pub use router_status::RouterStatus;
-pub use routes::{Route, RouteError, Routes};
 pub use running_controller::RunningController;
 
 /// Parses the addresses of controllers: `host:port`, separated by commas.
@@ -49,7 +44,7 @@ fn parse_addresses(text: &str) -> Result<Vec<Address>, StartError> {
 }
 
 /// Refuses changes to the fields of a spec's Raft configuration that the start derives, because they would be overwritten.
-fn check_derived_raft_fields(raft: &Config, node: NodeId) -> Result<(), StartError> {
+pub(crate) fn check_derived_raft_fields(raft: &Config, node: NodeId) -> Result<(), StartError> {
     if raft.local.id != node {
         return Err(StartError::invalid_config(format!(
             "raft.local names node {}, but the spec is for node {node}; leave it unchanged",

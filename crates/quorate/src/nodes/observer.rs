@@ -445,8 +445,8 @@ impl MetadataUpdate {
 pub struct RunningObserver {
     cluster_id: String,
     updates: mpsc::Receiver<MetadataUpdate>,
-    pub(super) committed: Arc<CommittedMetadata>,
-    pub(super) metrics: MetricsReader<KafkaMetrics>,
+    pub(crate) committed: Arc<CommittedMetadata>,
+    pub(crate) metrics: MetricsReader<KafkaMetrics>,
     /// `None` once it has failed.
     node: Option<NodeHandle<KafkaMetrics>>,
 }

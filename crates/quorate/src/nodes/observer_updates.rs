@@ -109,7 +109,7 @@ impl UpdateSender {
 }
 
 /// Reads of an observer's metadata that miss no acknowledged change.
-pub(super) struct CommittedMetadata {
+pub(crate) struct CommittedMetadata {
     client: Client,
     cluster_id: String,
     latest: LatestMetadata,
@@ -121,7 +121,7 @@ pub(super) struct CommittedMetadata {
 impl CommittedMetadata {
     /// An image with every change that was acknowledged before the call; `None` if the observer has stopped. It waits for
     /// the controllers without a time limit, and is cancel safe.
-    pub(super) async fn read(&self) -> Option<MetadataImage> {
+    pub(crate) async fn read(&self) -> Option<MetadataImage> {
         let end = self.confirm_end().await;
 
         let mut changes = self.latest.watch();

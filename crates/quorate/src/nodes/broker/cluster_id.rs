@@ -46,7 +46,7 @@ impl BrokerSpec {
     }
 
     /// The cluster id of the controllers, which must be the configured one if there is any.
-    pub(super) fn request_cluster_id(
+    pub(crate) fn request_cluster_id(
         &self,
     ) -> impl Future<Output = Result<String, StartError>> + Send + use<> {
         let observer = ObserverSpec::from_servers(self.bootstrap_servers.clone())

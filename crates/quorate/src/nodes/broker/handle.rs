@@ -322,7 +322,7 @@ impl RunningBroker {
         shared.stop_token.run_until_cancelled(unfenced).await == Some(true)
     }
 
-    pub(super) fn status(&self) -> watch::Receiver<BrokerStatus> {
+    pub(crate) fn status(&self) -> watch::Receiver<BrokerStatus> {
         self.handle.0.status.subscribe()
     }
 

@@ -27,7 +27,7 @@ use crate::nodes::metadata_watch::MetadataSender;
 type ResponseSender = oneshot::Sender<Result<Response, OutboundError>>;
 
 /// A message to the event loop.
-pub(super) enum BrokerMessage {
+pub(crate) enum BrokerMessage {
     JobDone(StorageJobResult),
     CallDone(ShardCallResult),
     LoadsMeasured(BTreeMap<PartitionId, u64>),
@@ -38,7 +38,7 @@ pub(super) enum BrokerMessage {
 }
 
 /// Where the user's code runs.
-pub(super) enum UserCode {
+pub(crate) enum UserCode {
     Storage(Sender<StorageCommand>),
     /// Spawns a call of a worker's owner.
     Owner(Box<dyn Fn(ShardCall) + Send>),
@@ -46,16 +46,16 @@ pub(super) enum UserCode {
 
 /// The state of the node, for other threads.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct BrokerStatus {
-    pub(super) epoch: Option<BrokerEpoch>,
+pub(crate) struct BrokerStatus {
+    pub(crate) epoch: Option<BrokerEpoch>,
     /// Whether the broker's own metadata shows it as unfenced, so that its clients can find it.
-    pub(super) is_unfenced: bool,
+    pub(crate) is_unfenced: bool,
     /// When a worker's lease expires, by the clock of the lease. A change wakes nobody.
-    pub(super) lease_expires_at: Option<MonoTime>,
+    pub(crate) lease_expires_at: Option<MonoTime>,
     /// Why the controller rejects the registration.
-    pub(super) registration_error: Option<ErrorCode>,
+    pub(crate) registration_error: Option<ErrorCode>,
     /// Why the broker has stopped by itself, or why its stop is not clean.
-    pub(super) failure: Option<String>,
+    pub(crate) failure: Option<String>,
 }
 
 pub(super) struct HostedNode {

@@ -17,7 +17,7 @@ use crate::nodes::ListenerSpec;
 /// The pause after a failed `accept`, for example without free file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-pub(super) struct Listeners {
+pub(crate) struct Listeners {
     /// All listeners, also those without a socket.
     pub(super) specs: Vec<Arc<ListenerSpec>>,
     /// The address of the first socket.
@@ -30,7 +30,7 @@ pub(super) struct Listeners {
 
 impl Listeners {
     /// Takes the sockets of the listeners.
-    pub(super) fn new(listeners: &mut [BrokerListener], tokio: &Handle) -> io::Result<Listeners> {
+    pub(crate) fn new(listeners: &mut [BrokerListener], tokio: &Handle) -> io::Result<Listeners> {
         let _entered = tokio.enter();
         let mut specs = Vec::new();
         let mut sockets = Vec::new();

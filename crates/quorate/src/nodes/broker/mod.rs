@@ -6,7 +6,7 @@
 //! | the socket thread | the node's connections to controllers; those of a controller in this process | `socket_thread.rs` |
 //! | the storage thread | the jobs of the `ReplicaStorage`, one at a time; the clean-shutdown files | `storage_thread.rs` |
 //! | the user's tasks | TLS, frames, SASL, routing, Produce and Fetch | `connection.rs`, `session.rs` |
-//! | the user's runtime | the calls of a `ShardOwner`, concurrently | `worker.rs` |
+//! | the user's runtime | the calls of a `ShardOwner`, concurrently | `shards/worker.rs` |
 //!
 //! The event loop publishes an immutable router, which the user's tasks read without a lock. They send it a message
 //! only for what needs the active controller.
@@ -15,19 +15,15 @@ mod cluster_id;
 mod connection;
 mod connection_log;
 mod handle;
-mod hosted_node;
-mod listeners;
+pub(crate) mod hosted_node;
+pub(crate) mod listeners;
 mod session;
-mod socket_thread;
+pub(crate) mod socket_thread;
 mod spec;
-mod start;
+pub(crate) mod start;
 mod storage_thread;
-mod worker;
-mod worker_status;
 
 pub use connection::ClientConnection;
 pub use handle::{BrokerHandle, RunningBroker};
 pub use session::{Routed, Session};
 pub use spec::{BrokerListener, BrokerSpec};
-pub use worker::{RunningWorker, WorkerHandle, WorkerSpec};
-pub use worker_status::{CallStats, ShardCounts, WorkerStatus};

@@ -14,13 +14,13 @@ use tokio::sync::oneshot;
 const LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// A tokio runtime on a thread of its own. Dropping it ends the thread without waiting for it.
-pub(super) struct SocketThread {
+pub(crate) struct SocketThread {
     pub(super) tokio: Handle,
     _running: oneshot::Sender<()>,
 }
 
 impl SocketThread {
-    pub(super) fn start(node_name: &str) -> io::Result<SocketThread> {
+    pub(crate) fn start(node_name: &str) -> io::Result<SocketThread> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let tokio = runtime.handle().clone();
         let (running, dropped) = oneshot::channel();

@@ -122,9 +122,9 @@ pub struct BrokerSpec {
     pub(crate) router: RouterConfig,
     pub(crate) heartbeat_interval: Duration,
     pub(crate) shutdown_timeout: Duration,
-    pub(super) storage: Option<Box<dyn ReplicaStorage>>,
+    pub(crate) storage: Option<Box<dyn ReplicaStorage>>,
     pub(super) event_handler: EventHandler,
-    pub(super) controller: Option<ControllerSpec>,
+    pub(crate) controller: Option<ControllerSpec>,
     pub(super) is_from_addresses: bool,
     pub(crate) plugin_settings: PluginSettings,
 }
@@ -248,7 +248,7 @@ impl BrokerSpec {
     }
 
     /// Checks the labels and the weight, because the controller's refusal would name no reason.
-    pub(super) fn check_labels(&self) -> Result<(), StartError> {
+    pub(crate) fn check_labels(&self) -> Result<(), StartError> {
         if self.labels.iter().any(|(name, value)| name.contains(',') || value.contains(',')) {
             return Err(StartError::invalid_config("a label of the broker contains a comma"));
         }

@@ -43,26 +43,26 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600)
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A broker's copy of the metadata log.
-pub(super) struct OpenedLog {
-    pub(super) log: MetadataLog,
-    pub(super) state: PersistentState,
-    pub(super) local: ReplicaKey,
+pub(crate) struct OpenedLog {
+    pub(crate) log: MetadataLog,
+    pub(crate) state: PersistentState,
+    pub(crate) local: ReplicaKey,
 }
 
 /// A broker or a worker before its event loop starts.
-pub(super) struct NodeParts {
-    pub(super) node: BrokerNode,
-    pub(super) log: MetadataLog,
-    pub(super) listeners: Listeners,
-    pub(super) socket_thread: SocketThread,
-    pub(super) channel: (MessageSender<BrokerMessage>, MessageReceiver<BrokerMessage>),
-    pub(super) user_code: UserCode,
-    pub(super) storage_thread: Option<StorageThread>,
-    pub(super) controller: Option<RunningController>,
+pub(crate) struct NodeParts {
+    pub(crate) node: BrokerNode,
+    pub(crate) log: MetadataLog,
+    pub(crate) listeners: Listeners,
+    pub(crate) socket_thread: SocketThread,
+    pub(crate) channel: (MessageSender<BrokerMessage>, MessageReceiver<BrokerMessage>),
+    pub(crate) user_code: UserCode,
+    pub(crate) storage_thread: Option<StorageThread>,
+    pub(crate) controller: Option<RunningController>,
 }
 
 /// Waits until the broker is unfenced, and logs why that takes long. Returns `false` if it stops first.
-pub(super) async fn wait_until_started(broker: &RunningBroker, bootstrap: &[Address]) -> bool {
+pub(crate) async fn wait_until_started(broker: &RunningBroker, bootstrap: &[Address]) -> bool {
     let node = broker.id();
     loop {
         match tokio::time::timeout(PROGRESS_INTERVAL, broker.wait_until_unfenced()).await {
@@ -78,7 +78,7 @@ pub(super) async fn wait_until_started(broker: &RunningBroker, bootstrap: &[Addr
 }
 
 /// The error of a broker that has stopped before it was unfenced.
-pub(super) async fn failed_start(broker: RunningBroker) -> StartError {
+pub(crate) async fn failed_start(broker: RunningBroker) -> StartError {
     match broker.shutdown().await {
         Err(error) => error.into(),
         Ok(()) => NodeError::other("the broker has stopped before it was unfenced").into(),
@@ -202,11 +202,11 @@ impl BrokerSpec {
         })
     }
 
-    pub(super) fn thread_name(&self) -> String {
+    pub(crate) fn thread_name(&self) -> String {
         format!("broker-{}", self.node)
     }
 
-    pub(super) fn start_event_loop(self, parts: NodeParts) -> Result<RunningBroker, StartError> {
+    pub(crate) fn start_event_loop(self, parts: NodeParts) -> Result<RunningBroker, StartError> {
         let NodeParts { mut node, socket_thread, channel: (messages, receiver), .. } = parts;
         self.set_security(&mut node);
         node.set_waker(messages.waker());
@@ -238,7 +238,7 @@ impl BrokerSpec {
     }
 
     /// Checks the listeners and their authorizer, and fills in the ports that the system has chosen.
-    pub(super) fn complete_listeners(&mut self) -> Result<(), StartError> {
+    pub(crate) fn complete_listeners(&mut self) -> Result<(), StartError> {
         self.complete_authorizer()?;
 
         let mut names = BTreeSet::new();
@@ -345,7 +345,7 @@ impl BrokerSpec {
         Ok(OpenedLog { log: files.log, state, local: ReplicaKey::new(id, Some(files.id)) })
     }
 
-    pub(super) fn open_log_in_memory(&mut self) -> Result<OpenedLog, StartError> {
+    pub(crate) fn open_log_in_memory(&mut self) -> Result<OpenedLog, StartError> {
         let (log, recovered, snapshots) = open_memory_log()?;
         self.snapshots = snapshots;
         let state = initial_raft_state(&recovered, None, false)?;
@@ -355,7 +355,7 @@ impl BrokerSpec {
         Ok(OpenedLog { log, state, local: ReplicaKey::new(ANONYMOUS_REPLICA_ID, None) })
     }
 
-    pub(super) fn node_config(
+    pub(crate) fn node_config(
         &self,
         local: ReplicaKey,
         previous_broker_epoch: Option<BrokerEpoch>,

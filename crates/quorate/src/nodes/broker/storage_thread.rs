@@ -19,14 +19,14 @@ use super::hosted_node::BrokerMessage;
 use crate::nodes::log_directories::DirectoryLock;
 
 /// Work for the thread. It ends when the sender is dropped.
-pub(super) enum StorageCommand {
+pub(crate) enum StorageCommand {
     Run(StorageJob),
     /// Write the clean-shutdown file with this content into every directory. The storage has closed.
     MarkClean(Bytes),
 }
 
 /// The end of the thread.
-pub(super) struct StorageThread {
+pub(crate) struct StorageThread {
     /// Whether the clean-shutdown files were written, if any. It is sent when the storage is dropped and the
     /// directories are unlocked.
     ended: Receiver<Result<(), StorageError>>,

@@ -17,8 +17,8 @@ use quorate_types::NodeId;
 use tokio::sync::watch;
 use tracing::Instrument;
 
-use super::hosted_node::BrokerStatus;
-use super::{BrokerHandle, RunningBroker};
+use crate::nodes::broker::hosted_node::BrokerStatus;
+use crate::nodes::{BrokerHandle, RunningBroker};
 
 /// The methods of an owner. Each has its metrics from the start, so that Prometheus sees the first failure as an increase.
 const METHODS: [&str; 4] = ["prepare", "discard", "open", "close"];

@@ -19,13 +19,14 @@ use quorate_runtime::{
 use quorate_types::{Address, ErrorCode, MonoTime, NodeId};
 use tokio::runtime::Handle;
 
-use super::hosted_node::{BrokerMessage, UserCode};
-use super::listeners::Listeners;
-use super::socket_thread::SocketThread;
-use super::start::{NodeParts, failed_start, wait_until_started};
 use super::worker_status::{CallRecorder, StatusReader, WorkerStatus};
-use super::{BrokerHandle, BrokerSpec, RunningBroker};
-use crate::nodes::{MetadataWatch, check_derived_raft_fields, run_blocking};
+use crate::nodes::broker::hosted_node::{BrokerMessage, UserCode};
+use crate::nodes::broker::listeners::Listeners;
+use crate::nodes::broker::socket_thread::SocketThread;
+use crate::nodes::broker::start::{NodeParts, failed_start, wait_until_started};
+use crate::nodes::{
+    BrokerHandle, BrokerSpec, MetadataWatch, RunningBroker, check_derived_raft_fields, run_blocking,
+};
 
 /// How long a worker that leaves waits for controllers that do not respond. It outlasts a failover.
 const LEAVE_SILENCE_TIMEOUT: Duration = Duration::from_secs(6);

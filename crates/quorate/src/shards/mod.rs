@@ -55,6 +55,11 @@
 //! # Ok(()) }
 //! ```
 
+mod router_status;
+mod routes;
+mod worker;
+mod worker_status;
+
 #[doc(inline)]
 pub use quorate_broker::shards::{
     CloseReason, ConfirmError, Grant, InvalidShardRef, NotOwner, OpenShard, ShardError, ShardInfo,
@@ -63,7 +68,7 @@ pub use quorate_broker::shards::{
 #[doc(no_inline)]
 pub use quorate_metadata::shards::ShardPhase;
 
-pub use crate::nodes::{
-    CallStats, Route, RouteError, RouterStatus, Routes, RunningWorker, ShardCounts, WorkerHandle,
-    WorkerSpec, WorkerStatus,
-};
+pub use self::router_status::RouterStatus;
+pub use self::routes::{Route, RouteError, Routes};
+pub use self::worker::{RunningWorker, WorkerHandle, WorkerSpec};
+pub use self::worker_status::{CallStats, ShardCounts, WorkerStatus};

@@ -13,8 +13,9 @@ use quorate_types::{LeaderEpoch, NodeId, TopicId};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::observer_updates::CommittedMetadata;
-use super::{ObserverError, ObserverSpec, RouterStatus, RunningObserver};
+use super::RouterStatus;
+use crate::nodes::observer_updates::CommittedMetadata;
+use crate::nodes::{ObserverError, ObserverSpec, RunningObserver};
 
 /// How long a shard that is not in the metadata is waited for, before the controllers are asked. A new one mostly
 /// arrives within this time.
