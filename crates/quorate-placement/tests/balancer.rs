@@ -21,7 +21,13 @@ struct BalancedWorkers {
 }
 
 fn active(broker: UsableBroker, is_worker: bool) -> BrokerView {
-    BrokerView { broker, is_worker, state: BrokerAvailability::Active, in_sync_for: FILL_DELAY }
+    BrokerView {
+        broker,
+        is_worker,
+        state: BrokerAvailability::Active,
+        in_sync_for: FILL_DELAY,
+        max_shards: None,
+    }
 }
 
 fn topic_id(number: usize) -> TopicId {
@@ -110,6 +116,25 @@ fn skewed_loads(shards: u64, workers: u64, rng: &mut Rng) -> Vec<Option<u64>> {
     }
     rng.shuffle(&mut loads);
     loads.into_iter().map(Some).collect()
+}
+
+#[test]
+fn a_worker_is_filled_only_to_its_limit_and_the_others_share_the_rest() {
+    let mut cluster = BalancedWorkers::new(2, [None; 65]);
+    cluster.add_worker().max_shards = Some(5);
+    cluster.add_worker();
+
+    cluster.settle();
+    assert_eq!(cluster.loads(), [20, 20, 5, 20]);
+}
+
+#[test]
+fn a_shard_in_flight_counts_against_the_limit_of_its_target() {
+    let mut cluster = BalancedWorkers::new(1, [None; 20]);
+    cluster.add_worker().max_shards = Some(2);
+    cluster.shards[0].target = Some(NodeId(1));
+
+    assert_eq!(cluster.plan().moves.len(), 1);
 }
 
 #[test]

@@ -54,6 +54,11 @@ impl Broker {
         self.shards.as_ref()?.lease_expires_at()
     }
 
+    /// Whether a controller has ever told this worker that it has passed its trial, or needs none.
+    pub fn has_passed_trial(&self) -> bool {
+        self.shards.as_ref().is_some_and(LocalShards::has_passed_trial)
+    }
+
     /// The next call of a worker's owner. Take all of them after the outputs, and run them concurrently.
     pub fn poll_shard_call(&mut self, now: MonoTime) -> Option<ShardCall> {
         self.shards.as_mut()?.poll_call(now)

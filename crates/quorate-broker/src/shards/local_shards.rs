@@ -48,6 +48,8 @@ pub(crate) struct LocalShards {
     image: MetadataImage,
     image_end: Offset,
     lease: Lease,
+    /// It never becomes false again, because a new active controller does not know past trials.
+    has_passed_trial: bool,
     shards: BTreeMap<PartitionId, LocalShard>,
     prepares: CallQueue,
     retries: CallQueue,
@@ -76,6 +78,7 @@ impl LocalShards {
             call_limit: ConcurrencyLimit::new(config.concurrent_calls_max),
             config,
             epoch: None,
+            has_passed_trial: false,
             image: MetadataImage::default(),
             image_end: Offset::ZERO,
             shards: BTreeMap::new(),
@@ -100,6 +103,10 @@ impl LocalShards {
 
     pub(crate) fn lease_expires_at(&self) -> Option<MonoTime> {
         self.lease.expires_at()
+    }
+
+    pub(crate) fn has_passed_trial(&self) -> bool {
+        self.has_passed_trial
     }
 
     /// The end of the image, and the epoch that it has for this worker's id.
@@ -168,7 +175,8 @@ impl LocalShards {
 
         let lacks_lease = !self.lease.is_valid();
         let skips_trials = self.has_reached(LeaveStage::SkippingTrials);
-        ShardReports { reports, lacks_lease, skips_trials, ..Default::default() }
+        let awaits_trial = !self.has_passed_trial;
+        ShardReports { reports, lacks_lease, skips_trials, awaits_trial, ..Default::default() }
             .add_to(&mut request.unknown_tags);
         self.loads.add_to_heartbeat(request);
     }
@@ -195,6 +203,7 @@ impl LocalShards {
         self.has_new_reports = !self.reports.is_empty();
 
         if let Some(renewal) = LeaseRenewal::find_in(&response.unknown_tags) {
+            self.has_passed_trial |= renewal.has_passed_trial;
             self.lease.add_renewal(sent.sent_at, Offset(renewal.log_end));
             self.apply_renewals();
         }

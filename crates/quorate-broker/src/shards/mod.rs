@@ -49,6 +49,8 @@ pub struct WorkerConfig {
     pub has_lease: bool,
     /// Whether its id was drawn at random, so that the controller removes it when it is gone.
     pub is_ephemeral: bool,
+    /// The most shards that the controller lets it own and prepare at a time. No limit by default.
+    pub max_shards: Option<usize>,
     /// How long `open`, `close` and `discard` may take; 30 seconds by default.
     pub call_timeout: Duration,
     /// How long `prepare` may take; two minutes by default.
@@ -69,6 +71,7 @@ impl Default for WorkerConfig {
             labels: BTreeMap::new(),
             has_lease: true,
             is_ephemeral: false,
+            max_shards: None,
             call_timeout: Duration::from_secs(30),
             prepare_timeout: Duration::from_secs(120),
             leave_timeout: Duration::from_secs(25),
@@ -89,6 +92,7 @@ impl From<&WorkerConfig> for WorkerRegistration {
             is_ephemeral: config.is_ephemeral,
             address: config.address.clone(),
             labels: labels.collect(),
+            max_shards: config.max_shards.map_or(-1, |max| max.try_into().unwrap_or(i32::MAX)),
             ..Default::default()
         }
     }

@@ -207,7 +207,16 @@ fn a_shard_that_cannot_open_is_shown_with_its_escaped_reason() {
 }
 
 #[test]
-fn a_quarantined_shard_opens_after_a_retry() {
+fn a_quarantined_shard_opens_after_a_retry_of_its_topic() {
+    quarantine_and_retry("users", "users");
+}
+
+#[test]
+fn a_quarantined_shard_opens_after_a_retry_of_all_topics() {
+    quarantine_and_retry("--all", "the cluster");
+}
+
+fn quarantine_and_retry(argument: &str, subject: &str) {
     let cluster = ShardControllerProcess::start();
     let gate = cluster.store.gate.blocking_write();
     let first = cluster.start_worker(4);
@@ -229,8 +238,8 @@ fn a_quarantined_shard_opens_after_a_retry() {
     );
     assert_eq!(cluster.metric("quorate_shards_quarantined"), Some(1.0));
     assert_eq!(
-        cluster.run("shards retry users"),
-        (0, "users has 1 shard whose quarantine has ended\n".to_owned())
+        cluster.run(&format!("shards retry {argument}")),
+        (0, format!("{subject} has 1 shard whose quarantine has ended\n"))
     );
     cluster.wait_for_shard("open", 6);
     assert_eq!(cluster.json("shards retry users 0")["outcome"], "needs no retry");

@@ -18,6 +18,7 @@
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::BrokerRegistration;
+use quorate_metadata::shards::ShardPhase;
 use quorate_protocol::extensions::{Extension, LeaseRenewal, ShardReports};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
@@ -96,7 +97,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         if is_caught_up && !response.is_fenced {
             let log_end = proposal.next_offset();
             proposal.managers_mut().sessions.record_renewal(id, log_end);
-            LeaseRenewal { log_end: log_end.0, ..Default::default() }
+            let has_passed_trial = has_passed_trial(proposal, id);
+            LeaseRenewal { log_end: log_end.0, has_passed_trial, ..Default::default() }
                 .add_to(&mut response.unknown_tags);
         }
 
@@ -123,4 +125,11 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         push_unregistration(proposal, id, epoch)?;
         Ok(true)
     }
+}
+
+/// Whether a worker has opened a shard, or there is no shard to try it with.
+fn has_passed_trial<C: ControllerContext>(proposal: &Proposal<'_, C>, id: NodeId) -> bool {
+    let mut owned = proposal.image().topics().leaders_on(id);
+    owned.any(|(_, shard)| ShardPhase::of(&shard).serving_owner().is_some())
+        || !proposal.image().topics().iter().any(|topic| topic.is_single_owner())
 }

@@ -185,6 +185,10 @@ fn move_event(
         let message = format!("Worker {target} has the mark {mark}; restore it first.");
         return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
     }
+    if phase.owner() != Some(target) && active.image.shard_room(target) == 0 {
+        let message = format!("Worker {target} is at its limit of shards; move one away first.");
+        return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
+    }
     if active.image.recovery_lease_wait().is_some() {
         let message = "No shard opens until the leases from before the recovery have ended; retry.";
         return Err(ApiError::new(ErrorCode::ReassignmentInProgress, message));

@@ -192,7 +192,14 @@ impl PlanInput {
         };
 
         let in_sync_for = self.in_sync_for.get(&id).copied().unwrap_or_default();
-        BrokerView { broker, is_worker: registered.worker.is_some(), state, in_sync_for }
+        let max_shards = registered.worker.as_ref().and_then(|worker| worker.max_shards);
+        BrokerView {
+            broker,
+            is_worker: registered.worker.is_some(),
+            state,
+            in_sync_for,
+            max_shards,
+        }
     }
 
     fn topic_view<'a>(&self, topic: Topic<'_>, describer: &'a dyn TopicDescriber) -> TopicView<'a> {

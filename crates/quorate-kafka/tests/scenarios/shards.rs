@@ -327,6 +327,29 @@ fn idle_workers_write_nothing_and_a_dead_one_is_removed_later() {
 }
 
 #[test]
+fn a_move_to_a_worker_at_its_limit_is_refused() {
+    let mut cluster = Shards::new(2, 1);
+    let mut request = cluster.registration(2);
+    request.log_dirs.clear();
+    WorkerRegistration { max_shards: 1, ..Default::default() }.add_to(&mut request.unknown_tags);
+    assert_eq!(cluster.0.send_registration(&request).error_code, ErrorCode::None);
+    cluster.heartbeat(2, Vec::new(), |_| {});
+
+    // The first move of a request counts against the second one.
+    let partitions = Vec::from_iter(cluster.indexes().map(|partition_index| {
+        ReassignablePartition { partition_index, replicas: Some(vec![2]), ..Default::default() }
+    }));
+    let topics = vec![ReassignableTopic { name: "t".into(), partitions, ..Default::default() }];
+    let request = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+    let response: AlterPartitionReassignmentsResponse = cluster.0.send_request(request);
+
+    let errors = response.responses[0].partitions.iter().map(|it| it.error_code);
+    let refusals = Vec::from_iter(errors.filter(|error| !error.is_none()));
+    assert_eq!(refusals, [ErrorCode::InvalidReplicaAssignment]);
+    assert_eq!(cluster.0.node.state().topics().broker_counts(NodeId(2)).replicas, 1);
+}
+
+#[test]
 fn shards_go_only_to_workers_and_replicas_only_to_brokers() {
     let mut cluster = Shards::new(1, 1);
     let request = cluster.registration(7);

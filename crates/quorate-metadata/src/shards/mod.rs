@@ -188,6 +188,8 @@ pub struct WorkerInfo {
     pub has_lease: bool,
     /// Whether it has drawn its id, so that its registration is removed when it is gone.
     pub is_ephemeral: bool,
+    /// The most shards that it owns and prepares at a time, if it has declared a limit.
+    pub max_shards: Option<usize>,
 }
 
 impl From<WorkerRegistration> for WorkerInfo {
@@ -198,6 +200,7 @@ impl From<WorkerRegistration> for WorkerInfo {
             session_timeout: duration_from_ms(worker.session_timeout_ms),
             has_lease: worker.has_lease,
             is_ephemeral: worker.is_ephemeral,
+            max_shards: worker.max_shards.try_into().ok(),
         }
     }
 }
@@ -215,6 +218,7 @@ impl From<&WorkerInfo> for WorkerRegistration {
             is_ephemeral: worker.is_ephemeral,
             address: worker.address.clone(),
             labels: labels.collect(),
+            max_shards: worker.max_shards.map_or(-1, |max| max.try_into().unwrap_or(i32::MAX)),
             ..Default::default()
         }
     }
@@ -305,6 +309,15 @@ impl MetadataImage {
     /// The broker with that id, if it is a worker.
     pub fn worker(&self, id: NodeId) -> Option<&WorkerInfo> {
         self.broker(id)?.worker.as_deref()
+    }
+
+    /// How many more shards a worker may receive under its [limit](WorkerInfo::max_shards), or
+    /// `usize::MAX` if it has none. A shard that moves counts for both its owner and its target.
+    pub fn shard_room(&self, worker: NodeId) -> usize {
+        match self.worker(worker).and_then(|info| info.max_shards) {
+            Some(max) => max.saturating_sub(self.topics().broker_counts(worker).replicas),
+            None => usize::MAX,
+        }
     }
 
     /// The phase of a shard; `None` if there is no such shard of a single-owner topic.

@@ -19,6 +19,9 @@ pub enum InvalidMove {
     /// The target is not active, or is no worker although it gets a shard.
     #[error("the target is not an active worker or broker")]
     WrongTarget,
+    /// The target would exceed its [limit](BrokerView::max_shards).
+    #[error("the target is at its limit of shards")]
+    TargetFull,
     /// The new leader is not in the ISR, so it may lack committed records.
     #[error("the new leader is not in the ISR")]
     NotInSync,
@@ -40,6 +43,7 @@ pub struct MoveChecker<'a> {
     brokers: BTreeMap<NodeId, &'a BrokerView>,
     topics: BTreeMap<TopicId, &'a TopicView<'a>>,
     admitted: BTreeSet<(TopicId, i32)>,
+    shard_room: BTreeMap<NodeId, usize>,
     shard_moves: usize,
     worker_moves: BTreeMap<NodeId, usize>,
     leader_moves: usize,
@@ -54,6 +58,7 @@ impl<'a> MoveChecker<'a> {
             brokers: view.brokers.iter().map(|it| (it.broker.id, it)).collect(),
             topics: view.topics.iter().map(|topic| (topic.id, topic)).collect(),
             admitted: BTreeSet::new(),
+            shard_room: view.shard_room(),
             shard_moves: 0,
             worker_moves: BTreeMap::new(),
             leader_moves: 0,
@@ -102,6 +107,9 @@ impl<'a> MoveChecker<'a> {
         if !target.is_worker {
             return Err(InvalidMove::WrongTarget);
         }
+        if self.shard_room.get(&to) == Some(&0) {
+            return Err(InvalidMove::TargetFull);
+        }
 
         let is_busy =
             |id| self.worker_moves.get(&id).copied().unwrap_or(0) >= self.limits.worker_moves_max;
@@ -117,6 +125,7 @@ impl<'a> MoveChecker<'a> {
             return Err(InvalidMove::ViolatesRule { reason: after.reason });
         }
 
+        self.shard_room.entry(to).and_modify(|room| *room -= 1);
         self.count_shard_move(from, to);
         Ok(())
     }

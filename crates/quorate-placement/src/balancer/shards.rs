@@ -68,7 +68,7 @@ pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> Balance
         && view.shards().all(|(_, it)| it.target.is_none())
     {
         plan.obstacles.push(
-            "The load is uneven, but no move would help: the shards are too few or too large, or rules keep them."
+            "The load is uneven, but no move would help: the shards are too few or too large, or rules or limits keep them."
                 .to_owned(),
         );
     }
@@ -229,6 +229,13 @@ impl<'a> Shards<'a> {
         let mut replicas = ReplicaBalancer::new(&planner, &self.partitions);
         replicas.ignore_means();
         replicas.limit_moves(moves_max);
+
+        // A worker that fills up during this plan is left out of the next one.
+        let full = self.view.shard_room().into_iter().filter(|(_, room)| *room == 0);
+        for at in full.filter_map(|(id, _)| self.position(id)) {
+            replicas.stop_receiving(at);
+        }
+
         // Only a drain can fail, and all these shards are on active workers.
         let _ = replicas.move_where_necessary();
         let necessary = replicas.moves().len();

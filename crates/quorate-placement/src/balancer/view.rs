@@ -1,5 +1,6 @@
 //! What a balancer knows about a cluster.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_types::{NodeId, TopicId};
@@ -53,6 +54,23 @@ impl<'a> ClusterView<'a> {
         self.topics.iter().flat_map(|topic| topic.shards.iter().map(move |shard| (topic, shard)))
     }
 
+    /// How many more shards each worker with a [limit](BrokerView::max_shards) may receive. A
+    /// shard that moves counts for both its owner and its target.
+    pub fn shard_room(&self) -> BTreeMap<NodeId, usize> {
+        let limits = self.brokers.iter().filter_map(|it| Some((it.broker.id, it.max_shards?)));
+        let mut room = BTreeMap::from_iter(limits);
+        if room.is_empty() {
+            return room;
+        }
+
+        for (_, shard) in self.shards() {
+            for worker in shard.target.into_iter().chain([shard.owner]) {
+                room.entry(worker).and_modify(|room| *room = room.saturating_sub(1));
+            }
+        }
+        room
+    }
+
     /// The replicated partitions of all topics.
     pub fn partitions(&self) -> impl Iterator<Item = (&TopicView<'a>, &PartitionView)> {
         self.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)))
@@ -70,6 +88,8 @@ pub struct BrokerView {
     pub state: BrokerAvailability,
     /// How long a worker has been active, or a broker has been in sync, as far as the controller knows.
     pub in_sync_for: Duration,
+    /// The most shards that a worker may own and prepare at a time, if it has declared a limit.
+    pub max_shards: Option<usize>,
 }
 
 /// Whether a broker may receive and keep work. If several states apply, it has the last of them.

@@ -20,6 +20,9 @@ pub struct WorkerRegistration {
     pub address: String,
     /// The worker's labels.
     pub labels: Vec<WorkerLabel>,
+    /// The most shards that the worker owns and prepares at a time; -1 for no limit.
+    #[field(tag = 0, default = -1)]
+    pub max_shards: i32,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -62,6 +65,9 @@ pub struct ShardReports {
     pub lacks_lease: bool,
     /// Whether the worker leaves, and has no more time to wait for the trial of a new worker.
     pub skips_trials: bool,
+    /// Whether no controller has told the worker yet that it has passed its trial.
+    #[field(tag = 0)]
+    pub awaits_trial: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -125,6 +131,9 @@ impl ShardReport {
 pub struct LeaseRenewal {
     /// The end of the controller's log, with uncommitted records. The renewal counts when the worker has applied them.
     pub log_end: i64,
+    /// Whether the worker has shown that it can serve, or there is no shard to show it with.
+    #[field(tag = 0)]
+    pub has_passed_trial: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -3,7 +3,7 @@
 use quorate_kafka::ApiError;
 use quorate_kafka::manager::is_transient;
 use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, ShardPhase};
-use quorate_metadata::{ConfigKind, PartitionId};
+use quorate_metadata::{ConfigKind, MetadataImage, PartitionId, Topic};
 use quorate_protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -128,17 +128,36 @@ impl AdminClient {
             let message = "the topic was deleted meanwhile";
             return Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message).into());
         };
+        self.retry_shards(topic, quarantined_shards(&image, found)).await
+    }
 
-        let mut quarantined = Vec::new();
-        for (index, shard) in found.partitions() {
-            let failure = image.shard_failure(PartitionId::new(found.id(), index));
-            if ShardPhase::of(&shard) == ShardPhase::Unowned
-                && failure.is_some_and(|it| it.is_quarantined())
-            {
-                quarantined.push(index);
+    /// Ends every quarantine in the cluster, for example after the rollback of a bad release.
+    /// Returns how many shards were released. The call needs controllers, Alter on the cluster,
+    /// and Read on the topic `quorate:observer`.
+    ///
+    /// # Errors
+    /// The first refusal, after all topics were tried. The call is idempotent.
+    pub async fn retry_all_quarantined_shards(&self) -> Result<usize, AdminError> {
+        let image = self.read_metadata().await?;
+
+        let mut released_count = 0;
+        let mut first_refusal = None;
+        for topic in image.topics().iter().filter(|topic| topic.is_single_owner()) {
+            let quarantined = quarantined_shards(&image, topic);
+            if quarantined.is_empty() {
+                continue;
+            }
+
+            // For example, a topic whose pool has no worker must not keep the others waiting.
+            match self.retry_shards(topic.name(), quarantined).await {
+                Ok(count) => released_count += count,
+                Err(error @ AdminError::Refused { .. }) => {
+                    first_refusal.get_or_insert(error);
+                }
+                Err(error) => return Err(error),
             }
         }
-        self.retry_shards(topic, quarantined).await
+        first_refusal.map_or(Ok(released_count), Err)
     }
 
     /// Tells for each topic whether it is a single-owner topic, or why the server does not describe it. The call needs
@@ -207,4 +226,17 @@ impl AdminClient {
         }
         Ok(retried_count)
     }
+}
+
+fn quarantined_shards(image: &MetadataImage, topic: Topic<'_>) -> Vec<i32> {
+    let mut quarantined = Vec::new();
+    for (index, shard) in topic.partitions() {
+        let failure = image.shard_failure(PartitionId::new(topic.id(), index));
+        if ShardPhase::of(&shard) == ShardPhase::Unowned
+            && failure.is_some_and(|it| it.is_quarantined())
+        {
+            quarantined.push(index);
+        }
+    }
+    quarantined
 }

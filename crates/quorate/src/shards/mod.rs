@@ -66,7 +66,7 @@ pub use quorate_broker::shards::{
     ShardOwner, ShardRef,
 };
 #[doc(no_inline)]
-pub use quorate_metadata::shards::ShardPhase;
+pub use quorate_metadata::shards::{EjectionCause, ShardPhase};
 
 pub use self::router_status::RouterStatus;
 pub use self::routes::{Route, RouteError, Routes};

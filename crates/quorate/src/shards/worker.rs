@@ -87,6 +87,17 @@ impl WorkerSpec {
         self
     }
 
+    /// Sets the most shards that the controller assigns to this worker, including those that move
+    /// to it or away from it. There is no limit by default, and [`start`](Self::start) refuses 0.
+    ///
+    /// The limit is hard: when all workers are full, the remaining shards have no owner, and the
+    /// health check reports the missing capacity. A [lost](super::CloseReason::Lost) shard no
+    /// longer counts while its `close` runs, so leave some headroom.
+    pub fn with_max_shards(mut self, count: usize) -> WorkerSpec {
+        self.config.max_shards = Some(count);
+        self
+    }
+
     /// Declares the [levels](quorate_metadata::ProgramLevels) that this version of your program supports; only level 1 by default. The
     /// worker stops if the cluster is at another level.
     ///
@@ -205,6 +216,12 @@ impl WorkerSpec {
         }
         if self.broker.node.0 < 0 {
             return Err(StartError::invalid_config("the id of a worker must not be negative"));
+        }
+        if self.config.max_shards == Some(0) {
+            return Err(StartError::invalid_config(
+                "a worker with a limit of 0 shards would serve nothing; pass at least 1 to \
+                 WorkerSpec::with_max_shards",
+            ));
         }
         check_derived_raft_fields(&self.broker.raft, self.broker.node)?;
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult, ShardOwner, ShardRunner};
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_metadata::MetadataImage;
-use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::shards::{EjectionCause, ShardPhase};
 use quorate_node::metrics::MetricKind::{Counter, Gauge, Summary};
 use quorate_node::metrics::MetricValue::{Number, OptionalNumber, Samples};
 use quorate_node::metrics::{MetricDefinition, PrometheusText, count_to_f64, write_metrics};
@@ -34,6 +34,11 @@ pub struct WorkerStatus {
     pub has_session: bool,
     /// Whether the controller has begun to hand its shards over, because it leaves.
     pub is_leaving: bool,
+    /// Whether a shard has stayed open on it for a few seconds, or the controller had no shard to
+    /// try it with. Once true, it stays true until the process ends.
+    pub has_passed_trial: bool,
+    /// Why the controller has ejected it, according to its newest metadata.
+    pub ejection: Option<EjectionCause>,
     /// How long its lease is still valid: zero if it has expired, and `None` for a worker without a lease.
     pub lease_remaining: Option<Duration>,
     /// The time since the active controller has last sent metadata, or confirmed that there is none. It is normally below a
@@ -46,12 +51,19 @@ pub struct WorkerStatus {
 }
 
 impl WorkerStatus {
-    /// The result for a readiness probe: the worker runs, has a session, and does not leave.
+    /// The result for a readiness probe: the worker runs, has a session, has passed its trial,
+    /// is not ejected, and does not leave. A rollout that waits for readiness therefore stops at
+    /// the first worker of a release that cannot open shards.
+    ///
+    /// A worker serves its trial shard before it is ready, so routers must be able to reach it.
     ///
     /// It does not depend on the lease or the contact. Otherwise an outage of the controllers would take all workers out of
     /// service at once, although they can still serve. Alert on those instead.
     pub fn is_ready(&self) -> bool {
-        self.is_running && self.has_session && !self.is_leaving
+        // Slow controllers can cost all workers their leases at once.
+        let is_broken = self.ejection.is_some_and(|cause| cause != EjectionCause::NoLease);
+        let is_member = self.is_running && self.has_session && !self.is_leaving;
+        is_member && self.has_passed_trial && !is_broken
     }
 
     /// The metrics `quorate_worker_*` in Prometheus' text format. You can append your own.
@@ -178,6 +190,8 @@ impl StatusReader {
             is_running,
             has_session: is_running && broker.is_unfenced,
             is_leaving: is_running && image.broker(id).is_some_and(|it| it.in_controlled_shutdown),
+            has_passed_trial: broker.has_passed_trial,
+            ejection: image.worker_ejection(id).map(|ejection| ejection.cause),
             lease_remaining,
             since_controller_contact: quorum.and_then(|quorum| quorum.since_leader_response),
             shards,
@@ -189,6 +203,7 @@ impl StatusReader {
 #[rustfmt::skip]
 const WORKER_METRICS: &[MetricDefinition<WorkerStatus>] = &[
     MetricDefinition::new("–", "quorate_worker_running", Gauge, "1 until the worker has stopped, then 0.", Number(|s| f64::from(s.is_running))),
+    MetricDefinition::new("–", "quorate_worker_ready", Gauge, "1 if the worker has a session, has passed its trial, and is neither ejected nor leaving.", Number(|s| f64::from(s.is_ready()))),
     MetricDefinition::new("–", "quorate_worker_has_session", Gauge, "1 if the worker is registered and not fenced, as far as it knows.", Number(|s| f64::from(s.has_session))),
     MetricDefinition::new("–", "quorate_worker_leaving", Gauge, "1 while the worker hands its shards over to leave.", Number(|s| f64::from(s.is_leaving))),
     MetricDefinition::new("–", "quorate_worker_lease_remaining_seconds", Gauge, "How long the lease is still valid; 0 if it has expired.", OptionalNumber(|s| s.lease_remaining.map(|rest| rest.as_secs_f64()))),

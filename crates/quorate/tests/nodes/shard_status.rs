@@ -71,15 +71,16 @@ async fn the_status_follows_a_shard_from_a_failed_open_to_the_end_of_its_worker(
 
     let opening = wait_for(status, |it| it.calls["open"].running == 1).await;
     assert_eq!((opening.shards.opening, opening.shards.open), (1, 0));
+    assert!(opening.has_session && !opening.is_ready(), "{opening:?}");
     assert_eq!(routes.status().await.shards_without_route, 1);
 
     let delay = Duration::from_millis(50);
     sleep(delay).await;
     handle.owner().permits.add_permits(2);
-    let open = wait_for(status, |it| it.shards.open == 1).await;
+    let open = wait_for(status, |it| it.shards.open == 1 && it.is_ready()).await;
     let calls = open.calls["open"];
     assert_eq!((calls.running, calls.ended, calls.failed), (0, 2, 1));
-    assert!(calls.duration >= delay && open.is_ready(), "{open:?}");
+    assert!(calls.duration >= delay, "{open:?}");
 
     let text = open.to_prometheus();
     for line in [
@@ -116,14 +117,13 @@ async fn an_outage_of_the_controllers_shows_in_the_status_but_not_in_the_readine
     let (controller, address) = start_controller(&directory, SESSION).await;
     let routes = Routes::follow(&address).await.unwrap();
     let worker = WorkerSpec::new(&address).unwrap().start(()).await.unwrap();
-    let unleased = WorkerSpec::new(&address).unwrap().without_lease().start(()).await.unwrap();
     let status = async || worker.status().await;
     let router_status = async || routes.status().await;
+    wait_for(status, |it| it.is_ready()).await;
 
     wait_for(router_status, |it| it.shards_with_route == 1).await;
     let healthy = wait_for(status, |it| it.lease_remaining > Some(SESSION / 2)).await;
     assert!(healthy.lease_remaining < Some(SESSION), "{healthy:?}");
-    assert_eq!(unleased.status().await.lease_remaining, None);
 
     // The age keeps growing when the nodes give up on their leader, and look for another one.
     drop(controller);
@@ -134,4 +134,17 @@ async fn an_outage_of_the_controllers_shows_in_the_status_but_not_in_the_readine
 
     let router = wait_for(router_status, |it| it.since_controller_contact > age).await;
     assert!(router.is_running && router.shards_with_route == 1, "{router:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_in_a_cluster_without_shards_is_ready_without_a_trial() {
+    let directory = TempDir::new().unwrap();
+    let spec = ControllerSpec::standalone(directory.path(), "127.0.0.1:0").unwrap();
+    let controller = spec.with_shards().start().await.unwrap();
+    let spec = WorkerSpec::new(&controller.address().to_string()).unwrap();
+    let worker = spec.without_lease().with_max_shards(7).start(()).await.unwrap();
+
+    let ready = wait_for(async || worker.status().await, |it| it.is_ready()).await;
+    assert_eq!(ready.lease_remaining, None);
+    assert_eq!(worker.metadata().image.shard_room(worker.id()), 7);
 }

@@ -58,7 +58,13 @@ fn topic_id(position: usize) -> TopicId {
 }
 
 fn active(broker: UsableBroker, is_worker: bool) -> BrokerView {
-    BrokerView { broker, is_worker, state: BrokerAvailability::Active, in_sync_for: Duration::ZERO }
+    BrokerView {
+        broker,
+        is_worker,
+        state: BrokerAvailability::Active,
+        in_sync_for: Duration::ZERO,
+        max_shards: None,
+    }
 }
 
 impl Cluster {

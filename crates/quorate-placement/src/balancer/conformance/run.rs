@@ -160,7 +160,7 @@ impl Run<'_> {
             let property = match invalid {
                 InvalidMove::WrongTarget => Property::ActiveTargets,
                 InvalidMove::ViolatesRule { .. } => Property::Rules,
-                InvalidMove::OverLimit => Property::Limits,
+                InvalidMove::OverLimit | InvalidMove::TargetFull => Property::Limits,
                 InvalidMove::WrongSource | InvalidMove::NotMovable | InvalidMove::NotInSync => {
                     Property::ValidMoves
                 }

@@ -52,6 +52,8 @@ pub(crate) struct BrokerStatus {
     pub(crate) is_unfenced: bool,
     /// When a worker's lease expires, by the clock of the lease. A change wakes nobody.
     pub(crate) lease_expires_at: Option<MonoTime>,
+    /// Whether a worker has passed its trial. A change wakes nobody.
+    pub(crate) has_passed_trial: bool,
     /// Why the controller rejects the registration.
     pub(crate) registration_error: Option<ErrorCode>,
     /// Why the broker has stopped by itself, or why its stop is not clean.
@@ -115,6 +117,7 @@ impl HostedNode {
             && registration.is_some_and(|it| Some(it.epoch) == epoch && !it.fenced);
         self.shared.status.send_if_modified(|status| {
             status.lease_expires_at = self.node.broker().lease_expires_at();
+            status.has_passed_trial = self.node.broker().has_passed_trial();
             let new = (epoch, is_unfenced, self.node.registration_error());
             let is_new = (status.epoch, status.is_unfenced, status.registration_error) != new;
             (status.epoch, status.is_unfenced, status.registration_error) = new;
