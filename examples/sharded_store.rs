@@ -583,7 +583,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Delete { name } => catalog.call(&Request::Delete { name }).await?,
 
         Command::Routes => {
-            for route in follow().await?.all() {
+            for route in follow().await?.all().iter().filter(|route| !route.is_last_owner) {
                 writeln!(io::stdout(), "{} {} {}", route.topic, route.shard(), route.address)?;
             }
         }

@@ -89,7 +89,9 @@ class LinearizabilitySuite:
 
         with self.cluster.network.partition(self.cluster.workers[worker]):
             wait_until(lambda: self.cluster.count_routes("carts") == 0, WAIT_SECONDS, "end of the worker's session")
-            count = clients.demand_service(1) + deleted.demand_service(0.2)
+            # This router starts after the session has ended, and still finds the worker.
+            with self.cluster.router("carts") as router:
+                count = clients.demand_service(1, router) + deleted.demand_service(0.2)
 
             with clients.running():
                 self.cluster.add_worker()

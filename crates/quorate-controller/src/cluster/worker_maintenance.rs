@@ -1,5 +1,6 @@
 //! The periodic task for workers and their shards: everything that no report and no request starts.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
@@ -47,9 +48,16 @@ fn remove_absent_workers<C: ControllerContext>(
         }
     }
 
+    // Routers need the address of a last owner. Finding those takes a pass over the unowned shards,
+    // so it is done once for all absent workers, and their retention begins again.
+    let is_due = |since| now.since(since) >= ABSENT_WORKER_RETENTION;
+    let is_any_due = absent.iter().any(|(_, _, since)| is_due(*since));
+    let last_owners = if is_any_due { image.last_owners() } else { BTreeSet::new() };
+
     proposal.managers_mut().shards.absent_workers.clear();
     for (id, epoch, since) in absent {
-        if now.since(since) >= ABSENT_WORKER_RETENTION {
+        let since = if last_owners.contains(&id) { now } else { since };
+        if is_due(since) {
             push_unregistration(proposal, id, epoch)?;
         } else {
             proposal.managers_mut().shards.absent_workers.insert(id, since);

@@ -35,6 +35,7 @@ mod cold_start;
 mod drain;
 mod ejection;
 mod failures;
+mod last_owners;
 mod loads;
 mod maintenance;
 mod moves;
@@ -48,7 +49,7 @@ mod worker_history;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::shards::{LastOwner, ShardPhase};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{MonoTime, NodeId, TopicId};
@@ -90,6 +91,8 @@ pub(crate) struct ShardLeaderState {
     /// The last shard whose quarantine has expired.
     last_released: Option<PartitionId>,
     cold_start: ColdStart,
+    /// The last owners of the shards that a successor is opening.
+    pending_last_owners: BTreeMap<PartitionId, LastOwner>,
     /// Since when the workers with a drawn id have had no session.
     pub(crate) absent_workers: BTreeMap<NodeId, MonoTime>,
     /// The workers that have sent no heartbeat for half a session. The cluster manager keeps it up to date.
@@ -106,6 +109,7 @@ impl ShardLeaderState {
             session_losses: BTreeMap::new(),
             last_released: None,
             cold_start: ColdStart::new(count_active_workers(image), now),
+            pending_last_owners: BTreeMap::new(),
             absent_workers: BTreeMap::new(),
             overdue_workers: BTreeSet::new(),
         }
@@ -185,6 +189,8 @@ fn push_shard_event<C: ControllerContext>(
     phase: ShardPhase,
     event: ShardEvent,
 ) -> Result<(), EarlyReturn> {
+    last_owners::update_last_owner(proposal, id, phase, event)?;
+
     if let Some(ShardPhase::Opening { owner }) = next_phase(phase, event) {
         let now = proposal.now();
         proposal.managers_mut().shards.worker_mut(owner).expect_open(now);

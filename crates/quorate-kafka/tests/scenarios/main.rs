@@ -18,6 +18,7 @@ mod elections;
 mod features;
 mod kafka_4_3;
 mod large_requests;
+mod last_owners;
 mod loggers;
 mod manager;
 mod marks;

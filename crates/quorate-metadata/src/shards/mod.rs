@@ -16,6 +16,7 @@
 //! What a partition has no field for is in [tables](crate::Tables) whose names begin with `quorate:`.
 
 mod ejection;
+mod last_owner;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,6 +29,7 @@ use quorate_protocol::records::{PartitionChangeRecord, TableEntryRecord};
 use quorate_types::{BrokerEpoch, NodeId, TopicId, WallTime};
 
 pub use self::ejection::{EjectionCause, WorkerEjection, worker_ejection_record};
+pub use self::last_owner::{LastOwner, last_owner_record};
 use crate::{LeaderRecovery, MetadataImage, MetadataVersion, Partition, PartitionId};
 
 /// A request creates a single-owner topic with this configuration, set to `true`. It is not stored as one, because it
@@ -376,6 +378,7 @@ pub fn describe_reserved_entry(table: &str, key: &[u8], value: &Bytes) -> Option
             let ms = i64::from_be_bytes(*value.first_chunk()?);
             Some(["–".to_owned(), format!("no shard opens for {ms} ms")])
         }
+        last_owner::LAST_OWNERS => last_owner::describe_entry(key, value),
         ejection::EJECTED_WORKERS => ejection::describe_entry(key, value),
         _ => None,
     }

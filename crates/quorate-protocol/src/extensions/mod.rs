@@ -53,7 +53,7 @@ pub use quorum::{
 };
 pub use service::{AttemptTimeout, ForwardedResponse, ServiceReadResponse, ServiceRequestData};
 pub use shards::{
-    LeaseRenewal, ShardFailureData, ShardReport, ShardReports, SingleOwnerTopic,
+    LastOwnerData, LeaseRenewal, ShardFailureData, ShardReport, ShardReports, SingleOwnerTopic,
     WorkerEjectionData, WorkerLabel, WorkerRegistration,
 };
 pub use snapshot::{

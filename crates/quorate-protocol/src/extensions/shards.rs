@@ -188,3 +188,16 @@ pub struct WorkerEjectionData {
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
+
+/// Who had a shard open when its session ended. It is the value of an entry in the table
+/// `quorate:last-owners`.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct LastOwnerData {
+    /// The worker.
+    pub worker_id: i32,
+    /// The leader epoch of its grant.
+    pub leader_epoch: i32,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}

@@ -18,7 +18,7 @@ pub struct RouterStatus {
     /// The time since the active controller has last responded, normally below a second. The routes can be outdated by
     /// that much. `None` if they have stopped.
     pub since_controller_contact: Option<Duration>,
-    /// The shards that a worker serves.
+    /// The shards that a worker serves, or whose [last owner](super::Route::is_last_owner) is tried.
     pub shards_with_route: usize,
     /// The shards whose requests wait, because they are being opened or closed, or have no owner.
     pub shards_without_route: usize,
@@ -37,6 +37,6 @@ impl RouterStatus {
 const ROUTER_METRICS: &[MetricDefinition<RouterStatus>] = &[
     MetricDefinition::new("–", "quorate_router_running", Gauge, "1 until the routes have stopped, then 0.", Number(|s| f64::from(s.is_running))),
     MetricDefinition::new("–", "quorate_router_controller_contact_age_seconds", Gauge, "Time since the active controller has last responded.", OptionalNumber(|s| s.since_controller_contact.map(|age| age.as_secs_f64()))),
-    MetricDefinition::new("–", "quorate_router_shards_with_route", Gauge, "Shards that a worker serves.", Number(|s| count_to_f64(s.shards_with_route))),
+    MetricDefinition::new("–", "quorate_router_shards_with_route", Gauge, "Shards that a worker serves, or whose last owner is tried.", Number(|s| count_to_f64(s.shards_with_route))),
     MetricDefinition::new("–", "quorate_router_shards_without_route", Gauge, "Shards that are being opened or closed, or have no owner.", Number(|s| count_to_f64(s.shards_without_route))),
 ];

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_broker::shards::ShardRef;
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_metadata::shards::ShardPhase;
-use quorate_metadata::{MetadataImage, Partition, Topic};
+use quorate_metadata::{MetadataImage, Partition, PartitionId, Topic};
 use quorate_runtime::MetricsReader;
 use quorate_types::{LeaderEpoch, NodeId, TopicId};
 use tokio::sync::watch;
@@ -42,10 +42,15 @@ pub struct Route {
     pub address: String,
     /// The epoch of the owner's grant.
     pub epoch: LeaderEpoch,
+    /// Whether the worker's session has ended, and the shard has no successor yet. The worker may be
+    /// dead. If it is only cut off from the controllers, it can still
+    /// [confirm its grant](super::Grant::confirm) and serve the request.
+    pub is_last_owner: bool,
 }
 
 impl Route {
-    /// The route to a shard in any metadata; `None` unless a worker serves it.
+    /// The route to a shard in any metadata; `None` unless a worker serves it, or it has a
+    /// [last owner](Self::is_last_owner).
     pub fn find(image: &MetadataImage, topic: &str, index: i32) -> Option<Route> {
         let topic = served_topic(image, topic)?;
         Route::of(image, topic, index, &topic.partition(index)?)
@@ -57,7 +62,15 @@ impl Route {
     }
 
     fn of(image: &MetadataImage, topic: Topic<'_>, index: i32, shard: &Partition) -> Option<Route> {
-        let worker = ShardPhase::of(shard).serving_owner()?;
+        let owner = ShardPhase::of(shard).serving_owner();
+        let (worker, epoch) = match owner {
+            Some(owner) => (owner, shard.leader_epoch),
+            None => {
+                let last = image.last_owner(PartitionId::new(topic.id(), index))?;
+                (last.worker, last.epoch)
+            }
+        };
+
         let address = image.worker(worker)?.address.clone();
         Some(Route {
             topic: topic.name().clone(),
@@ -66,7 +79,8 @@ impl Route {
             shard_count: shard_count(topic),
             worker,
             address,
-            epoch: shard.leader_epoch,
+            epoch,
+            is_last_owner: owner.is_none(),
         })
     }
 }
@@ -150,7 +164,8 @@ impl Routes {
     /// The owner of a key: that of the shard with the index `hash % shard_count`. All routers need the same hash function,
     /// in all their versions; the hashers of the standard library do not promise that.
     ///
-    /// It waits while the shard moves or has no owner, without a time limit, and is cancel safe.
+    /// It waits while the shard moves, or has neither an owner nor a [last owner](Route::is_last_owner).
+    /// The wait has no time limit, and is cancel safe.
     ///
     /// # Errors
     /// If there is no such topic. The controllers confirm that first, so a topic is found as soon as its creation is
@@ -221,7 +236,8 @@ impl Routes {
         let _ = timeout(RETRY_DELAY_MAX, self.images.clone().wait_for(has_changed)).await;
     }
 
-    /// The routes of all shards that a worker serves now, by topic and index.
+    /// The routes of all shards that have one now, by topic and index. They include those to
+    /// [last owners](Route::is_last_owner).
     pub fn all(&self) -> Vec<Route> {
         let image = self.image();
         let mut routes = Vec::new();
@@ -247,8 +263,8 @@ impl Routes {
         let mut shards_with_route = 0;
         let mut shards_without_route = 0;
         for topic in image.topics().iter().filter(|topic| is_served(&image, *topic)) {
-            for (_, shard) in topic.partitions() {
-                match ShardPhase::of(&shard).serving_owner() {
+            for (index, shard) in topic.partitions() {
+                match Route::of(&image, topic, index, &shard) {
                     Some(_) => shards_with_route += 1,
                     None => shards_without_route += 1,
                 }
