@@ -40,7 +40,7 @@ impl Cluster {
     pub fn run_for(&mut self, seconds: u64) -> anyhow::Result<()> {
         let end = self.now + Duration::from_secs(seconds);
         while self.now < end {
-            self.now += STEP;
+            self.now = self.now + STEP;
             self.controllers.run_until(self.now);
             for broker in self.brokers.values_mut() {
                 broker.run(self.now, &mut self.controllers)?;
