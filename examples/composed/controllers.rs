@@ -39,7 +39,8 @@ impl Controllers {
 
         self.last_command.0 += 1;
         let command = ControllerCommand::new(request, self.quorum.now());
-        engine.submit(raft, self.last_command, command.priority(), command, None);
+        let expires_at = command.expires_at();
+        engine.submit(raft, self.last_command, command.priority(), command, expires_at);
         Some(self.last_command)
     }
 

@@ -125,7 +125,7 @@ pub mod __private {
     pub use crate::manager::dispatch::InstalledManager;
     pub use crate::manager::leader_state::UserLeaderState;
     pub use crate::manager::messages::TABLES_DISABLED;
-    pub use crate::quorum_controller::command::request_priority;
+    pub use crate::quorum_controller::command::{request_priority, request_timeout};
     pub use crate::quorum_controller::extension::{
         ControllerExtension, MutationQuota, RequestView,
     };

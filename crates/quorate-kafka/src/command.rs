@@ -1,9 +1,8 @@
 //! The commands of the controller: the bodies of Kafka's requests, and the context of each request.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use quorate_controller::__private::request_priority;
+use quorate_controller::__private::{request_priority, request_timeout};
 use quorate_controller::ApiError;
 use quorate_engine::{CommandError, Priority};
 use quorate_protocol::extensions::{Extension, ShardReports};
@@ -160,20 +159,10 @@ impl Command {
     /// others for the timeout in the request, or without a limit. The wait for the commit has no
     /// limit.
     pub fn queue_deadline(&self, config: &ControllerConfig) -> Option<MonoTime> {
-        let timeout_ms = match self.request.body() {
-            Request::BrokerHeartbeat(_) => {
-                return Some(self.context.received_at + config.broker_heartbeat_interval / 2);
-            }
-            Request::CreateTopics(request) => request.timeout_ms,
-            Request::DeleteTopics(request) => request.timeout_ms,
-            Request::CreatePartitions(request) => request.timeout_ms,
-            Request::ElectLeaders(request) => request.timeout_ms,
-            Request::AlterPartitionReassignments(request) => request.timeout_ms,
-            Request::CallManager(request) => request.timeout_ms,
-            _ => return None,
+        let timeout = match self.request.body() {
+            Request::BrokerHeartbeat(_) => config.broker_heartbeat_interval / 2,
+            other => request_timeout(other)?,
         };
-
-        let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
         Some(self.context.received_at + timeout)
     }
 }

@@ -139,7 +139,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// labels, weight and mark are removed too, also if it is not registered.
     ///
     /// # Errors
-    /// If it still has some.
+    /// If the broker still has replicas or shards.
     pub fn unregister_drained_broker(
         &self,
         proposal: &mut Proposal<'_, C>,

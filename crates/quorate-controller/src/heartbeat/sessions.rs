@@ -221,8 +221,9 @@ impl BrokerHeartbeatManager {
     /// Records evidence that the broker's process is gone. The next
     /// [expiry of sessions](crate::cluster::ClusterControlManager::run_session_expiry) fences it, so run that at once.
     ///
-    /// The evidence may be wrong. A heartbeat that is received from now on cancels it, and the session lasts until
-    /// that is overdue. A worker with a lease keeps its whole session, and so does another epoch.
+    /// The evidence may be wrong. So a later heartbeat cancels the fencing, and no other process can
+    /// take the broker's id until its next heartbeat is overdue. The call has no effect on a worker
+    /// with a lease, or on a broker that has since registered with another epoch.
     pub fn on_broker_crashed(&mut self, broker: &BrokerRegistration, now: MonoTime) {
         // If the worker is alive, it serves reads from its memory until the lease ends.
         if broker.worker.as_ref().is_some_and(|worker| worker.has_lease) {
@@ -347,7 +348,9 @@ impl BrokerHeartbeatManager {
             .is_some_and(|state| state.broker_epoch == epoch && state.is_alive(now))
     }
 
-    /// Call it before each check for expired sessions. If the last check is more than two check
+    /// Keeps a stalled controller from fencing live brokers.
+    ///
+    /// Call this before each check for expired sessions. If the last check is more than two check
     /// intervals ago, this node was stalled and heartbeats may be in its queue, so every session
     /// continues for at least two heartbeat intervals.
     pub fn extend_sessions_after_stall(&mut self, now: MonoTime) {

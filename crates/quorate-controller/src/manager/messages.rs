@@ -17,8 +17,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 
 /// Encodes a request for the manager `M` as a CallManager request.
 ///
-/// `timeout` limits the time in the queue of a full node. If you drive the engine yourself, the
-/// `expires_at` with which you submit the command applies instead.
+/// `timeout` limits the time that the request waits in the controller's queue.
 ///
 /// # Errors
 /// If the request has no JSON, or is too large.

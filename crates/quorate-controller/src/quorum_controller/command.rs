@@ -1,5 +1,7 @@
 //! The commands of a [`QuorumController`](super::QuorumController).
 
+use std::time::Duration;
+
 use quorate_engine::Priority;
 use quorate_metadata::authorizer::Principal;
 use quorate_protocol::messages::{ApiKey, Request};
@@ -44,6 +46,13 @@ impl ControllerCommand {
         request_priority(self.request.key())
     }
 
+    /// The time at which the request's `timeout_ms` ends, if it has a positive one. Submit the command
+    /// with this time, so that a request which its client has given up does not run after a stall.
+    pub fn expires_at(&self) -> Option<MonoTime> {
+        let timeout = request_timeout(&self.request).filter(|timeout| !timeout.is_zero())?;
+        Some(self.received_at + timeout)
+    }
+
     pub(super) fn view(&self) -> RequestView<'_> {
         RequestView {
             body: &self.request,
@@ -67,4 +76,18 @@ pub fn request_priority(api: ApiKey) -> Priority {
         | ApiKey::AllocateProducerIds => Priority::Cluster,
         _ => Priority::Admin,
     }
+}
+
+/// The time for which a client lets its request wait in the engine's queue, if the API has one.
+pub fn request_timeout(request: &Request) -> Option<Duration> {
+    let timeout_ms = match request {
+        Request::CreateTopics(request) => request.timeout_ms,
+        Request::DeleteTopics(request) => request.timeout_ms,
+        Request::CreatePartitions(request) => request.timeout_ms,
+        Request::ElectLeaders(request) => request.timeout_ms,
+        Request::AlterPartitionReassignments(request) => request.timeout_ms,
+        Request::CallManager(request) => request.timeout_ms,
+        _ => return None,
+    };
+    Some(Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)))
 }

@@ -102,6 +102,13 @@ impl CommandHandler for QuorumController {
         request.body.size(request.api_version).unwrap_or_default()
     }
 
+    fn response_size(response: &Response) -> usize {
+        match response {
+            Response::CallManager(response) => response.payload.len(),
+            _ => 0,
+        }
+    }
+
     fn received_at(command: &ControllerCommand) -> Option<MonoTime> {
         Some(command.view().received_at)
     }

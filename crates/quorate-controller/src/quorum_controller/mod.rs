@@ -32,7 +32,8 @@ const ELECTION_INTERVAL: Duration = Duration::from_secs(300);
 /// # Requests
 ///
 /// Wrap a request in a [`ControllerCommand`](crate::ControllerCommand), and submit it with the
-/// command's [priority](crate::ControllerCommand::priority). The controller handles these APIs:
+/// command's [priority](crate::ControllerCommand::priority) and
+/// [expiry](crate::ControllerCommand::expires_at). The controller handles these APIs:
 ///
 /// | Sender | APIs |
 /// |---|---|

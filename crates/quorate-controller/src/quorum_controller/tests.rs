@@ -251,3 +251,14 @@ fn heartbeats_go_first_and_clients_last() {
     assert_eq!(priority(AlterPartitionRequest::default().into()), Priority::Cluster);
     assert_eq!(priority(script_request("any").into()), Priority::Admin);
 }
+
+#[test]
+fn a_command_expires_with_a_positive_timeout_of_its_request() {
+    let received_at = MonoTime::ZERO + Duration::from_secs(5);
+    let expiry = |timeout_ms| {
+        let request = DeleteTopicsRequest { timeout_ms, ..Default::default() };
+        ControllerCommand::new(request, received_at).expires_at()
+    };
+    assert_eq!(expiry(2_000), Some(MonoTime::ZERO + Duration::from_secs(7)));
+    assert_eq!([expiry(0), expiry(-1)], [None, None]);
+}

@@ -25,8 +25,8 @@ pub(crate) enum IsrRemovalReason {
     Unregistered,
 }
 
-/// How far a broker has left its partitions. The default is the start, and so is the cursor of
-/// another broker.
+/// The progress of removing a broker from its partitions. Pass the default in the first step. A
+/// cursor that belongs to another broker also starts from the beginning.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct IsrRemovalCursor {
     broker: Option<NodeId>,

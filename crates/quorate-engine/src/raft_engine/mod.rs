@@ -17,8 +17,14 @@ use crate::{
 };
 
 /// A leader that receives fetches but cannot connect to the voters confirms no read, and does not
-/// resign either. Its unconfirmed responses fail after this time, so that they do not pile up.
+/// resign either. Its unconfirmed responses fail after this time, at one of Raft's next ticks.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// No command is handled while unconfirmed responses take this much memory.
+const MAX_UNCONFIRMED_BYTES: usize = 16 << 20;
+
+/// The memory that is assumed for a response besides its [size](CommandHandler::response_size).
+const RESPONSE_OVERHEAD_BYTES: usize = 256;
 
 /// An [`Engine`] whose log is a [`Raft`]. Needs the feature `raft`.
 ///
@@ -46,7 +52,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 ///     quorum: &mut InMemoryCluster<C::Record>,
 ///     node: NodeId,
 /// ) {
-///     // 1. Pass on the outputs of Raft.
+///     // 1. Pass on the outputs of Raft. Your own driver also executes their I/O here.
 ///     while let Some(output) = quorum.poll(node) {
 ///         engine.on_raft_output(&output);
 ///     }
@@ -84,6 +90,8 @@ pub struct RaftEngine<C: CommandHandler> {
     last_read: u64,
     /// Whether a response waits for a read that the next round has to start.
     is_read_due: bool,
+    /// Whether the latest round has called Raft, whose outputs the driver has yet to take.
+    has_called_raft: bool,
     outputs: VecDeque<EngineOutput<C::Response, C::Error>>,
 }
 
@@ -96,9 +104,12 @@ impl<C: CommandHandler> RaftEngine<C> {
             now: MonoTime::ZERO,
             high_watermark: Offset::ZERO,
             own_high_watermark: Offset::ZERO,
-            unconfirmed: UnconfirmedResponses::new(C::response_size),
+            unconfirmed: UnconfirmedResponses::new(|response| {
+                C::response_size(response).saturating_add(RESPONSE_OVERHEAD_BYTES)
+            }),
             last_read: 0,
             is_read_due: false,
+            has_called_raft: false,
             outputs: VecDeque::new(),
         }
     }
@@ -137,7 +148,9 @@ impl<C: CommandHandler> RaftEngine<C> {
                 self.engine.update_high_watermark(end);
             }
             RaftOutput::Leader { epoch, epoch_start: Some(start), .. } => {
-                self.engine.become_leader(epoch, start);
+                // The engine waits until the first record of the epoch is committed, as in Kafka.
+                // Readers of a stored log take any data record as proof of that commit.
+                self.engine.become_leader(epoch, start + 1);
                 self.fail_unconfirmed();
             }
             RaftOutput::Leader { .. } | RaftOutput::Fatal { .. } | RaftOutput::Stopped => {
@@ -174,8 +187,8 @@ impl<C: CommandHandler> RaftEngine<C> {
         self.collect_outputs();
     }
 
-    /// Handles queued commands and due tasks, and appends their records to `raft`. Execute the
-    /// outputs of `raft` afterwards.
+    /// Handles queued commands and due tasks, and appends their records to `raft`. If that leaves
+    /// outputs in `raft`, the [`deadline`](Self::deadline) is due at once.
     ///
     /// `encode` turns the records of one batch into its payload. If the batch is too large for your
     /// storage or transport, return `None`. The engine then splits the batch if the command allows
@@ -188,11 +201,17 @@ impl<C: CommandHandler> RaftEngine<C> {
         encode: impl FnMut(&[C::Record]) -> Option<P>,
     ) {
         self.now = now;
-        self.engine.process(now, wall_time, &mut RaftLog::new(raft, now, encode));
+        let mut log = RaftLog::new(raft, now, encode);
+        log.is_backlog_full = self.unconfirmed.bytes() >= MAX_UNCONFIRMED_BYTES;
+        self.engine.process(now, wall_time, &mut log);
+        self.has_called_raft = log.has_called_raft;
         self.collect_outputs();
 
-        // One read confirms all responses that have become ready since the previous read.
-        if self.is_read_due {
+        // One read confirms all responses that have become ready since the previous read. It waits
+        // for a round without an append, because Raft's outputs must be taken between two calls. If
+        // every round appends, the commits confirm the responses instead.
+        if self.is_read_due && !self.has_called_raft {
+            self.has_called_raft = true;
             self.is_read_due = false;
             self.last_read += 1;
             raft.handle(now, RaftInput::Read { id: ReadId(self.last_read) });
@@ -210,7 +229,7 @@ impl<C: CommandHandler> RaftEngine<C> {
 
     /// The latest time for the next run of the event loop. A time in the past means at once.
     pub fn deadline(&self) -> Option<MonoTime> {
-        if self.is_read_due || !self.outputs.is_empty() {
+        if self.is_read_due || self.has_called_raft || !self.outputs.is_empty() {
             return Some(MonoTime::ZERO);
         }
         self.engine.deadline()

@@ -16,11 +16,21 @@ pub(super) struct RaftLog<'a, P, E> {
     now: MonoTime,
     encode: E,
     buffered: Vec<RaftBatch<P>>,
+    /// Whether so many responses wait that no command may be handled.
+    pub(super) is_backlog_full: bool,
+    pub(super) has_called_raft: bool,
 }
 
 impl<'a, P, E> RaftLog<'a, P, E> {
     pub(super) fn new(raft: &'a mut Raft<P>, now: MonoTime, encode: E) -> Self {
-        RaftLog { raft, now, encode, buffered: Vec::new() }
+        RaftLog {
+            raft,
+            now,
+            encode,
+            buffered: Vec::new(),
+            is_backlog_full: false,
+            has_called_raft: false,
+        }
     }
 }
 
@@ -30,7 +40,7 @@ impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
     }
 
     fn is_full(&self) -> bool {
-        self.raft.is_full()
+        self.is_backlog_full || self.raft.is_full()
     }
 
     fn append(
@@ -62,10 +72,12 @@ impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
         // only if the epoch has ended.
         let base = self.raft.log_end();
         let batches = mem::take(&mut self.buffered);
+        self.has_called_raft = true;
         self.raft.append(self.now, epoch, base, batches).map_err(|_| LogAppendError::NotLeader)
     }
 
     fn resign(&mut self, epoch: Epoch) {
+        self.has_called_raft = true;
         self.raft.handle(self.now, RaftInput::Resign { epoch });
     }
 }

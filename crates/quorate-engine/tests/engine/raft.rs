@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_engine::*;
 use quorate_raft::{InMemoryCluster, RaftBatch, RaftOutput};
-use quorate_types::{Epoch, MonoTime, NodeId, Offset, Rng, WallTime};
+use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime};
 
 /// Draws random ids, and remembers the last one.
 struct Ids;
@@ -33,6 +33,11 @@ impl CommandHandler for Ids {
     type Response = u64;
     type SoftState = ();
     type Task = ();
+
+    /// Sixteen responses reach the limit for unconfirmed ones.
+    fn response_size(_: &u64) -> usize {
+        1 << 20
+    }
 
     fn new_soft_state(&self, _: &u64, _: MonoTime) {}
 
@@ -77,6 +82,10 @@ impl Cluster {
         let id = CommandId(self.last_command);
         self.engines.get_mut(&leader).unwrap().submit(raft, id, Priority::Admin, command, None);
         self.drive_engines();
+    }
+
+    fn leader_engine(&mut self) -> &mut RaftEngine<Ids> {
+        self.engines.get_mut(&self.quorum.leader().unwrap()).unwrap()
     }
 
     fn run(&mut self) {
@@ -176,4 +185,70 @@ fn batches_beyond_the_high_watermark_are_not_applied() {
     engine.on_raft_output::<()>(&RaftOutput::HighWatermark(Offset(1)));
     engine.apply_committed(vec![batch(0, 10), batch(1, 20)]);
     assert_eq!((*engine.engine().state(), engine.unapplied_offsets()), (10, None));
+}
+
+#[test]
+fn a_new_leader_appends_no_data_before_its_first_record_is_committed() {
+    let mut cluster = Cluster::new();
+    let old = cluster.quorum.leader().unwrap();
+    let start = cluster.quorum.high_watermark(old);
+    cluster.quorum.crash(old);
+    cluster.engines.remove(&old);
+
+    while cluster.engines.values().all(|it| it.engine().active_epoch().is_none()) {
+        cluster.quorum.step(None);
+        cluster.drive_engines();
+    }
+    assert!(cluster.quorum.high_watermark(cluster.quorum.leader().unwrap()) > start);
+}
+
+#[test]
+fn the_commits_of_a_successor_do_not_confirm_a_response() {
+    let deposed = RaftOutput::<()>::Leader { epoch: Epoch(99), leader: None, epoch_start: None };
+    for end_of_leadership in [deposed, RaftOutput::Stopped] {
+        let mut cluster = Cluster::new();
+        cluster.submit(Command::Read);
+
+        let engine = cluster.leader_engine();
+        engine.on_raft_output(&end_of_leadership);
+        engine.on_raft_output::<()>(&RaftOutput::HighWatermark(Offset(99)));
+        cluster.drive_engines();
+        assert_eq!(cluster.results, [Err(CommandError::NotActive)]);
+    }
+}
+
+#[test]
+fn unconfirmed_responses_are_limited_in_size_and_in_time() {
+    let mut cluster = Cluster::new();
+    for _ in 0..20 {
+        cluster.submit(Command::Read);
+    }
+
+    let leader = cluster.quorum.leader().unwrap();
+    let later = cluster.quorum.now() + Duration::from_secs(5);
+    let engine = cluster.engines.get_mut(&leader).unwrap();
+    engine.process(later, WallTime(0), cluster.quorum.raft_mut(leader).unwrap(), |_| None);
+
+    // The other four commands are still queued.
+    cluster.drive_engines();
+    assert_eq!(cluster.results, [Err(CommandError::NotActive); 16]);
+}
+
+#[test]
+fn the_driver_does_not_sleep_while_raft_has_outputs() {
+    for command in [Command::Draw, Command::Read] {
+        let mut cluster = Cluster::new();
+        assert_eq!(cluster.leader_engine().deadline(), None);
+        cluster.submit(command);
+        assert_eq!(cluster.leader_engine().deadline(), Some(MonoTime::ZERO));
+    }
+}
+
+#[test]
+fn reading_continues_after_a_snapshot() {
+    let mut engine = new_engine();
+    engine.install_snapshot(10, OffsetAndEpoch { offset: Offset(5), epoch: Epoch(1) });
+    engine.on_raft_output::<()>(&RaftOutput::HighWatermark(Offset(6)));
+    assert_eq!(*engine.engine().state(), 10);
+    assert_eq!(engine.unapplied_offsets(), Some(Offset(5)..Offset(6)));
 }

@@ -55,7 +55,7 @@ impl Controllers {
         for node in self.nodes.values_mut() {
             node.log.node.tick();
             messages.extend(node.run_raft(now).expect("the log is valid"));
-            node.run_engine(now).expect("the engine reports no error");
+            node.run_engine(now).expect("all committed records can be applied");
             self.responses.extend(node.responses.drain(..));
         }
 

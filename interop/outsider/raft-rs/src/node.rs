@@ -2,11 +2,11 @@
 
 use std::mem;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use quorate_controller::{ControllerCommand, QuorumController};
 use quorate_engine::{
-    CommandError, CommandId, DecodedBatch, Engine, EngineConfig, EngineOutput, Log, Priority,
-    UnconfirmedResponses,
+    CommandError, CommandId, DecodedBatch, Engine, EngineConfig, EngineError, EngineOutput, Log,
+    Priority, UnconfirmedResponses,
 };
 use quorate_metadata::{SnapshotBatches, SnapshotLoader};
 use quorate_protocol::messages::Response;
@@ -99,7 +99,8 @@ impl Node {
         if command.priority() == Priority::Admin {
             self.unconfirmed.on_command(id, self.log.end());
         }
-        self.engine.submit(id, command.priority(), command, None);
+        let expires_at = command.expires_at();
+        self.engine.submit(id, command.priority(), command, expires_at);
     }
 
     /// Does the work of raft-rs, and returns the messages to send.
@@ -113,6 +114,7 @@ impl Node {
         }
 
         let mut ready = self.log.node.ready();
+        ensure!(ready.snapshot().is_empty(), "the MemStorage of raft-rs cannot send an image");
         self.disk.log.wl().append(ready.entries())?;
         if let Some(state) = ready.hs() {
             self.disk.log.wl().set_hardstate(state.clone());
@@ -176,7 +178,8 @@ impl Node {
                 EngineOutput::Active { .. } => {
                     println!("  controller {} is active", self.log.node.raft.id)
                 }
-                EngineOutput::Error(error) => bail!(error),
+                EngineOutput::Error(error @ EngineError::Committed { .. }) => bail!(error),
+                EngineOutput::Error(error) => eprintln!("  {error}"),
                 EngineOutput::Inactive { .. } | EngineOutput::Stable { .. } => {}
             }
         }
