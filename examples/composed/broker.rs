@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use quorate_broker::lifecycle::LifecycleOutput;
 use quorate_broker::replicas::{
     AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
     ReplicaStorageConfig,
@@ -68,6 +69,9 @@ impl BrokerNode {
                     }
                 }
                 BrokerOutput::Warning(warning) => eprintln!("  {warning}"),
+                BrokerOutput::Lifecycle(LifecycleOutput::Stopped(reason)) => {
+                    println!("  a broker has stopped: {reason:?}");
+                }
                 BrokerOutput::Lifecycle(_) => {}
             }
         }

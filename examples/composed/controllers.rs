@@ -68,6 +68,8 @@ impl Controllers {
 
     fn run_engines(&mut self) {
         let now = self.quorum.now();
+        let wall_time = WallTime(now.since(MonoTime::ZERO).as_millis() as i64);
+
         for (&node, engine) in &mut self.engines {
             // 1. The engine learns who leads, and what is committed.
             while let Some(output) = self.quorum.poll(node) {
@@ -81,7 +83,7 @@ impl Controllers {
 
             // 3. The active controller turns requests into records, and appends them.
             if let Some(raft) = self.quorum.raft_mut(node) {
-                engine.process(now, WallTime(0), raft, |records| Some(records.to_vec()));
+                engine.process(now, wall_time, raft, |records| Some(records.to_vec()));
             }
 
             // 4. Responses appear after their records are committed.

@@ -6,29 +6,33 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EngineConfig {
-    /// Records in one batch, and so in one atomic command.
+    /// The maximum number of records in one batch, and so in one atomic command. The default is 10,000.
     pub batch_records_max: usize,
-    /// Queued commands of each priority.
+    /// The maximum number of queued commands of each priority. Further commands fail with
+    /// [`QueueFull`](crate::CommandError::QueueFull). The default is 4,096.
     pub queue_commands_max: usize,
-    /// Commands and tasks in one round of [`Engine::process`](crate::Engine::process).
+    /// The maximum number of commands and tasks in one [round](crate::Engine::process). The default is 256.
     pub round_commands_max: usize,
-    /// Records after which a round starts no further task or command. For commands, the records of tasks do not
-    /// count.
+    /// The number of records after which a round starts no further task or command. The records of
+    /// tasks do not hold back commands. The default is 1,000.
     pub round_records_max: usize,
-    /// Total [size](crate::CommandHandler::command_size) of commands, with their records and responses, after which a
-    /// round starts no further one.
+    /// The total [size](crate::CommandHandler::command_size) of commands, with their records and
+    /// responses, after which a round starts no further command. The default is 1 MiB.
     pub round_bytes_max: usize,
-    /// Records, or units of other work, after which a long command [pauses](crate::Proposal::pause).
+    /// The number of records, or units of other work, after which a long command
+    /// [pauses](crate::Proposal::pause). The default is 2,000.
     pub step_records_max: usize,
-    /// Steps of long commands that are appended and not committed; fewer if they began 25 ms or more apart. A
-    /// response waits for everything that was appended before it, unless it can be
-    /// [sent early](crate::Proposal::respond_early_if).
+    /// The maximum number of uncommitted steps of long commands. The default is 32.
+    ///
+    /// Later responses wait for the commit of these steps. So the engine also starts no further step
+    /// while the oldest and the newest uncommitted step began 25 ms or more apart.
     pub uncommitted_steps_max: usize,
-    /// Responses that wait for their commit. At this limit no command is handled.
+    /// The number of responses waiting for their commit at which no further command is handled. The
+    /// default is 65,536.
     pub pending_responses_max: usize,
-    /// Time between two attempts when the log is full.
+    /// The time between two checks of a full log. The default is 10 ms.
     pub log_full_backoff: Duration,
-    /// Time after which a failed task runs again.
+    /// The time after which a failed task runs again. The default is five minutes.
     pub task_retry_backoff: Duration,
 }
 

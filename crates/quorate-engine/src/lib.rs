@@ -107,8 +107,8 @@
 //!
 //! # How to drive it
 //!
-//! On `quorate-raft`, enable the feature `raft` and use `RaftEngine`, which implements the [`Log`]
-//! and the first and last of these steps. On another log:
+//! On `quorate-raft`, enable the feature `raft`, and follow the event loop in the documentation of
+//! `RaftEngine`. On another log:
 //!
 //! 1. Report the log's events in the order in which they happen: [`Engine::become_leader`], [`Engine::step_down`],
 //!    [`Engine::update_high_watermark`]. While [`Engine::next_apply_offset`] returns an offset, read committed batches

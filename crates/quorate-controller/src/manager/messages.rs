@@ -20,7 +20,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 /// `timeout` limits the time that the request waits in the controller's queue.
 ///
 /// # Errors
-/// If the request has no JSON, or is too large.
+/// If the request cannot be serialized as JSON, or is too large.
 pub fn encode_request<M: Manager>(
     request: &M::Request,
     timeout: Duration,

@@ -55,7 +55,7 @@
 //!   sees their results.
 //! - **The node decides who may call the manager.** If the full node has an authorizer, clients need
 //!   ALTER on the cluster, which also lets them change ACLs and passwords. So admit clients that are
-//!   no administrators with `Plugins::with_manager_acl_topic`. A `QuorumController` admits everyone.
+//!   not administrators with `Plugins::with_manager_acl_topic`. A `QuorumController` admits everyone.
 //!   Finer rules are up to the manager, which knows the [principal](Tx::principal).
 //!
 //! # Errors of a manager

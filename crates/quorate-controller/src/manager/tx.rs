@@ -397,7 +397,7 @@ impl Tx<'_> {
     }
 
     /// Marks a broker as draining. The balancer moves its shards and leaderships away. Its replicas are moved by
-    /// [`reassign`](Self::reassign) or `quorate rebalance`.
+    /// [`reassign`](Self::reassign) or `quorate rebalance`. Only the full node has a balancer.
     ///
     /// # Errors
     /// If the broker is not registered.
@@ -406,6 +406,7 @@ impl Tx<'_> {
     }
 
     /// Marks a broker as demoted. The balancer moves its shards and leaderships away, and it keeps its replicas.
+    /// Only the full node has a balancer.
     ///
     /// # Errors
     /// If the broker is not registered.

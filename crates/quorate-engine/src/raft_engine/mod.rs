@@ -32,7 +32,7 @@ const RESPONSE_OVERHEAD_BYTES: usize = 256;
 ///
 /// - **Leadership and commits** reach the engine in the order in which they happened.
 /// - **Backpressure.** While Raft waits for a slow disk, commands stay in the queue, and the node
-///   remains the leader.
+///   remains the leader. Raft itself resigns only if the disk hangs for several seconds.
 /// - **Linearizable responses.** If a command of [`Priority::Admin`] writes no records, its response
 ///   waits until a majority has confirmed that this node still leads. This uses Raft's
 ///   [reads](RaftInput::Read), so do not start any yourself: submit a command that writes nothing.
@@ -51,6 +51,7 @@ const RESPONSE_OVERHEAD_BYTES: usize = 256;
 ///     engine: &mut RaftEngine<C>,
 ///     quorum: &mut InMemoryCluster<C::Record>,
 ///     node: NodeId,
+///     wall_time: WallTime,
 /// ) {
 ///     // 1. Pass on the outputs of Raft. Your own driver also executes their I/O here.
 ///     while let Some(output) = quorum.poll(node) {
@@ -65,7 +66,7 @@ const RESPONSE_OVERHEAD_BYTES: usize = 256;
 ///     // 3. Handle commands. In memory, the payload of a batch is a copy of its records.
 ///     let now = quorum.now();
 ///     if let Some(raft) = quorum.raft_mut(node) {
-///         engine.process(now, WallTime(0), raft, |records| Some(records.to_vec()));
+///         engine.process(now, wall_time, raft, |records| Some(records.to_vec()));
 ///     }
 ///
 ///     // 4. Send the responses, and log the errors.
@@ -166,6 +167,8 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// The committed offsets that you have to read from the log and pass to
     /// [`apply_committed`](Self::apply_committed), if there are any. A leader has none, because it
     /// applies its records when it creates them.
+    ///
+    /// A node that is elected does not become active until these offsets are applied.
     pub fn unapplied_offsets(&self) -> Option<Range<Offset>> {
         let start = self.engine.next_apply_offset()?;
         (start < self.high_watermark).then_some(start..self.high_watermark)
