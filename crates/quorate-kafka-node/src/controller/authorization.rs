@@ -127,7 +127,7 @@ macro_rules! with_message {
 /// The response to a request that is rejected as a whole; `None` if its API has no error field.
 pub(crate) fn error_response(request: Request, error: &ApiError) -> Option<Response> {
     let request = match ControllerRequest::try_from(request) {
-        Ok(operation) => return Some(operation.error_response(error).into()),
+        Ok(operation) => return Some(operation.error_response(error)),
         Err(request) => request,
     };
 

@@ -242,7 +242,7 @@ impl ControllerNode {
                 }
 
                 ReplicaEvent::ResponseDropped { id, response } => {
-                    self.audit_uncommitted_response(id, response.into())
+                    self.audit_uncommitted_response(id, response)
                 }
 
                 ReplicaEvent::Published { state, end } => self.publish_image(now, state, end),

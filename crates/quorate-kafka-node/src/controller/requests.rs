@@ -238,7 +238,7 @@ impl ControllerNode {
         mut context: RequestContext,
     ) {
         if let Some(response) = operation.response_if_empty() {
-            return self.respond(&to, response.into());
+            return self.respond(&to, response);
         }
 
         tracing::debug!(
@@ -325,7 +325,7 @@ impl ControllerNode {
         match result {
             Ok(reply) => {
                 let upgrades = &mut self.kraft_version_upgrades;
-                match upgrades.on_engine_response(now, id, &to, reply.into(), &mut self.replica) {
+                match upgrades.on_engine_response(now, id, &to, reply, &mut self.replica) {
                     Ok(Some(response)) => self.respond(&to, response),
                     Ok(None) => {}
                     Err(response) => {
@@ -357,7 +357,7 @@ impl ControllerNode {
             return self.clients.connections.close_connection(to.conn());
         };
         let leader = self.replica.quorum.live_leader(now.mono);
-        let response = Response::from(operation.error_response(&command_api_error(error, leader)));
+        let response = operation.error_response(&command_api_error(error, leader));
         match error {
             CommandError::NotActive | CommandError::OutcomeUnknown => {
                 to.send_not_controller(&response, &mut self.clients.connections);
@@ -380,7 +380,7 @@ impl ControllerNode {
         for to in self.kraft_version_upgrades.take_uncommitted() {
             let operation = ControllerRequest::from(UpdateFeaturesRequest::default());
             let error = not_controller_error(self.replica.quorum.live_leader(now.mono));
-            let response = Response::from(operation.error_response(&error));
+            let response = operation.error_response(&error);
             to.send_not_controller(&response, &mut self.clients.connections);
             self.clients.finish_request(&to, RequestOutcome::Unknown, &mut self.events);
         }
@@ -400,7 +400,7 @@ impl ControllerNode {
 
         let responses = self.replica.engine.pending_responses();
         for (id, response) in Vec::from_iter(responses.map(|(id, it)| (id, it.clone()))) {
-            self.audit_uncommitted_response(id, response.into());
+            self.audit_uncommitted_response(id, response);
         }
         self.clients.audits.abandon_all(&mut self.events);
     }
@@ -489,7 +489,7 @@ impl ControllerNode {
     fn list_reassignments(&self, now: Now, request: ListPartitionReassignmentsRequest) -> Response {
         let operation = ControllerRequest::from(request);
         if let Some(response) = operation.response_if_empty() {
-            return response.into();
+            return response;
         }
         match operation.body() {
             Request::ListPartitionReassignments(request) if self.is_active() => {
@@ -497,7 +497,7 @@ impl ControllerNode {
             }
             _ => {
                 let error = not_controller_error(self.replica.quorum.live_leader(now.mono));
-                operation.error_response(&error).into()
+                operation.error_response(&error)
             }
         }
     }
