@@ -150,7 +150,8 @@ spec:
       containers:
         - name: worker
           image: registry.example.com/tenant-service:VERSION
-          args: [worker, "--listen=0.0.0.0:7000", --leave-seconds=25]
+          # Measure how many of your shards fit into the memory limit below.
+          args: [worker, "--listen=0.0.0.0:7000", --leave-seconds=25, --max-shards=100]
           envFrom:
             - configMapRef: {name: tenants}
             - secretRef: {name: tenants-s3}
@@ -167,6 +168,7 @@ spec:
           livenessProbe:
             httpGet: {path: /livez, port: http}
             timeoutSeconds: 5
+          # A new worker is ready when it has served a trial shard, so a bad release stops at its first pod.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2

@@ -9,11 +9,8 @@ use anyhow::ensure;
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
+use slatedb::Db;
 use slatedb::admin::Admin;
-use slatedb::{Db, Settings};
-
-/// SlateDB retries for ever by default. With a limit it closes itself, and another worker can try.
-const STORE_RETRIES_MAX: u32 = 3;
 
 /// Where the database of a shard is.
 #[derive(Clone)]
@@ -39,19 +36,23 @@ impl Location {
 
         // After a deletion, an old writer can store its manifest again. The tombstone is older than such a manifest, so it is
         // read second.
+        Ok(if self.is_deleted().await? { None } else { Some(epoch) })
+    }
+
+    pub async fn is_deleted(&self) -> anyhow::Result<bool> {
         match self.store.head(&self.tombstone).await {
-            Ok(_) => Ok(None),
-            Err(object_store::Error::NotFound { .. }) => Ok(Some(epoch)),
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
             Err(error) => Err(error.into()),
         }
     }
 
     /// Opens the database as the writer with `epoch`. Fails unless the newest writer has the epoch before it.
+    ///
+    /// The database retries failed requests without a limit, so it outlasts an outage of the store.
     pub async fn claim(&self, epoch: u64) -> anyhow::Result<Db> {
         ensure!(epoch > 0, "the first writer has the epoch 1");
-        let settings =
-            Settings { object_store_max_retries: Some(STORE_RETRIES_MAX), ..Settings::default() };
-        let builder = Db::builder(self.path.clone(), self.store.clone()).with_settings(settings);
+        let builder = Db::builder(self.path.clone(), self.store.clone());
         Ok(builder.with_expected_epoch(epoch - 1).build().await?)
     }
 

@@ -11,6 +11,7 @@ mod database;
 mod router;
 mod storage;
 mod tenants;
+mod watchdog;
 mod worker;
 
 use std::net::SocketAddr;
@@ -117,6 +118,7 @@ async fn run_local(
         storage: storage.unwrap_or_else(|| directory.join("shards").display().to_string()),
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),
         advertised_ip: None,
+        max_shards: None,
         leave_seconds: worker::LEAVE_SECONDS,
     };
     let router = router::Options { cluster, listen };

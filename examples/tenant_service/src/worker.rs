@@ -22,8 +22,8 @@ use quorate::shards::{
     CloseReason, Grant, ShardError, ShardInfo, ShardOwner, WorkerHandle, WorkerSpec,
 };
 use serde::Deserialize;
+use slatedb::Db;
 use slatedb::config::{DurabilityLevel, ReadOptions};
-use slatedb::{Db, DbStatus};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -31,6 +31,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::Cluster;
 use crate::database::Location;
 use crate::tenants::is_valid_key;
+use crate::watchdog::{watch_cluster, watch_shard};
 use crate::{Shutdown, probe, serve, storage};
 
 /// Kubernetes kills a process 30 seconds after SIGTERM.
@@ -38,6 +39,9 @@ pub const LEAVE_SECONDS: u64 = 25;
 
 /// How long a request may delay the close of its shard. A write normally ends well before, with a known outcome.
 const CLOSING_GRACE: Duration = Duration::from_secs(3);
+
+/// How long the next owner waits for the flush of a shard.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long the storage may take to confirm the ownership.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
@@ -58,6 +62,9 @@ pub struct Options {
     /// The address at which routers reach this machine, if it is not that of --listen
     #[arg(long, env = "POD_IP")]
     pub advertised_ip: Option<IpAddr>,
+    /// The most shards that fit into this worker's memory
+    #[arg(long)]
+    pub max_shards: Option<usize>,
     /// The time to hand the shards over after SIGTERM; use 7 with Docker's default of 10
     #[arg(long, default_value_t = LEAVE_SECONDS)]
     pub leave_seconds: u64,
@@ -75,14 +82,19 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     if let Some(id) = &options.cluster.cluster_id {
         spec = spec.with_cluster_id(id);
     }
+    if let Some(count) = options.max_shards {
+        spec = spec.with_max_shards(count);
+    }
 
+    let (hand_over_sender, can_hand_over) = watch::channel(false);
     let start = async {
         let store = storage::open(&options.storage).await?;
-        anyhow::Ok(spec.start(Databases { store }).await?)
+        anyhow::Ok(spec.start(Databases { store, can_hand_over }).await?)
     };
     let Some(worker) = shutdown.interrupt(start).await.transpose()? else {
         return Ok(());
     };
+    tokio::spawn(watch_cluster(worker.handle(), hand_over_sender));
     println!("worker at {address}");
 
     let app = axum::Router::new()
@@ -106,6 +118,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
 
 struct Databases {
     store: Arc<dyn ObjectStore>,
+    /// Whether a controller could give a released shard to another worker now.
+    can_hand_over: watch::Receiver<bool>,
 }
 
 struct Shard {
@@ -120,7 +134,14 @@ struct Shard {
 impl ShardOwner for Databases {
     type Shard = Shard;
 
+    /// A worker whose storage hangs looks idle. This keeps the balancer from moving shards to it.
+    async fn prepare(&self, _: &ShardInfo) -> Result<(), ShardError> {
+        Ok(storage::check_writable(&self.store).await?)
+    }
+
     async fn open(&self, shard: &ShardInfo, grant: Grant) -> Result<Shard, ShardError> {
+        storage::check_writable(&self.store).await?;
+
         let name = format!("{}/{}", shard.topic_id(), shard.index());
         let location = Location::new(self.store.clone(), &name);
 
@@ -136,23 +157,22 @@ impl ShardOwner for Databases {
         grant.check()?;
         let db = location.claim(epoch).await?;
 
-        tokio::spawn(release_on_failure(db.subscribe(), grant));
+        tokio::spawn(watch_shard(db.clone(), location.clone(), grant, self.can_hand_over.clone()));
         Ok(Shard { location, db: Some(db), epoch, requests: AtomicU64::new(0) })
     }
 
     async fn close(&self, shard: Shard, reason: CloseReason) -> Result<(), ShardError> {
-        // Every acknowledged write is durable already. This flush only shortens the next owner's replay of the log.
-        let closed = match shard.db {
-            Some(db) => db.close().await,
-            None => Ok(()),
-        };
-        match reason {
-            CloseReason::Deleted => Ok(shard.location.delete().await?),
-            // The tenant was deleted while this worker was cut off, and the flush may have written objects again.
-            CloseReason::Lost if shard.location.read_epoch().await?.is_none() => {
-                Ok(shard.location.delete().await?)
-            }
-            _ => Ok(closed?),
+        // In a task of its own, the database finishes closing even if the storage returns late.
+        let closing = tokio::spawn(close_database(shard, reason));
+        if reason == CloseReason::Deleted {
+            return Ok(closing.await??);
+        }
+
+        // Every acknowledged write is durable already. The flush only shortens the next owner's
+        // replay of the log, so that owner does not wait long for it.
+        match timeout(FLUSH_TIMEOUT, closing).await {
+            Ok(closed) => Ok(closed??),
+            Err(_) => Err(format!("the flush has not ended within {FLUSH_TIMEOUT:?}").into()),
         }
     }
 
@@ -161,15 +181,18 @@ impl ShardOwner for Databases {
     }
 }
 
-/// SlateDB closes itself when it is fenced or its store fails. The controller must learn that, also if no request arrives.
-async fn release_on_failure(mut status: watch::Receiver<DbStatus>, grant: Grant) {
-    let closed = status.wait_for(|status| status.close_reason.is_some()).await;
-    if let Ok(status) = closed
-        && let Some(reason) = &status.close_reason
-        && !matches!(reason, slatedb::CloseReason::Clean)
-    {
-        grant.release(format!("the database has closed itself: {reason:?}"));
+async fn close_database(shard: Shard, reason: CloseReason) -> anyhow::Result<()> {
+    let closed = match shard.db {
+        Some(db) => db.close().await,
+        None => Ok(()),
+    };
+
+    // If the tenant was deleted while this worker was cut off or stalled, the flush may have
+    // written objects again.
+    if reason == CloseReason::Deleted || shard.location.is_deleted().await? {
+        return shard.location.delete().await;
     }
+    Ok(closed?)
 }
 
 type Worker = State<WorkerHandle<Databases>>;

@@ -1,5 +1,9 @@
 //! The service as processes. Its data is in a temporary directory, or below the URL in `TEST_STORAGE`.
 
+mod clients;
+mod storage_faults;
+mod storage_proxy;
+
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -54,10 +58,8 @@ impl Process {
     }
 
     async fn send(&self, method: Method, path: &str, body: &str) -> (StatusCode, String) {
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = reqwest::Client::builder().tls_certs_only([]).no_proxy().timeout(PATIENCE);
         let request =
-            client.build().unwrap().request(method, format!("http://{}{path}", self.address));
+            http_client(PATIENCE).request(method, format!("http://{}{path}", self.address));
         let response = request.body(body.to_owned()).send().await.unwrap();
         (response.status(), response.text().await.unwrap())
     }
@@ -76,6 +78,11 @@ impl Process {
         }
     }
 
+    async fn wait_until_ready(&self) {
+        let is_ready = async || self.send(Method::GET, "/readyz", "").await.0 == StatusCode::OK;
+        wait_until("readiness", is_ready).await;
+    }
+
     async fn wait_for_metric(&self, line: &str) {
         let has_line =
             async || self.send(Method::GET, "/metrics", "").await.1.lines().any(|it| it == line);
@@ -88,6 +95,11 @@ impl Drop for Process {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+fn http_client(timeout: Duration) -> reqwest::Client {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    reqwest::Client::builder().tls_certs_only([]).no_proxy().timeout(timeout).build().unwrap()
 }
 
 async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
@@ -216,6 +228,7 @@ async fn a_rolling_deploy_with_tls_and_acls_fails_no_request() {
     });
     for _ in 0..2 {
         let successor = block_in_place(|| site.worker());
+        successor.wait_until_ready().await;
         std::mem::replace(&mut worker, successor).terminate().await;
     }
     is_deployed.store(true, Ordering::Relaxed);
@@ -254,6 +267,7 @@ async fn requests_succeed_and_pods_stay_ready_while_the_controllers_are_down() {
     let worker = site.worker();
     let router = site.router();
     router.put("key", "before").await;
+    worker.wait_until_ready().await;
 
     drop(controller);
     worker.wait_for_metric("quorate_worker_lease_remaining_seconds 0").await;

@@ -1,0 +1,94 @@
+//! Decides when a worker gives up a shard whose storage does not work.
+//!
+//! A release is final: only a controller can have the shard opened again. So the database stays
+//! open and retries, and the shard is released only in two cases:
+//!
+//! - The database has closed itself. Its fence is then in doubt, because a writer epoch does not
+//!   say who has claimed it. Claiming the next epoch could fence a successor that has a lease.
+//! - The storage has stalled for [`STALL_TIMEOUT`], and another worker can take the shard over.
+
+use std::time::Duration;
+
+use quorate::shards::{Grant, ShardOwner, WorkerHandle};
+use slatedb::{CloseReason, Db};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::database::Location;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A worker cannot tell its own fault from an outage of the whole storage, in which moving shards
+/// only delays the recovery. So it waits out short outages.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The active controller normally responds at least once a second.
+const MAX_CONTACT_AGE: Duration = Duration::from_secs(2);
+
+/// Keeps publishing whether a controller could give a released shard to another worker.
+pub async fn watch_cluster(
+    worker: WorkerHandle<impl ShardOwner>,
+    can_hand_over: watch::Sender<bool>,
+) {
+    loop {
+        // The lease would not do, because it outlives the controllers by almost a session.
+        let contact_age = worker.status().await.since_controller_contact;
+        let has_controller = contact_age.is_some_and(|age| age < MAX_CONTACT_AGE);
+
+        let image = worker.metadata().image;
+        let has_successor = image.brokers().any(|other| {
+            other.id != worker.id() && other.is_active() && image.shard_room(other.id) > 0
+        });
+
+        can_hand_over.send_replace(has_controller && has_successor);
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Watches one shard until it closes, also if no request arrives.
+pub async fn watch_shard(
+    db: Db,
+    location: Location,
+    grant: Grant,
+    can_hand_over: watch::Receiver<bool>,
+) {
+    tokio::select! {
+        // A regular close also closes the database.
+        biased;
+        () = grant.closing() => {}
+        Some(reason) = wait_for_close(&db) => {
+            grant.release(format!("the database has closed itself: {reason:?}"));
+        }
+        () = wait_for_stall(&db, &location, can_hand_over) => {
+            grant.release(format!("the storage has not worked for {STALL_TIMEOUT:?}"));
+        }
+    }
+}
+
+async fn wait_for_close(db: &Db) -> Option<CloseReason> {
+    let mut status = db.subscribe();
+    status.wait_for(|status| status.close_reason.is_some()).await.ok()?.close_reason
+}
+
+/// Returns when a check of the storage is overdue while the shard can be handed over.
+async fn wait_for_stall(db: &Db, location: &Location, mut can_hand_over: watch::Receiver<bool>) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+
+        // The flush waits for the pending writes, and the read covers a shard that has none.
+        let check = async {
+            while db.flush().await.is_err() || location.read_epoch().await.is_err() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let should_release = async {
+            sleep(STALL_TIMEOUT).await;
+            can_hand_over.wait_for(|can| *can).await.is_ok()
+        };
+        tokio::select! {
+            () = check => {}
+            true = should_release => return,
+        }
+    }
+}
