@@ -7,11 +7,16 @@ use anyhow::{Context, ensure};
 use quorate::health::{ClusterHealth, Problem};
 use serde::Serialize;
 
+use super::common_causes::{
+    crash_near_capacity, kill_once, roll_back_bad_release, roll_out_bad_release,
+    roll_out_good_release,
+};
+use super::cut::cut_off_all_workers;
 use super::traffic::{index_of, weight_of};
-use super::watched_cluster::WatchedCluster;
+use super::watched_cluster::{Restart, WatchedCluster};
 use super::worker::{DEATHS_FILE, Fault, Loads, READ_ONLY};
 
-const SECOND: Duration = Duration::from_secs(1);
+pub const SECOND: Duration = Duration::from_secs(1);
 
 /// A result beside its goal.
 #[derive(Serialize)]
@@ -23,12 +28,12 @@ pub struct Figure {
 }
 
 impl Figure {
-    fn count(name: &'static str, count: usize, max: usize) -> Figure {
+    pub fn count(name: &'static str, count: usize, max: usize) -> Figure {
         Figure { name, result: count.to_string(), goal: format!("≤ {max}"), is_met: count <= max }
     }
 
     /// `None` is a time that was longer than the wait.
-    fn time(name: &'static str, time: Option<Duration>, max: Duration) -> Figure {
+    pub fn time(name: &'static str, time: Option<Duration>, max: Duration) -> Figure {
         let result = time.map_or("never".to_owned(), |it| format!("{:.2} s", it.as_secs_f64()));
         let is_met = time.is_some_and(|time| time <= max);
         Figure { name, result, goal: format!("≤ {} s", max.as_secs()), is_met }
@@ -40,7 +45,7 @@ impl Figure {
     }
 }
 
-type Figures = anyhow::Result<Vec<Figure>>;
+pub type Figures = anyhow::Result<Vec<Figure>>;
 
 /// Why shards are not served, in an event about the health check.
 #[derive(Clone, Copy, PartialEq)]
@@ -76,6 +81,25 @@ pub enum Action {
         time_max: Duration,
     },
     Outage(Outage),
+    /// All workers get a release that crashes, which is rolled back later.
+    BadRelease {
+        fault: Fault,
+        restart: Restart,
+    },
+    OneKill,
+    CrashesNearCapacity {
+        count: usize,
+        restart: Restart,
+    },
+    WorkersCutOff,
+    BadRollout {
+        fault: Fault,
+        is_paused: bool,
+    },
+    GoodRollout {
+        fault: Fault,
+        is_paused: bool,
+    },
 }
 
 impl Action {
@@ -94,6 +118,20 @@ impl Action {
             Action::SlowDisk => open_on_slow_disk(cluster).await,
             Action::WorkerJoins { time_max } => join_worker(cluster, time_max, span).await,
             Action::Outage(outage) => check_health(cluster, outage).await,
+            Action::BadRelease { fault, restart } => {
+                roll_back_bad_release(cluster, &fault, restart, span).await
+            }
+            Action::OneKill => kill_once(cluster).await,
+            Action::CrashesNearCapacity { count, restart } => {
+                crash_near_capacity(cluster, count, restart, span).await
+            }
+            Action::WorkersCutOff => cut_off_all_workers(cluster, span).await,
+            Action::BadRollout { fault, is_paused } => {
+                roll_out_bad_release(cluster, &fault, is_paused).await
+            }
+            Action::GoodRollout { fault, is_paused } => {
+                roll_out_good_release(cluster, &fault, is_paused).await
+            }
         }
     }
 }
@@ -176,7 +214,7 @@ async fn crash_in_a_loop(
     period: Duration,
     span: Duration,
 ) -> Figures {
-    cluster.restarts_workers = true;
+    cluster.restart = Restart::After(Duration::ZERO);
     let worker = cluster.add_workers(1, &Fault::None)?[0];
 
     let mut next_crash = Instant::now() + period;
@@ -206,7 +244,7 @@ async fn make_shards_deadly(cluster: &mut WatchedCluster, count: usize) -> Figur
         Vec::from_iter(owned.iter().copied().skip(1).step_by(owned.len() / count).take(count));
     cluster
         .set_fault_of_all(&Fault::DeadlyShards(deadly.iter().copied().map(index_of).collect()))?;
-    cluster.restarts_workers = true;
+    cluster.restart = Restart::After(Duration::ZERO);
     cluster.watch(SECOND / 2).await?;
     cluster.signal(0, "KILL")?;
 
@@ -312,7 +350,7 @@ async fn join_worker(cluster: &mut WatchedCluster, time_max: Duration, span: Dur
 }
 
 /// The problem with the states of its shards.
-fn describe(problem: &Problem) -> String {
+pub fn describe(problem: &Problem) -> String {
     let state = problem.partitions.examples.first().and_then(|it| it.shard_state.as_ref());
     format!("{problem} {}", state.map_or("", |state| state))
 }

@@ -3,6 +3,8 @@
 //! Each event has a cluster of its own, with its own loopback addresses and directory, so several can run side by side.
 //! The number that begins its name is that of its row in `docs/performance.md`.
 
+mod common_causes;
+mod cut;
 mod goals;
 mod proxy;
 mod traffic;
@@ -20,16 +22,19 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 
 use self::goals::{Action, Figure, Outage};
-use self::watched_cluster::{CHART_INTERVAL, Layout, WatchedCluster};
+use self::watched_cluster::{CHART_INTERVAL, Layout, Restart, WatchedCluster};
 use self::worker::{Fault, Loads};
 use crate::processes::Setup;
 
 /// An event with more shards needs the whole machine.
 const SHARED_SHARDS_MAX: usize = 10_000;
 
+/// The goals of small events depend on their exact number of shards.
+const MAX_UNSHRUNK_SHARDS: usize = 100;
+
 #[derive(clap::Args)]
 pub struct Options {
-    /// Runs only the events whose name contains one of these
+    /// Runs only the events whose name begins with one of these
     filters: Vec<String>,
     /// How many events run side by side. Those with 200,000 shards run alone, after the others
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
@@ -69,6 +74,8 @@ fn all_events() -> Vec<Event> {
         worker_count: 4,
         shard_count: 1000,
         has_rule: false,
+        capacity: None,
+        max_shards: None,
         loads: Loads::None,
         requests_per_second: 200,
         sample_interval: Duration::from_millis(50),
@@ -135,14 +142,61 @@ fn all_events() -> Vec<Event> {
     add("10-opens-hang", usual, Action::Outage(Outage::OpensHang));
     let proxied = Layout { setup: Setup { has_proxies: true, ..setup }, ..busy };
     add("10-no-lease", proxied, Action::Outage(Outage::NoLease));
+
+    add_crashes(&mut add, usual);
+    let setup = Setup { has_proxies: true, has_shared_directory: true, ..setup };
+    let stores = Layout { setup, shard_count: 8, requests_per_second: 0, ..usual };
+    add("14-workers-cut-off", stores, Action::WorkersCutOff);
+    add_rollouts(&mut add, usual);
     events
+}
+
+fn add_crashes(add: &mut impl FnMut(&str, Layout, Action), usual: Layout) {
+    let soon = Restart::After(Duration::from_secs(1));
+    for shard_count in [48, 1000] {
+        for (time, fault) in [("in", Fault::CrashInOpen), ("after", Fault::CrashAfterOpen)] {
+            for (suffix, restart) in [("", soon), ("-backoff", Restart::WithBackoff)] {
+                let name = format!("11-{shard_count}-crash-{time}-open{suffix}");
+                let action = Action::BadRelease { fault: fault.clone(), restart };
+                add(&name, Layout { shard_count, ..usual }, action);
+            }
+        }
+    }
+    add("12-one-kill", usual, Action::OneKill);
+
+    let tight = Layout { shard_count: 80, capacity: Some(30), ..usual };
+    let limited = Layout { max_shards: tight.capacity, ..tight };
+    let crash = |count, restart| Action::CrashesNearCapacity { count, restart };
+    add("13-two-restart", tight, crash(2, soon));
+    add("13-all-restart", tight, crash(4, soon));
+    add("13-limit-all-restart", limited, crash(4, soon));
+    add("13-limit-two-stay-away", limited, crash(2, Restart::Never));
+}
+
+fn add_rollouts(add: &mut impl FnMut(&str, Layout, Action), usual: Layout) {
+    let small = Layout { shard_count: 48, ..usual };
+    let two_shards = Layout { shard_count: 2, ..usual };
+    let empty = Layout { shard_count: 0, requests_per_second: 0, ..usual };
+
+    let bad = |fault, is_paused| Action::BadRollout { fault, is_paused };
+    add("15-open-fails", small, bad(Fault::ReadOnly, false));
+    add("15-open-hangs", small, bad(Fault::HangingOpens, false));
+    add("15-open-fails-paused", small, bad(Fault::ReadOnly, true));
+    add("15-open-fails-two-shards", two_shards, bad(Fault::ReadOnly, false));
+
+    let good = |fault, is_paused| Action::GoodRollout { fault, is_paused };
+    add("15-good", small, good(Fault::None, false));
+    add("15-good-paused", small, good(Fault::None, true));
+    add("15-good-two-shards", two_shards, good(Fault::None, false));
+    add("15-good-empty", empty, good(Fault::None, false));
+    add("15-good-corrupt-shard", small, good(Fault::CorruptShard(0), false));
 }
 
 /// Runs the events. Returns whether all have met their goals.
 pub fn run(options: &Options) -> anyhow::Result<bool> {
     let mut events = all_events();
     if !options.filters.is_empty() {
-        events.retain(|event| options.filters.iter().any(|filter| event.name.contains(filter)));
+        events.retain(|event| options.filters.iter().any(|filter| event.name.starts_with(filter)));
     }
     ensure!(!events.is_empty(), "no event has such a name; see `shard_load events --list`");
     if options.list {
@@ -179,7 +233,9 @@ pub fn run(options: &Options) -> anyhow::Result<bool> {
 /// Runs an event on a runtime of its own, and prints its figures. Returns whether it has met its goals.
 fn run_event(event: &Event, options: &Options) -> anyhow::Result<bool> {
     let mut layout = event.layout;
-    layout.shard_count /= usize::from(options.shrink);
+    if layout.shard_count > MAX_UNSHRUNK_SHARDS {
+        layout.shard_count /= usize::from(options.shrink);
+    }
     layout.requests_per_second /= u32::from(options.shrink);
 
     let runtime =

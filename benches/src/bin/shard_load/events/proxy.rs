@@ -1,5 +1,5 @@
 //! Proxies in front of the controllers that can lose the responses to heartbeats. Workers then keep their sessions, and
-//! lose their leases.
+//! lose their leases. The proxies can also cut the workers off, and let all other clients through.
 
 use std::io;
 use std::net::SocketAddr;
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
+use quorate::metadata::shards::FIRST_DRAWN_ID;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -17,12 +18,14 @@ const BROKER_HEARTBEAT_KEY: i16 = 63;
 #[derive(Clone)]
 pub struct Proxies {
     drops_responses: Arc<AtomicBool>,
+    are_workers_cut_off: Arc<AtomicBool>,
 }
 
 impl Proxies {
     /// Listens at the addresses of the controllers, until the runtime ends.
     pub async fn start(controllers: &str) -> io::Result<Proxies> {
-        let proxies = Proxies { drops_responses: Arc::default() };
+        let proxies =
+            Proxies { drops_responses: Arc::default(), are_workers_cut_off: Arc::default() };
         for address in controllers.split(',') {
             let listener = TcpListener::bind(address).await?;
             let proxies = proxies.clone();
@@ -40,6 +43,10 @@ impl Proxies {
         self.drops_responses.store(true, Relaxed);
     }
 
+    pub fn set_workers_cut_off(&self, are_cut_off: bool) {
+        self.are_workers_cut_off.store(are_cut_off, Relaxed);
+    }
+
     async fn forward(self, mut client: TcpStream, target: SocketAddr) -> io::Result<()> {
         let mut server = TcpStream::connect(target).await?;
         client.set_nodelay(true)?;
@@ -53,6 +60,11 @@ impl Proxies {
                 let size = from_client.read_u32().await?;
                 let mut frame = vec![0; size as usize];
                 from_client.read_exact(&mut frame).await?;
+                if self.are_workers_cut_off.load(Relaxed) && is_from_worker(&frame) {
+                    return tokio::io::copy(&mut from_client, &mut tokio::io::sink())
+                        .await
+                        .map(drop);
+                }
                 if frame.starts_with(&BROKER_HEARTBEAT_KEY.to_be_bytes())
                     && self.drops_responses.load(Relaxed)
                 {
@@ -75,4 +87,15 @@ impl Proxies {
             result = responses => result,
         }
     }
+}
+
+/// Whether the client id in the header of a request contains the id of a worker.
+fn is_from_worker(frame: &[u8]) -> bool {
+    // The API key, its version and the correlation id come first.
+    let Some((length, rest)) = frame.get(8..).and_then(<[u8]>::split_first_chunk) else {
+        return false;
+    };
+    let client_id = rest.get(..u16::from_be_bytes(*length).into()).unwrap_or_default();
+    let is_drawn = |word: &str| word.parse().is_ok_and(|id: i32| id >= FIRST_DRAWN_ID.0);
+    String::from_utf8_lossy(client_id).split('-').any(is_drawn)
 }

@@ -38,6 +38,16 @@ pub fn weight_of(index: i32) -> u64 {
     1 + index as u64 % WEIGHT_MAX
 }
 
+/// Sends one request on a new connection, and returns the response.
+pub async fn send_line(address: &str, request: &str) -> io::Result<String> {
+    exchange(&mut BufReader::new(TcpStream::connect(address).await?), request).await
+}
+
+async fn exchange(socket: &mut BufReader<TcpStream>, line: &str) -> io::Result<String> {
+    socket.write_all(line.as_bytes()).await?;
+    socket.lines().next_line().await?.ok_or(io::ErrorKind::UnexpectedEof.into())
+}
+
 #[derive(Default)]
 struct ShardClient {
     /// A shard has one request at a time, which is retried until it succeeds.
@@ -125,10 +135,7 @@ impl Traffic {
             None => BufReader::new(TcpStream::connect(address).await?),
         };
 
-        socket.write_all(request.as_bytes()).await?;
-        let response = (&mut socket).lines().next_line().await?;
-        let response = response.ok_or(io::ErrorKind::UnexpectedEof)?;
-
+        let response = exchange(&mut socket, request).await?;
         self.idle_connections.lock().unwrap().entry(address.to_owned()).or_default().push(socket);
         Ok(response)
     }

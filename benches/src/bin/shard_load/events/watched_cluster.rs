@@ -13,10 +13,10 @@ use quorate::health::{ClusterHealth, HealthCheck};
 use quorate::metadata::{ConfigKind, MetadataImage, PartitionId};
 use quorate::placement::LabelPlacer;
 use quorate::shards::ShardPhase;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::proxy::Proxies;
-use super::traffic::{TOPIC_SHARDS_MAX, Traffic, topic_name};
+use super::traffic::{TOPIC_SHARDS_MAX, Traffic, send_line, topic_name};
 use super::worker::{Fault, Loads, Settings};
 use crate::processes::{Cluster, Process, Setup};
 
@@ -33,15 +33,30 @@ pub struct Layout {
     pub shard_count: usize,
     /// Whether the topics have a placement rule, which all workers meet.
     pub has_rule: bool,
+    /// A worker dies when it has more open shards.
+    pub capacity: Option<usize>,
+    /// The limit that the workers declare.
+    pub max_shards: Option<usize>,
     pub loads: Loads,
     pub requests_per_second: u32,
     pub sample_interval: Duration,
+}
+
+/// When a worker whose process ends is started again at its address.
+#[derive(Clone, Copy)]
+pub enum Restart {
+    Never,
+    After(Duration),
+    /// After a second at first, and then after twice as long each time.
+    WithBackoff,
 }
 
 struct Worker {
     settings: Settings,
     /// `None` after it has ended.
     process: Option<Process>,
+    exit_count: u32,
+    restart_at: Option<Instant>,
 }
 
 /// What is known about a shard. Workers are numbered in the order in which they were added.
@@ -73,8 +88,9 @@ pub struct WatchedCluster {
     pub quarantined: BTreeSet<usize>,
     /// The unserved shards in each [`CHART_INTERVAL`] since the event began.
     pub chart: Vec<usize>,
-    /// Whether a worker whose process ends is started again at its address.
-    pub restarts_workers: bool,
+    /// The workers that have ever been ejected.
+    pub ejected: BTreeSet<NodeId>,
+    pub restart: Restart,
     workers: Vec<Worker>,
     /// The registrations of processes that have ended.
     dead_ids: BTreeSet<NodeId>,
@@ -98,7 +114,8 @@ impl WatchedCluster {
             totals: Totals::default(),
             quarantined: BTreeSet::new(),
             chart: Vec::new(),
-            restarts_workers: false,
+            ejected: BTreeSet::new(),
+            restart: Restart::Never,
             workers: Vec::new(),
             dead_ids: BTreeSet::new(),
             traffic: None,
@@ -153,9 +170,11 @@ impl WatchedCluster {
                 address: setup.worker_address(number + 1),
                 warm_up: setup.warm_up,
                 loads: self.layout.loads,
+                capacity: self.layout.capacity,
+                max_shards: self.layout.max_shards,
                 fault: Fault::None,
             };
-            self.workers.push(Worker { settings, process: None });
+            self.workers.push(Worker { settings, process: None, exit_count: 0, restart_at: None });
             self.set_fault(number, fault)?;
             self.start_process(number)?;
         }
@@ -174,6 +193,19 @@ impl WatchedCluster {
 
     pub fn set_fault_of_all(&mut self, fault: &Fault) -> anyhow::Result<()> {
         (0..self.workers.len()).try_for_each(|worker| self.set_fault(worker, fault))
+    }
+
+    /// Kills all workers, and starts them again with this fault.
+    pub fn replace_all_processes(&mut self, fault: &Fault) -> anyhow::Result<()> {
+        self.workers.iter_mut().for_each(|worker| worker.process = None);
+        self.set_fault_of_all(fault)?;
+        (0..self.workers.len()).try_for_each(|worker| self.start_process(worker))
+    }
+
+    /// The result of a readiness probe.
+    pub async fn is_ready(&self, worker: usize) -> bool {
+        let probe = send_line(&self.workers[worker].settings.address, "READY\n");
+        matches!(timeout(Duration::from_secs(1), probe).await, Ok(Ok(response)) if response == "OK")
     }
 
     /// Sends a signal, such as `TERM`, to a worker.
@@ -234,8 +266,20 @@ impl WatchedCluster {
     }
 
     fn start_process(&mut self, number: usize) -> anyhow::Result<()> {
-        let (worker, args) =
-            (&mut self.workers[number], format!("faulty-worker worker-{number}.json"));
+        // A process that has crashed at once may have registered later than its end was noticed.
+        self.dead_ids.extend(self.ids_of(&self.cluster.routes.image(), number));
+
+        let worker = &mut self.workers[number];
+        let Settings { address, controllers, warm_up, .. } = &worker.settings;
+        let args = if self.layout.setup.has_shared_directory {
+            format!(
+                "worker {address} {controllers} {} --shared-directory shared",
+                warm_up.as_millis()
+            )
+        } else {
+            format!("faulty-worker worker-{number}.json")
+        };
+        worker.restart_at = None;
         worker.process = Some(self.cluster.start_process(&worker.settings.address, &args)?);
         Ok(())
     }
@@ -251,9 +295,18 @@ impl WatchedCluster {
         for number in 0..self.workers.len() {
             if self.workers[number].process.take_if(Process::has_ended).is_some() {
                 self.dead_ids.extend(self.ids_of(&self.cluster.routes.image(), number));
-                if self.restarts_workers {
-                    self.start_process(number)?;
-                }
+
+                let worker = &mut self.workers[number];
+                let delay = match self.restart {
+                    Restart::Never => None,
+                    Restart::After(delay) => Some(delay),
+                    Restart::WithBackoff => Some(Duration::from_secs(1 << worker.exit_count)),
+                };
+                worker.exit_count += 1;
+                worker.restart_at = delay.map(|delay| Instant::now() + delay);
+            }
+            if self.workers[number].restart_at.is_some_and(|at| at <= Instant::now()) {
+                self.start_process(number)?;
             }
         }
         Ok(())
@@ -262,6 +315,8 @@ impl WatchedCluster {
     fn sample(&mut self) {
         let image = self.cluster.routes.image();
         let now = Instant::now();
+        self.ejected.extend(image.ejected_workers());
+
         let mut numbers = BTreeMap::new();
         for number in 0..self.workers.len() {
             numbers.extend(self.ids_of(&image, number).into_iter().map(|id| (id, number)));
@@ -295,9 +350,10 @@ impl WatchedCluster {
                     *longest = (now - since).max(*longest);
                     self.totals.unserved_shard_seconds += (now - self.last_sample).as_secs_f64();
                 }
-                let is_served =
-                    phase.serving_owner().is_some_and(|id| !self.dead_ids.contains(&id))
-                        && !self.traffic.as_ref().is_some_and(|it| it.is_failing(at));
+                let last_owner = || image.last_owner(PartitionId::new(topic.id(), index));
+                let routed = phase.serving_owner().or_else(|| Some(last_owner()?.worker));
+                let is_served = routed.is_some_and(|id| !self.dead_ids.contains(&id))
+                    && !self.traffic.as_ref().is_some_and(|it| it.is_failing(at));
                 shard.unserved_since = (!is_served).then(|| shard.unserved_since.unwrap_or(now));
             }
         }

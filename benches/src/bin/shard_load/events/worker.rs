@@ -1,6 +1,6 @@
 //! A worker whose storage can be broken while it runs. It keeps no data, so that many clusters fit on one machine.
 //!
-//! A request is the line `GET TOPIC SHARD` or `PUT TOPIC SHARD`, and the response is `OK` or `REFUSED`.
+//! A request is the line `GET TOPIC SHARD`, `PUT TOPIC SHARD` or `READY`, and the response is `OK` or `REFUSED`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -27,6 +27,11 @@ use super::traffic::weight_of;
 /// The error of a read-only storage.
 pub const READ_ONLY: &str = "the storage is read-only";
 
+const CORRUPT: &str = "the shard is corrupt";
+
+/// How long a worker with [`Fault::CrashAfterOpen`] survives its first `open`.
+const CRASH_DELAY: Duration = Duration::from_millis(500);
+
 /// A worker that a shard kills adds a line with the shard's index to this file.
 pub const DEATHS_FILE: &str = "deaths";
 
@@ -50,6 +55,12 @@ pub enum Fault {
     SlowDisk,
     /// The process ends when it opens one of these shards.
     DeadlyShards(Vec<i32>),
+    /// A request releases this shard, and its `open` fails.
+    CorruptShard(i32),
+    /// The process ends when it opens any shard.
+    CrashInOpen,
+    /// The process ends shortly after it has opened any shard.
+    CrashAfterOpen,
 }
 
 /// What the shards report as their load.
@@ -71,6 +82,10 @@ pub struct Settings {
     pub address: String,
     pub warm_up: Duration,
     pub loads: Loads,
+    /// The process ends when it has more open shards.
+    pub capacity: Option<usize>,
+    /// The limit that it declares.
+    pub max_shards: Option<usize>,
     pub fault: Fault,
 }
 
@@ -80,12 +95,15 @@ struct Owner {
     prepared: Mutex<BTreeSet<String>>,
     /// Each `open` that uses the disk holds a clone.
     disk: Arc<()>,
+    /// Each open shard holds a clone.
+    memory: Arc<()>,
     rng: Mutex<Rng>,
 }
 
 struct Shard {
     index: i32,
     requests: AtomicU64,
+    _memory: Arc<()>,
 }
 
 impl Owner {
@@ -142,14 +160,25 @@ impl ShardOwner for Owner {
         match self.wait_for_storage().await? {
             Fault::ReadOnly => return Err(READ_ONLY.into()),
             Fault::SlowDisk => self.use_disk().await,
-            Fault::DeadlyShards(indices) if indices.contains(&shard.index()) => {
-                let mut file = OpenOptions::new().create(true).append(true).open(DEATHS_FILE)?;
-                file.write_all(format!("{}\n", shard.index()).as_bytes())?;
-                std::process::exit(1);
+            Fault::DeadlyShards(indices) if indices.contains(&shard.index()) => die(shard.index()),
+            Fault::CorruptShard(index) if index == shard.index() => return Err(CORRUPT.into()),
+            Fault::CrashInOpen => die(shard.index()),
+            Fault::CrashAfterOpen => {
+                let index = shard.index();
+                tokio::spawn(async move {
+                    sleep(CRASH_DELAY).await;
+                    die(index)
+                });
             }
             _ => {}
         }
-        Ok(Shard { index: shard.index(), requests: AtomicU64::new(0) })
+
+        let memory = self.memory.clone();
+        let open_count = Arc::strong_count(&memory) - 1;
+        if self.settings.capacity.is_some_and(|capacity| open_count > capacity) {
+            die(shard.index());
+        }
+        Ok(Shard { index: shard.index(), requests: AtomicU64::new(0), _memory: memory })
     }
 
     async fn close(&self, _: Shard, _: CloseReason) -> Result<(), ShardError> {
@@ -168,6 +197,14 @@ impl ShardOwner for Owner {
     }
 }
 
+/// Ends the process because of the shard with this index.
+fn die(index: i32) -> ! {
+    let file = OpenOptions::new().create(true).append(true).open(DEATHS_FILE);
+    let written = file.and_then(|mut file| file.write_all(format!("{index}\n").as_bytes()));
+    written.expect("the directory of the cluster is writable");
+    std::process::exit(1)
+}
+
 /// `None` if the request is refused.
 fn handle(worker: &WorkerHandle<Owner>, request: &str) -> Option<()> {
     let [verb, topic, routed] = Vec::from_iter(request.split(' '))[..] else {
@@ -181,13 +218,20 @@ fn handle(worker: &WorkerHandle<Owner>, request: &str) -> Option<()> {
     {
         shard.grant().release(READ_ONLY);
     }
+    if *worker.owner().fault.borrow() == Fault::CorruptShard(shard.index) {
+        shard.grant().release(CORRUPT);
+    }
     shard.grant().check().ok()
 }
 
 async fn serve(worker: WorkerHandle<Owner>, socket: TcpStream) -> io::Result<()> {
     let mut lines = BufReader::new(socket).lines();
     while let Some(request) = lines.next_line().await? {
-        let response = if handle(&worker, &request).is_some() { "OK\n" } else { "REFUSED\n" };
+        let is_ok = match request.as_str() {
+            "READY" => worker.status().await.is_ready(),
+            _ => handle(&worker, &request).is_some(),
+        };
+        let response = if is_ok { "OK\n" } else { "REFUSED\n" };
         lines.get_mut().write_all(response.as_bytes()).await?;
     }
     Ok(())
@@ -212,11 +256,22 @@ pub async fn run(path: PathBuf) -> anyhow::Result<()> {
 
     let listener = TcpListener::bind(&settings.address).await?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let spec = WorkerSpec::new(&settings.controllers)?
+    let mut spec = WorkerSpec::new(&settings.controllers)?
         .with_address(&settings.address)
         .with_label("disk", "ssd");
+    if let Some(count) = settings.max_shards {
+        spec = spec.with_max_shards(count);
+    }
+
     let rng = Mutex::new(Rng::new(std::process::id().into()));
-    let owner = Owner { settings, fault, prepared: Mutex::default(), disk: Arc::default(), rng };
+    let owner = Owner {
+        settings,
+        fault,
+        prepared: Mutex::default(),
+        disk: Arc::default(),
+        memory: Arc::default(),
+        rng,
+    };
     let worker = spec.start(owner).await?;
 
     let handle = worker.handle();
