@@ -12,7 +12,7 @@ use quorate_types::{MonoTime, Offset};
 
 use super::ContextProperty::{self, *};
 use super::sandbox::{SandboxTask, finalize_features, handle_request};
-use super::{ContextSuite, ManagerRequest, ManagerSandbox, Violation};
+use super::{ContextSuite, ManagerRequest, ManagerSandbox, SandboxController, Violation};
 use crate::heartbeat::BrokerSessionConfig;
 use crate::records::config_record;
 use crate::{ControllerContext, ManagerState, TopicRules};

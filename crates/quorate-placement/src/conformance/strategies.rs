@@ -42,6 +42,9 @@ impl PlacerCase {
         let PlacerCase { seed, topic, spec, brokers, suite } = self;
         let call = PlacerCall { placer, seed: *seed, topic, spec: *spec, brokers };
 
+        // proptest has no hook for the end of a run, so each case makes sure that runs can fail.
+        suite.require_placement(PlacerProperty::Errors, placer, suite.seed)?;
+
         let properties = suite.enabled_properties()?.into_iter();
         let (of_one_call, of_balance): (Vec<_>, Vec<_>) =
             properties.partition(|property| suite.balance_clusters(*property).is_empty());
@@ -49,8 +52,6 @@ impl PlacerCase {
             call.check(suite, property).map(drop)?;
         }
 
-        // proptest has no hook for the end of a run, so each case makes sure that runs can fail.
-        suite.require_placement(PlacerProperty::Errors, placer, suite.seed)?;
         self.check_one_balance_property(placer, &of_balance)
     }
 
