@@ -84,16 +84,18 @@ pub struct InvalidRecords {
 }
 
 impl Loader {
-    /// At the start of the log.
+    /// Creates a loader with an empty image, which expects the batch at offset 0 or a snapshot.
     pub fn new() -> Loader {
         Loader::default()
     }
 
-    /// Applies committed batches. One call gives at most one new image.
+    /// Applies committed batches, which must continue the log at [`end`](Self::end). Include
+    /// control batches, so that the offsets have no gaps. Call [`publish`](Self::publish)
+    /// afterwards.
     ///
     /// # Errors
-    /// The batches do not continue the log, or a transaction marker is invalid. No record was
-    /// applied.
+    /// If the batches do not continue the log, or a transaction marker is invalid. None of the
+    /// records is applied in that case.
     pub fn apply_committed(
         &mut self,
         batches: &[DecodedBatch<VersionedRecord>],
@@ -113,7 +115,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Replaces the state by a snapshot.
+    /// Replaces the image with that of a snapshot. Continue with the batches after the snapshot.
     pub fn load_snapshot(&mut self, snapshot: LoadedSnapshot) {
         self.has_metadata_record = snapshot.image != MetadataImage::default();
         let state = LoaderState { image: snapshot.image, ..LoaderState::default() };
@@ -121,7 +123,8 @@ impl Loader {
         self.applied = AppliedState::from_snapshot(state, snapshot.id, last_append_time);
     }
 
-    /// Updates the high watermark.
+    /// Reports the end of the committed log. The loader publishes its first image only after it has
+    /// applied the log up to this offset, so that a starting node does not act on old metadata.
     pub fn update_high_watermark(&mut self, end: Offset) {
         self.high_watermark = Some(end);
     }
@@ -158,14 +161,15 @@ impl Loader {
         self.applied.end()
     }
 
-    /// The state for a snapshot; `None` during a transaction and after an invalid record.
+    /// The image and the log position to write as a snapshot. Returns `None` while a transaction is
+    /// open, and after the loader has skipped an invalid record.
     pub fn snapshot(&self) -> Option<StateSnapshot<'_, MetadataImage>> {
         let StateSnapshot { state, end, last_append_time } = self.applied.snapshot()?;
         let snapshot = StateSnapshot { state: &state.image, end, last_append_time };
         (state.invalid_records.count == 0).then_some(snapshot)
     }
 
-    /// The invalid records.
+    /// The number of records that the loader has skipped, and the latest of their errors.
     pub fn invalid_records(&self) -> &InvalidRecords {
         &self.applied.stable_state().0.invalid_records
     }

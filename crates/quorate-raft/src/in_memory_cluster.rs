@@ -79,10 +79,11 @@ pub struct InMemoryCluster<R> {
 }
 
 impl<R: Clone> InMemoryCluster<R> {
-    /// Starts voters with these ids and empty disks.
+    /// Starts one voter for each id, with an empty disk. The same `seed` gives the same run. Call
+    /// [`step`](Self::step) repeatedly to let the voters elect a leader.
     ///
     /// # Errors
-    /// None with empty disks.
+    /// Those of [`Raft::new`], which do not occur with empty disks.
     pub fn new(
         ids: impl IntoIterator<Item = i32>,
         seed: u64,
@@ -111,8 +112,8 @@ impl<R: Clone> InMemoryCluster<R> {
         Ok(quorum)
     }
 
-    /// Delivers the next message. Without one, advances the time to the next deadline, but not
-    /// beyond `until`.
+    /// Delivers one message. If no message is waiting, advances the time to the next deadline of
+    /// any node. Pass your own next deadline as `until`, so that the time does not skip it.
     pub fn step(&mut self, until: Option<MonoTime>) {
         let ids: Vec<NodeId> = self.running_nodes().collect();
         let mut has_outputs = false;
@@ -203,10 +204,10 @@ impl<R: Clone> InMemoryCluster<R> {
         }
     }
 
-    /// Restarts a node from its disk. Does nothing if the node is running.
+    /// Restarts a crashed node from its disk. Does nothing if the node is running.
     ///
     /// # Errors
-    /// None with the disks of this quorum.
+    /// Those of [`Raft::new`], which do not occur because these disks never lose data.
     pub fn restart(&mut self, id: NodeId) -> Result<(), PersistentStateError> {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.raft.is_none()) else {
             return Ok(());
@@ -249,7 +250,7 @@ impl<R: Clone> InMemoryCluster<R> {
         self.raft(id).and_then(Raft::high_watermark).unwrap_or(Offset::ZERO)
     }
 
-    /// The committed batches of a node from `from` on.
+    /// The batches that start at or after `from`, and that the node knows to be committed.
     pub fn committed_batches(&self, id: NodeId, from: Offset) -> Vec<RaftBatch<Vec<R>>> {
         let end = self.high_watermark(id);
         let within = |batch: &&RaftBatch<Vec<R>>| batch.base >= from && batch.end <= end;
