@@ -184,7 +184,10 @@ fn each_mistake_is_reported_as_its_property() {
 #[test]
 fn a_rejected_broker_is_reported_with_its_cluster_id() {
     let violation = check("another", None).unwrap_err();
-    assert_eq!(violation.details, "broker 1 of cluster \"another\" is rejected");
+    assert_eq!(
+        violation.details,
+        r#"broker 1 is rejected with INCONSISTENT_CLUSTER_ID: this is cluster "sandbox", not "another""#
+    );
 }
 
 #[test]
@@ -192,8 +195,4 @@ fn a_controller_that_refuses_every_request_does_not_pass() {
     let no_commands =
         ContextSuite::new(ManagerSandbox::CLUSTER_ID, || SandboxController, |_, _| None);
     assert!(no_commands.check().unwrap_err().details.contains("has no command"));
-
-    let to_command = |request, at| Some(SandboxController::command(request, at));
-    let other_cluster = ContextSuite::new("other", || SandboxController, to_command);
-    assert!(other_cluster.check().unwrap_err().details.contains("INCONSISTENT_CLUSTER_ID"));
 }
