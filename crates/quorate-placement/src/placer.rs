@@ -18,7 +18,7 @@ pub trait ReplicaPlacer: Send + Sync {
     /// leader. The caller limits the number of partitions.
     ///
     /// The result must depend only on the arguments, so that a run can be reproduced. The
-    /// [`conformance`](crate::conformance) suite defines and checks all requirements.
+    /// suite in the module `conformance` defines and checks all requirements.
     ///
     /// # Errors
     /// If there are too few brokers, or all are fenced. [`PlacementError::Refused`] if the placer's rules permit no
@@ -36,7 +36,7 @@ pub trait ReplicaPlacer: Send + Sync {
     ///
     /// A controller refuses a manual assignment with a violation, and a reassignment that raises the count. The planner
     /// never raises the count, and lowers it where it can. It moves one replica at a time, so count each misplaced
-    /// replica: three replicas on wrong brokers have no first move that is allowed, but one that is better.
+    /// replica. For example, if three replicas are on forbidden brokers, the first move should lower the count from 3 to 2.
     ///
     /// - Whether the result is `None` depends only on the topic. Callers may find out with an empty list.
     /// - The count depends only on the topic's name and configuration, and on the ids, racks and labels of the brokers.

@@ -46,8 +46,13 @@ impl<P: fmt::Debug> fmt::Debug for Violation<P> {
 
 impl<P: fmt::Debug> fmt::Display for Violation<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdict = if self.is_unchecked { "could not be checked" } else { "is violated" };
-        write!(f, "{:?} {verdict}: {}", self.property, self.details)?;
+        let Violation { property, details, .. } = self;
+        if self.is_unchecked {
+            write!(f, "The property {property:?} could not be checked: {details}")?;
+        } else {
+            write!(f, "{property:?} is violated: {details}")?;
+        }
+
         for line in self.case.lines() {
             write!(f, "\n{line}")?;
         }

@@ -9,7 +9,8 @@
 //! violates a property is shrunk. With the feature `proptest`, `PlacerSuite::any_case` generates the cases instead.
 //!
 //! A refusal satisfies most properties. The suite therefore fails, with an [explanation](Violation::is_unchecked), if the
-//! placer refuses every case, which usually means that the brokers lack a [label](PlacerSuite::label).
+//! placer refuses every case, or if its rules never make a difference. Both usually mean that the brokers lack a
+//! [label](PlacerSuite::label).
 //!
 //! ```
 //! use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};
@@ -41,8 +42,8 @@ use std::sync::Arc;
 
 pub use quorate_types::Violation;
 
-use self::call::Checked;
 pub use self::call::Placement;
+use self::call::{Checked, without_panic};
 pub use self::property::{PlacerProperty, check_cluster};
 #[cfg(feature = "proptest")]
 pub use self::strategies::PlacerCase;
@@ -271,7 +272,30 @@ impl PlacerSuite {
         if property == PlacerProperty::NoPanic && self.cases > 0 {
             return Ok(());
         }
-        self.require_placement(property, placer, seed)
+        self.require_placement(property, placer, seed)?;
+
+        if property == PlacerProperty::ObeysRules {
+            self.require_effective_rules(placer, seed)?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the placer has rules, but no random case lets it choose between obeying and
+    /// violating them. A placer that ignores its rules would pass in such cases.
+    fn require_effective_rules(&self, placer: &dyn ReplicaPlacer, seed: u64) -> Checked {
+        if without_panic(|| placer.check_rules(&self.new_topic(0), &[]))?.is_none() {
+            return Ok(());
+        }
+
+        let mut cases = self.random_cases(seed).filter(|case| case.needs_placement());
+        if without_panic(|| cases.any(|case| case.call(placer).can_obey_and_violate_rules()))? {
+            return Ok(());
+        }
+
+        let details = "in each case, check_rules allows either all placements or none; give the \
+                       brokers both allowed and forbidden values with PlacerSuite::label, or choose \
+                       a topic that the rules apply to with PlacerSuite::topic";
+        Err(Violation::unchecked(PlacerProperty::ObeysRules, details))
     }
 
     /// Fails unless the placer places a partition in at least one of the random cases.

@@ -95,12 +95,22 @@ impl<'a> PlacerCall<'a> {
         self.brokers.iter().filter(is_substitute).cloned().collect()
     }
 
+    /// Whether the rules allow one placement and forbid another.
+    pub fn can_obey_and_violate_rules(&self) -> bool {
+        self.find_allowed_placement().is_some() && self.find_placement(|count| count > 0).is_some()
+    }
+
     fn find_allowed_placement(&self) -> Option<Vec<i32>> {
+        self.find_placement(|count| count == 0)
+    }
+
+    /// Searches for a placement by its number of violations.
+    fn find_placement(&self, is_wanted: fn(u32) -> bool) -> Option<Vec<i32>> {
         let mut found = None;
         let mut steps = 0;
         self.for_each_placement(|replicas| {
             steps += 1;
-            if self.violation_count(replicas) == 0 {
+            if is_wanted(self.violation_count(replicas)) {
                 found = Some(ids(replicas.iter().copied()));
             }
             if found.is_some() || steps == SEARCH_STEPS_MAX {

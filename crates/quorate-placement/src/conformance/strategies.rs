@@ -37,13 +37,17 @@ impl PlacerCase {
     ///
     /// # Errors
     /// The first violation. A placer may refuse this case, but the check fails with an explanation
-    /// if the placer also refuses all of the suite's own cases.
+    /// if the placer also refuses all of the suite's own cases, or if its rules make no difference
+    /// in any of them.
     pub fn check(&self, placer: &dyn ReplicaPlacer) -> Result<(), Violation<PlacerProperty>> {
         let PlacerCase { seed, topic, spec, brokers, suite } = self;
         let call = PlacerCall { placer, seed: *seed, topic, spec: *spec, brokers };
 
         // proptest has no hook for the end of a run, so each case makes sure that runs can fail.
         suite.require_placement(PlacerProperty::Errors, placer, suite.seed)?;
+        if suite.has_property(PlacerProperty::ObeysRules) {
+            suite.require_effective_rules(placer, suite.seed)?;
+        }
 
         let properties = suite.enabled_properties()?.into_iter();
         let (of_one_call, of_balance): (Vec<_>, Vec<_>) =

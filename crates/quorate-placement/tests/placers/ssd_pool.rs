@@ -2,8 +2,8 @@
 
 use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
 use quorate_placement::{
-    PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
-    UsableBroker,
+    LabelPlacer, PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer,
+    TopicDescriber, UsableBroker,
 };
 use quorate_types::{NodeId, Rng};
 
@@ -15,6 +15,7 @@ enum Fault {
     EmptyReason,
     RuleAboutFencing,
     FollowersOnAnyDisk,
+    IgnoresTheRule,
     UsesTheOtherDisks,
     AllReplicasOnOneBroker,
     UndeclaredRule,
@@ -44,6 +45,7 @@ impl ReplicaPlacer for DiskPlacer {
             Some(Fault::FollowersOnAnyDisk) if spec.replication_factor > 1 => {
                 pool = brokers.to_vec()
             }
+            Some(Fault::IgnoresTheRule) => pool = brokers.to_vec(),
             Some(Fault::UsesTheOtherDisks) => {
                 pool = brokers.to_vec();
                 pool.retain(|broker| broker.label("disk") == Some("hdd"));
@@ -105,6 +107,7 @@ fn each_fault_violates_the_expected_property() {
         (Fault::EmptyReason, PlacerProperty::Errors),
         (Fault::RuleAboutFencing, PlacerProperty::StableRules),
         (Fault::FollowersOnAnyDisk, PlacerProperty::ObeysRules),
+        (Fault::IgnoresTheRule, PlacerProperty::ObeysRules),
         (Fault::UsesTheOtherDisks, PlacerProperty::ObeysRules),
         (Fault::AllReplicasOnOneBroker, PlacerProperty::DistinctBrokers),
         (Fault::UndeclaredRule, PlacerProperty::JustifiedRefusal),
@@ -128,6 +131,26 @@ fn a_suite_without_the_labels_does_not_pass_on_refusals_alone() {
         let violation = result.unwrap_err();
         assert!(violation.is_unchecked, "{violation}");
         assert!(violation.details.contains("PlacerSuite::label"), "{violation}");
+    }
+}
+
+#[test]
+fn a_suite_in_which_the_rule_makes_no_difference_does_not_pass() {
+    let all_forbidden = PlacerSuite::new().topic("topic-*", &[("disk", "ssd")]);
+    let all_allowed =
+        PlacerSuite::new().topic("topic-*", &[(LabelPlacer::POOL_CONFIG, "disk!=hdd")]);
+    let careless = DiskPlacer(Some(Fault::IgnoresTheRule));
+
+    let runs: [(_, &dyn ReplicaPlacer); 2] =
+        [(all_forbidden, &careless), (all_allowed, &LabelPlacer)];
+    for (suite, placer) in runs {
+        for result in [suite.check(placer), check_with_proptest(&suite, placer)] {
+            let message = result.unwrap_err().to_string();
+            assert!(
+                message.starts_with("The property ObeysRules could not be checked"),
+                "{message}"
+            );
+        }
     }
 }
 
