@@ -135,13 +135,10 @@ impl Broker {
     }
 
     fn create(
-        mut lifecycle: LifecycleConfig,
+        lifecycle: LifecycleConfig,
         cache: MetadataCacheConfig,
         mut storage: ReplicaStorageConfig,
     ) -> Broker {
-        // Until an image shows a manager, the registration has the bytes of a stock broker's.
-        lifecycle.features.remove(Features::TABLES);
-
         let broker = lifecycle.node_id;
         if storage.inter_broker_listener.is_none() {
             storage.inter_broker_listener = lifecycle.listeners.first().map(|it| it.name.clone());

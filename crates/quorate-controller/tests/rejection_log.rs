@@ -7,14 +7,16 @@ use std::io::{Read, Seek};
 use std::time::Duration;
 
 use quorate_controller::cluster::ClusterControlManager;
-use quorate_controller::conformance::ManagerSandbox;
+use quorate_controller::conformance::{ManagerSandbox, SandboxController};
 use quorate_controller::replication::ReplicationControlManager;
 use quorate_controller::{ApiError, RejectionLog};
+use quorate_engine::Proposal;
 use quorate_protocol::messages::alter_partition::{RequestPartitionData, RequestTopicData};
 use quorate_protocol::messages::{
     AlterPartitionRequest, ApiKey, AssignReplicasToDirsRequest, BrokerHeartbeatRequest,
     ControllerRegistrationRequest,
 };
+use quorate_protocol::records::{BrokerRegistrationChangeRecord, VersionedRecord};
 use quorate_types::{ErrorCode, KRaftVersion, MonoTime, NodeId};
 
 /// The lines that the scenario logs at the default level.
@@ -81,6 +83,33 @@ fn each_request_of_a_node_is_logged_with_the_reason_for_its_rejection() {
         "AlterPartition of node 1 with UNKNOWN_TOPIC_ID: partition AAAAAAAAAAAAAAAAAAAAAA-0",
     ];
     assert_lines_contain(&lines, &expected);
+}
+
+#[test]
+fn an_incarnation_id_that_is_reused_after_a_shutdown_is_accepted_with_a_warning() {
+    let lines = log_lines(|| {
+        let mut sandbox = ManagerSandbox::with_brokers(0);
+        let request = sandbox.registration_request(NodeId(1));
+        let register = move |controller: &_, proposal: &mut Proposal<'_, SandboxController>| {
+            let cluster = ClusterControlManager::new(controller, ManagerSandbox::CLUSTER_ID);
+            cluster.handle_broker_registration(proposal, &request, 4, KRaftVersion::STATIC)
+        };
+
+        // A retry before the shutdown is routine.
+        sandbox.run(register.clone()).unwrap();
+        let broker_epoch = sandbox.run(register.clone()).unwrap().broker_epoch;
+
+        let shutdown = BrokerRegistrationChangeRecord {
+            broker_id: 1,
+            broker_epoch,
+            in_controlled_shutdown: 1,
+            ..Default::default()
+        };
+        let shutdown = VersionedRecord::new(1, shutdown);
+        sandbox.run(move |_, proposal| proposal.push(shutdown.clone())).unwrap();
+        assert_eq!(sandbox.run(register).unwrap().broker_epoch, broker_epoch);
+    });
+    assert_lines_contain(&lines, &["restart it with a new id"]);
 }
 
 #[test]

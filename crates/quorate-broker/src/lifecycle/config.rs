@@ -18,15 +18,18 @@ pub struct LifecycleConfig {
     pub node_id: NodeId,
     /// The cluster id in the broker's formatted directories.
     pub cluster_id: String,
-    /// A random id for each start of the process.
+    /// Identifies this process. Generate a new random id at **every** start.
+    ///
+    /// With a reused id, the controller mistakes the new process for the previous one. It does not
+    /// notice that a crash may have lost records. After a controlled shutdown, it still considers
+    /// the broker to be shutting down, and never elects it.
     pub incarnation: IncarnationId,
     /// The listeners that clients and other brokers connect to.
     pub listeners: Vec<RegisteredListener>,
     /// The levels of each feature that this broker supports. The controller rejects the broker unless
     /// these ranges include all levels that the cluster has finalized.
     ///
-    /// The default includes [`Features::TABLES`], which a cluster with a manager requires. A
-    /// [`Broker`](crate::Broker) lists that feature [only in such a cluster](super#users-tables).
+    /// The default includes [`Features::TABLES`], which a cluster with a manager requires.
     pub features: BTreeMap<String, VersionRange>,
     /// The supported levels of the user's program. They are listed only together with the feature for tables.
     pub program_levels: ProgramLevels,

@@ -42,7 +42,7 @@
 //! configuration lists that feature. To register with the same bytes as a stock broker in all other
 //! clusters, remove the feature from [`LifecycleConfig::features`], and send
 //! [`LifecycleInput::ManagerFound`] when the log shows a manager. The broker then registers again
-//! at once, with the feature. [`Broker`](crate::Broker) does both for you.
+//! at once, with the feature. [`Broker`](crate::Broker) sends that input for you.
 //!
 //! Kafka: `BrokerLifecycleManager`; KIP-631, KIP-841, KIP-858, KIP-966.
 

@@ -57,6 +57,15 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
         let fields = match proposal.image().broker(id) {
             Some(same) if same.incarnation == IncarnationId(request.incarnation_id) => {
+                // Kafka accepts this too. Each line costs its sender a record, which limits the rate.
+                if same.in_controlled_shutdown {
+                    tracing::warn!(
+                        target: "quorate.brokers",
+                        "broker {id} has registered with the incarnation id of its controlled \
+                         shutdown, so it cannot lead or join an ISR; restart it with a new id"
+                    );
+                }
+
                 RegistrationRecordFields {
                     epoch: same.epoch,
                     fenced: same.fenced,

@@ -22,8 +22,8 @@ use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult, WorkerConfi
 use quorate_broker::{
     Broker, BrokerInput, BrokerOutput, BrokerRequestId, MetadataCacheConfig, clean_shutdown,
 };
-use quorate_metadata::PartitionId;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
+use quorate_metadata::{Features, PartitionId};
 use quorate_node::connection_pool::ConnIdAllocator;
 use quorate_node::disk::DiskJob;
 use quorate_node::events::NodeEvent;
@@ -117,6 +117,9 @@ impl BrokerNode {
         let mut lifecycle = config.lifecycle;
         lifecycle.features.insert("kraft.version".to_owned(), KRAFT_VERSIONS);
         let node = lifecycle.node_id;
+
+        // Until an image shows a manager, the registration has the bytes of a stock broker's.
+        lifecycle.features.remove(Features::TABLES);
 
         fit_to_heartbeat_interval(&mut config.quorum.raft, lifecycle.heartbeat_interval);
         let conn_ids = ConnIdAllocator::default();

@@ -5,7 +5,9 @@ use quorate_kafka::{Command, ControllerConfig, KafkaController, RequestContext};
 use quorate_protocol::records::{FeatureLevelRecord, VersionedRecord};
 use quorate_types::{IncarnationId, NodeId, Rng};
 
+use crate::Broker;
 use crate::lifecycle::*;
+use crate::replicas::ReplicaStorageConfig;
 
 fn default_config(id: i32, rng: &mut Rng) -> LifecycleConfig {
     LifecycleConfig::new(NodeId(id), "cluster", IncarnationId(rng.uuid()))
@@ -45,4 +47,13 @@ fn assert_brokers_register(config: ControllerConfig) {
 fn the_default_directory_survives_a_restart() {
     let mut rng = Rng::new(1);
     assert_eq!(default_config(1, &mut rng).directories, default_config(1, &mut rng).directories);
+}
+
+/// Otherwise a controller with a manager would reject its first registration.
+#[test]
+fn a_whole_broker_keeps_the_default_features() {
+    let config = default_config(1, &mut Rng::new(1));
+    let storage = ReplicaStorageConfig::new(vec![(config.directories[0], "/data".into())]);
+    let broker = Broker::with_storage(config.clone(), Default::default(), storage);
+    assert_eq!(broker.lifecycle().config().features, config.features);
 }
