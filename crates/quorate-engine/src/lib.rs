@@ -14,7 +14,7 @@
 //! | [`CommandHandler`] | which records a command produces, periodic tasks, and state that exists only on the leader |
 //! | [`Log`] | how to append records |
 //!
-//! [`conformance`] provides a test suite for each of these traits.
+//! The module `conformance`, behind the feature of that name, provides a test suite for each of these traits.
 //!
 //! Guarantees:
 //! - **Only records change the state**, on the leader as on every other node. A command pushes records into a

@@ -4,7 +4,7 @@ use quorate_types::{Epoch, Offset};
 
 /// A replicated log that this node may append to while it leads.
 ///
-/// [`conformance::log`](crate::conformance::log) checks everything that the engine relies on.
+/// The suite `conformance::log` checks everything that the engine relies on.
 ///
 /// Only the engine appends during [`Engine::process`](crate::Engine::process). The log's own records, such
 /// as changes of the voters, are appended between two calls.

@@ -8,7 +8,7 @@
 //!   apply when replicas move later.
 //! - [`rebalance`] plans how to move existing replicas so that the cluster becomes balanced.
 //! - A [`Balancer`](balancer::Balancer) moves shard ownership and partition leadership while a cluster runs.
-//! - [`conformance`] tests placers and plans. It checks every property that a controller relies on, and also the
+//! - `conformance` tests placers and plans. It checks every property that a controller relies on, and also the
 //!   properties of a good general-purpose placer, such as spreading replicas across racks.
 //! - `PlacerSuite::any_case` generates the cases of that suite with `proptest` (feature `proptest`).
 //!

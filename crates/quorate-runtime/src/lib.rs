@@ -26,7 +26,7 @@
 //! - [`message_channel`] delivers messages from other threads and tasks to a running node.
 //! - [`FramedStream`] is a connection that is served by one of your tasks instead of by a node.
 //! - `http` serves probes and metrics on a separate thread. It needs the feature `http`.
-//! - [`tls`] configures the encryption of listeners and connections. It needs the feature `tls`.
+//! - `tls` configures the encryption of listeners and connections. It needs the feature `tls`.
 //!
 //! # Example
 //!

@@ -6,7 +6,7 @@
 //!
 //! Apache Kafka can start from a directory that this crate wrote, and vice versa. All code is synchronous and accesses
 //! files through a small trait, [`vfs::Vfs`]. The crate implements this trait for the operating system's file system,
-//! and for a simulated disk that loses unsynced data. [`vfs::conformance`] tests other implementations.
+//! and for a simulated disk that loses unsynced data. `vfs::conformance` tests other implementations.
 //!
 //! The crate works with batches, offsets and epochs. The only records that it decodes are the control records that Raft
 //! needs at startup. The caller is responsible for elections, the high watermark, threads and clocks, and decides what

@@ -1,7 +1,7 @@
 //! Plans the moves of replicas that balance a cluster.
 //!
 //! [`rebalance`] returns new replicas for each partition. The result has the same
-//! [properties](crate::conformance::PlacerProperty) as that of a placer, as far as the cluster permits:
+//! properties as that of a placer, as far as the cluster permits:
 //! 1. Replicas are only on the given brokers. Replicas on other brokers are moved first, so a broker is drained
 //!    by leaving it out.
 //! 2. No partition violates a placer's [rules](PlacementRules) more often than before, and it does so less often if one

@@ -50,7 +50,7 @@ pub struct DiskSpace {
     pub total_bytes: u64,
 }
 
-/// A file system. [`conformance`] checks everything that this crate relies on.
+/// A file system. The module `conformance` checks everything that this crate relies on.
 pub trait Vfs: fmt::Debug + Send + Sync + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn VfsFile>>;
