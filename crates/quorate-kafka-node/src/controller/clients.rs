@@ -164,13 +164,23 @@ impl Clients {
         view: ControllerView<'_>,
         events: &mut EventQueue,
     ) {
-        events.push(NodeEvent::Connection {
+        let what = format!("closed: invalid request: {reason}");
+        events.push(self.invalid_request_event(conn, what, view));
+        self.connections.close_connection(conn);
+    }
+
+    fn invalid_request_event(
+        &self,
+        conn: ConnId,
+        what: String,
+        view: ControllerView<'_>,
+    ) -> NodeEvent {
+        NodeEvent::Connection {
             listener: self.listener_name(conn, view),
             from: self.host(conn),
             kind: ConnectionErrorKind::InvalidRequest,
-            what: format!("closed: invalid request: {reason}"),
-        });
-        self.connections.close_connection(conn);
+            what,
+        }
     }
 
     /// The name of the listener that accepted a connection.
@@ -353,12 +363,8 @@ impl Clients {
         view: ControllerView<'_>,
         events: &mut EventQueue,
     ) {
-        events.push(NodeEvent::Connection {
-            listener: self.listener_name(conn, view),
-            from: self.host(conn),
-            kind: ConnectionErrorKind::InvalidRequest,
-            what: format!("forwarded a request that was rejected with {error}"),
-        });
+        let what = format!("forwarded a request that was rejected with {error}");
+        events.push(self.invalid_request_event(conn, what, view));
     }
 
     /// The broker tells its client only UNKNOWN_SERVER_ERROR, so the operator must find the cause in this log.
