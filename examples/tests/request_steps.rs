@@ -15,7 +15,7 @@ use quorate_protocol::messages::{
 };
 use serde_json::Value;
 
-use crate::common::{ChildGuard, TIMEOUT, program};
+use crate::common::{ChildGuard, TIMEOUT, program, signal};
 
 /// Finds steps in this order. Each is given as the kind of node, the step, and a part of the message.
 #[track_caller]
@@ -92,7 +92,7 @@ fn the_timelines_show_each_step_in_order() {
 const SECRET: &str = "swordfish-swordfish-swordfish-32";
 
 /// Sends the secret as a credential, a password, an invalid configuration value and a token.
-fn send_secrets(broker: &Connection) {
+fn send_secrets(broker: &Connection, controller: &Connection) {
     let upsertions = vec![ScramCredentialUpsertion {
         name: "alice".into(),
         mechanism: 1,
@@ -115,7 +115,8 @@ fn send_secrets(broker: &Connection) {
         broker.send(&IncrementalAlterConfigsRequest { resources, ..Default::default() }).unwrap();
     }
 
-    broker
+    // A broker does not forward this request for an anonymous client.
+    controller
         .send(&RenewDelegationTokenRequest { hmac: SECRET.into(), ..Default::default() })
         .unwrap();
 }
@@ -134,12 +135,17 @@ fn no_secret_is_logged_at_any_level() {
     let mut events = lines.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
     let ready = events.find(|event| event["event"] == "ready").expect("the cluster starts");
     let config = ConnectionConfig::with_timeout(TIMEOUT);
-    send_secrets(&Connection::open(ready["bootstrap"].as_str().unwrap(), &config).unwrap());
-    drop(cluster);
+    let connect = |address: &Value| Connection::open(address.as_str().unwrap(), &config).unwrap();
+    send_secrets(&connect(&ready["bootstrap"]), &connect(&ready["controllers"][0]));
+
+    // Audit lines are written in the background, so a kill could lose them.
+    signal(cluster.0.id(), "TERM");
+    cluster.0.wait().unwrap();
 
     let log = fs::read_to_string(path).unwrap();
+    assert!(log.contains("AlterUserScramCredentials to the active controller"), "{log}");
     for api in ["AlterUserScramCredentials", "IncrementalAlterConfigs", "RenewDelegationToken"] {
-        assert!(log.contains(&format!("{api} to the active controller")), "{api}: {log}");
+        assert!(log.contains(&format!("request={api} resource=")), "{api}: {log}");
         assert!(log.contains(&format!("{api} (command")), "{api}: {log}");
     }
 

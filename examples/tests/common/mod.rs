@@ -98,7 +98,8 @@ pub fn run_to_end(data_dir: &Path, args: &[&str]) -> Output {
     output
 }
 
-fn signal(process: u32, name: &str) {
+/// Sends a signal, such as `TERM`, to a process.
+pub fn signal(process: u32, name: &str) {
     let script = format!("kill -{name} {process}");
     let sent = Command::new("sh").arg("-c").arg(script).status();
     assert!(sent.is_ok_and(|status| status.success()), "kill -{name}");
