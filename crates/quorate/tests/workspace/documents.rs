@@ -14,6 +14,7 @@ const SOURCE_ENDINGS: [&str; 7] = [".rs", ".py", ".md", ".toml", ".patch", ".yml
 
 /// Names in the documentation that belong to other projects and do not occur in our code.
 const FOREIGN_NAMES: &[&str] = &[
+    "AWS_READ_TIMEOUT",
     "ClassNotFoundException",
     "Db::status",
     "ErrorsPerSec",
