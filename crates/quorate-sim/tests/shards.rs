@@ -90,6 +90,19 @@ fn slow_shards_are_served_while_workers_stay_broken() {
     }
 }
 
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_an_outage_does_not_outlast_its_common_cause() {
+    let mut options = RunOptions::default();
+    options.steps = 0;
+    options.has_common_cause_phase = true;
+
+    for seed in 1..=3 {
+        let report = run(seed, options, Counters::default());
+        assert!(report.violation.is_none(), "{report}");
+    }
+}
+
 /// After some requests in the liveness phase, the first shard of each topic breaks on all workers.
 #[derive(Clone, Default)]
 struct BreakingShards(Arc<AtomicU64>);

@@ -79,6 +79,7 @@ impl<S> RunReport<S> {
             Some(format!("--seed {} --steps {}", self.seed, options.steps)),
             options.has_operator_errors.then(|| "--operator-errors".to_owned()),
             options.has_liveness_phase.then(|| "--liveness".to_owned()),
+            options.has_common_cause_phase.then(|| "--common-cause".to_owned()),
             options.broker_count.map(|count| format!("--brokers {count}")),
             options.interruption.map(|interruption| format!("--interrupt {interruption}")),
             Some("--trace".to_owned()),

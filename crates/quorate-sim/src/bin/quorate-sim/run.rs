@@ -43,6 +43,9 @@ pub struct RunArgs {
     /// End each run with shards with the liveness phase, in which faults last and no operator helps.
     #[arg(long, requires = "shards")]
     liveness: bool,
+    /// Add a fault that hits all workers, such as a bad release. All shards must be served soon after it.
+    #[arg(long, requires = "shards")]
+    common_cause: bool,
     /// Repeat each history with one more fault at each event before the faults end: a killed process, a
     /// power failure, a delay. Only failures are printed.
     #[arg(long)]
@@ -86,6 +89,7 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
     options.interruption = args.interrupt;
     options.has_operator_errors = args.operator_errors;
     options.has_liveness_phase = args.liveness;
+    options.has_common_cause_phase = args.common_cause;
 
     let start = Instant::now();
     let (end, until) = match args.seconds {

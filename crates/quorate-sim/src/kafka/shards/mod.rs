@@ -24,6 +24,9 @@
 //! broken and no operator helps. It checks that shards are served, that `health` and `health --without` give true answers,
 //! and that the cluster converges, and it reports the [`Availability`]. `docs/testing.md` lists its faults and bounds.
 //!
+//! With [`has_common_cause_phase`](super::RunOptions::has_common_cause_phase) one fault hits all
+//! workers, such as a bad release. Every shard must be served soon after that fault has ended.
+//!
 //! # Your code
 //!
 //! Each worker has a tokio runtime whose clock is virtual, so `tokio::spawn`, `tokio::time` and `tokio::sync` work. A pause
@@ -34,6 +37,7 @@
 //! [`WorkerContext::rng`]. So give `tokio::select!` the option `biased`, and do not rely on the order of a `HashMap` or
 //! of the tasks that a `watch` channel wakes.
 
+mod common_cause;
 pub(crate) mod counters;
 mod faults;
 mod invariants;

@@ -16,7 +16,7 @@ use super::invariants::SharedInvariants;
 use super::operator::{Operator, TOPIC, all_shards, create_request, retry_request};
 use super::storage_faults::SharedFaults;
 use super::workload::start_workload;
-use super::{Availability, ShardWorkload, WorkerProcess, liveness};
+use super::{Availability, ShardWorkload, WorkerProcess, common_cause, liveness};
 use crate::history::hash_bytes;
 use crate::kafka::cluster::node_address;
 use crate::kafka::driver::{Run, Workload, random_clock_rate};
@@ -199,6 +199,9 @@ impl<W: ShardWorkload> Workload for ShardSimulation<W> {
             self.lose_and_recover_quorum()?;
             self.wait_until_shards_are_open("every shard is open after a recovery")?;
         }
+        if self.options.has_common_cause_phase {
+            common_cause::run(self)?;
+        }
         if self.options.has_liveness_phase {
             liveness::run(self)?;
         }
@@ -366,7 +369,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
     }
 
     /// Describes a shard that is not open, or a deletion or a leave that has not ended.
-    fn find_unfinished_work(&self) -> Option<String> {
+    pub(super) fn find_unfinished_work(&self) -> Option<String> {
         let image = self.image();
         let invariants = self.invariants.lock();
         let mut required = self.required_topics.keys();

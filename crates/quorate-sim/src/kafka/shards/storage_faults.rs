@@ -59,6 +59,8 @@ pub(super) type SharedFaults = Arc<Mutex<StorageFaults>>;
 #[derive(Debug, Default)]
 pub(super) struct StorageFaults {
     pub(super) by_machine: BTreeMap<NodeId, StorageFault>,
+    /// Whether every shard acts like a poison shard.
+    pub(super) is_bad_release: bool,
     /// How long after its `open` a poison shard kills the worker. With `None` the `open` never returns.
     pub(super) poison_delay: Option<Duration>,
     /// The machines whose processes the simulator has yet to kill, each with the index of the poison shard.
@@ -148,7 +150,7 @@ impl<O: ShardOwner> ShardOwner for FaultyOwner<O> {
 
     async fn open(&self, shard: &ShardInfo, grant: Grant) -> Result<O::Shard, ShardError> {
         self.use_storage(Calls::Open).await?;
-        if shard.topic() == POISON_TOPIC {
+        if shard.topic() == POISON_TOPIC || self.faults.lock().is_bad_release {
             self.poison_worker(shard.index()).await;
         }
         self.owner.open(shard, grant).await
