@@ -40,23 +40,16 @@ impl ManagerState {
     }
 
     /// What this controller has seen of a worker. Its ejection is not part of that, because it is in the image.
-    pub fn worker_rank(&self, id: NodeId, now: MonoTime) -> WorkerRank {
-        self.shards.worker_rank(id, now)
+    pub fn worker_rank(&self, id: NodeId) -> WorkerRank {
+        self.shards.worker_rank(id)
     }
 
-    /// Whether a balancer may move a shard to the worker now: it has been proven for some seconds, or has no trial yet.
+    /// Whether a balancer may move a shard to the worker now: it is trusted, or is probing and has no trial yet.
     pub fn accepts_shard_moves(&self, image: &MetadataImage, id: NodeId, now: MonoTime) -> bool {
-        let has_room = match self.worker_rank(id, now) {
-            WorkerRank::Proven => !self.shards.awaits_first_write(id, now),
-            WorkerRank::Unproven => image.topics().broker_counts(id).replicas == 0,
-            WorkerRank::Failing | WorkerRank::Ejected => false,
-        };
-
         // A worker that may be dead would hold up each move until its session ends.
-        has_room
+        self.shards.accepts_move(image, id)
             && image.worker_ejection(id).is_none()
             && !self.sessions.is_overdue(id, now)
-            && !self.shards.has_suspect(image, id)
     }
 
     /// Whether unowned shards wait for more workers, because the first one has just started. That takes up to three seconds.

@@ -536,7 +536,7 @@ impl LocalShards {
     /// Whether the controller must learn of an `open` before it begins. If the shard kills this worker at once, nothing else
     /// tells the controller that the shard has ever arrived here.
     fn needs_announcement(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
-        self.image.shard_failure(id).is_some_and(|failure| failure.death_count > 0)
+        self.image.shard_failure(id).is_some_and(|failure| failure.has_crashes())
             && self.shards.get(&id).is_some_and(|shard| shard.announced != Some(epoch))
     }
 

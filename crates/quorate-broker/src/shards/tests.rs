@@ -108,7 +108,7 @@ impl Worker {
 
     fn write_failure(&mut self, index: i32, death_count: u32) {
         let mut failure = ShardFailure::default();
-        failure.death_count = death_count;
+        failure.crash_history = vec![1; death_count as usize].into();
         self.log.push_record(shard_failure_record(partition_id(1, index), Some(&failure)).into());
     }
 

@@ -51,6 +51,10 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
         // Every step checks the request, because the previous process may have returned meanwhile.
         if let Err(error) = self.check_broker_registration(proposal, request, kraft_version) {
+            if error.code == ErrorCode::DuplicateBrokerRegistration {
+                let now = proposal.now();
+                proposal.managers_mut().shards.on_duplicate_registration(id, now);
+            }
             let error_code = proposal.reject(ApiKey::BrokerRegistration, id, error);
             return Ok(BrokerRegistrationResponse { error_code, ..Default::default() });
         }

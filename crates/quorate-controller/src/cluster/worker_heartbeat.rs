@@ -18,7 +18,6 @@
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::BrokerRegistration;
-use quorate_metadata::shards::ShardPhase;
 use quorate_protocol::extensions::{Extension, LeaseRenewal, ShardReports};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
@@ -46,7 +45,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let epoch = worker.epoch;
         let reports = ShardReports::find_in(&request.unknown_tags);
         let reports = reports.filter(|it| it.reports.len() <= ShardReports::REPORTS_MAX);
-        let Some(ShardReports { reports, lacks_lease, skips_trials, .. }) = reports else {
+        let Some(ShardReports { reports, lacks_lease, skips_trials, awaits_trial, .. }) = reports
+        else {
             let message = "the worker's shard reports are missing, malformed or too many";
             let error = ApiError::new(ErrorCode::InvalidRequest, message);
             return Ok(reject_heartbeat(proposal, id, error));
@@ -95,9 +95,9 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         response.is_fenced = proposal.image().broker(id).is_none_or(|worker| worker.fenced);
 
         if is_caught_up && !response.is_fenced {
+            let has_passed_trial = self.shards.continue_trial(proposal, id, awaits_trial)?;
             let log_end = proposal.next_offset();
             proposal.managers_mut().sessions.record_renewal(id, log_end);
-            let has_passed_trial = has_passed_trial(proposal, id);
             LeaseRenewal { log_end: log_end.0, has_passed_trial, ..Default::default() }
                 .add_to(&mut response.unknown_tags);
         }
@@ -125,11 +125,4 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         push_unregistration(proposal, id, epoch)?;
         Ok(true)
     }
-}
-
-/// Whether a worker has opened a shard, or there is no shard to try it with.
-fn has_passed_trial<C: ControllerContext>(proposal: &Proposal<'_, C>, id: NodeId) -> bool {
-    let mut owned = proposal.image().topics().leaders_on(id);
-    owned.any(|(_, shard)| ShardPhase::of(&shard).serving_owner().is_some())
-        || !proposal.image().topics().iter().any(|topic| topic.is_single_owner())
 }

@@ -2,7 +2,8 @@
 //! [`OwnerCandidates`], so they agree.
 //!
 //! 1. A worker is excluded if it is fenced, leaving, marked for a drain, or late with its heartbeats.
-//! 2. Of the others, those remain that violate the fewest rules of the placer.
+//! 2. Of the others, those remain that violate the fewest rules of the placer, and are below their
+//!    limit of shards.
 //! 3. They are sorted into tiers: first by failures, of this shard on the worker and of the worker in general; then
 //!    demoted workers last; then by [`WorkerRank`].
 //! 4. The placer chooses within the first tier. If it refuses, it gets the next one.
@@ -19,23 +20,11 @@ use quorate_metadata::shards::EjectionCause;
 use quorate_placement::{PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker};
 use quorate_types::{NodeId, Rng, catch_panic};
 
+use super::WorkerRank;
 use crate::partitions::placement_rules::describe_broker;
 
 /// A reason names this many of the excluded workers.
 const NAMED_WORKERS_MAX: usize = 3;
-
-/// What the controller has seen of a worker, from the best to the worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WorkerRank {
-    /// It has opened a shard since it registered.
-    Proven,
-    /// It has not opened a shard yet.
-    Unproven,
-    /// Several shards have just failed on it, or it takes long to open a shard. The cause may be elsewhere.
-    Failing,
-    /// It is [ejected](MetadataImage::worker_ejection).
-    Ejected,
-}
 
 /// A shard that needs an owner.
 #[derive(Clone, Copy)]
@@ -66,6 +55,8 @@ pub struct NoOwner {
     reason: String,
     /// Whether a worker is only late with its heartbeats. They arrive soon, or its session ends.
     pub(super) is_temporary: bool,
+    /// Whether a worker could own the shard if it were not at its limit.
+    pub(super) lacks_capacity: bool,
 }
 
 impl fmt::Display for NoOwner {
@@ -76,13 +67,55 @@ impl fmt::Display for NoOwner {
 
 impl std::error::Error for NoOwner {}
 
-/// The position of a worker in the order for one shard. A smaller one is better.
+/// The one comparison of workers: the position of a worker in the order for one shard. A smaller
+/// one is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tier {
     failure_count: usize,
+    /// Whether more speaks against the worker than a crash loop that shards may have caused.
+    is_unsound: bool,
     is_demoted: bool,
     has_failed_last: bool,
     rank: WorkerRank,
+    is_new: bool,
+    is_testing: bool,
+}
+
+impl Tier {
+    /// A bad worker counts as if the shard had failed there. So a shard returns to a good worker on
+    /// which it has failed once, and still tries the bad ones in the end.
+    fn new(worker: NodeId, standing: Standing, failed_on: &[NodeId]) -> Tier {
+        let own_failures = failed_on.iter().filter(|id| **id == worker).count();
+        let assumed_failures = match standing.rank {
+            // It serves shards between its crashes, which a worker with broken storage never does.
+            WorkerRank::Ejected if standing.is_in_crash_loop => 2,
+            WorkerRank::Ejected => 3,
+            // Otherwise the same failure could count twice.
+            WorkerRank::Suspended if own_failures == 0 => 2,
+            _ => 0,
+        };
+
+        let may_be_healthy = standing.is_in_crash_loop && !standing.is_flaky;
+        Tier {
+            failure_count: own_failures + assumed_failures,
+            is_unsound: own_failures > 0 || (assumed_failures > 0 && !may_be_healthy),
+            is_demoted: standing.is_demoted,
+            has_failed_last: failed_on.last() == Some(&worker),
+            rank: standing.rank,
+            is_new: !standing.is_control,
+            is_testing: standing.is_testing,
+        }
+    }
+
+    pub(super) fn is_sound(self) -> bool {
+        !self.is_unsound
+    }
+
+    /// Whether the two workers differ only in how far they have proved themselves.
+    pub(super) fn is_peer_of(self, other: Tier) -> bool {
+        let class = |it: Tier| (it.failure_count, it.is_unsound, it.is_demoted);
+        class(self) == class(other)
+    }
 }
 
 /// What the order of a worker depends on.
@@ -92,8 +125,17 @@ pub(super) struct Standing {
     pub(super) is_demoted: bool,
     /// Whether it is ejected only because it keeps losing its session.
     is_in_crash_loop: bool,
-    /// Whether it is trying a suspect. Other shards would spoil the evidence, so they prefer the others of its tier.
-    pub(super) has_suspect: bool,
+    /// The most shards that it can hold.
+    limit: usize,
+    /// How many more shards may spill over to it now.
+    pub(super) window: usize,
+    /// Whether its predecessors have crashed without the help of a shard.
+    pub(super) is_flaky: bool,
+    pub(super) has_dying_predecessor: bool,
+    /// Whether its process has settled a shard.
+    pub(super) is_control: bool,
+    /// Whether it is testing a suspect. Other shards would spoil the evidence.
+    pub(super) is_testing: bool,
     /// Whether it opens or prepares a shard. Finding out takes a pass over its shards, so that is done only on demand.
     pub(super) is_receiving: Option<bool>,
 }
@@ -104,6 +146,12 @@ pub(super) struct Candidate<'a> {
     pub(super) broker: &'a UsableBroker,
     pub(super) standing: Standing,
     pub(super) tier: Tier,
+}
+
+impl Candidate<'_> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.broker.replica_count == 0
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,7 +178,7 @@ pub struct OwnerCandidates {
 impl OwnerCandidates {
     /// The candidates in an image. `rank_of` returns the rank of an active worker that is not ejected, or `None` if it sends
     /// no heartbeats. Only the active controller [knows](crate::ManagerState::worker_rank) that; others can assume that all
-    /// workers are proven.
+    /// workers are trusted.
     pub fn new(
         image: &MetadataImage,
         rank_of: impl Fn(NodeId) -> Option<WorkerRank>,
@@ -155,9 +203,17 @@ impl OwnerCandidates {
                     candidates.standings.push(Standing {
                         rank: if cause.is_some() { WorkerRank::Ejected } else { rank },
                         is_in_crash_loop: cause == Some(EjectionCause::CrashLoop)
-                            && rank != WorkerRank::Failing,
+                            && rank != WorkerRank::Suspended,
                         is_demoted: mark.is_some(),
-                        has_suspect: false,
+                        limit: image
+                            .worker(worker.id)
+                            .and_then(|it| it.max_shards)
+                            .unwrap_or(usize::MAX),
+                        window: 1,
+                        is_flaky: false,
+                        has_dying_predecessor: false,
+                        is_control: false,
+                        is_testing: false,
                         is_receiving: None,
                     });
                     candidates.workers.push(worker);
@@ -171,7 +227,7 @@ impl OwnerCandidates {
     /// The candidates that would remain if this worker stopped.
     #[must_use]
     pub fn without(mut self, id: NodeId) -> OwnerCandidates {
-        if let Some(at) = self.workers.iter().position(|worker| worker.id == id) {
+        if let Some(at) = self.position(id) {
             self.workers.remove(at);
             self.standings.remove(at);
         }
@@ -201,7 +257,40 @@ impl OwnerCandidates {
         let is_wanted = |it: Candidate<'_>| {
             Some(it.broker.id) != owner && !(is_owner_demoted && it.standing.is_demoted)
         };
+        self.choose_emptiest(rng, shard, is_wanted)
+    }
 
+    /// The emptiest worker of a later tier that is emptier than `best`, and that is not known to be
+    /// worse. With `needs_peer`, it must not be in a crash loop unless `best` is.
+    pub(super) fn choose_spill(
+        &mut self,
+        rng: &mut Rng,
+        shard: ShardToPlace<'_>,
+        best: ChosenOwner,
+        needs_peer: bool,
+    ) -> Option<ChosenOwner> {
+        let best_level = fill_level(&self.workers[self.position(best.worker)?]);
+        let is_wanted = |it: &Candidate<'_>| {
+            let is_sound = it.tier.is_sound() && it.tier.is_demoted <= best.tier.is_demoted;
+            it.tier > best.tier
+                && (it.tier.is_peer_of(best.tier) || (is_sound && !needs_peer))
+                && it.standing.rank != WorkerRank::Suspended
+                && fill_level(it.broker) < best_level
+        };
+
+        let allowed = self.allowed_workers(shard).into_iter().filter(|at| self.has_room(*at));
+        let wanted = allowed.map(|at| self.candidate(at, shard)).filter(is_wanted);
+        let emptiest = wanted.min_by_key(|it| fill_level(it.broker))?.broker.id;
+        self.choose(rng, shard, |it| it.broker.id == emptiest).ok()
+    }
+
+    /// The emptiest of the best candidates that `is_wanted` accepts.
+    pub(super) fn choose_emptiest(
+        &mut self,
+        rng: &mut Rng,
+        shard: ShardToPlace<'_>,
+        is_wanted: impl Fn(Candidate<'_>) -> bool,
+    ) -> Result<ChosenOwner, NoOwner> {
         self.choose_in_first_tier(shard, is_wanted, |workers| {
             let emptiest = workers.iter().min_by_key(|worker| fill_level(worker));
             let offered = emptiest.map(std::slice::from_ref).unwrap_or_default();
@@ -228,12 +317,16 @@ impl OwnerCandidates {
     ) -> Result<(T, Tier), NoOwner> {
         let allowed = self.allowed_workers(shard);
         let mut order = Vec::with_capacity(allowed.len());
+        let mut full = Vec::new();
         for at in allowed {
-            let broker = &self.workers[at];
-            let standing = self.standings[at];
-            let tier = tier_of(broker.id, standing, shard.failed_on);
-            if is_wanted(Candidate { broker, standing, tier }) {
-                order.push(((tier, standing.has_suspect), at));
+            let candidate = self.candidate(at, shard);
+            if !is_wanted(candidate) {
+                continue;
+            }
+            if self.has_room(at) {
+                order.push((candidate.tier, at));
+            } else {
+                full.push(at);
             }
         }
         order.sort_unstable();
@@ -247,13 +340,35 @@ impl OwnerCandidates {
                 members.iter().map(|(_, at)| self.workers[*at].clone()).collect()
             };
 
-            let ((tier, _), _) = members[0];
+            let (tier, _) = members[0];
             match place(&workers) {
                 Ok(placed) => return Ok((placed, tier)),
                 Err(refusal) => first_refusal = first_refusal.or(Some(refusal)),
             }
         }
-        Err(self.explain(Some(shard), first_refusal))
+
+        let missing_capacity = full.first().map(|at| {
+            let id = self.workers[*at].id;
+            let limit = self.standings[*at].limit;
+            format!("capacity is missing: worker {id} is at its limit of {limit} shards, and no other has room")
+        });
+        let reason = self.explain(Some(shard), missing_capacity.or(first_refusal));
+        Err(NoOwner { lacks_capacity: !full.is_empty(), ..reason })
+    }
+
+    /// The position of a worker in the order for a shard; `None` if it is excluded.
+    pub(super) fn tier(&self, id: NodeId, shard: ShardToPlace<'_>) -> Option<Tier> {
+        Some(self.candidate(self.position(id)?, shard).tier)
+    }
+
+    /// Treats the probing workers that `is_chosen` accepts like trusted ones.
+    pub(super) fn trust(&mut self, is_chosen: impl Fn(NodeId) -> bool) {
+        for (id, standing) in self.standings_mut() {
+            if standing.rank == WorkerRank::Probing && is_chosen(id) {
+                standing.rank = WorkerRank::Trusted;
+                standing.is_control = true;
+            }
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -265,7 +380,7 @@ impl OwnerCandidates {
     }
 
     pub(super) fn standing(&self, id: NodeId) -> Option<Standing> {
-        self.workers.iter().position(|worker| worker.id == id).map(|at| self.standings[at])
+        self.position(id).map(|at| self.standings[at])
     }
 
     pub(super) fn standings(&self) -> impl Iterator<Item = (NodeId, Standing)> {
@@ -278,11 +393,43 @@ impl OwnerCandidates {
 
     /// Counts a shard that was just given to the worker.
     pub(super) fn add_shard(&mut self, id: NodeId) {
-        if let Some(at) = self.workers.iter().position(|worker| worker.id == id) {
+        if let Some(at) = self.position(id) {
             self.workers[at].replica_count += 1;
             self.workers[at].leader_count += 1;
             self.standings[at].is_receiving = Some(true);
+            self.standings[at].window = self.standings[at].window.saturating_sub(1);
         }
+    }
+
+    /// Counts a suspect that was just given to the worker.
+    pub(super) fn add_test(&mut self, id: NodeId) {
+        self.add_shard(id);
+        if let Some(at) = self.position(id) {
+            self.standings[at].is_testing = true;
+        }
+    }
+
+    /// Counts a shard that the worker has just given up.
+    pub(super) fn remove_shard(&mut self, id: NodeId) {
+        if let Some(at) = self.position(id) {
+            let worker = &mut self.workers[at];
+            worker.replica_count = worker.replica_count.saturating_sub(1);
+            worker.leader_count = worker.leader_count.saturating_sub(1);
+        }
+    }
+
+    fn position(&self, id: NodeId) -> Option<usize> {
+        self.workers.iter().position(|worker| worker.id == id)
+    }
+
+    fn has_room(&self, at: usize) -> bool {
+        self.workers[at].replica_count < self.standings[at].limit
+    }
+
+    fn candidate(&self, at: usize, shard: ShardToPlace<'_>) -> Candidate<'_> {
+        let broker = &self.workers[at];
+        let standing = self.standings[at];
+        Candidate { broker, standing, tier: Tier::new(broker.id, standing, shard.failed_on) }
     }
 
     fn choose_in_first_tier(
@@ -311,7 +458,11 @@ impl OwnerCandidates {
     fn explain(&self, shard: Option<ShardToPlace<'_>>, refusal: Option<String>) -> NoOwner {
         if self.is_waiting_after_recovery {
             let reason = "no shard opens until the leases from before the recovery have ended";
-            return NoOwner { reason: reason.to_owned(), is_temporary: false };
+            return NoOwner {
+                reason: reason.to_owned(),
+                is_temporary: false,
+                lacks_capacity: false,
+            };
         }
 
         let meets_rules = |worker| shard.is_none_or(|shard| count_violations(shard, worker) == 0);
@@ -333,27 +484,7 @@ impl OwnerCandidates {
         }
 
         let is_temporary = excluded.iter().any(|(_, exclusion)| *exclusion == Exclusion::Silent);
-        NoOwner { reason, is_temporary }
-    }
-}
-
-/// A bad worker counts as if the shard had failed there. So a shard returns to a good worker on which it has failed once,
-/// and still tries the bad ones in the end.
-fn tier_of(worker: NodeId, standing: Standing, failed_on: &[NodeId]) -> Tier {
-    let own_failures = failed_on.iter().filter(|id| **id == worker).count();
-    let assumed_failures = match standing.rank {
-        // It serves shards between its crashes, which a worker with a broken storage never does.
-        WorkerRank::Ejected if standing.is_in_crash_loop => 2,
-        WorkerRank::Ejected => 3,
-        // Otherwise the same failure could count twice.
-        WorkerRank::Failing if own_failures == 0 => 2,
-        _ => 0,
-    };
-    Tier {
-        failure_count: own_failures + assumed_failures,
-        is_demoted: standing.is_demoted,
-        has_failed_last: failed_on.last() == Some(&worker),
-        rank: standing.rank,
+        NoOwner { reason, is_temporary, lacks_capacity: false }
     }
 }
 

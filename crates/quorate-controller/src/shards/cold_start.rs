@@ -4,10 +4,14 @@
 //! seconds later. Kafka's consumer groups wait for the same reason (`group.initial.rebalance.delay.ms`).
 //!
 //! The wait ends as soon as the cluster has as many workers as it had before. So a single worker that restarts does not wait.
+//!
+//! A worker with an id of its own can register only after the session of its previous process. Shards
+//! wait for that registration too, because they could overload the other workers meanwhile.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_types::MonoTime;
+use quorate_types::{MonoTime, NodeId};
 
 /// The wait after each arrival, and the longest one in all.
 const ARRIVAL_WAIT: Duration = Duration::from_secs(1);
@@ -23,19 +27,31 @@ pub(super) struct ColdStart {
     usual: Option<(usize, MonoTime)>,
     /// The first and the last arrival, while the shards wait.
     arrivals: Option<(MonoTime, MonoTime)>,
+    /// When each restarted worker has last tried to register.
+    expected: BTreeMap<NodeId, MonoTime>,
 }
 
 impl ColdStart {
     pub(super) fn new(active_count: usize, now: MonoTime) -> ColdStart {
         let usual = (active_count > 0).then_some((active_count, now));
-        ColdStart { active_count, usual, arrivals: None }
+        ColdStart { active_count, usual, arrivals: None, expected: BTreeMap::new() }
     }
 
     pub(super) fn is_waiting(&self) -> bool {
         self.arrivals.is_some()
     }
 
+    pub(super) fn expect_worker(&mut self, id: NodeId, now: MonoTime) {
+        self.expected.insert(id, now);
+    }
+
+    pub(super) fn expected_workers(&self) -> impl Iterator<Item = NodeId> {
+        self.expected.keys().copied()
+    }
+
     pub(super) fn update(&mut self, active_count: usize, now: MonoTime) {
+        self.expected.retain(|_, at| now.since(*at) < 2 * ARRIVAL_WAIT);
+
         let previous_count = std::mem::replace(&mut self.active_count, active_count);
         if active_count > previous_count {
             let first =

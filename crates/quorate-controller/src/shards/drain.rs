@@ -2,16 +2,16 @@
 //! not depend on the balancer.
 //!
 //! 1. Up to `worker.moves.max` shards move at a time, each to the [successor](OwnerCandidates::choose_successor).
-//! 2. A new worker gets one shard as its trial, and the others wait up to [`TRIAL_WAIT`] for it. In a rolling replacement
+//! 2. A new worker gets one shard as its trial, and the others wait up to [`SETTLE_TIME`] for it. In a rolling replacement
 //!    all shards then go to that worker, and move only once. A worker that leaves ends the wait after a quarter of its leave
 //!    timeout.
-//! 3. After that wait, a shard that still prepares on a worker that is not proven goes to a proven one instead.
+//! 3. After that wait, a shard that still prepares on a worker that is not trusted goes to a trusted one instead.
 //!
 //! The two cases differ only where the worker's future matters:
 //!
 //! | | It leaves | It is marked |
 //! |---|---|---|
-//! | no proven worker may own a shard | the shard goes to the best other one | the shard stays open, unless it is a trial |
+//! | no trusted worker may own a shard | the shard goes to the best other one | the shard stays open, unless it is a trial |
 //! | no worker may own it | the shard is closed, so that it flushes | the shard stays open |
 //! | `prepare` fails | the shard moves without a warm-up | the shard tries again after its backoff |
 //! | the balancer is paused | the drain continues | the drain pauses |
@@ -21,10 +21,10 @@ use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_types::NodeId;
 
-use super::candidates::{Candidate, ChosenOwner, OwnerCandidates, WorkerRank};
+use super::candidates::{Candidate, ChosenOwner, OwnerCandidates};
+use super::health::SETTLE_TIME;
 use super::placement::current_candidates;
-use super::worker_history::TRIAL_WAIT;
-use super::{ShardControlManager, ShardEvent, push_shard_event};
+use super::{ShardControlManager, ShardEvent, WorkerRank, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 
 /// The shards that are copied out of the image at a time.
@@ -116,9 +116,9 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                         it.choose_successor(rng, shard, Some(drain.worker))
                     });
 
-                // Two workers that are not proven would take the shard from each other, and neither would finish.
+                // Two workers that are not trusted would take the shard from each other, and neither would finish.
                 match successor {
-                    Ok(it) if it.rank == WorkerRank::Proven => {
+                    Ok(it) if it.rank == WorkerRank::Trusted => {
                         Decision::Start(ShardEvent::MoveRequested(it.worker))
                     }
                     _ => Decision::Wait,
@@ -134,9 +134,9 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         drain: &mut Drain,
         id: PartitionId,
     ) -> Decision {
-        let attempts = proposal.managers().shards.attempts.get(&id);
-        let has_lost_target = attempts.is_some_and(|it| it.has_lost_target);
-        if !drain.is_leaving && attempts.is_some_and(|it| !it.may_move(proposal.now())) {
+        let health = proposal.managers().shards.shards.get(&id);
+        let has_lost_target = health.is_some_and(|it| it.has_lost_target());
+        if !drain.is_leaving && health.is_some_and(|it| !it.can_move(proposal.now())) {
             return Decision::Wait;
         }
 
@@ -151,7 +151,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             Err(_) => return Decision::Stay,
         };
 
-        let is_safe = drain.is_leaving || successor.rank == WorkerRank::Proven;
+        let is_safe = drain.is_leaving || successor.rank == WorkerRank::Trusted;
         if is_safe && has_lost_target {
             return Decision::Start(ShardEvent::CloseRequested);
         }
@@ -175,16 +175,20 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
         successor: ChosenOwner,
     ) -> Option<Decision> {
-        if !drain.candidates.standings().any(|(_, it)| it.rank == WorkerRank::Unproven) {
+        if !drain.candidates.standings().any(|(_, it)| it.rank == WorkerRank::Probing) {
             return None;
         }
 
         let may_be_demoted =
             drain.candidates.standing(successor.worker).is_some_and(|it| it.is_demoted);
         let is_new = |it: Candidate<'_>| {
-            it.standing.rank == WorkerRank::Unproven && (may_be_demoted || !it.standing.is_demoted)
+            it.standing.rank == WorkerRank::Probing && (may_be_demoted || !it.standing.is_demoted)
         };
-        let is_idle = |it: Candidate<'_>| is_new(it) && it.broker.replica_count == 0;
+        let is_idle = |it: Candidate<'_>| {
+            is_new(it)
+                && it.standing.window > 0
+                && it.broker.replica_count == it.broker.leader_count
+        };
         let candidates = &mut drain.candidates;
         if let Ok(idle) = self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
             it.choose(rng, shard, is_idle)
@@ -211,25 +215,24 @@ impl Drain {
         let is_marked = image.broker_mark(worker).is_some() && !image.balancer_settings().is_paused;
         let has_shards = image.topics().broker_counts(worker).replicas > 0;
 
-        let history = proposal.managers_mut().shards.worker_mut(worker);
-        history.drain_start =
-            ((is_leaving || is_marked) && has_shards).then(|| history.drain_start.unwrap_or(now));
-        let waits_for_trials = now.since(history.drain_start?) < TRIAL_WAIT;
+        let state = proposal.managers_mut().shards.worker_mut(worker);
+        state.drain_start =
+            ((is_leaving || is_marked) && has_shards).then(|| state.drain_start.unwrap_or(now));
+        let waits_for_trials = now.since(state.drain_start?) < SETTLE_TIME;
 
-        Some(Drain {
-            worker,
-            is_leaving,
-            waits_for_trials,
-            candidates: current_candidates(proposal),
-        })
+        // A drain has no time to let a trial settle, so an open one is enough.
+        let workers = &proposal.managers().shards.workers;
+        let mut candidates = current_candidates(proposal);
+        candidates.trust(|id| workers.get(&id).is_some_and(|it| it.health.has_opened_shard()));
+        Some(Drain { worker, is_leaving, waits_for_trials, candidates })
     }
 
     /// Whether a move to `target` is a trial that the drain no longer waits for.
     fn has_given_up_on(&self, target: NodeId) -> bool {
         match self.candidates.standing(target).map(|standing| standing.rank) {
-            Some(WorkerRank::Proven) | None => false,
-            Some(WorkerRank::Unproven) => !self.waits_for_trials,
-            Some(WorkerRank::Failing | WorkerRank::Ejected) => true,
+            Some(WorkerRank::Trusted) | None => false,
+            Some(WorkerRank::Probing) => !self.waits_for_trials,
+            Some(WorkerRank::Suspended | WorkerRank::Ejected) => true,
         }
     }
 }

@@ -7,10 +7,10 @@ use quorate_metadata::shards::{ShardPhase, recovery_lease_wait_record};
 use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_types::{NodeId, TopicId};
 
-use super::ejection::review_workers;
-use super::failures::Assignment;
+use super::assignment::{Assignments, Backlog, Turn};
+use super::crashes::revoke_crash;
 use super::placement::current_candidates;
-use super::quarantine::revoke_death;
+use super::workers::review_workers;
 use super::{
     ShardControlManager, ShardEvent, count_active_workers, is_single_owner, push_shard_event,
 };
@@ -18,7 +18,7 @@ use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::for_each_selected;
 use crate::records::{remove_topic_record, version_0_record};
 
-/// The intervals of the task while suspects wait for turns that take only an `open`, while there are workers, and otherwise.
+/// The intervals of the task while shards wait only for an `open`, while there are workers, and otherwise.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +30,15 @@ const SHARDS_PER_BUDGET_UNIT: i32 = 8;
 #[derive(Debug, Clone, Copy)]
 enum Stage {
     Deleting(Option<DeletionCursor>),
-    Assigning { position: SelectionPosition, has_waiting_suspects: bool },
+    Assigning(AssignmentCursor),
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct AssignmentCursor {
+    /// An index into [`Turn::ALL`].
+    turn: usize,
+    position: SelectionPosition,
+    backlog: Backlog,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -47,42 +55,30 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         &self,
         proposal: &mut Proposal<'_, C>,
     ) -> Result<Duration, EarlyReturn> {
-        let mut stage = match proposal.progress::<Stage>() {
+        let stage = match proposal.progress::<Stage>() {
             Some(stage) => *stage,
             None => {
                 forget_outdated_state(proposal);
                 update_workers(proposal)?;
-                self.start_trials(proposal)?;
                 Stage::Deleting(None)
             }
         };
 
-        let has_waiting_suspects = loop {
-            match stage {
-                Stage::Deleting(from) => {
-                    if let Some(next) = continue_deletions(proposal, from)? {
-                        return Err(proposal.pause(Stage::Deleting(Some(next))));
-                    }
-                    stage = Stage::Assigning {
-                        position: SelectionPosition::default(),
-                        has_waiting_suspects: false,
-                    };
+        let cursor = match stage {
+            Stage::Deleting(from) => {
+                if let Some(next) = continue_deletions(proposal, from)? {
+                    return Err(proposal.pause(Stage::Deleting(Some(next))));
                 }
-                Stage::Assigning { position, mut has_waiting_suspects } => {
-                    if let Some(position) =
-                        self.assign_shards(proposal, position, &mut has_waiting_suspects)?
-                    {
-                        return Err(
-                            proposal.pause(Stage::Assigning { position, has_waiting_suspects })
-                        );
-                    }
-                    break has_waiting_suspects;
-                }
+                AssignmentCursor::default()
             }
+            Stage::Assigning(cursor) => cursor,
         };
+        if let Some(next) = self.assign_shards(proposal, cursor)? {
+            return Err(proposal.pause(Stage::Assigning(next)));
+        }
 
         let has_workers = proposal.image().brokers().any(|broker| broker.worker.is_some());
-        Ok(match (has_waiting_suspects, has_workers) {
+        Ok(match (proposal.managers().shards.backlog.is_urgent, has_workers) {
             (true, _) => BUSY_INTERVAL,
             (false, true) => INTERVAL,
             (false, false) => IDLE_INTERVAL,
@@ -97,33 +93,46 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
     ) -> Result<(), EarlyReturn> {
         let now = proposal.now();
         let state = &mut proposal.managers_mut().shards;
-        state.worker_mut(worker).session_start = now;
-        revoke_death(state, worker);
+        state.worker_mut(worker).activity.on_session_started(now);
+        revoke_crash(state, worker);
         update_workers(proposal)?;
 
-        self.assign_shards(proposal, SelectionPosition::default(), &mut false).map(|_| ())
+        self.assign_shards(proposal, AssignmentCursor::default()).map(|_| ())
     }
 
+    /// Continues a pass over the unowned shards. Returns the cursor for the next step, if there are more.
     fn assign_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
-        from: SelectionPosition,
-        has_waiting_suspects: &mut bool,
-    ) -> Result<Option<SelectionPosition>, EarlyReturn> {
-        let mut candidates = current_candidates(proposal);
-        if candidates.is_empty() || proposal.managers().shards.is_cold_start() {
-            return Ok(None);
+        mut cursor: AssignmentCursor,
+    ) -> Result<Option<AssignmentCursor>, EarlyReturn> {
+        for (index, turn) in Turn::ALL.into_iter().enumerate().skip(cursor.turn) {
+            let from = std::mem::take(&mut cursor.position);
+            if turn != Turn::Ordinary && !proposal.image().has_shard_failures() {
+                continue;
+            }
+            let candidates = &mut current_candidates(proposal);
+            if candidates.is_empty() || proposal.managers().shards.is_cold_start() {
+                break;
+            }
+
+            let pass = &mut Assignments { candidates, turn, backlog: &mut cursor.backlog };
+            let next =
+                for_each_selected(proposal, Selection::Leaderless, from, |proposal, id, shard| {
+                    if ShardPhase::of(shard) == ShardPhase::Unowned
+                        && is_single_owner(proposal.image(), id.topic)
+                    {
+                        self.assign_shard(proposal, pass, id)?;
+                    }
+                    Ok(())
+                })?;
+            if let Some(position) = next {
+                return Ok(Some(AssignmentCursor { turn: index, position, ..cursor }));
+            }
         }
 
-        for_each_selected(proposal, Selection::Leaderless, from, |proposal, id, shard| {
-            if ShardPhase::of(shard) == ShardPhase::Unowned
-                && is_single_owner(proposal.image(), id.topic)
-            {
-                let assignment = self.assign_shard(proposal, &mut candidates, id)?;
-                *has_waiting_suspects |= assignment == Assignment::WaitsForTurn;
-            }
-            Ok(())
-        })
+        proposal.managers_mut().shards.backlog = cursor.backlog;
+        Ok(None)
     }
 }
 
@@ -160,7 +169,8 @@ fn forget_outdated_state<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
     proposal.managers_mut().loads.retain_existing(&image);
 
     let state = &mut proposal.managers_mut().shards;
-    state.attempts.retain(|_, attempts| !attempts.is_outdated(now));
+    state.shards.retain(|_, shard| !shard.is_outdated(now));
+    state.crashes.retain(|id| image.topics().by_id(id.topic).is_some());
     state.session_losses.retain(|_, losses| !losses.is_outdated(now));
     state.workers.retain(|worker, _| image.worker(*worker).is_some());
 }

@@ -17,8 +17,9 @@
 //! | Module | decides |
 //! |---|---|
 //! | `candidates` | who may own a shard |
-//! | `worker_history`, `ejection` | which workers are new or bad |
-//! | `failures`, `quarantine` | what follows when a shard fails, or kills its worker |
+//! | `assignment` | which of those workers receives an unowned shard, and when |
+//! | `health` | which workers and shards are broken; `workers`, `failures` and `crashes` feed it |
+//! | `trials` | with which shard a worker shows that it works |
 //! | `drain` | how a worker gives up its shards |
 //!
 //! # Rules
@@ -30,42 +31,47 @@
 //!   that reports nothing loses its session.
 //! - **Every step is in the log,** so a new active controller continues all moves.
 
+mod assignment;
 mod candidates;
 mod cold_start;
+mod crashes;
 mod drain;
-mod ejection;
 mod failures;
+mod health;
 mod last_owners;
 mod loads;
 mod maintenance;
 mod moves;
 mod phases;
 mod placement;
-mod quarantine;
 mod reports;
 mod topics;
-mod worker_history;
+mod trials;
+mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::{LastOwner, ShardPhase};
+use quorate_metadata::shards::{EjectionCause, LastOwner, ShardPhase};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{MonoTime, NodeId, TopicId};
 
-pub use self::candidates::{ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace, WorkerRank};
+use self::assignment::Backlog;
+pub use self::candidates::{ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace};
 use self::cold_start::ColdStart;
-pub(crate) use self::ejection::has_forfeited_session;
-use self::ejection::{SessionLosses, WorkerLocation};
-use self::failures::Attempts;
+use self::health::crash_loop::SessionLosses;
+use self::health::shard::ShardHealth;
+use self::health::suspect::CrashTimeline;
+pub use self::health::worker::WorkerRank;
 pub use self::loads::ReportedLoads;
 pub(crate) use self::maintenance::{end_recovery_lease_wait, find_overdue_workers};
 use self::phases::{ShardEvent, next_phase};
 pub(crate) use self::topics::{
     check_single_owner_topic, manual_shards_error, take_single_owner_config,
 };
-use self::worker_history::{FIRST_WRITE_TIME, WorkerHistory};
+pub(crate) use self::workers::has_forfeited_session;
+use self::workers::{WorkerLocation, WorkerState};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::push_partition_change;
 
@@ -85,11 +91,14 @@ impl<'a, C: ControllerContext> ShardControlManager<'a, C> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShardLeaderState {
     pub(crate) active_since: MonoTime,
-    attempts: BTreeMap<PartitionId, Attempts>,
-    workers: BTreeMap<NodeId, WorkerHistory>,
+    shards: BTreeMap<PartitionId, ShardHealth>,
+    workers: BTreeMap<NodeId, WorkerState>,
     session_losses: BTreeMap<WorkerLocation, SessionLosses>,
-    /// The last shard whose quarantine has expired.
-    last_released: Option<PartitionId>,
+    crashes: CrashTimeline,
+    /// When a suspect was last given to a worker.
+    last_test: MonoTime,
+    /// What the last pass over the unowned shards has left.
+    backlog: Backlog,
     cold_start: ColdStart,
     /// The last owners of the shards that a successor is opening.
     pending_last_owners: BTreeMap<PartitionId, LastOwner>,
@@ -101,13 +110,26 @@ pub(crate) struct ShardLeaderState {
 
 impl ShardLeaderState {
     pub(crate) fn new(image: &MetadataImage, now: MonoTime) -> ShardLeaderState {
-        let workers = image.brokers().filter(|broker| broker.worker.is_some());
+        let mut workers = BTreeMap::new();
+        let mut session_losses = BTreeMap::new();
+        for worker in image.brokers().filter(|broker| broker.worker.is_some()) {
+            workers.insert(worker.id, WorkerState::from_image(image, worker.id, now));
+            if image
+                .worker_ejection(worker.id)
+                .is_some_and(|it| it.cause == EjectionCause::CrashLoop)
+            {
+                session_losses.insert(WorkerLocation::of(worker), SessionLosses::looping(now));
+            }
+        }
+
         ShardLeaderState {
             active_since: now,
-            attempts: BTreeMap::new(),
-            workers: workers.map(|it| (it.id, WorkerHistory::from_image(image, it, now))).collect(),
-            session_losses: BTreeMap::new(),
-            last_released: None,
+            shards: BTreeMap::new(),
+            workers,
+            session_losses,
+            crashes: CrashTimeline::new(now),
+            last_test: now,
+            backlog: Backlog::default(),
             cold_start: ColdStart::new(count_active_workers(image), now),
             pending_last_owners: BTreeMap::new(),
             absent_workers: BTreeMap::new(),
@@ -122,17 +144,7 @@ impl ShardLeaderState {
 
     pub(crate) fn on_session_extended(&mut self, id: NodeId, now: MonoTime) {
         self.overdue_workers.remove(&id);
-        self.worker_mut(id).last_heartbeat = now;
-    }
-
-    pub(crate) fn worker_rank(&self, id: NodeId, now: MonoTime) -> WorkerRank {
-        self.workers.get(&id).map_or(WorkerRank::Unproven, |history| history.rank(now))
-    }
-
-    /// Whether a worker has opened its first shard so recently that it may not have written yet.
-    pub(crate) fn awaits_first_write(&self, id: NodeId, now: MonoTime) -> bool {
-        let first_open = self.workers.get(&id).and_then(|history| history.first_open);
-        first_open.is_some_and(|at| now.since(at) < FIRST_WRITE_TIME)
+        self.worker_mut(id).activity.on_heartbeat(now);
     }
 
     /// Whether unowned shards wait for more workers to start.
@@ -140,41 +152,28 @@ impl ShardLeaderState {
         self.cold_start.is_waiting()
     }
 
-    /// Whether a worker is opening a suspect, or has not yet survived its probation.
-    pub(crate) fn has_suspect(&self, image: &MetadataImage, id: NodeId) -> bool {
-        let Some(history) = self.workers.get(&id) else {
-            return false;
-        };
-        let shard = history.suspect.and_then(|suspect| image.topics().partition(suspect));
-        shard.is_some_and(|shard| ShardPhase::of(&shard) == ShardPhase::Opening { owner: id })
-            || history.last_heartbeat < history.probation_end
-    }
-
-    /// The workers on which a shard has failed. A shard with earlier deaths also avoids those that die by themselves, because
-    /// its death there would prove nothing.
-    fn workers_to_avoid(&self, image: &MetadataImage, id: PartitionId) -> Vec<NodeId> {
-        let mut workers = Vec::new();
-        if !self.session_losses.is_empty() && quarantine::has_deaths(image, id) {
-            let losses = |worker| self.session_losses.get(&WorkerLocation::of(worker));
-            let unreliable =
-                image.brokers().filter(|it| losses(it).is_some_and(|it| it.has_idle_death()));
-            workers.extend(unreliable.map(|worker| worker.id));
+    /// A new process could not register, because the session of the previous one is still active.
+    pub(crate) fn on_duplicate_registration(&mut self, id: NodeId, now: MonoTime) {
+        if self.workers.contains_key(&id) {
+            self.cold_start.expect_worker(id, now);
         }
-        workers.extend(self.attempts.get(&id).into_iter().flat_map(|it| &it.failed_on));
-        workers
     }
 
-    fn attempts_mut(&mut self, id: PartitionId, now: MonoTime) -> &mut Attempts {
-        self.attempts.entry(id).or_insert_with(|| Attempts::new(now))
+    fn shard_mut(&mut self, id: PartitionId) -> &mut ShardHealth {
+        self.shards.entry(id).or_default()
     }
 
-    fn worker_mut(&mut self, id: NodeId) -> &mut WorkerHistory {
+    fn worker_mut(&mut self, id: NodeId) -> &mut WorkerState {
         self.workers.entry(id).or_default()
     }
 }
 
 fn count_active_workers(image: &MetadataImage) -> usize {
     image.brokers().filter(|broker| broker.worker.is_some() && broker.is_active()).count()
+}
+
+fn phase_of(image: &MetadataImage, id: PartitionId) -> Option<ShardPhase> {
+    image.topics().partition(id).as_ref().map(ShardPhase::of)
 }
 
 /// Whether the topic exists, and its partitions are shards.
@@ -193,7 +192,7 @@ fn push_shard_event<C: ControllerContext>(
 
     if let Some(ShardPhase::Opening { owner }) = next_phase(phase, event) {
         let now = proposal.now();
-        proposal.managers_mut().shards.worker_mut(owner).expect_open(now);
+        proposal.managers_mut().shards.worker_mut(owner).health.on_assigned(now);
     }
 
     let record = shard_event_record(proposal.image(), id, phase, event);

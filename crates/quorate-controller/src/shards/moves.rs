@@ -6,10 +6,11 @@ use quorate_metadata::{Partition, PartitionId, Selection, SelectionPosition};
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{ErrorCode, NodeId, TopicId, catch_panic};
 
-use super::failures::{Attempts, keeps_failing, push_failure};
+use super::assignment::{Assignments, Backlog, Turn};
+use super::crashes::{record_crash, record_session_loss};
+use super::failures::{current_failure, end_quarantine, keeps_failing};
 use super::placement::current_candidates;
-use super::quarantine::{record_death, record_session_loss};
-use super::{ShardControlManager, ShardEvent, push_shard_event, shard_event_record};
+use super::{ShardControlManager, ShardEvent, phase_of, push_shard_event, shard_event_record};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -67,10 +68,11 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         shard: &Partition,
         target: NodeId,
     ) -> Option<PartitionChangeRecord> {
-        // A shard that may have killed workers stays until it has settled.
+        // A trial, or a shard that may have crashed workers, stays until it has settled.
         let image = proposal.image();
         if !proposal.managers().accepts_shard_moves(image, target, proposal.now())
             || image.shard_failure(id).is_some()
+            || proposal.managers().shards.is_on_trial(image, shard.leader?)
         {
             return None;
         }
@@ -94,19 +96,16 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         }
 
         let mut candidates = current_candidates(proposal);
-        self.choose_worker(proposal, &mut candidates, id).map_err(|reason| {
+        let is_quarantined =
+            proposal.image().shard_failure(id).is_some_and(|it| it.is_quarantined());
+        if !is_quarantined && let Err(reason) = self.choose_worker(proposal, &mut candidates, id) {
             let message = format!("The shard stays without an owner: {reason}.");
-            ApiError::new(ErrorCode::EligibleLeadersNotAvailable, message)
-        })?;
-
-        if let Some(mut failure) = proposal.image().shard_failure(id)
-            && failure.quarantine_end.take().is_some()
-        {
-            push_failure(proposal, id, &failure)?;
+            return Err(ApiError::new(ErrorCode::EligibleLeadersNotAvailable, message).into());
         }
-        let now = proposal.now();
-        proposal.managers_mut().shards.attempts.insert(id, Attempts::new(now));
-        self.assign_shard(proposal, &mut candidates, id)?;
+
+        end_quarantine(proposal, id)?;
+        proposal.managers_mut().shards.shards.remove(&id);
+        self.assign_shard_now(proposal, &mut candidates, id)?;
         Ok(())
     }
 
@@ -142,18 +141,35 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         from: SelectionPosition,
     ) -> Result<Option<SelectionPosition>, EarlyReturn> {
         record_session_loss(proposal, worker)?;
-
         let mut candidates = current_candidates(proposal);
+
+        // A suspect that has failed its test goes first, while the restarted worker is still empty.
+        let crash =
+            proposal.managers().shards.workers.get(&worker).and_then(|it| it.crash.as_ref());
+        if let Some(id) = crash.and_then(|crash| crash.only_cause())
+            && current_failure(proposal, id).1.is_suspect()
+            && let Some(phase) =
+                phase_of(proposal.image(), id).filter(|it| it.owner() == Some(worker))
+        {
+            record_crash(proposal, id, worker, candidates.len())?;
+            push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor: None })?;
+            let backlog = &mut Backlog::default();
+            let pass =
+                &mut Assignments { candidates: &mut candidates, turn: Turn::SecondTests, backlog };
+            self.assign_shard(proposal, pass, id)?;
+        }
+
         for_each_selected(proposal, Selection::ReplicaOn(worker), from, |proposal, id, shard| {
             let phase = ShardPhase::of(shard);
             if phase.target() == Some(worker) {
                 let now = proposal.now();
-                let attempts = proposal.managers_mut().shards.attempts_mut(id, now);
-                attempts.has_lost_target |= phase.serving_owner().is_some();
+                if phase.serving_owner().is_some() {
+                    proposal.managers_mut().shards.shard_mut(id).on_target_lost(now);
+                }
                 return push_shard_event(proposal, id, phase, ShardEvent::TargetDropped);
             }
 
-            record_death(proposal, id, phase, worker, candidates.len())?;
+            record_crash(proposal, id, worker, candidates.len())?;
             self.pass_shard_on(proposal, &mut candidates, id, phase)
         })
     }

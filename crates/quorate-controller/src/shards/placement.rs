@@ -8,9 +8,7 @@ use quorate_placement::PlacementSpec;
 use quorate_types::{ErrorCode, Rng};
 
 use super::ShardControlManager;
-use super::candidates::{
-    ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace, WorkerRank, placer_refusal,
-};
+use super::candidates::{ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace, placer_refusal};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
 use crate::partitions::placement_rules::check_placer_result;
@@ -27,21 +25,29 @@ pub(super) fn current_candidates<C: ControllerContext>(
     let image = proposal.image();
     let managers = proposal.managers();
 
-    // Workers often die together. The shards of one would wait for the session of the next, and be blamed for its death.
+    // Workers often die together. The shards of one would wait for the session of the next, and count as causes of its crash.
     let mut candidates = OwnerCandidates::new(image, |id| {
         let is_silent = managers.shards.overdue_workers.contains(&id)
             || managers.isr_removals.is_leaving_isrs(id);
-        (!is_silent).then(|| managers.worker_rank(id, proposal.now()))
+        (!is_silent).then(|| managers.worker_rank(id))
     });
 
     for (id, standing) in candidates.standings_mut() {
-        standing.has_suspect = managers.shards.has_suspect(image, id);
+        let Some(worker) = managers.shards.workers.get(&id) else {
+            continue;
+        };
+        standing.window = worker.health.window();
+        standing.is_flaky = managers.shards.is_flaky(image, id, proposal.now());
+        standing.is_control = worker.activity.has_settled_shard();
+        standing.is_testing = worker.is_testing(image, id);
+        standing.has_dying_predecessor =
+            !standing.is_control && managers.shards.has_dying_predecessor(image, id);
     }
     candidates
 }
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// Places the new shards of a topic. They are unowned if no worker is available.
+    /// Places the new shards of a topic. They are unowned if no worker is available or has room.
     pub(crate) fn place_new_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -50,17 +56,14 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         spec: PlacementSpec,
     ) -> Result<Vec<NewPartition>, ApiError> {
         let mut candidates = current_candidates(proposal);
+        let unowned = || (0..spec.partitions).map(|_| NewPartition::shard(None)).collect();
         if candidates.is_empty() {
-            return Ok((0..spec.partitions).map(|_| NewPartition::shard(None)).collect());
+            return Ok(unowned());
         }
 
         // These shards serve nobody yet, so they can be the trials of new workers.
-        for (_, standing) in candidates.standings_mut() {
-            standing.has_suspect = false;
-            if standing.rank == WorkerRank::Unproven {
-                standing.rank = WorkerRank::Proven;
-            }
-        }
+        candidates.trust(|_| true);
+        candidates.standings_mut().for_each(|(_, standing)| standing.is_testing = false);
 
         let (rng, state) = proposal.rng_and_state();
         let placer = self.controller.placer();
@@ -71,35 +74,44 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             let placed = placer.place(rng, &described, spec, workers).map_err(placer_refusal)?;
             Ok(check_placer_result(topic, spec, workers, &placed).map(|()| placed))
         };
-        let (placed, _) =
-            candidates.place_in_first_tier(first, |_| true, place).map_err(|reason| {
+        let placed = match candidates.place_in_first_tier(first, |_| true, place) {
+            Ok((placed, _)) => placed?,
+            Err(reason) if reason.lacks_capacity => return Ok(unowned()),
+            Err(reason) => {
                 let message =
                     format!("The shards of topic '{topic}' would have no owner: {reason}.");
-                ApiError::new(ErrorCode::InvalidReplicationFactor, message)
-            })?;
+                return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
+            }
+        };
 
-        let owners = Vec::from_iter(placed?.iter().map(|owner| owner.first().copied()));
+        // The placer knows no limits. The periodic task offers the surplus to the other workers.
+        let mut owners = Vec::from_iter(placed.iter().map(|owner| owner.first().copied()));
+        let mut rooms = BTreeMap::new();
         let now = proposal.now();
-        for owner in owners.iter().flatten() {
-            proposal.managers_mut().shards.worker_mut(*owner).expect_open(now);
+        for owner in &mut owners {
+            let Some(id) = *owner else { continue };
+            let room = rooms.entry(id).or_insert_with(|| proposal.image().shard_room(id));
+            if *room == 0 {
+                *owner = None;
+            } else {
+                *room -= 1;
+                proposal.managers_mut().shards.worker_mut(id).health.on_assigned(now);
+            }
         }
         Ok(owners.into_iter().map(NewPartition::shard).collect())
     }
 
     /// Calls `choose` for an existing shard.
-    pub(super) fn ask_candidates(
+    pub(super) fn ask_candidates<T>(
         &self,
         proposal: &mut Proposal<'_, C>,
         candidates: &mut OwnerCandidates,
         id: PartitionId,
-        choose: impl FnOnce(
-            &mut OwnerCandidates,
-            &mut Rng,
-            ShardToPlace<'_>,
-        ) -> Result<ChosenOwner, NoOwner>,
-    ) -> Result<ChosenOwner, NoOwner> {
+        choose: impl FnOnce(&mut OwnerCandidates, &mut Rng, ShardToPlace<'_>) -> T,
+    ) -> T {
         proposal.spend_budget(candidates.len() / WORKERS_PER_BUDGET_UNIT);
-        let failed_on = proposal.managers().shards.workers_to_avoid(proposal.image(), id);
+        let shard = proposal.managers().shards.shards.get(&id);
+        let failed_on = shard.map(|shard| shard.failed_on().to_vec()).unwrap_or_default();
 
         let (rng, state) = proposal.rng_and_state();
         let topic = TopicToPlace::existing(self.controller, state, id.topic);
@@ -111,7 +123,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         )
     }
 
-    /// The next worker of a shard that nobody serves.
+    /// One of the best workers for a shard.
     pub(super) fn choose_worker(
         &self,
         proposal: &mut Proposal<'_, C>,

@@ -6,13 +6,14 @@ use quorate_metadata::shards::ShardPhase;
 use quorate_protocol::extensions::ShardReport;
 use quorate_types::{NodeId, TopicId};
 
-use super::candidates::{OwnerCandidates, WorkerRank};
+use super::assignment::{Assignments, Backlog, Turn};
+use super::candidates::OwnerCandidates;
 use super::failures::{
-    accuse_worker, clear_failure, current_failure, judge_failures, record_failure,
+    clear_failure, confirm_failures, count_failure, current_failure, record_failure, record_open,
+    settle_shards,
 };
 use super::placement::current_candidates;
-use super::worker_history::{SETTLE_TIME, STALL_TIME};
-use super::{ShardControlManager, ShardEvent, is_single_owner, push_shard_event};
+use super::{ShardControlManager, ShardEvent, WorkerRank, is_single_owner, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::ActiveBrokers;
 
@@ -60,12 +61,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         let is_deleted = proposal.image().is_being_deleted(id.topic);
         let is_opening = phase == ShardPhase::Opening { owner };
 
-        let announced = &mut proposal.managers_mut().shards.worker_mut(owner).announced;
-        if report.kind == ShardReport::OPENING && is_opening {
-            announced.insert(id);
-        } else {
-            announced.remove(&id);
-        }
+        let activity = &mut proposal.managers_mut().shards.worker_mut(owner).activity;
+        activity.set_announced(id, report.kind == ShardReport::OPENING && is_opening);
 
         match report.kind {
             ShardReport::OPENED if is_opening => {
@@ -79,20 +76,21 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             }
 
             ShardReport::FAILED if is_deleted || !is_moving(phase) => {
-                accuse_worker(proposal, id, phase, owner, &report.reason);
+                count_failure(proposal, id, phase, owner, &report.reason);
                 record_failure(proposal, id, owner, &report.reason)?;
                 push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor: None })?;
 
                 // The periodic task deletes a topic, and a second deletion can give up on the shard meanwhile.
                 if !is_deleted {
-                    self.assign_shard(proposal, candidates, id)?;
+                    candidates.remove_shard(owner);
+                    self.assign_shard_now(proposal, candidates, id)?;
                 }
                 Ok(())
             }
 
             // The failure of a close does not delay the successor, which has to cope with a crash as well.
             ShardReport::FAILED => {
-                accuse_worker(proposal, id, phase, owner, &report.reason);
+                count_failure(proposal, id, phase, owner, &report.reason);
                 self.pass_shard_on(proposal, candidates, id, phase)
             }
 
@@ -124,13 +122,11 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         phase: ShardPhase,
     ) -> Result<(), EarlyReturn> {
         let other = self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
-            it.choose_successor(rng, shard, phase.target())
+            let other = it.choose_successor(rng, shard, phase.target()).ok()?;
+            (other.tier <= it.tier(phase.target()?, shard)?).then_some(other.worker)
         });
 
-        let order = |id: NodeId| candidates.standing(id).map(|it| (it.is_demoted, it.rank));
-        let target_order = phase.target().and_then(order);
-        let other = other.ok().map(|it| it.worker).filter(|it| order(*it) <= target_order);
-        let is_suspect = current_failure(proposal, id).is_some_and(|failure| failure.is_suspect);
+        let is_suspect = current_failure(proposal, id).1.is_suspect();
         let Some(other) = other.filter(|_| !is_suspect) else {
             return self.pass_shard_on(proposal, candidates, id, phase);
         };
@@ -148,18 +144,24 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
         phase: ShardPhase,
     ) -> Result<(), EarlyReturn> {
-        // A suspect waits for its turn. If no worker may own the shard, the periodic task records why.
-        let is_suspect = current_failure(proposal, id).is_some_and(|failure| failure.is_suspect);
-        let best =
-            if is_suspect { None } else { self.choose_worker(proposal, candidates, id).ok() };
-
-        let successor = best.map(|best| {
-            let is_as_good =
-                |id: &NodeId| candidates.standing(*id).is_some_and(|it| it.rank <= best.rank);
-            phase.target().filter(is_as_good).unwrap_or(best.worker)
+        let is_suspect = current_failure(proposal, id).1.is_suspect();
+        let mut successor = phase.target().filter(|target| {
+            !is_suspect
+                && self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
+                    let best = it.choose(rng, shard, |_| true).ok();
+                    it.tier(*target, shard)
+                        .is_some_and(|tier| best.is_none_or(|best| tier <= best.tier))
+                })
         });
-        if let Some(successor) = successor.filter(|it| Some(*it) != phase.target()) {
-            candidates.add_shard(successor);
+
+        // If the shard has to wait or no worker may own it, the periodic task takes over.
+        if successor.is_none() {
+            let pass = &mut Assignments {
+                candidates,
+                turn: Turn::Ordinary,
+                backlog: &mut Backlog::default(),
+            };
+            successor = self.next_owner(proposal, pass, id).unwrap_or_default();
         }
         push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor })
     }
@@ -182,15 +184,15 @@ fn apply_target_report<C: ControllerContext>(
     // The target may have turned out bad since these moves began. Only the last one goes on, as a trial.
     let counts = proposal.image().topics().broker_counts(target);
     let is_doomed = counts.replicas > counts.leaders + 1
-        && candidates.standing(target).is_some_and(|it| it.rank >= WorkerRank::Failing)
-        && (!is_leaving || candidates.standings().any(|(_, it)| it.rank == WorkerRank::Proven));
+        && candidates.standing(target).is_some_and(|it| it.rank >= WorkerRank::Suspended)
+        && (!is_leaving || candidates.standings().any(|(_, it)| it.rank == WorkerRank::Trusted));
 
     let event = match report.kind {
         ShardReport::PREPARED if is_doomed => ShardEvent::TargetDropped,
         ShardReport::PREPARED => ShardEvent::Prepared,
         ShardReport::PREPARE_FAILED => {
-            accuse_worker(proposal, id, phase, target, &report.reason);
-            judge_failures(proposal, id, owner)?;
+            count_failure(proposal, id, phase, target, &report.reason);
+            confirm_failures(proposal, id, owner);
 
             // An owner that leaves would start the next move at once, and never leave if no worker can prepare.
             if is_leaving { ShardEvent::CloseRequested } else { ShardEvent::TargetDropped }
@@ -198,66 +200,6 @@ fn apply_target_report<C: ControllerContext>(
         _ => return Ok(()),
     };
     push_shard_event(proposal, id, phase, event)
-}
-
-/// Notes that a worker has opened a shard.
-fn record_open<C: ControllerContext>(
-    proposal: &mut Proposal<'_, C>,
-    id: PartitionId,
-    owner: NodeId,
-) -> Result<(), EarlyReturn> {
-    let failure = proposal.image().shard_failure(id).unwrap_or_default();
-    let now = proposal.now();
-
-    let history = proposal.managers_mut().shards.worker_mut(owner);
-    if !std::mem::replace(&mut history.has_opened_shard, true) {
-        history.first_open = Some(now);
-    }
-    history.is_stalled = false;
-    history.stall_check = Some(now + STALL_TIME);
-    history.recent_opens.push_back((now, id));
-    if history.next_trial.is_some() {
-        history.open_trial = Some((now, id));
-    }
-    if history.suspect == Some(id) {
-        history.probation_end = now + failure.probation;
-    }
-
-    // The shard may still kill this worker, so its deaths stay until it has settled.
-    if failure.death_count > 0 {
-        return Ok(());
-    }
-    clear_failure(proposal, id)
-}
-
-/// Draws the conclusions from the shards that a worker has served for [`SETTLE_TIME`].
-fn settle_shards<C: ControllerContext>(
-    proposal: &mut Proposal<'_, C>,
-    worker: NodeId,
-) -> Result<(), EarlyReturn> {
-    while !proposal.is_budget_spent() {
-        let history = proposal.managers_mut().shards.worker_mut(worker);
-        let Some(&(opened_at, id)) = history.recent_opens.front() else {
-            break;
-        };
-        if history.last_heartbeat.since(opened_at) < SETTLE_TIME {
-            break;
-        }
-        history.recent_opens.pop_front();
-        proposal.spend_budget(1);
-
-        // The shard may have left and returned since, under another leader epoch.
-        let shard = proposal.image().topics().partition(id);
-        let is_served = shard.is_some_and(|it| ShardPhase::of(&it).serving_owner() == Some(worker));
-        let attempts = proposal.managers().shards.attempts.get(&id);
-        let has_failed_since = attempts.is_some_and(|it| it.last_failure > Some(opened_at));
-        if is_served && !has_failed_since {
-            proposal.managers_mut().shards.worker_mut(worker).has_settled_shard = true;
-            clear_failure(proposal, id)?;
-            judge_failures(proposal, id, worker)?;
-        }
-    }
-    Ok(())
 }
 
 fn is_moving(phase: ShardPhase) -> bool {

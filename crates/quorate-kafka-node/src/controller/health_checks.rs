@@ -237,13 +237,12 @@ impl CheckedNode<'_> {
             report.is_current = silent_brokers.is_some();
             report.notes = outage_notes(image, without, silent_brokers, default_min_isr);
 
-            report.notes.extend(self.unproven_worker_notes(now, without));
+            report.notes.extend(self.probing_worker_notes(without));
 
             let is_silent = |id| silent_brokers.is_some_and(|silent| silent.contains(&id));
             let active = image.brokers().filter(|broker| broker.is_active()).map(|it| it.id);
-            let candidates = OwnerCandidates::new(image, |id| {
-                (!is_silent(id)).then(|| self.worker_rank(now, id))
-            });
+            let candidates =
+                OwnerCandidates::new(image, |id| (!is_silent(id)).then(|| self.worker_rank(id)));
             Outage {
                 live_brokers: active.filter(|id| *id != without && !is_silent(*id)).collect(),
                 stops_worker: image.worker(without).is_some(),
@@ -263,27 +262,27 @@ impl CheckedNode<'_> {
         Stage::Scanning(Box::new(Scan { partitions, end: self.published_end(), report }))
     }
 
-    /// Only the active controller knows which workers are not proven.
-    fn worker_rank(&self, now: Now, id: NodeId) -> WorkerRank {
+    /// Only the active controller knows which workers are not trusted.
+    fn worker_rank(&self, id: NodeId) -> WorkerRank {
         let soft_state = self.replica.engine.soft_state();
-        soft_state.map_or(WorkerRank::Proven, |state| state.managers.worker_rank(id, now.mono))
+        soft_state.map_or(WorkerRank::Trusted, |state| state.managers.worker_rank(id))
     }
 
     /// Sentences about the workers that may get the shards of `without`, and have never shown that they can open one.
-    fn unproven_worker_notes(&self, now: Now, without: NodeId) -> Vec<String> {
+    fn probing_worker_notes(&self, without: NodeId) -> Vec<String> {
         let image = &self.published.image;
         let others =
             image.brokers().filter(|it| it.worker.is_some() && it.is_active() && it.id != without);
-        let unproven = others.filter(|it| {
-            image.worker(without).is_some() && self.worker_rank(now, it.id) == WorkerRank::Unproven
+        let probing = others.filter(|it| {
+            image.worker(without).is_some() && self.worker_rank(it.id) == WorkerRank::Probing
         });
 
         let note = |id| {
             format!(
-                "Worker {id} counts, but has not opened a shard yet; `quorate shards move` can try it first."
+                "Worker {id} counts, but has not passed its trial yet; `quorate shards move` can try it first."
             )
         };
-        unproven.take(EXAMPLES_MAX).map(|it| note(it.id)).collect()
+        probing.take(EXAMPLES_MAX).map(|it| note(it.id)).collect()
     }
 
     fn finish_scan(

@@ -231,7 +231,7 @@ impl ShardCheck {
         };
         ShardCheck {
             overdue,
-            obstacle: OwnerCandidates::new(image, |_| Some(WorkerRank::Proven)).obstacle(),
+            obstacle: OwnerCandidates::new(image, |_| Some(WorkerRank::Trusted)).obstacle(),
             workers_without_lease: image.ejected_workers().filter(lacks_lease).collect(),
         }
     }
@@ -276,7 +276,7 @@ impl ShardCheck {
             _ if obstacle.is_some() => Some(&mut health.unowned),
             Some(failure) if failure.worker.is_none() => Some(&mut health.unowned),
             // The death of an earlier owner does not explain why this one takes long.
-            Some(failure) if failure.death_count > 0 && !is_unowned && overdue_time.is_some() => {
+            Some(failure) if failure.has_crashes() && !is_unowned && overdue_time.is_some() => {
                 Some(&mut health.unserved)
             }
             Some(_) => Some(&mut health.failing),
@@ -355,8 +355,8 @@ fn missing_successor(
     };
 
     let state = match successor.rank {
-        WorkerRank::Proven | WorkerRank::Unproven => return None,
-        WorkerRank::Failing => "has just failed, or takes long to open a shard",
+        WorkerRank::Trusted | WorkerRank::Probing => return None,
+        WorkerRank::Suspended => "has just failed, or takes long to open a shard",
         WorkerRank::Ejected => "is ejected",
     };
     Some(format!("the best other worker is {}, which {state}", successor.worker))

@@ -63,7 +63,7 @@ impl Image {
 
     fn outage(&self, without: NodeId, live: &[NodeId], ignores_non_redundant: bool) -> Outage {
         let candidates =
-            OwnerCandidates::new(&self.0, |id| live.contains(&id).then_some(WorkerRank::Proven));
+            OwnerCandidates::new(&self.0, |id| live.contains(&id).then_some(WorkerRank::Trusted));
         Outage {
             live_brokers: live.iter().copied().collect(),
             stops_worker: self.0.worker(without).is_some(),

@@ -1,235 +1,13 @@
 //! Slow start, ejection and quarantine: shards stay served beside workers that half work, and shards that kill.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_metadata::ConfigKind;
-use quorate_metadata::shards::{EjectionCause, ShardPhase};
-use quorate_protocol::extensions::{Extension, ShardReport, ShardReports};
-use quorate_types::{ErrorCode, MonoTime, NodeId};
+use quorate_metadata::shards::EjectionCause;
+use quorate_protocol::extensions::ShardReport;
 
-use crate::shards::{SESSION, STEP, Shards};
-
-const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The steps are five times those of the other tests, as long as the heartbeat interval of a worker.
-const ROUND: Duration = STEP.saturating_mul(5);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Behaviour {
-    Good,
-    Leaves,
-    /// It leaves, and a quarter of its leave timeout has passed.
-    LeavesSoon,
-    HangsInPrepare,
-    FailsToOpen,
-    HangsInOpen,
-    /// Its `open` succeeds, and the first write releases the shard.
-    ReadOnly,
-    /// It reports that it has no lease.
-    GetsNoResponses,
-}
-
-struct Worker {
-    behaviour: Behaviour,
-    address: String,
-}
-
-/// Workers that follow the metadata, each in its own way.
-struct ScriptedWorkers {
-    cluster: Shards,
-    workers: BTreeMap<i32, Worker>,
-    next_id: i32,
-    /// The shards that kill a worker, and how long after the start of their `open`.
-    killers: BTreeMap<i32, Duration>,
-    killers_in_prepare: BTreeSet<i32>,
-    corrupt: BTreeSet<i32>,
-    /// The leader epoch of each shard, and when its owner has first seen it.
-    grants: BTreeMap<i32, (i32, MonoTime)>,
-    deaths: BTreeMap<i32, usize>,
-    unserved: Duration,
-}
-
-impl ScriptedWorkers {
-    /// Good workers from 1 on, with even shares.
-    fn new(shards: i32, workers: i32) -> ScriptedWorkers {
-        let mut site = ScriptedWorkers {
-            cluster: Shards::new(shards, 1),
-            workers: [(1, Worker { behaviour: Behaviour::Good, address: String::new() })].into(),
-            next_id: 2,
-            killers: BTreeMap::new(),
-            killers_in_prepare: BTreeSet::new(),
-            corrupt: BTreeSet::new(),
-            grants: BTreeMap::new(),
-            deaths: BTreeMap::new(),
-            unserved: Duration::ZERO,
-        };
-        for _ in 1..workers {
-            site.add(Behaviour::Good);
-        }
-        site.run(20 * SECOND);
-        site.unserved = Duration::ZERO;
-        site
-    }
-
-    fn add(&mut self, behaviour: Behaviour) -> i32 {
-        self.start_at(format!("host-{}", self.next_id), behaviour)
-    }
-
-    fn start_at(&mut self, address: String, behaviour: Behaviour) -> i32 {
-        let id = self.next_id;
-        self.next_id += 1;
-        assert_eq!(self.cluster.register_worker_at(id, &address), ErrorCode::None);
-        self.workers.insert(id, Worker { behaviour, address });
-        id
-    }
-
-    fn set(&mut self, id: i32, behaviour: Behaviour) {
-        self.workers.get_mut(&id).unwrap().behaviour = behaviour;
-    }
-
-    fn set_config(&mut self, worker: &str, key: &str, value: &str) {
-        let result =
-            self.cluster.0.alter_configs((ConfigKind::BROKER.0, worker), &[(0, key, Some(value))]);
-        assert_eq!(result, ErrorCode::None);
-    }
-
-    /// Kills a worker, and starts a good one at its address.
-    fn restart(&mut self, id: i32) -> i32 {
-        let address = self.workers.remove(&id).unwrap().address;
-        self.cluster.0.node.soft_state_mut().managers.sessions.on_broker_disconnected(NodeId(id));
-        self.start_at(address, Behaviour::Good)
-    }
-
-    fn run(&mut self, time: Duration) {
-        for _ in 0..time.as_millis() / ROUND.as_millis() {
-            self.cluster.0.node.advance_time(ROUND);
-            if let Some(job) = self.cluster.0.node.soft_state_mut().balancer.take_job() {
-                job.run();
-            }
-
-            // A handover takes four reports, and no time.
-            for _ in 0..8 {
-                let end = self.cluster.0.node.end();
-                for id in Vec::from_iter(self.workers.keys().copied()) {
-                    self.work(id);
-                }
-                if self.cluster.0.node.end() == end {
-                    break;
-                }
-            }
-            self.unserved += ROUND * self.unserved_shards().len() as u32;
-        }
-    }
-
-    /// Sends the reports that are due, unless a shard kills the worker first.
-    fn work(&mut self, id: i32) {
-        let behaviour = self.workers[&id].behaviour;
-        let mut reports = Vec::new();
-        let shards = self.cluster.0.node.state().topics().replicas_on(NodeId(id));
-        for (index, phase) in Vec::from_iter(shards.map(|(id, it)| (id.index, ShardPhase::of(&it))))
-        {
-            let is_preparing =
-                phase.target() == Some(NodeId(id)) && phase.serving_owner().is_some();
-            if is_preparing && behaviour != Behaviour::HangsInPrepare {
-                if self.killers_in_prepare.contains(&index) {
-                    *self.deaths.entry(index).or_default() += 1;
-                    self.restart(id);
-                    return;
-                }
-                reports.push(self.cluster.new_report(index, ShardReport::PREPARED));
-            }
-            if phase.owner() != Some(NodeId(id)) {
-                continue;
-            }
-
-            let is_open = phase.serving_owner().is_some();
-            if is_open && behaviour != Behaviour::ReadOnly && !self.killers.contains_key(&index) {
-                continue;
-            }
-
-            let age = self.grant_age(id, index);
-            let kind = match (phase, behaviour) {
-                (_, Behaviour::GetsNoResponses) => continue,
-                (_, Behaviour::FailsToOpen) if !is_open => ShardReport::FAILED,
-                _ if self
-                    .killers
-                    .get(&index)
-                    .is_some_and(|delay| age >= *delay && age < MINUTE / 6) =>
-                {
-                    *self.deaths.entry(index).or_default() += 1;
-                    self.restart(id);
-                    return;
-                }
-                (ShardPhase::Closing { .. }, _) => ShardReport::CLOSED,
-                (_, Behaviour::ReadOnly) if is_open && age >= SECOND => ShardReport::FAILED,
-                _ if is_open => continue,
-                _ if self.corrupt.contains(&index) => ShardReport::FAILED,
-                (_, Behaviour::HangsInOpen) if age < CALL_TIMEOUT => continue,
-                (_, Behaviour::HangsInOpen) => ShardReport::FAILED,
-                _ => ShardReport::OPENED,
-            };
-            reports.push(self.cluster.new_report(index, kind));
-        }
-
-        let mut request = self.cluster.0.heartbeat_request(id);
-        request.want_shut_down = matches!(behaviour, Behaviour::Leaves | Behaviour::LeavesSoon);
-        let skips_trials = behaviour == Behaviour::LeavesSoon;
-        let lacks_lease = behaviour == Behaviour::GetsNoResponses;
-        ShardReports { reports, lacks_lease, skips_trials, ..Default::default() }
-            .add_to(&mut request.unknown_tags);
-        if self.cluster.0.send_heartbeat(request).should_shut_down {
-            self.workers.remove(&id);
-        }
-    }
-
-    /// How long the owner has had its grant. It announces a new one for a shard with earlier deaths.
-    fn grant_age(&mut self, owner: i32, index: i32) -> Duration {
-        let now = self.cluster.0.node.now();
-        let epoch = self.cluster.new_report(index, ShardReport::OPENING).epoch;
-        if self.grants.get(&index).is_none_or(|(known, _)| *known != epoch) {
-            self.grants.insert(index, (epoch, now));
-            if self.cluster.failure(index).is_some_and(|failure| failure.death_count > 0) {
-                self.cluster.report(owner, index, ShardReport::OPENING);
-            }
-        }
-        now.since(self.grants[&index].1)
-    }
-
-    fn unserved_shards(&self) -> Vec<i32> {
-        let serves = |owner: NodeId| {
-            self.workers.get(&owner.0).is_some_and(|it| it.behaviour != Behaviour::GetsNoResponses)
-        };
-        let shards = self.cluster.0.node.state().topics().by_name("t").unwrap().partitions();
-        let unserved =
-            shards.filter(|(_, it)| !ShardPhase::of(it).serving_owner().is_some_and(serves));
-        unserved.map(|(index, _)| index).collect()
-    }
-
-    fn quarantined(&self) -> Vec<i32> {
-        let is_quarantined =
-            |index| self.cluster.failure(index).is_some_and(|it| it.is_quarantined());
-        self.cluster.indexes().filter(|index| is_quarantined(*index)).collect()
-    }
-
-    fn ejected(&self) -> Vec<(i32, EjectionCause)> {
-        let image = self.cluster.0.node.state();
-        self.workers
-            .keys()
-            .filter_map(|id| Some((*id, image.worker_ejection(NodeId(*id))?.cause)))
-            .collect()
-    }
-
-    fn shards_of(&self, id: i32) -> usize {
-        self.cluster.0.node.state().topics().broker_counts(NodeId(id)).leaders
-    }
-
-    fn owner_of(&self, index: i32) -> i32 {
-        self.cluster.phase(index).owner().unwrap().0
-    }
-}
+use crate::scripted_workers::{Behaviour, CALL_TIMEOUT, MINUTE, ROUND, SECOND, ScriptedWorkers};
+use crate::shards::SESSION;
 
 #[test]
 fn a_broken_worker_gets_only_trials_and_its_share_after_the_repair() {
@@ -260,7 +38,7 @@ fn a_broken_worker_gets_only_trials_and_its_share_after_the_repair() {
 }
 
 #[test]
-fn the_shards_of_a_worker_that_dies_or_leaves_go_to_proven_workers_at_once() {
+fn the_shards_of_a_worker_that_dies_or_leaves_go_to_trusted_workers_at_once() {
     for leaves in [false, true] {
         let mut site = ScriptedWorkers::new(40, 2);
         site.add(Behaviour::HangsInOpen);
@@ -293,7 +71,7 @@ fn a_worker_that_is_short_of_time_does_not_wait_for_a_trial() {
 }
 
 #[test]
-fn a_shard_that_closes_before_its_target_has_prepared_goes_to_another_proven_worker() {
+fn a_shard_that_closes_before_its_target_has_prepared_goes_to_another_trusted_worker() {
     let mut site = ScriptedWorkers::new(30, 3);
     site.set(2, Behaviour::HangsInPrepare);
     site.set(1, Behaviour::Leaves);
@@ -383,7 +161,7 @@ fn a_worker_in_a_crash_loop_gets_no_shards_until_it_has_run_for_a_minute() {
 
 #[test]
 #[ignore = "slow, so CI runs it"]
-fn slow_shards_that_kill_their_workers_are_quarantined_after_three_deaths_and_no_others() {
+fn slow_shards_that_kill_their_workers_are_quarantined_after_five_deaths_and_no_others() {
     for delay in [Duration::ZERO, SECOND] {
         for killers in [&[0][..], &[0, 17, 33]] {
             let mut site = ScriptedWorkers::new(40, 4);
@@ -395,7 +173,7 @@ fn slow_shards_that_kill_their_workers_are_quarantined_after_three_deaths_and_no
 
             assert_eq!(site.quarantined(), killers, "{delay:?}");
             assert_eq!(site.unserved_shards(), killers);
-            assert!(site.deaths.values().all(|count| *count <= 3), "{delay:?}: {:?}", site.deaths);
+            assert!(site.deaths.values().all(|count| *count <= 5), "{delay:?}: {:?}", site.deaths);
         }
     }
 }
@@ -410,7 +188,7 @@ fn a_failed_open_on_a_broken_worker_does_not_clear_a_shard_that_kills() {
 
     assert_eq!(site.quarantined(), [0]);
     assert_eq!(site.unserved_shards(), [0]);
-    assert!(site.deaths[&0] <= 3, "{:?}", site.deaths);
+    assert!(site.deaths[&0] <= 5, "{:?}", site.deaths);
 }
 
 #[test]
@@ -572,7 +350,7 @@ fn corrupt_shards_do_not_keep_a_new_worker_from_its_share() {
 }
 
 #[test]
-fn a_proven_worker_that_has_begun_to_hang_gets_no_further_shards() {
+fn a_trusted_worker_that_has_begun_to_hang_gets_no_further_shards() {
     let mut site = ScriptedWorkers::new(40, 4);
     site.set(2, Behaviour::HangsInOpen);
     site.workers.remove(&3);

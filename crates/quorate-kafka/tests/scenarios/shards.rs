@@ -66,16 +66,17 @@ impl Shards {
     }
 
     pub fn register_worker(&mut self, id: i32) -> ErrorCode {
-        self.register_worker_at(id, "")
+        self.register_worker_at(id, "", -1)
     }
 
-    pub fn register_worker_at(&mut self, id: i32, address: &str) -> ErrorCode {
+    pub fn register_worker_at(&mut self, id: i32, address: &str, max_shards: i32) -> ErrorCode {
         let mut request = self.registration(id);
         request.log_dirs.clear();
         let worker = WorkerRegistration {
             has_lease: true,
             is_ephemeral: true,
             address: address.into(),
+            max_shards,
             ..Default::default()
         };
         worker.add_to(&mut request.unknown_tags);
@@ -587,12 +588,12 @@ fn a_worker_that_has_closed_its_connections_gets_no_shards() {
 fn the_death_of_a_worker_that_was_only_cut_off_does_not_count_after_it_has_left() {
     let mut cluster = Shards::new(1, 2);
     cluster.run(SESSION + STEP, &[2]);
-    assert_eq!(cluster.failure(0).unwrap().death_count, 1, "worker 1 has died soon after the open");
+    assert!(cluster.failure(0).unwrap().has_crashes(), "worker 1 has died soon after the open");
 
     cluster.heartbeat(1, Vec::new(), |_| {});
     assert!(cluster.heartbeat(1, Vec::new(), |it| it.want_shut_down = true).should_shut_down);
 
     cluster.report(2, 0, ShardReport::OPENING);
     cluster.run(SESSION + STEP, &[]);
-    assert_eq!(cluster.failure(0).unwrap().death_count, 1);
+    assert!(!cluster.failure(0).unwrap().is_suspect, "a second crash would make it one");
 }

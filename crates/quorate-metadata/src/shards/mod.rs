@@ -232,15 +232,10 @@ impl From<&WorkerInfo> for WorkerRegistration {
 pub struct ShardFailure {
     /// The attempts that have failed since the shard was last open.
     pub failure_count: u32,
-    /// The owners whose session has ended while they opened it, or within a few seconds afterwards.
-    pub death_count: u32,
-    /// Whether it may be what kills its owners, so that a worker opens only one such shard at a time.
+    /// The controller's own notes on the [crashes](Self::has_crashes). Their format is private.
+    pub crash_history: Bytes,
+    /// Whether it may be what crashes its owners, so that it waits for a suitable worker.
     pub is_suspect: bool,
-    /// How long an owner must survive the opening of a suspect before it gets the next one. It is zero if earlier owners
-    /// have died during `open`.
-    pub probation: Duration,
-    /// How often it has been quarantined since it was last served.
-    pub quarantine_count: u32,
     /// When its quarantine ends, if it is quarantined because it kills its owners. It stays unowned until then, unless it
     /// is moved to a worker or an unclean election is requested for it.
     pub quarantine_end: Option<WallTime>,
@@ -253,6 +248,11 @@ pub struct ShardFailure {
 }
 
 impl ShardFailure {
+    /// Whether the session of an owner has ended while it opened the shard, or a few seconds later.
+    pub fn has_crashes(&self) -> bool {
+        !self.crash_history.is_empty()
+    }
+
     /// Whether the shard gets no worker for now, because it kills its owners.
     pub fn is_quarantined(&self) -> bool {
         self.quarantine_end.is_some()
@@ -262,10 +262,8 @@ impl ShardFailure {
         let data = ShardFailureData::decode(0, &mut Reader::new(bytes)).ok()?;
         Some(ShardFailure {
             failure_count: data.failure_count.unsigned_abs(),
-            death_count: data.death_count.unsigned_abs(),
+            crash_history: data.crash_history,
             is_suspect: data.is_suspect,
-            probation: duration_from_ms(data.probation_ms),
-            quarantine_count: data.quarantine_count.unsigned_abs(),
             quarantine_end: (data.quarantine_end_ms >= 0)
                 .then_some(WallTime(data.quarantine_end_ms)),
             worker: NodeId::from_wire(data.worker_id)
@@ -278,10 +276,8 @@ impl ShardFailure {
     fn encode(&self) -> Bytes {
         let data = ShardFailureData {
             failure_count: self.failure_count.try_into().unwrap_or(i32::MAX),
-            death_count: self.death_count.try_into().unwrap_or(i32::MAX),
+            crash_history: self.crash_history.clone(),
             is_suspect: self.is_suspect,
-            probation_ms: duration_to_ms(self.probation),
-            quarantine_count: self.quarantine_count.try_into().unwrap_or(i32::MAX),
             quarantine_end_ms: self.quarantine_end.map_or(-1, |end| end.0),
             worker_id: NodeId::to_wire(self.worker.map(|(id, _)| id)),
             worker_epoch: self.worker.map_or(-1, |(_, epoch)| epoch.0),

@@ -1,5 +1,6 @@
 //! Workers and the shards of single-owner topics.
 
+use bytes::Bytes;
 use quorate_types::Uuid;
 
 use super::Extension;
@@ -149,14 +150,10 @@ impl Extension for LeaseRenewal {
 pub struct ShardFailureData {
     /// The attempts that have failed since the shard was last open.
     pub failure_count: i32,
-    /// The owners whose session has ended while they opened it, or soon afterwards.
-    pub death_count: i32,
-    /// Whether it may be what kills its owners, so that a worker opens only one such shard at a time.
+    /// The controller's own notes on the crashes in which the shard was involved; empty for none.
+    pub crash_history: Bytes,
+    /// Whether it may be what crashes its owners, so that it waits for a suitable worker.
     pub is_suspect: bool,
-    /// How long an owner must survive the opening before it gets another suspect, in milliseconds.
-    pub probation_ms: i64,
-    /// How often it has been quarantined since it was last served.
-    pub quarantine_count: i32,
     /// When its quarantine ends, in milliseconds since 1970; -1 if it is not quarantined.
     #[field(default = -1)]
     pub quarantine_end_ms: i64,

@@ -130,7 +130,10 @@ fn shard_obstacles(image: &MetadataImage, plugins: &Plugins, id: NodeId) -> Vec<
 
 /// Only the active controller knows which workers are proven.
 fn successor_search(image: &MetadataImage, plugins: &Plugins) -> SuccessorSearch {
-    SuccessorSearch::new(OwnerCandidates::new(image, |_| Some(WorkerRank::Proven)), plugins.clone())
+    SuccessorSearch::new(
+        OwnerCandidates::new(image, |_| Some(WorkerRank::Trusted)),
+        plugins.clone(),
+    )
 }
 
 /// What a broker or worker that still has work waits for, unless that is plain from the numbers.

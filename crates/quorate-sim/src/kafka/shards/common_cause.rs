@@ -151,7 +151,9 @@ impl<W: ShardWorkload> CommonCausePhase<'_, W> {
             }
             Cause::MassRestarts(_) => self.next_mass_restart = Some(self.sim.nodes.now),
             Cause::Overload { killed_count, stay_away } => {
-                self.kill_first(killed_count, if stay_away { self.plan.duration } else { SECOND });
+                // The controller can count on a worker only if that is back within the shortest session.
+                let delay = if stay_away { self.plan.duration } else { SAMPLE_INTERVAL };
+                self.kill_first(killed_count, delay);
             }
             Cause::Cut => self.machines.iter().for_each(|it| self.sim.nodes.isolate(*it)),
         }

@@ -1,0 +1,174 @@
+//! What a worker's process has done lately, and which shards may have caused its crash.
+//!
+//! The controller sees only that a session has ended. The shards that were opening then, or had not
+//! settled, are *involved* in the crash.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use quorate_metadata::PartitionId;
+use quorate_types::MonoTime;
+
+use super::SETTLE_TIME;
+
+/// The recent activity of one process. Its clock is the last heartbeat, because the process is
+/// known to have been alive only until then.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Activity {
+    session_start: MonoTime,
+    last_heartbeat: MonoTime,
+    /// The shards with earlier crashes that it has begun to open.
+    announced: BTreeSet<PartitionId>,
+    /// The shards that it has opened and that have not settled, in that order.
+    unsettled: VecDeque<(MonoTime, PartitionId)>,
+    has_settled_shard: bool,
+    /// The last suspect that it has received alone, and the end of its probation once it is open.
+    test: Option<(PartitionId, Option<MonoTime>)>,
+}
+
+impl Activity {
+    pub(crate) fn on_session_started(&mut self, now: MonoTime) {
+        self.session_start = now;
+        self.last_heartbeat = now;
+    }
+
+    pub(crate) fn on_heartbeat(&mut self, now: MonoTime) {
+        self.last_heartbeat = now;
+    }
+
+    pub(crate) fn set_announced(&mut self, id: PartitionId, is_announced: bool) {
+        if is_announced {
+            self.announced.insert(id);
+        } else {
+            self.announced.remove(&id);
+        }
+    }
+
+    pub(crate) fn on_test_started(&mut self, id: PartitionId) {
+        self.test = Some((id, None));
+    }
+
+    pub(crate) fn on_opened(&mut self, id: PartitionId, probation: Duration, now: MonoTime) {
+        self.unsettled.push_back((now, id));
+        if self.test == Some((id, None)) {
+            self.test = Some((id, Some(now + probation)));
+        }
+    }
+
+    /// Removes the next shard whose `open` the process has survived for `time`.
+    pub(crate) fn pop_survived(&mut self, time: Duration) -> Option<(MonoTime, PartitionId)> {
+        let (opened_at, _) = self.unsettled.front()?;
+        if self.last_heartbeat.since(*opened_at) < time {
+            return None;
+        }
+        self.unsettled.pop_front()
+    }
+
+    /// Returns whether this is the first shard that has settled.
+    pub(crate) fn on_settled(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_settled_shard, true)
+    }
+
+    pub(crate) fn session_start(&self) -> MonoTime {
+        self.session_start
+    }
+
+    pub(crate) fn last_heartbeat(&self) -> MonoTime {
+        self.last_heartbeat
+    }
+
+    pub(crate) fn session_age(&self) -> Duration {
+        self.last_heartbeat.since(self.session_start)
+    }
+
+    /// Whether the process has shown that it does not crash with every shard.
+    pub(crate) fn has_settled_shard(&self) -> bool {
+        self.has_settled_shard
+    }
+
+    /// Whether it has survived its last unsettled `open` for `time`.
+    pub(crate) fn is_quiet_for(&self, time: Duration) -> bool {
+        self.unsettled.back().is_none_or(|(at, _)| self.last_heartbeat.since(*at) >= time)
+    }
+
+    pub(crate) fn is_testing(&self, is_opening: impl FnOnce(PartitionId) -> bool) -> bool {
+        match self.test {
+            Some((id, None)) => is_opening(id),
+            Some((_, Some(end))) => self.last_heartbeat < end,
+            None => false,
+        }
+    }
+
+    /// The crash of this process. `owned` lists its shards and whether each was opening.
+    /// `probation_of` returns `None` for a shard without earlier crashes.
+    pub(crate) fn to_crash(
+        &self,
+        owned: impl Iterator<Item = (PartitionId, bool)>,
+        probation_of: impl Fn(PartitionId) -> Option<Duration>,
+    ) -> Crash {
+        let opened = BTreeMap::from_iter(self.unsettled.iter().map(|(at, id)| (*id, *at)));
+        let mut involved = BTreeMap::new();
+        for (id, is_opening) in owned {
+            let survived = opened.get(&id).map(|at| self.last_heartbeat.since(*at));
+
+            // Without the announcement, the worker was dead before the shard arrived.
+            if is_opening && (self.announced.contains(&id) || probation_of(id).is_none()) {
+                involved.insert(id, None);
+            } else if !is_opening && survived.is_some_and(|time| time < SETTLE_TIME) {
+                involved.insert(id, survived);
+            }
+        }
+
+        // A shard with earlier crashes explains this one if it has come at the usual time.
+        let is_likely = |(id, survived): &(&PartitionId, &Option<Duration>)| {
+            probation_of(**id).is_some_and(|probation| **survived < Some(probation))
+        };
+        let likely = BTreeSet::from_iter(involved.iter().filter(is_likely).map(|(id, _)| *id));
+        Crash { last_heartbeat: self.last_heartbeat, involved, likely }
+    }
+}
+
+/// The shards that were involved in one crash.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Crash {
+    last_heartbeat: MonoTime,
+    /// How long the process has survived the `open` of each; `None` if that was still running.
+    involved: BTreeMap<PartitionId, Option<Duration>>,
+    likely: BTreeSet<PartitionId>,
+}
+
+/// The part of one shard in a crash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Involvement {
+    /// It had opened, and shards with earlier crashes explain this one. If the crash counted against
+    /// it, each test of a suspect would make new suspects.
+    Bystander,
+    /// It is one of `among` possible causes. `survived` is `None` if it was opening.
+    Cause { survived: Option<Duration>, among: usize },
+}
+
+impl Crash {
+    pub(crate) fn last_heartbeat(&self) -> MonoTime {
+        self.last_heartbeat
+    }
+
+    pub(crate) fn shards(&self) -> impl Iterator<Item = PartitionId> {
+        self.involved.keys().copied()
+    }
+
+    /// The shard that explains the crash, if exactly one does.
+    pub(crate) fn only_cause(&self) -> Option<PartitionId> {
+        self.likely.first().copied().filter(|_| self.likely.len() == 1)
+    }
+
+    pub(crate) fn involvement(&self, id: PartitionId) -> Option<Involvement> {
+        let survived = *self.involved.get(&id)?;
+        Some(if self.likely.contains(&id) {
+            Involvement::Cause { survived, among: self.likely.len() }
+        } else if survived.is_some() && !self.likely.is_empty() {
+            Involvement::Bystander
+        } else {
+            Involvement::Cause { survived, among: self.involved.len() }
+        })
+    }
+}

@@ -1,0 +1,239 @@
+//! Decision tables of the health state machines.
+
+use std::time::Duration;
+
+use quorate_metadata::PartitionId;
+use quorate_metadata::shards::EjectionCause;
+use quorate_types::{MonoTime, NodeId, TopicId, Uuid};
+
+use super::crash::{Activity, Involvement};
+use super::crash_loop::SessionLosses;
+use super::shard::ShardHealth;
+use super::suspect::Process::{Control, Flaky, New};
+use super::suspect::{CrashHistory, CrashTimeline, Evidence, Process, QuarantineReason, Suspicion};
+use super::worker::{WorkerHealth, WorkerRank};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn at(seconds: u32) -> MonoTime {
+    MonoTime::ZERO + seconds * SECOND
+}
+
+fn shard(index: i32) -> PartitionId {
+    PartitionId::new(TopicId(Uuid::from_bytes([7; 16])), index)
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Step {
+    Assign,
+    Open,
+    Settle,
+    Fail,
+    FailTrial,
+    Confirm,
+    Lease(bool),
+    Wait(u32),
+    Hang(u32),
+}
+
+/// A worker with a session timeout of 3 s, after steps that each take at least a second.
+fn worker_after(steps: &[Step]) -> WorkerHealth {
+    let mut worker = WorkerHealth::default();
+    let mut now = at(0);
+    for step in steps {
+        now = now + SECOND;
+        match *step {
+            Step::Assign => worker.on_assigned(now),
+            Step::Open => worker.on_open_ended(true, now),
+            Step::Settle => worker.on_settled(now),
+            Step::Fail => worker.on_failure(false, now),
+            Step::FailTrial => worker.on_failure(true, now),
+            Step::Confirm => worker.on_failure_confirmed(String::new()),
+            Step::Lease(is_held) => _ = worker.on_lease_report(is_held, Some(3 * SECOND), now),
+            Step::Wait(seconds) | Step::Hang(seconds) => {
+                now = now + (seconds - 1) * SECOND;
+                worker.on_tick(now, || matches!(step, Step::Hang(_)));
+            }
+        }
+    }
+    worker
+}
+
+#[test]
+fn the_breaker_follows_its_table() {
+    use Step::*;
+    use WorkerRank::{Probing, Suspended, Trusted};
+
+    let table: &[(&[Step], WorkerRank)] = &[
+        (&[Assign, Open], Probing),
+        (&[Assign, Open, Settle], Trusted),
+        (&[Assign, Hang(4)], Probing),
+        (&[Assign, Hang(5)], Suspended),
+        (&[Assign, Hang(5), Open], Probing),
+        (&[Settle, Assign, Hang(9)], Trusted),
+        (&[Settle, Assign, Hang(10)], Suspended),
+        (&[Settle, Fail, Fail], Trusted),
+        (&[Settle, Fail, Fail, Fail], Suspended),
+        (&[Settle, Fail, Fail, Wait(60), Fail], Trusted),
+        (&[FailTrial, Wait(29)], Suspended),
+        (&[FailTrial, Fail, Wait(29)], Probing),
+        (&[FailTrial, Settle], Trusted),
+        (&[FailTrial, Confirm, Wait(30), Fail, Wait(59)], Suspended),
+        (&[FailTrial, Confirm, Wait(30), Fail, Wait(60)], Probing),
+    ];
+    for (steps, rank) in table {
+        assert_eq!(worker_after(steps).rank(), *rank, "{steps:?}");
+    }
+}
+
+#[test]
+fn the_window_grows_with_each_opened_shard() {
+    use Step::*;
+
+    let table: &[(&[Step], usize)] = &[
+        (&[], 1),
+        (&[Assign], 0),
+        (&[Assign, Wait(5)], 1),
+        (&[Assign, Open], 4),
+        (&[Assign, Open, Assign, Open], 7),
+        (&[Assign, Open, FailTrial], 0),
+    ];
+    for (steps, window) in table {
+        assert_eq!(worker_after(steps).window(), *window, "{steps:?}");
+    }
+}
+
+#[test]
+fn the_causes_of_an_ejection_are_independent() {
+    use EjectionCause::{FailedShards, NoLease};
+    use Step::*;
+
+    let table: &[(&[Step], Option<EjectionCause>)] = &[
+        (&[FailTrial], None),
+        (&[Settle, Fail, Confirm], None),
+        (&[FailTrial, Confirm, Wait(600)], Some(FailedShards)),
+        (&[FailTrial, Confirm, Settle], None),
+        (&[Lease(false), Lease(false)], None),
+        (&[FailTrial, Confirm, Lease(false), Wait(3), Lease(false)], Some(NoLease)),
+        (
+            &[FailTrial, Confirm, Lease(false), Wait(3), Lease(false), Lease(true)],
+            Some(FailedShards),
+        ),
+    ];
+    for (steps, cause) in table {
+        assert_eq!(worker_after(steps).ejection(false).map(|it| it.cause), *cause, "{steps:?}");
+    }
+}
+
+#[test]
+fn a_crash_loop_needs_two_losses_with_a_control() {
+    let table: &[(&[bool], bool)] =
+        &[(&[true], false), (&[true, true], true), (&[false, true, false], false)];
+    for (controls, is_loop) in table {
+        let mut losses = SessionLosses::default();
+        controls.iter().for_each(|has_control| losses.on_loss(*has_control, false, at(0)));
+        assert_eq!(losses.is_crash_loop(), *is_loop, "{controls:?}");
+
+        losses.on_session_kept(60 * SECOND);
+        assert!(!losses.is_crash_loop());
+    }
+}
+
+#[test]
+fn a_corrupt_shard_counts_once_and_only_a_new_worker_confirms_its_failures() {
+    let mut health = ShardHealth::default();
+    let counted = [1, 2, 1, 2].map(|id| health.on_failure(NodeId(id), true, "", at(0)));
+    assert_eq!(counted, [true, false, false, false]);
+
+    assert_eq!(health.clone().on_served(NodeId(2)), []);
+    let confirmed = Vec::from_iter(health.on_served(NodeId(3)).iter().map(|it| it.worker.0));
+    assert_eq!(confirmed, [1, 2]);
+}
+
+#[test]
+fn a_crash_involves_the_unsettled_shards_unless_a_repeated_one_explains_it() {
+    let mut activity = Activity::default();
+    activity.on_opened(shard(0), Duration::ZERO, at(0));
+    activity.on_opened(shard(1), Duration::ZERO, at(4));
+    activity.on_heartbeat(at(5));
+
+    // Shard 2 is opening, and has earlier crashes.
+    let involvements = |activity: &Activity| {
+        let owned = (0..3).map(|index| (shard(index), index == 2));
+        let crash = activity.to_crash(owned, |id| (id.index == 2).then_some(Duration::ZERO));
+        [0, 1, 2].map(|index| crash.involvement(shard(index)))
+    };
+    let alone = |survived| Some(Involvement::Cause { survived, among: 1 });
+    assert_eq!(involvements(&activity), [None, alone(Some(SECOND)), None]);
+
+    activity.set_announced(shard(2), true);
+    assert_eq!(involvements(&activity), [None, Some(Involvement::Bystander), alone(None)]);
+}
+
+/// Crashes in `open`, each with its process and its number of possible causes.
+type Crashes = [(Process, usize)];
+
+fn history_after(
+    crashes: &Crashes,
+    last_workers: Option<usize>,
+) -> (CrashHistory, Option<QuarantineReason>) {
+    let mut history = CrashHistory::default();
+    let mut quarantine = None;
+    for &(process, among) in crashes {
+        assert_eq!(quarantine, None, "{crashes:?}");
+        quarantine = history.on_crash(Evidence { survived: None, among, process, last_workers });
+        assert_eq!(CrashHistory::decode(&history.encode()), history);
+    }
+    (history, quarantine.map(|(reason, _)| reason))
+}
+
+#[test]
+fn a_quarantine_needs_a_control_and_a_second_test_if_workers_restart() {
+    use QuarantineReason::{FailedBothTests, NoWorkerToSpare};
+
+    let table: &[(&Crashes, Option<usize>, Option<QuarantineReason>)] = &[
+        (&[(New, 1); 50], None, None),
+        (&[(New, 1); 50], Some(1), None),
+        (&[(Control, 2); 50], None, None),
+        (&[(Control, 1); 3], None, None),
+        (&[(New, 9), (New, 9), (Control, 1), (Flaky, 1)], None, None),
+        (&[(New, 9), (New, 9), (Control, 1), (New, 1)], None, Some(FailedBothTests)),
+        (&[(New, 9), (New, 9), (New, 1), (Control, 1)], None, Some(FailedBothTests)),
+        (&[(Control, 9), (Control, 9), (Control, 1)], Some(3), Some(NoWorkerToSpare)),
+        (&[(Control, 9), (Control, 1)], Some(2), Some(NoWorkerToSpare)),
+    ];
+    for (crashes, last_workers, reason) in table {
+        assert_eq!(history_after(crashes, *last_workers).1, *reason, "{crashes:?}");
+    }
+}
+
+#[test]
+fn crashes_without_a_control_isolate_no_shard() {
+    let table: &[(&Crashes, Suspicion)] = &[
+        (&[(Control, 9)], Suspicion::None),
+        (&[(Control, 9); 2], Suspicion::Isolated),
+        (&[(New, 9); 50], Suspicion::Withheld),
+        (&[(New, 1); 50], Suspicion::Withheld),
+    ];
+    for (crashes, suspicion) in table {
+        assert_eq!(history_after(crashes, None).0.suspicion(), *suspicion, "{crashes:?}");
+    }
+}
+
+#[test]
+fn evidence_is_outdated_when_the_conditions_change() {
+    let (untested, _) = history_after(&[(Control, 9); 2], None);
+    let (tested, _) = history_after(&[(New, 1); 3], None);
+    let is_suspect_after = |observe: &dyn Fn(&mut CrashTimeline)| {
+        let mut timeline = CrashTimeline::new(at(0));
+        timeline.on_crash(shard(0), at(7), at(10));
+        observe(&mut timeline);
+        timeline.current(shard(0), untested).is_suspect()
+    };
+
+    assert!(is_suspect_after(&|it| it.on_settled(shard(1), untested, at(30))));
+    assert!(!is_suspect_after(&|it| it.on_settled(shard(1), tested, at(30))));
+    assert!(is_suspect_after(&|it| it.on_new_control(at(11), at(30))));
+    assert!(!is_suspect_after(&|it| it.on_new_control(at(25), at(30))));
+    assert!(!is_suspect_after(&|it| it.on_crash_revoked(shard(0))));
+}

@@ -1,0 +1,137 @@
+//! Gives a probing worker the shard with which it can show that it works.
+//!
+//! Usually the balancer does that, as the first move of the worker's share. This module covers the
+//! workers that the balancer leaves out: the ejected ones, and new ones while it is paused or there
+//! are fewer shards than workers. A new worker is ready only after its trial, which stops the
+//! rollout of a bad release.
+
+use std::time::Duration;
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::PartitionId;
+use quorate_metadata::shards::{EjectionCause, ShardPhase};
+use quorate_types::NodeId;
+
+use super::failures::keeps_failing;
+use super::placement::current_candidates;
+use super::{ShardControlManager, ShardEvent, WorkerRank, push_shard_event};
+use crate::context::{ControllerContext, ManagerProposal};
+
+/// The balancer goes first, because it chooses a shard that can stay.
+const BALANCER_HEAD_START: Duration = Duration::from_secs(2);
+
+/// The shards of each topic that are looked at to find one for a trial.
+const TRIAL_SAMPLES: usize = 64;
+
+enum TrialShard {
+    Found(PartitionId, ShardPhase),
+    /// The shards that the worker may own are in motion, or have just failed.
+    Later,
+    None,
+}
+
+impl<C: ControllerContext> ShardControlManager<'_, C> {
+    /// Starts the trial of an active worker if one is due. `is_requested` says that the worker is
+    /// not ready yet. Returns whether it has passed a trial, or there is no shard to try it with.
+    pub(crate) fn continue_trial(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        worker: NodeId,
+        is_requested: bool,
+    ) -> Result<bool, EarlyReturn> {
+        let image = proposal.image();
+        let state = &proposal.managers().shards;
+        if state.worker_rank(worker) == WorkerRank::Trusted || image.broker_mark(worker).is_some() {
+            return Ok(true);
+        }
+
+        let is_due = match image.worker_ejection(worker).map(|ejection| ejection.cause) {
+            None => is_requested,
+            Some(EjectionCause::FailedShards) => {
+                is_requested || !image.balancer_settings().is_paused
+            }
+            Some(_) => false,
+        };
+        if !is_due || !state.accepts_move(image, worker) {
+            return Ok(false);
+        }
+
+        let shard = self.find_trial_shard(proposal, worker);
+        let state = proposal.managers_mut().shards.worker_mut(worker);
+        match shard {
+            TrialShard::Found(id, phase) if state.activity.session_age() >= BALANCER_HEAD_START => {
+                push_shard_event(proposal, id, phase, ShardEvent::MoveRequested(worker))?;
+                Ok(false)
+            }
+            TrialShard::Found(..) | TrialShard::Later => Ok(false),
+            TrialShard::None => {
+                state.health.on_trial_impossible();
+                Ok(true)
+            }
+        }
+    }
+
+    /// Looks for a healthy shard of another worker that `worker` may own.
+    fn find_trial_shard(&self, proposal: &mut Proposal<'_, C>, worker: NodeId) -> TrialShard {
+        let mut candidates = current_candidates(proposal);
+        if candidates.standing(worker).is_none() {
+            return TrialShard::Later;
+        }
+
+        let image = proposal.image().clone();
+        let topics = image.topics().iter().filter(|topic| topic.is_single_owner());
+        let mut result = TrialShard::None;
+        for topic in topics.filter(|topic| !image.is_being_deleted(topic.id())) {
+            // A random start keeps one shard from paying for all trials, and from failing them all.
+            let count = topic.partition_count();
+            let start = proposal.rng().index(count.max(1)) as i32;
+            let shards = topic.partitions_from(start).chain(topic.partitions());
+            let shards = shards
+                .map(|(index, it)| (PartitionId::new(topic.id(), index), ShardPhase::of(&it)));
+            let mut samples = Vec::from_iter(shards.take(TRIAL_SAMPLES.min(count)));
+
+            // An idle shard would stay open on read-only storage.
+            samples
+                .sort_by_key(|(id, _)| proposal.managers().loads.get(*id).is_none_or(|it| it == 0));
+
+            for (id, phase) in samples {
+                if phase.serving_owner() == Some(worker) || was_broken_before(proposal, id, worker)
+                {
+                    continue;
+                }
+                let chosen =
+                    self.ask_candidates(proposal, &mut candidates, id, |it, rng, shard| {
+                        it.choose(rng, shard, |candidate| candidate.broker.id == worker)
+                    });
+                if chosen.is_err() {
+                    continue;
+                }
+
+                let state = &proposal.managers().shards;
+                if matches!(phase, ShardPhase::Open { owner } if !state.is_on_trial(&image, owner))
+                    && image.shard_failure(id).is_none()
+                    && state.shards.get(&id).is_none_or(|it| it.can_move(proposal.now()))
+                {
+                    return TrialShard::Found(id, phase);
+                }
+                result = TrialShard::Later;
+            }
+        }
+        result
+    }
+}
+
+/// Whether a shard is broken for another reason than this worker, and so must not block a rollout.
+fn was_broken_before<C: ControllerContext>(
+    proposal: &Proposal<'_, C>,
+    id: PartitionId,
+    worker: NodeId,
+) -> bool {
+    let state = &proposal.managers().shards;
+    let has_failed_elsewhere = state.shards.get(&id).is_some_and(|shard| {
+        let since = shard.failing_since().zip(state.workers.get(&worker));
+        since.is_some_and(|(since, worker)| since < worker.activity.session_start())
+    });
+    let is_quarantined = proposal.image().shard_failure(id).is_some_and(|it| it.is_quarantined());
+    is_quarantined || (has_failed_elsewhere && keeps_failing(proposal.image(), id))
+}

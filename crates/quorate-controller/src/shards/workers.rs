@@ -1,0 +1,206 @@
+//! Keeps the [health](super::health) of each worker up to date, and records its ejection.
+//!
+//! An ejected worker keeps the shards that it serves. The ejection is in the log. The evidence and
+//! the timers are not, so a failover only makes an ejection begin or end later.
+
+use std::time::Duration;
+
+use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::shards::{ShardPhase, worker_ejection_record};
+use quorate_metadata::{BrokerRegistration, MetadataImage};
+use quorate_types::{MonoTime, NodeId};
+
+use super::health::crash::{Activity, Crash};
+use super::health::worker::{WorkerHealth, WorkerRank};
+use super::placement::current_candidates;
+use super::{ShardLeaderState, phase_of};
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::records::version_0_record;
+
+/// What stays the same when a worker restarts. It draws a new id then, unless it has its own.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WorkerLocation {
+    Address(String),
+    Id(NodeId),
+}
+
+impl WorkerLocation {
+    pub(super) fn of(worker: &BrokerRegistration) -> WorkerLocation {
+        match &worker.worker {
+            Some(info) if !info.address.is_empty() => WorkerLocation::Address(info.address.clone()),
+            _ => WorkerLocation::Id(worker.id),
+        }
+    }
+}
+
+/// One registration of a worker.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct WorkerState {
+    pub(super) health: WorkerHealth,
+    pub(super) activity: Activity,
+    /// What it was doing when its session last ended.
+    pub(super) crash: Option<Crash>,
+    /// Since when it has been leaving or marked.
+    pub(super) drain_start: Option<MonoTime>,
+}
+
+impl WorkerState {
+    /// What the log tells a controller that becomes active at `now`.
+    pub(super) fn from_image(image: &MetadataImage, worker: NodeId, now: MonoTime) -> WorkerState {
+        let mut state = WorkerState::default();
+        state.activity.on_session_started(now);
+
+        // A single shard may be a trial that has just begun.
+        let is_trial = image.topics().broker_counts(worker).leaders == 1;
+        let has_failures = image.has_shard_failures();
+        for (id, shard) in image.topics().leaders_on(worker) {
+            let has_crashes = image.shard_failure(id).is_some_and(|it| it.has_crashes());
+            if matches!(ShardPhase::of(&shard), ShardPhase::Opening { .. }) {
+                // The previous controller may have acknowledged the announcement.
+                state.activity.set_announced(id, has_crashes);
+                state.health.on_assigned(now);
+            } else if is_trial || has_crashes {
+                state.activity.on_opened(id, Duration::ZERO, now);
+                state.health.on_open_ended(true, now);
+            } else {
+                state.activity.on_settled();
+                state.health.on_settled(now);
+                state.health.expect_progress(now);
+                if !has_failures {
+                    break;
+                }
+            }
+        }
+
+        if let Some(ejection) = image.worker_ejection(worker) {
+            state.health.restore(ejection, now);
+        }
+        state
+    }
+
+    /// Whether it opens a suspect alone, or has not yet survived that suspect's probation.
+    pub(super) fn is_testing(&self, image: &MetadataImage, owner: NodeId) -> bool {
+        self.activity.is_testing(|id| phase_of(image, id) == Some(ShardPhase::Opening { owner }))
+    }
+}
+
+impl ShardLeaderState {
+    pub(crate) fn worker_rank(&self, id: NodeId) -> WorkerRank {
+        self.workers.get(&id).map_or(WorkerRank::Probing, |worker| worker.health.rank())
+    }
+
+    /// Whether a shard that has an owner may move to the worker, apart from an ejection. A probing
+    /// worker accepts one such shard at a time, its *trial*.
+    pub(crate) fn accepts_move(&self, image: &MetadataImage, id: NodeId) -> bool {
+        let Some(worker) = self.workers.get(&id) else {
+            return false;
+        };
+        let accepts_trial = || {
+            worker.health.can_begin_trial()
+                && worker.activity.is_quiet_for(worker.health.settle_time())
+                && !is_preparing(image, id)
+                && !self.has_dying_predecessor(image, id)
+        };
+        (worker.health.rank() == WorkerRank::Trusted || accepts_trial())
+            && !worker.is_testing(image, id)
+    }
+
+    /// Whether the worker's only shard has yet to settle. Moving it would void the trial.
+    pub(super) fn is_on_trial(&self, image: &MetadataImage, id: NodeId) -> bool {
+        let is_unsettled = |it: &WorkerState| !it.activity.is_quiet_for(it.health.settle_time());
+        self.worker_rank(id) == WorkerRank::Probing
+            && image.topics().broker_counts(id).leaders == 1
+            && self.workers.get(&id).is_some_and(is_unsettled)
+    }
+
+    /// Whether the worker has restarted, and the session of its previous process has yet to end.
+    /// Only that end shows whether the worker is in a crash loop, or is needed for a test.
+    pub(super) fn has_dying_predecessor(&self, image: &MetadataImage, id: NodeId) -> bool {
+        let Some(worker) = image.broker(id) else {
+            return false;
+        };
+        self.overdue_workers.iter().filter_map(|other| image.broker(*other)).any(|other| {
+            other.is_active()
+                && other.epoch < worker.epoch
+                && WorkerLocation::of(other) == WorkerLocation::of(worker)
+        })
+    }
+
+    /// Whether workers at the address of this one crash without the help of a shard.
+    pub(super) fn is_flaky(&self, image: &MetadataImage, id: NodeId, now: MonoTime) -> bool {
+        let worker = image.broker(id).filter(|_| !self.session_losses.is_empty());
+        let losses = worker.and_then(|it| self.session_losses.get(&WorkerLocation::of(it)));
+        losses.is_some_and(|losses| losses.is_flaky(now))
+    }
+}
+
+/// Notes what the heartbeat of a worker says about its lease. Returns whether its session must not
+/// be extended any more.
+///
+/// A worker whose heartbeats arrive but whose responses are lost would hold its shards for ever, and
+/// serve none of them. If no worker has a lease, the cause is more likely here, and the shards stay.
+pub(crate) fn has_forfeited_session<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    worker: &BrokerRegistration,
+    lacks_lease: bool,
+) -> bool {
+    let now = proposal.now();
+    let session = worker.worker.as_ref().filter(|_| !worker.fenced).map(|it| it.session_timeout);
+    let health = &mut proposal.managers_mut().shards.worker_mut(worker.id).health;
+    let is_overdue = health.on_lease_report(!lacks_lease, session, now);
+
+    let state = &proposal.managers().shards;
+    let has_lease = |id| state.workers.get(&id).is_some_and(|it| it.health.has_lease());
+    is_overdue
+        && proposal.image().topics().broker_counts(worker.id).leaders > 0
+        && current_candidates(proposal).standings().any(|(id, _)| has_lease(id))
+}
+
+/// Lets time pass for each worker, and brings the ejections in the log up to date.
+pub(super) fn review_workers<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+) -> Result<(), EarlyReturn> {
+    let image = proposal.image().clone();
+    let now = proposal.now();
+    for id in image.ejected_workers().filter(|id| image.worker_ejection(*id).is_none()) {
+        proposal.push_metadata(version_0_record(worker_ejection_record(id, None)))?;
+    }
+
+    for registered in image.brokers().filter(|it| it.worker.is_some() && !it.fenced) {
+        let id = registered.id;
+        let state = &mut proposal.managers_mut().shards;
+        let WorkerState { health, activity, .. } = state.workers.entry(id).or_default();
+
+        // A slow `prepare` costs nothing, unless other shards wait for the trial.
+        let is_preparing_trial = !health.has_opened_shard() && is_preparing(&image, id);
+        if is_preparing_trial {
+            health.expect_progress(now);
+        }
+        health.on_tick(now, || is_preparing_trial || is_opening(&image, id));
+
+        let mut is_in_crash_loop = false;
+        if let Some(losses) = state.session_losses.get_mut(&WorkerLocation::of(registered)) {
+            losses.on_session_kept(activity.session_age());
+            is_in_crash_loop = losses.is_crash_loop();
+        }
+
+        let ejection = health.ejection(is_in_crash_loop);
+        if ejection != image.worker_ejection(id) {
+            let entry = ejection.map(|ejection| (registered.epoch, ejection));
+            proposal.push_metadata(version_0_record(worker_ejection_record(id, entry)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether the worker is the target of a move.
+pub(super) fn is_preparing(image: &MetadataImage, worker: NodeId) -> bool {
+    let counts = image.topics().broker_counts(worker);
+    counts.replicas > counts.leaders
+}
+
+/// Whether the worker opens a shard. It takes a pass over the worker's shards.
+pub(super) fn is_opening(image: &MetadataImage, owner: NodeId) -> bool {
+    let mut shards = image.topics().leaders_on(owner);
+    shards.any(|(_, shard)| ShardPhase::of(&shard) == ShardPhase::Opening { owner })
+}
