@@ -106,9 +106,9 @@ impl Worker {
             .collect()
     }
 
-    fn write_failure(&mut self, index: i32, death_count: u32) {
+    fn write_failure(&mut self, index: i32, crash_history: &[u8]) {
         let mut failure = ShardFailure::default();
-        failure.crash_history = vec![1; death_count as usize].into();
+        failure.crash_history = crash_history.to_vec().into();
         self.log.push_record(shard_failure_record(partition_id(1, index), Some(&failure)).into());
     }
 
@@ -307,7 +307,7 @@ fn a_release_is_reported_before_the_close_has_returned() {
 #[test]
 fn a_shard_with_earlier_deaths_opens_only_after_the_controller_knows() {
     let mut worker = Worker::new(8);
-    worker.write_failure(0, 1);
+    worker.write_failure(0, &[1]);
     worker.set_phase(0, ShardPhase::Opening { owner: ME });
 
     assert!(worker.next_call().is_none());
@@ -345,7 +345,7 @@ fn opens_that_share_a_slow_disk_all_finish_although_they_first_time_out_together
                 worker
                     .shards
                     .on_call_done(ShardCallResult { shard, result: Err("dropped".into()) });
-                worker.write_failure(shard.index, 0);
+                worker.write_failure(shard.index, &[]);
                 worker.set_phase(shard.index, ShardPhase::Opening { owner: ME });
             } else if left <= share {
                 worker.finish(&call);

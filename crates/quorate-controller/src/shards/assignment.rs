@@ -44,7 +44,7 @@ impl Turn {
 pub(super) struct Backlog {
     /// Since when ordinary shards have waited in every pass.
     waiting_since: Option<MonoTime>,
-    /// The fewest crashes of a suspect that waits for an empty worker.
+    /// The fewest crashes of a suspect that waits for an empty worker; 0 for an untested one.
     fewest_crashes: Option<u16>,
     /// Whether a shard waits only for an `open`, so that the next pass should follow soon.
     pub(super) is_urgent: bool,
@@ -115,12 +115,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         if let Some(end) = failure.quarantine_end.filter(|_| history.is_suspect()) {
             let state = &proposal.managers().shards;
             let is_due = end <= proposal.wall_time() || state.crashes.ends_quarantine(id, history);
-            if !is_due
-                || state
-                    .workers
-                    .iter()
-                    .any(|(id, it)| it.is_testing(proposal.image(), *id) && it.crash.is_none())
-            {
+            let mut alive = state.workers.iter().filter(|(_, worker)| worker.crash.is_none());
+            if !is_due || alive.any(|(id, worker)| worker.is_testing(proposal.image(), *id)) {
                 return Ok(None);
             }
         }
@@ -226,16 +222,19 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
 
         // Crashing a second empty worker proves nothing. It is risked only if no control is in the
         // making, and in turns, so that a shard that crashes cannot keep a healthy one from its test.
-        let mut can_go_first = history.failed_test() == FailedTest::None;
-        if !can_go_first && waited >= SETTLE_TIME {
-            let is_in_use = |it: Candidate<'_>| is_fit(it) && !it.is_empty();
-            if self.choose_tester(proposal, pass, id, is_in_use).is_none() && !has_control {
-                let fewest = pass.backlog.fewest_crashes.get_or_insert(u16::MAX);
-                *fewest = history.crash_count().min(*fewest);
-                can_go_first = is_next;
-            }
+        let is_untested = history.failed_test() == FailedTest::None;
+        let is_in_use = |it: Candidate<'_>| is_fit(it) && !it.is_empty();
+        let is_in_line = is_untested
+            || (waited >= SETTLE_TIME
+                && !has_control
+                && !pass.candidates.has_silent_worker()
+                && self.choose_tester(proposal, pass, id, is_in_use).is_none());
+        if is_in_line {
+            let fewest = pass.backlog.fewest_crashes.get_or_insert(u16::MAX);
+            *fewest = if is_untested { 0 } else { history.crash_count().min(*fewest) };
         }
 
+        let can_go_first = is_untested || (is_in_line && is_next);
         Ok(self.choose_tester(proposal, pass, id, |it| {
             let is_free = can_go_first && it.is_empty() && !it.standing.has_dying_predecessor;
             it.tier.is_peer_of(best.tier) && (is_free || is_overdue)

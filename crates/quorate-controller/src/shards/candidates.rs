@@ -371,6 +371,11 @@ impl OwnerCandidates {
         }
     }
 
+    /// Whether a worker is late with its heartbeats, so that its shards may soon need owners.
+    pub(super) fn has_silent_worker(&self) -> bool {
+        self.excluded.iter().any(|(_, exclusion)| *exclusion == Exclusion::Silent)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.workers.len()
     }

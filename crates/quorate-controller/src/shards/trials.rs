@@ -1,9 +1,8 @@
 //! Gives a probing worker the shard with which it can show that it works.
 //!
-//! Usually the balancer does that, as the first move of the worker's share. This module covers the
-//! workers that the balancer leaves out: the ejected ones, and new ones while it is paused or there
-//! are fewer shards than workers. A new worker is ready only after its trial, which stops the
-//! rollout of a bad release.
+//! A new worker is ready only after its trial, which stops the rollout of a bad release, and an
+//! ejection ends only with a trial. Neither can depend on the balancer, which may be paused, and
+//! moves nothing if there are fewer shards than workers.
 
 use std::time::Duration;
 
@@ -17,8 +16,8 @@ use super::placement::current_candidates;
 use super::{ShardControlManager, ShardEvent, WorkerRank, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 
-/// The balancer goes first, because it chooses a shard that can stay.
-const BALANCER_HEAD_START: Duration = Duration::from_secs(2);
+/// A process that crashes as it starts must not take a served shard with it.
+const TRIAL_DELAY: Duration = Duration::from_secs(2);
 
 /// The shards of each topic that are looked at to find one for a trial.
 const TRIAL_SAMPLES: usize = 64;
@@ -59,7 +58,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         let shard = self.find_trial_shard(proposal, worker);
         let state = proposal.managers_mut().shards.worker_mut(worker);
         match shard {
-            TrialShard::Found(id, phase) if state.activity.session_age() >= BALANCER_HEAD_START => {
+            TrialShard::Found(id, phase) if state.activity.session_age() >= TRIAL_DELAY => {
                 push_shard_event(proposal, id, phase, ShardEvent::MoveRequested(worker))?;
                 Ok(false)
             }

@@ -91,6 +91,7 @@ fn a_worker_that_joins_is_filled_within_ten_seconds_with_few_moves() {
 #[ignore = "slow, so CI runs it"]
 fn slow_one_plan_starts_hundreds_of_moves_to_a_new_worker() {
     let mut cluster = start(Plugins::default(), 4, 2000);
+    assert_eq!(cluster.run_balancer(5 * SECOND), 0);
     cluster.add_worker(NodeId(5), &[]);
 
     let mut steps = (0..1000).map(|_| cluster.run_balancer(SECOND / 100));

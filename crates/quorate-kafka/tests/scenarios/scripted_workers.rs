@@ -8,7 +8,7 @@ use quorate_metadata::shards::{EjectionCause, ShardPhase};
 use quorate_protocol::extensions::{Extension, LeaseRenewal, ShardReport, ShardReports};
 use quorate_types::{ErrorCode, MonoTime, NodeId};
 
-use crate::shards::{SESSION, STEP, Shards};
+use crate::shards::{STEP, Shards};
 
 pub const SECOND: Duration = Duration::from_secs(1);
 pub const MINUTE: Duration = Duration::from_secs(60);

@@ -141,13 +141,17 @@ impl Plan {
         let kills_late = self.poison.is_some_and(|poison| poison.delay.is_some());
         let has_several = self.poison.is_some_and(|poison| poison.shard_count > 1);
 
-        if has_storage_fault || self.disk_time.is_some() || (kills_late && has_several) {
-            6
-        } else if kills_late {
-            4
-        } else {
-            3
-        }
+        let without_restarts =
+            if has_storage_fault || self.disk_time.is_some() || (kills_late && has_several) {
+                6
+            } else if kills_late {
+                4
+            } else {
+                3
+            };
+
+        // Workers restart here, so the controller spends up to two more to exclude a common cause.
+        without_restarts + 2
     }
 
     /// Whether the calls of a worker take so close to their timeout that some succeed and some fail.
