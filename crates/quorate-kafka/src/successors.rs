@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use quorate_controller::replication::TopicToPlace;
 use quorate_controller::shards::ShardToPlace;
 pub use quorate_controller::shards::{ChosenOwner, NoOwner, OwnerCandidates, WorkerRank};
+use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, Topic};
 use quorate_placement::TopicDescriber;
 use quorate_types::{NodeId, Rng};
@@ -40,7 +41,8 @@ impl SuccessorSearch {
         }
     }
 
-    /// One of the best workers for a shard of `topic` in `image`, other than its owner.
+    /// One of the best workers for a shard of `topic` in `image`, other than its owner. The shard
+    /// counts against that worker's limit in later calls, so ask once for each shard.
     ///
     /// # Errors
     /// If no other worker may own the shard.
@@ -59,8 +61,16 @@ impl SuccessorSearch {
             failed_on: &[],
         };
 
-        let owner = topic.partition(index).and_then(|shard| shard.leader);
-        self.candidates.choose_successor(&mut Rng::new(0), shard, owner)
+        // The target of a move has reserved room for this very shard.
+        let phase = topic.partition(index).as_ref().map(ShardPhase::of);
+        if let Some(target) = phase.and_then(ShardPhase::target) {
+            self.candidates.remove_shard(target);
+        }
+
+        let owner = phase.and_then(ShardPhase::owner);
+        let successor = self.candidates.choose_successor(&mut Rng::new(0), shard, owner)?;
+        self.candidates.add_shard(successor.worker);
+        Ok(successor)
     }
 }
 

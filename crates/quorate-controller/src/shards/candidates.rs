@@ -397,7 +397,7 @@ impl OwnerCandidates {
     }
 
     /// Counts a shard that was just given to the worker.
-    pub(super) fn add_shard(&mut self, id: NodeId) {
+    pub fn add_shard(&mut self, id: NodeId) {
         if let Some(at) = self.position(id) {
             self.workers[at].replica_count += 1;
             self.workers[at].leader_count += 1;
@@ -415,7 +415,7 @@ impl OwnerCandidates {
     }
 
     /// Counts a shard that the worker has just given up.
-    pub(super) fn remove_shard(&mut self, id: NodeId) {
+    pub fn remove_shard(&mut self, id: NodeId) {
         if let Some(at) = self.position(id) {
             let worker = &mut self.workers[at];
             worker.replica_count = worker.replica_count.saturating_sub(1);

@@ -256,3 +256,29 @@ fn an_owner_may_not_stop_if_the_other_worker_is_drained_ejected_or_outside_the_p
         }
     }
 }
+
+#[test]
+fn a_worker_may_stop_only_if_the_others_have_room_for_all_its_shards() {
+    for (max_shards, is_moving) in [(1, false), (1, true), (2, false), (2, true)] {
+        let mut cluster = ShardState::new();
+        let mut worker =
+            RegisterBrokerRecord { broker_id: B.0, fenced: false, ..Default::default() };
+        WorkerRegistration { max_shards, ..Default::default() }.add_to(&mut worker.unknown_tags);
+        cluster.apply(worker);
+        cluster.apply(PartitionRecord {
+            topic_id: SHARD.topic.0,
+            partition_id: 1,
+            replicas: vec![A.0],
+            isr: vec![A.0],
+            leader: A.0,
+            ..Default::default()
+        });
+        if is_moving {
+            cluster.enter(ShardPhase::Preparing { owner: A, target: B });
+        }
+
+        let objection = cluster.objection_to_stopping_owner(B, false);
+        assert_eq!(objection.is_some(), max_shards < 2, "{objection:?}");
+        assert!(objection.is_none_or(|text| text.contains("capacity is missing")));
+    }
+}
