@@ -3,7 +3,7 @@
 //! ```sh
 //! cargo run --release --bin shard_load            # all scenarios, about three minutes
 //! cargo run --release --bin shard_load -- kill    # those whose name contains the word
-//! cargo run --release --bin shard_load -- events --jobs 6    # the events with broken workers, about ten minutes
+//! cargo run --release --bin shard_load -- events --jobs 6    # the events with broken workers, about twenty minutes
 //! ```
 //!
 //! Partitions need root, `unshare` and `ip`. The exit code is 1 if a goal is missed.

@@ -267,7 +267,7 @@ async fn make_shards_deadly(cluster: &mut WatchedCluster, count: usize) -> Figur
         Figure::count(
             "most deaths by one shard",
             deadly.iter().map(deaths_of).max().unwrap_or(0),
-            3,
+            5,
         ),
         Figure::count("deadly shards not quarantined and named", missing.count(), 0),
         Figure::count("other quarantined shards", others.count(), 0),

@@ -108,6 +108,12 @@ impl Traffic {
         let client = &self.shards[shard];
 
         while let Ok(route) = self.routes.owner(&topic, index).await {
+            // These workers need a lease. Asking them in vain would load the machine.
+            if route.is_last_owner {
+                self.routes.wait_before_retry(&route).await;
+                continue;
+            }
+
             let request = format!("{verb} {topic} {}\n", route.shard());
             let permit = self.attempts.acquire().await;
             let result = timeout(ATTEMPT_TIMEOUT, self.send_once(&route.address, &request)).await;
