@@ -140,7 +140,13 @@ impl ShardControllerProcess {
 #[test]
 fn a_shard_is_created_listed_and_moved_without_a_problem() {
     let cluster = ShardControllerProcess::start();
-    let _first = cluster.start_worker(4);
+
+    // Workers that start in an empty cluster need no trial, so only the command moves the shard.
+    let workers = [4, 5].map(|id| cluster.start_worker(id));
+    assert!(wait_until(|| workers
+        .iter()
+        .all(|it| cluster.runtime.block_on(it.status()).is_ready())));
+    assert_eq!(cluster.run("brokers drain 5").0, 0);
     assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
     let shard = cluster.wait_for_shard("open", 4);
     assert_eq!(shard["address"], "host-4:7000");
@@ -150,10 +156,10 @@ fn a_shard_is_created_listed_and_moved_without_a_problem() {
     // The last worker must not stop.
     let (code, text) = cluster.run("health --without 4");
     assert!(code == 1 && text.contains("1 shard would have no worker"), "{text}");
-    let (code, text) = cluster.run("shards move users 0 --to 5");
-    assert!(code == 1 && text.contains("5 is not an active worker"), "{text}");
+    let (code, text) = cluster.run("shards move users 0 --to 6");
+    assert!(code == 1 && text.contains("6 is not an active worker"), "{text}");
 
-    let _second = cluster.start_worker(5);
+    assert_eq!(cluster.run("brokers restore 5").0, 0);
     let (code, text) = cluster.run("health --without 4");
     assert!(code == 0 && !text.contains("replicas"), "{text}");
     let (_, text) = cluster.run("brokers list");
@@ -218,30 +224,34 @@ fn a_quarantined_shard_opens_after_a_retry_of_all_topics() {
 
 fn quarantine_and_retry(argument: &str, subject: &str) {
     let cluster = ShardControllerProcess::start();
-    let gate = cluster.store.gate.blocking_write();
-    let first = cluster.start_worker(4);
-    assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
+    let status = |worker: &RunningWorker<Store>| cluster.runtime.block_on(worker.status());
+
+    // A crash counts against a shard only if the worker has survived other shards.
+    cluster.wait_for("topics create control -p 6 --single-owner", "control created");
+    let mut workers = Vec::from([4, 5, 6].map(|id| cluster.start_worker(id)));
+    assert!(wait_until(|| workers.iter().all(|worker| status(worker).is_ready())));
+    assert_eq!(cluster.run("topics delete control").0, 0);
+    assert!(wait_until(|| workers[0].metadata().image.topics().by_name("control").is_none()));
 
     // Dropping a worker is a crash.
-    cluster.wait_for_shard("opening", 4);
-    drop(first);
-    let second = cluster.start_worker(5);
-    cluster.wait_for_shard("opening", 5);
-    drop(second);
+    let gate = cluster.store.gate.blocking_write();
+    assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
+    for survivor_count in [2, 1] {
+        assert!(wait_until(|| {
+            workers.retain(|worker| status(worker).calls["open"].running == 0);
+            workers.len() == survivor_count
+        }));
+    }
     drop(gate);
 
-    let _third = cluster.start_worker(6);
     let text = cluster.wait_for("health", "1 shard is not served, and quarantined");
-    assert!(
-        text.contains("quorate shards retry") && text.contains("brokers unregister 4"),
-        "{text}"
-    );
+    assert!(text.contains("quorate shards retry") && text.contains("brokers unregister"), "{text}");
     assert_eq!(cluster.metric("quorate_shards_quarantined"), Some(1.0));
     assert_eq!(
         cluster.run(&format!("shards retry {argument}")),
         (0, format!("{subject} has 1 shard whose quarantine has ended\n"))
     );
-    cluster.wait_for_shard("open", 6);
+    cluster.wait_for_shard("open", workers[0].id().0);
     assert_eq!(cluster.json("shards retry users 0")["outcome"], "needs no retry");
 }
 

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::admin::{AdminClient, AdminError};
+use quorate::client::Client;
 use quorate::metadata::balancing::BrokerMark;
 use quorate::metadata::shards::ShardPhase;
 use quorate::metadata::{MetadataImage, PartitionId};
+use quorate::protocol::messages::DeleteTopicsRequest;
+use quorate::protocol::messages::delete_topics::DeleteTopicState;
 use quorate::shards::{
     CloseReason, Grant, RunningWorker, ShardError, ShardInfo, ShardOwner, WorkerSpec,
 };
@@ -15,7 +18,7 @@ use quorate::types::ErrorCode;
 use quorate::{ControllerSpec, NodeId, RunningController};
 use tempfile::TempDir;
 use tokio::sync::{Notify, RwLock};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -29,8 +32,10 @@ struct GatedOwner {
 impl ShardOwner for GatedOwner {
     type Shard = ();
 
-    async fn open(&self, _: &ShardInfo, _: Grant) -> Result<(), ShardError> {
-        self.open_called.notify_one();
+    async fn open(&self, shard: &ShardInfo, _: Grant) -> Result<(), ShardError> {
+        if shard.topic() == "t" {
+            self.open_called.notify_one();
+        }
         drop(self.gate.read().await);
         Ok(())
     }
@@ -70,6 +75,31 @@ impl AdministeredCluster {
         let spec = WorkerSpec::new(&self.controller.address().to_string()).unwrap();
         let spec = spec.with_id(NodeId(id)).with_label("zone", "a");
         spec.start(self.owner.clone()).await.unwrap()
+    }
+
+    /// Empty workers that have survived other shards, so that a crash counts against a shard.
+    async fn start_trusted_workers(&self, ids: [i32; 3]) -> Vec<RunningWorker<GatedOwner>> {
+        self.admin.create_single_owner_topic("control", 6).await.unwrap();
+        let mut workers = Vec::new();
+        for id in ids {
+            workers.push(self.start_worker(id).await);
+        }
+        for worker in &workers {
+            let ready = async {
+                while !worker.status().await.is_ready() {
+                    sleep(Duration::from_millis(50)).await;
+                }
+            };
+            timeout(PATIENCE, ready).await.unwrap();
+        }
+
+        let address = self.controller.address().to_string();
+        let client = Client::connect_lazily(&address, Default::default()).unwrap();
+        let topics = vec![DeleteTopicState { name: Some("control".into()), ..Default::default() }];
+        let request = DeleteTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() };
+        client.send_to_controller(&request).await.unwrap();
+        self.wait_for(|image| image.topics().is_empty()).await;
+        workers
     }
 
     /// Creates the topic `t` with one shard.
@@ -178,23 +208,25 @@ async fn labels_are_merged_and_invalid_settings_are_refused() {
 async fn a_retry_ends_a_quarantine_and_dead_workers_are_unregistered() {
     let cluster = AdministeredCluster::start().await;
     let admin = cluster.admin.clone();
-    let gate = cluster.owner.gate.write().await;
+    let mut workers = cluster.start_trusted_workers([4, 5, 6]).await;
 
     // Two workers crash while they open the shard.
-    for id in [4, 5] {
-        let worker = cluster.start_worker(id).await;
-        if id == 4 {
-            cluster.create_topic().await;
-        }
-        cluster.wait_for_phase(ShardPhase::Opening { owner: worker.id() }).await;
-
+    let gate = cluster.owner.gate.write().await;
+    cluster.create_topic().await;
+    let mut crashed = Vec::new();
+    for _ in 0..2 {
         // A second crash counts against the shard only if the worker has announced the call, which it does first.
         timeout(PATIENCE, cluster.owner.open_called.notified()).await.unwrap();
-        drop(worker);
+        for worker in &workers {
+            if worker.status().await.calls["open"].running > 0 {
+                crashed.push(worker.id());
+            }
+        }
+        workers.retain(|worker| !crashed.contains(&worker.id()));
     }
     drop(gate);
 
-    let survivor = cluster.start_worker(6).await;
+    let survivor = &workers[0];
     let is_quarantined = |image: &MetadataImage| {
         let shard = PartitionId::new(image.topics().by_name("t").unwrap().id(), 0);
         image.shard_failure(shard).is_some_and(|failure| failure.is_quarantined())
@@ -207,8 +239,8 @@ async fn a_retry_ends_a_quarantine_and_dead_workers_are_unregistered() {
     cluster.wait_for_phase(ShardPhase::Open { owner: survivor.id() }).await;
     assert!(!admin.retry_shard("t", 0).await.unwrap());
 
-    admin.unregister(NodeId(4)).await.unwrap();
-    let Err(AdminError::Refused(error)) = admin.unregister(NodeId(4)).await else {
+    admin.unregister(crashed[0]).await.unwrap();
+    let Err(AdminError::Refused(error)) = admin.unregister(crashed[0]).await else {
         panic!("the worker is unregistered twice");
     };
     assert_eq!(error.code, ErrorCode::BrokerIdNotRegistered);

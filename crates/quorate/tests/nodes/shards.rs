@@ -171,6 +171,14 @@ impl ShardController {
         wait_until("one worker has all shards", || count() == shards).await;
     }
 
+    /// All shards have gone from `a` to `b` without a handover, apart from the trial of `b`.
+    fn assert_failed_over(&self, shards: i32) {
+        // The record of calls has no topics, and another topic may have a shard 0.
+        let calls = (1..shards).map(|shard| self.calls_for(shard));
+        let others = Vec::from_iter(calls.filter(|calls| calls != &["a open", "b open"]));
+        assert!(others.len() <= 1, "{others:?}");
+    }
+
     fn calls_for(&self, shard: i32) -> Vec<String> {
         let calls = self.calls.lock();
         let of_shard = calls.iter().filter(|(_, _, index)| *index == shard);
@@ -311,7 +319,7 @@ async fn the_shards_of_a_dead_worker_open_elsewhere_and_it_cannot_be_unregistere
 
     drop(a);
     cluster.wait_for_all_on("b", 20).await;
-    assert_eq!(cluster.calls_for(7), ["a open", "b open"]);
+    cluster.assert_failed_over(20);
 
     let accepted = cluster.client.send_to_controller(&unregister).await.unwrap();
     assert_eq!(accepted.error_code, ErrorCode::None);
@@ -346,7 +354,7 @@ async fn only_a_crashed_worker_without_a_lease_is_replaced_before_its_session_en
     let b_id = b.id();
     drop((a_listener, a));
     wait_until("b has all shards", || b.open_shards().len() == 21).await;
-    assert_eq!(cluster.calls_for(7), ["a open", "b open"]);
+    cluster.assert_failed_over(20);
 
     drop((b_listener, b));
     sleep(Duration::from_millis(500)).await;
