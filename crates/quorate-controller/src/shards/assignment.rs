@@ -250,9 +250,16 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         is_wanted: impl Fn(Candidate<'_>) -> bool,
     ) -> Option<NodeId> {
         let chosen = self.ask_candidates(proposal, pass.candidates, id, |it, rng, shard| {
-            it.choose_emptiest(rng, shard, |it| !it.standing.is_testing && is_wanted(it))
+            let is_free = |it: Candidate<'_>| !it.standing.is_testing && is_wanted(it);
+
+            // Most suspects find no worker in most passes. The reason for that would cost a call of
+            // the placer for each dead registration, of which a crash loop leaves hundreds.
+            if !it.has_candidate(shard, is_free) {
+                return Ok(None);
+            }
+            it.choose_emptiest(rng, shard, is_free).map(Some)
         });
-        chosen.ok().map(|chosen| chosen.worker)
+        chosen.ok().flatten().map(|chosen| chosen.worker)
     }
 }
 

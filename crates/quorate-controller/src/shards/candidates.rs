@@ -356,6 +356,15 @@ impl OwnerCandidates {
         Err(NoOwner { lacks_capacity: !full.is_empty(), ..reason })
     }
 
+    /// Whether `is_wanted` accepts any candidate that has room. It does not call the placer.
+    pub(super) fn has_candidate(
+        &self,
+        shard: ShardToPlace<'_>,
+        is_wanted: impl Fn(Candidate<'_>) -> bool,
+    ) -> bool {
+        (0..self.workers.len()).any(|at| self.has_room(at) && is_wanted(self.candidate(at, shard)))
+    }
+
     /// The position of a worker in the order for a shard; `None` if it is excluded.
     pub(super) fn tier(&self, id: NodeId, shard: ShardToPlace<'_>) -> Option<Tier> {
         Some(self.candidate(self.position(id)?, shard).tier)
