@@ -114,7 +114,11 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         // Quarantines end one at a time, or their shards could crash all workers at once.
         if let Some(end) = failure.quarantine_end.filter(|_| history.is_suspect()) {
             let state = &proposal.managers().shards;
-            let is_due = end <= proposal.wall_time() || state.crashes.ends_quarantine(id, history);
+            let is_flaky = failure
+                .worker
+                .is_some_and(|(it, _)| state.is_flaky(proposal.image(), it, proposal.now()));
+            let is_due =
+                end <= proposal.wall_time() || state.crashes.ends_quarantine(id, history, is_flaky);
             let mut alive = state.workers.iter().filter(|(_, worker)| worker.crash.is_none());
             if !is_due || alive.any(|(id, worker)| worker.is_testing(proposal.image(), *id)) {
                 return Ok(None);
@@ -207,11 +211,14 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             return Ok(None);
         }
 
-        // A withheld shard that is left although the best worker is a control waits for its share.
-        let is_isolated = history.suspicion() == Suspicion::Isolated;
+        // A worker in a crash loop gives poor evidence, so it is used only for lack of a better control.
         let has_control = pass.candidates.standing(best.worker).is_some_and(|it| it.is_control);
-        let is_fit = |it: Candidate<'_>| it.tier.is_peer_of(best.tier) || it.tier.is_sound();
-        if is_isolated || !has_control {
+        let is_fit = |it: Candidate<'_>| {
+            it.tier.is_peer_of(best.tier) || (!has_control && it.tier.is_sound())
+        };
+
+        // A withheld shard that is left although there is a control waits for an emptier worker.
+        if history.suspicion() == Suspicion::Isolated || !has_control {
             pass.backlog.is_urgent |= has_control && history.probation().is_zero();
             let quiet = quiet_controls(proposal, pass.candidates, history.probation());
             let is_wanted = |it: Candidate<'_>| is_fit(it) && quiet.contains(&it.broker.id);

@@ -98,8 +98,7 @@ pub(super) fn record_crash<C: ControllerContext>(
 
     // If an earlier controller has seen the first crash, it may have seen restarts too.
     let is_inherited = history.crash_count() > 0 && first_crash == died_at;
-    let has_restarts =
-        is_inherited || state.workers.values().any(|it| it.activity.session_start() > first_crash);
+    let has_restarts = is_inherited || has_restarts(proposal, first_crash);
     let last_workers = (!has_restarts).then_some(remaining_workers);
 
     let event = match survived {
@@ -113,6 +112,20 @@ pub(super) fn record_crash<C: ControllerContext>(
         failure.quarantine_end = Some(WallTime(proposal.wall_time().0 + length.as_millis() as i64));
     }
     push_failure(proposal, id, failure, history)
+}
+
+/// Whether crashed workers are replaced: a process has started after `time`, is trying to register,
+/// or runs where a session was lost.
+fn has_restarts<C: ControllerContext>(proposal: &Proposal<'_, C>, time: MonoTime) -> bool {
+    let state = &proposal.managers().shards;
+    let is_successor = |id: NodeId| {
+        let location = proposal.image().broker(id).map(WorkerLocation::of);
+        location.is_some_and(|location| state.session_losses.contains_key(&location))
+    };
+
+    state.workers.values().any(|worker| worker.activity.session_start() > time)
+        || state.cold_start.expected_workers().next().is_some()
+        || state.workers.iter().any(|(id, worker)| worker.crash.is_none() && is_successor(*id))
 }
 
 /// Takes back the crash of a worker that has returned with its registration. It was only cut off.

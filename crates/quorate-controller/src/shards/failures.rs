@@ -11,6 +11,7 @@ use quorate_types::NodeId;
 
 use super::candidates::NoOwner;
 use super::health::suspect::CrashHistory;
+use super::workers::WorkerState;
 use super::{ShardLeaderState, WorkerRank, phase_of};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -32,6 +33,7 @@ pub(super) fn count_failure<C: ControllerContext>(
     reason: &str,
 ) {
     let now = proposal.now();
+    let mut rng = proposal.rng().fork();
     let is_only_shard = proposal.image().topics().broker_counts(worker).replicas <= 1;
     let is_opening = matches!(phase, ShardPhase::Opening { .. });
 
@@ -39,7 +41,7 @@ pub(super) fn count_failure<C: ControllerContext>(
     let is_untrusted = state.worker_rank(worker) != WorkerRank::Trusted;
     let reason = ShardReport::shorten_reason(reason);
     let is_counted =
-        state.shard_mut(id).on_failure(worker, is_opening || is_untrusted, reason, now);
+        state.shard_mut(id).on_failure(worker, is_opening || is_untrusted, reason, now, &mut rng);
 
     let health = &mut state.worker_mut(worker).health;
     if is_opening {
@@ -62,14 +64,20 @@ pub(super) fn confirm_failures<C: ControllerContext>(
         return;
     };
 
-    let since = shard.failing_since().unwrap_or(now);
+    let Some((first, last)) = shard.failure_times() else {
+        return;
+    };
     let failures = shard.on_served(control);
-    if !workers.get(&control).is_some_and(|it| it.health.is_control_since(since)) {
+
+    // A process that has started after the failures has not met the same conditions.
+    let was_running = |worker: &WorkerState| worker.activity.session_start() <= last;
+    if !workers.get(&control).is_some_and(|it| was_running(it) && it.health.is_control_since(first))
+    {
         return;
     }
 
     for failure in failures {
-        if let Some(worker) = workers.get_mut(&failure.worker) {
+        if let Some(worker) = workers.get_mut(&failure.worker).filter(|it| was_running(it)) {
             if !failure.is_counted {
                 worker.health.on_failure(false, now);
             }

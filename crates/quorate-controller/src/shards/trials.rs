@@ -128,8 +128,8 @@ fn was_broken_before<C: ControllerContext>(
 ) -> bool {
     let state = &proposal.managers().shards;
     let has_failed_elsewhere = state.shards.get(&id).is_some_and(|shard| {
-        let since = shard.failing_since().zip(state.workers.get(&worker));
-        since.is_some_and(|(since, worker)| since < worker.activity.session_start())
+        let times = shard.failure_times().zip(state.workers.get(&worker));
+        times.is_some_and(|((first, _), worker)| first < worker.activity.session_start())
     });
     let is_quarantined = proposal.image().shard_failure(id).is_some_and(|it| it.is_quarantined());
     is_quarantined || (has_failed_elsewhere && keeps_failing(proposal.image(), id))

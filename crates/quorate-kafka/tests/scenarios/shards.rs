@@ -398,8 +398,8 @@ fn a_shard_that_keeps_failing_is_tried_less_and_less_often() {
             cluster.run(STEP, &[1, 2]);
         }
 
-        // Nine attempts until the pause has grown to 10 s, and then six a minute.
-        assert!((18..21).contains(&workers.len()), "{} attempts in two minutes", workers.len());
+        // Nine attempts until the pause has grown to 10 s, and then six to eight a minute.
+        assert!((19..24).contains(&workers.len()), "{} attempts in two minutes", workers.len());
         assert!(workers.windows(2).all(|pair| pair[0] != pair[1]), "{workers:?}");
     }
 }

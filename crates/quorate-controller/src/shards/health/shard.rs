@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use quorate_types::{MonoTime, NodeId};
+use quorate_types::{MonoTime, NodeId, Rng};
 
 use super::{FAILURE_MEMORY, WAIT_MAX};
 
@@ -51,6 +51,7 @@ impl ShardHealth {
         is_new_attempt: bool,
         reason: &str,
         now: MonoTime,
+        rng: &mut Rng,
     ) -> bool {
         // A shard can fail some time after each `open`, on every worker. That is not news.
         let is_counted = self.failing.is_none() && (is_new_attempt || self.failed_on.is_empty());
@@ -59,11 +60,14 @@ impl ShardHealth {
             push_bounded(&mut self.unconfirmed, failure);
         }
         push_bounded(&mut self.failed_on, worker);
-        self.failing = Some((self.failing_since().unwrap_or(now), now));
+        self.failing = Some((self.failing.map_or(now, |(first, _)| first), now));
 
         // A shard that was served until it moved must not wait out the backoff of earlier moves.
         self.failure_count = if is_counted { 1 } else { self.failure_count.saturating_add(1) };
-        self.retry_time = now + retry_delay(self.failure_count);
+
+        // Shards that have overloaded a disk together must not return together.
+        let delay = retry_delay(self.failure_count);
+        self.retry_time = now + rng.duration(delay * 3 / 4, delay);
         is_counted
     }
 
@@ -99,8 +103,9 @@ impl ShardHealth {
         self.has_lost_target
     }
 
-    pub(crate) fn failing_since(&self) -> Option<MonoTime> {
-        self.failing.map(|(first, _)| first)
+    /// The first and the last failure since it was last served.
+    pub(crate) fn failure_times(&self) -> Option<(MonoTime, MonoTime)> {
+        self.failing
     }
 
     pub(crate) fn has_failed_after(&self, time: MonoTime) -> bool {

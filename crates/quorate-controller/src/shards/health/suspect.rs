@@ -107,12 +107,15 @@ pub(crate) struct CrashHistory {
 impl CrashHistory {
     /// Adds a crash. Returns the reason and the length of the quarantine, if one begins.
     pub(crate) fn on_crash(&mut self, evidence: Evidence) -> Option<(QuarantineReason, Duration)> {
+        let is_test = self.is_test(evidence);
+        let reason = self.quarantine_reason(evidence);
+
         self.crash_count = self.crash_count.saturating_add(1);
         if let Some(survived) = evidence.survived {
             self.probation = self.probation.max(survived + PROBATION_MARGIN).min(SETTLE_TIME);
         }
 
-        if let Some(reason) = self.quarantine_reason(evidence) {
+        if let Some(reason) = reason {
             assert!(self.is_suspect(), "only a suspect is quarantined");
             let doublings = self.quarantine_count.min(QUARANTINE_DOUBLINGS_MAX);
             self.quarantine_count = self.quarantine_count.saturating_add(1);
@@ -123,10 +126,10 @@ impl CrashHistory {
             return Some((reason, FIRST_QUARANTINE * 2u32.pow(doublings.into())));
         }
 
-        if self.is_test(evidence) && evidence.process == Process::Control {
+        if is_test && evidence.process == Process::Control {
             self.failed_test = FailedTest::OnControl;
             self.suspicion = Suspicion::Isolated;
-        } else if self.is_test(evidence) && self.failed_test == FailedTest::None {
+        } else if is_test && self.failed_test == FailedTest::None {
             self.failed_test = FailedTest::WithoutControl;
         }
         self.suspicion = self.suspicion.max(self.suspicion_after(evidence));
@@ -151,8 +154,11 @@ impl CrashHistory {
         }
     }
 
+    /// A crash that comes later than all earlier ones does not repeat them, and may be a coincidence.
     fn is_test(&self, evidence: Evidence) -> bool {
-        self.is_suspect() && evidence.among == 1
+        self.is_suspect()
+            && evidence.among == 1
+            && evidence.survived.is_none_or(|it| it < self.probation)
     }
 
     /// Weighs the wait of healthy shards for their tests against the cost of another crash.
@@ -313,8 +319,14 @@ impl CrashTimeline {
     }
 
     /// Whether a quarantine ends early. Only the first one does, so this costs at most one crash.
-    pub(crate) fn ends_quarantine(&self, id: PartitionId, history: CrashHistory) -> bool {
-        history.quarantine_count <= 1 && self.is_outdated(id)
+    /// `is_flaky` says that the worker of the last test has since crashed without the shard.
+    pub(crate) fn ends_quarantine(
+        &self,
+        id: PartitionId,
+        history: CrashHistory,
+        is_flaky: bool,
+    ) -> bool {
+        history.quarantine_count <= 1 && (is_flaky || self.is_outdated(id))
     }
 
     /// The shard's last crash, if this controller has seen it.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_metadata::PartitionId;
 use quorate_metadata::shards::EjectionCause;
-use quorate_types::{MonoTime, NodeId, TopicId, Uuid};
+use quorate_types::{MonoTime, NodeId, Rng, TopicId, Uuid};
 
 use super::crash::{Activity, Involvement};
 use super::crash_loop::SessionLosses;
@@ -142,7 +142,8 @@ fn a_crash_loop_needs_two_losses_with_a_control() {
 #[test]
 fn a_corrupt_shard_counts_once_and_only_a_new_worker_confirms_its_failures() {
     let mut health = ShardHealth::default();
-    let counted = [1, 2, 1, 2].map(|id| health.on_failure(NodeId(id), true, "", at(0)));
+    let counted =
+        [1, 2, 1, 2].map(|id| health.on_failure(NodeId(id), true, "", at(0), &mut Rng::new(0)));
     assert_eq!(counted, [true, false, false, false]);
 
     assert_eq!(health.clone().on_served(NodeId(2)), []);
@@ -205,6 +206,15 @@ fn a_quarantine_needs_a_control_and_a_second_test_if_workers_restart() {
     for (crashes, last_workers, reason) in table {
         assert_eq!(history_after(crashes, *last_workers).1, *reason, "{crashes:?}");
     }
+}
+
+#[test]
+fn a_crash_that_comes_later_than_the_earlier_ones_is_no_failed_test() {
+    let last_workers = Some(2);
+    let (mut history, _) = history_after(&[(Control, 1)], last_workers);
+    let late = Evidence { survived: Some(3 * SECOND), among: 1, process: Control, last_workers };
+    assert_eq!(history.on_crash(late), None);
+    assert!(history.on_crash(late).is_some());
 }
 
 #[test]
