@@ -127,7 +127,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
 
         let tester = match pass.turn {
             Turn::Ordinary if history.suspicion() != Suspicion::Isolated => {
-                return self.choose_or_spill(proposal, pass, id, history.is_suspect());
+                return self.choose_or_spill(proposal, pass, id, history);
             }
             Turn::SecondTests if history.failed_test() == FailedTest::OnControl => {
                 self.choose_tester(proposal, pass, id, |it| it.is_empty() && it.tier.is_sound())
@@ -151,8 +151,12 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         proposal: &mut Proposal<'_, C>,
         pass: &mut Assignments<'_>,
         id: PartitionId,
-        needs_control: bool,
+        history: CrashHistory,
     ) -> Result<Option<NodeId>, NoOwner> {
+        // Otherwise workers in crash loops would pass the same shards around for ever.
+        let needs_peer = history.crash_count() > 0;
+        let needs_control = history.is_suspect();
+
         let now = proposal.now();
         let since = proposal.managers().shards.backlog.waiting_since.unwrap_or(now);
         let can_wait = now.since(since) < WAIT_MAX;
@@ -166,7 +170,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                 let can_spill = can_wait && shard.failed_on.is_empty();
                 Ok((
                     best,
-                    if can_spill { it.choose_spill(rng, shard, best, needs_control) } else { None },
+                    if can_spill { it.choose_spill(rng, shard, best, needs_peer) } else { None },
                 ))
             })?;
         let standing_of = |chosen: ChosenOwner| pass.candidates.standing(chosen.worker);

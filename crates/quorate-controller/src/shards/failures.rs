@@ -243,7 +243,7 @@ pub(super) fn current_failure<C: ControllerContext>(
     }
 
     let logged = CrashHistory::decode(&failure.crash_history);
-    (failure, proposal.managers().shards.crashes.current(id, logged))
+    (failure, proposal.managers().shards.crashes.current(id, logged, proposal.now()))
 }
 
 /// Adds a failed attempt on `worker`.

@@ -192,6 +192,15 @@ impl CrashHistory {
         }
     }
 
+    /// Whether its isolation is slow, and has needed more crashes than a single cause usually does.
+    /// Such shards are tried together again once the crashes have stopped, but only twice.
+    fn has_weak_isolation(&self) -> bool {
+        self.suspicion == Suspicion::Isolated
+            && self.failed_test == FailedTest::None
+            && !self.probation.is_zero()
+            && (4..=5).contains(&self.crash_count)
+    }
+
     pub(crate) fn crash_count(&self) -> u16 {
         self.crash_count
     }
@@ -258,14 +267,21 @@ impl CrashHistory {
 pub(crate) struct CrashTimeline {
     /// The first and the last crash of each shard; `None` if the worker was only cut off.
     shards: BTreeMap<PartitionId, Option<(MonoTime, MonoTime)>>,
+    /// When the last crash was noticed, and when it has happened.
     last_crash: MonoTime,
+    last_death: MonoTime,
     last_change: Option<MonoTime>,
 }
 
 impl CrashTimeline {
     /// The crashes that earlier controllers have seen may have lasted until `now`.
     pub(crate) fn new(now: MonoTime) -> CrashTimeline {
-        CrashTimeline { shards: BTreeMap::new(), last_crash: now, last_change: None }
+        CrashTimeline {
+            shards: BTreeMap::new(),
+            last_crash: now,
+            last_death: now,
+            last_change: None,
+        }
     }
 
     /// Returns the time of the shard's first crash. `died_at` is the worker's last heartbeat.
@@ -279,6 +295,7 @@ impl CrashTimeline {
         let first = times.map_or(died_at, |(first, _)| first);
         *times = Some((first, now));
         self.last_crash = now;
+        self.last_death = self.last_death.max(died_at);
         first
     }
 
@@ -289,7 +306,9 @@ impl CrashTimeline {
 
     pub(crate) fn on_settled(&mut self, id: PartitionId, history: CrashHistory, now: MonoTime) {
         self.shards.remove(&id);
-        if history.failed_test != FailedTest::None {
+
+        // While workers keep crashing, the shard has only found a better one.
+        if history.failed_test != FailedTest::None && now.since(self.last_death) >= SETTLE_TIME {
             self.last_change = Some(now);
         }
     }
@@ -306,13 +325,20 @@ impl CrashTimeline {
     }
 
     /// What still holds of the history in the log. A failed test on a control always does.
-    pub(crate) fn current(&self, id: PartitionId, logged: CrashHistory) -> CrashHistory {
+    pub(crate) fn current(
+        &self,
+        id: PartitionId,
+        logged: CrashHistory,
+        now: MonoTime,
+    ) -> CrashHistory {
         let has_control =
             logged.failed_test == FailedTest::OnControl || logged.quarantine_count > 0;
         if self.shards.get(&id) == Some(&None) {
             CrashHistory::default()
         } else if self.is_outdated(id) && !has_control {
             CrashHistory { suspicion: Suspicion::None, failed_test: FailedTest::None, ..logged }
+        } else if logged.has_weak_isolation() && now.since(self.last_crash) >= WAIT_MAX {
+            CrashHistory { suspicion: Suspicion::Withheld, ..logged }
         } else {
             logged
         }

@@ -238,12 +238,28 @@ fn evidence_is_outdated_when_the_conditions_change() {
         let mut timeline = CrashTimeline::new(at(0));
         timeline.on_crash(shard(0), at(7), at(10));
         observe(&mut timeline);
-        timeline.current(shard(0), untested).is_suspect()
+        timeline.current(shard(0), untested, at(30)).is_suspect()
     };
 
     assert!(is_suspect_after(&|it| it.on_settled(shard(1), untested, at(30))));
     assert!(!is_suspect_after(&|it| it.on_settled(shard(1), tested, at(30))));
+    assert!(is_suspect_after(&|it| it.on_settled(shard(1), tested, at(11))));
     assert!(is_suspect_after(&|it| it.on_new_control(at(11), at(30))));
     assert!(!is_suspect_after(&|it| it.on_new_control(at(25), at(30))));
     assert!(!is_suspect_after(&|it| it.on_crash_revoked(shard(0))));
+}
+
+#[test]
+fn a_weak_isolation_ends_when_the_crashes_have_stopped() {
+    use Suspicion::{Isolated, Withheld};
+
+    let crash = Evidence { survived: Some(SECOND), among: 9, process: Control, last_workers: None };
+    for (count, seconds, expected) in
+        [(3, 10, Isolated), (4, 9, Isolated), (4, 10, Withheld), (6, 10, Isolated)]
+    {
+        let mut history = CrashHistory::default();
+        (0..count).for_each(|_| assert_eq!(history.on_crash(crash), None));
+        let current = CrashTimeline::new(at(0)).current(shard(0), history, at(seconds));
+        assert_eq!(current.suspicion(), expected, "{count} crashes, {seconds} s");
+    }
 }
