@@ -172,7 +172,10 @@ impl ShardOwner for Databases {
         // replay of the log, so that owner does not wait long for it.
         match timeout(FLUSH_TIMEOUT, closing).await {
             Ok(closed) => Ok(closed??),
-            Err(_) => Err(format!("the flush has not ended within {FLUSH_TIMEOUT:?}").into()),
+            Err(_) => {
+                tracing::warn!("the flush has not ended within {FLUSH_TIMEOUT:?}");
+                Ok(())
+            }
         }
     }
 
