@@ -275,7 +275,7 @@ impl BrokersWithController {
             Message::ToController(process, id, request) => {
                 self.request_count += 1;
                 let request = ControllerRequest::try_from(request).expect("a controller's request");
-                let response = self.send_request(request).into();
+                let response = self.send_request(request);
                 self.lose_or_send(Message::Response(process, id, Some(response)));
             }
             Message::Fetch(replicas) => replicas.iter().for_each(|it| self.deliver_fetch(it)),
