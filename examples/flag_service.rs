@@ -99,6 +99,9 @@ impl Cluster {
             if let Some(offset) = responses.into_iter().find_map(Result::ok) {
                 return offset;
             }
+
+            // A rejection takes no time, so the client has to wait for the election to proceed.
+            self.step();
         }
     }
 
