@@ -216,7 +216,6 @@ fn leaders_return_too_early_or_never() {
 
 #[test]
 fn a_panic_and_hidden_state_are_caught() {
-    quorate_types::silence_caught_panics();
     assert_caught(Property::NoPanic, misreading(|view| assert!(view.shards().count() > 0)));
 
     let calls = AtomicUsize::new(0);
