@@ -343,6 +343,13 @@ fn slow_plans_for_random_clusters_are_balanced_and_planning_again_changes_nothin
         let Err(fault) = check_cluster(&brokers, &planned) else {
             continue;
         };
+
+        // Some random clusters have no partitions, so there is no balance to check.
+        if partitions.is_empty() {
+            assert!(fault.is_unchecked, "seed {seed}: {fault}");
+            continue;
+        }
+
         // A partition with one replica can only be led where it is.
         let has_single_replicas = planned.iter().any(|replicas| replicas.len() == 1);
         let is_accepted = fault.property == PlacerProperty::LeaderBalance && has_single_replicas;
