@@ -182,6 +182,4 @@ mod pages {
     struct Placement;
     #[doc = include_str!("../../../docs/authorizer.md")]
     struct OwnAuthorizer;
-    #[doc = include_str!("../../../docs/controller.md")]
-    struct OwnController;
 }

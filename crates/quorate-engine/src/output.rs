@@ -108,6 +108,16 @@ pub enum EngineError<E> {
         /// The cause.
         cause: ErrorCause<E>,
     },
+    /// The driver of a `RaftEngine` has passed no committed batch to it for several seconds, although
+    /// there are some. The node cannot become active until it receives them.
+    #[error(
+        "the committed batches from offset {offset} on are not applied; read them from the log, \
+         and pass them to RaftEngine::apply_committed"
+    )]
+    Unapplied {
+        /// The first offset that the engine lacks.
+        offset: Offset,
+    },
     /// A committed batch cannot be applied. This is final: the engine applies nothing more.
     #[error("cannot apply a committed batch: {cause}")]
     Committed {

@@ -151,31 +151,17 @@ fn a_snapshot_for_an_older_metadata_version_lists_unsupported_metadata() {
 
 /// An image whose sections take several batches each.
 fn large_image() -> MetadataImage {
+    let id = |n: u16| {
+        let mut bytes = [1; 16];
+        bytes[..2].copy_from_slice(&n.to_be_bytes());
+        Uuid::from_bytes(bytes)
+    };
+
     let topics = (0..1500u16).flat_map(|n| {
-        let id = |n: u16| {
-            TopicId(Uuid::from_bytes([
-                (n >> 8) as u8,
-                n as u8,
-                1,
-                1,
-                1,
-                1,
-                1,
-                1,
-                1,
-                1,
-                1,
-                1,
-                1,
-                1,
-                1,
-                1,
-            ]))
-        };
-        let topic = TopicRecord { name: format!("t{n}"), topic_id: id(n).0, ..Default::default() };
+        let topic = TopicRecord { name: format!("t{n}"), topic_id: id(n), ..Default::default() };
         let partitions = (0..if n == 700 { 3000 } else { 1 }).map(move |index| {
             MetadataRecord::from(PartitionRecord {
-                topic_id: id(n).0,
+                topic_id: id(n),
                 ..partition(0, index, &[1, 2, 3], 1)
             })
         });
@@ -188,28 +174,9 @@ fn large_image() -> MetadataImage {
         };
         std::iter::once(topic.into()).chain(partitions).chain([config.into()])
     });
+
     let others = (0..1500u16).flat_map(|n| {
-        let acl = AccessControlEntryRecord {
-            id: Uuid::from_bytes([
-                (n >> 8) as u8,
-                n as u8,
-                0,
-                0,
-                0,
-                0,
-                0,
-                0,
-                0,
-                0,
-                0,
-                0,
-                0,
-                0,
-                0,
-                0,
-            ]),
-            ..Default::default()
-        };
+        let acl = AccessControlEntryRecord { id: id(n), ..Default::default() };
         let quota = ClientQuotaRecord {
             entity: vec![EntityData {
                 entity_type: "user".into(),
@@ -225,6 +192,7 @@ fn large_image() -> MetadataImage {
         let entry = table_entry("table", 0, &format!("k{n}"), Some("v"));
         [acl.into(), quota.into(), credential.into(), token.into(), entry]
     });
+
     let features = [feature(MetadataVersion::FEATURE, 29), feature(Features::TABLES, 1)];
     image(features.into_iter().chain(topics).chain(others))
 }

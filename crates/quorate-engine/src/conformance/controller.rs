@@ -300,6 +300,8 @@ fn check_errors<C: CommandHandler>(node: &SingleNode<C>, checked: &mut usize) ->
 
     let property = match error {
         EngineError::Bootstrap { .. } => HandlerProperty::Bootstrap,
+        // It is an error of a driver, and says nothing about the handler.
+        EngineError::Unapplied { .. } => return Ok(()),
         EngineError::SoftState { .. } => HandlerProperty::SoftState,
         EngineError::Command { cause, .. }
         | EngineError::Task { cause, .. }

@@ -12,13 +12,17 @@ use quorate_types::{MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
 
 use self::raft_log::RaftLog;
 use crate::{
-    CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig, EngineOutput,
-    Priority, UnconfirmedResponses,
+    CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig, EngineError,
+    EngineOutput, Priority, UnconfirmedResponses,
 };
 
 /// A leader that receives fetches but cannot connect to the voters confirms no read, and does not
-/// resign either. Its unconfirmed responses fail after this time, at one of Raft's next ticks.
+/// resign either. Its unconfirmed responses fail after this time, at one of Raft's next ticks,
+/// because every command is promised a response.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Committed batches that the driver has not passed on for this long are reported, at this interval.
+const UNAPPLIED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// No command is handled while unconfirmed responses take this much memory.
 const MAX_UNCONFIRMED_BYTES: usize = 16 << 20;
@@ -87,6 +91,8 @@ pub struct RaftEngine<C: CommandHandler> {
     /// The last high watermark that this node reached as the leader. The commits of a successor
     /// confirm none of this node's responses.
     own_high_watermark: Offset,
+    /// The first unapplied offset, and since when it has been that or was last reported.
+    unapplied_since: Option<(Offset, MonoTime)>,
     unconfirmed: UnconfirmedResponses<C::Response>,
     last_read: u64,
     /// Whether a response waits for a read that the next round has to start.
@@ -105,6 +111,7 @@ impl<C: CommandHandler> RaftEngine<C> {
             now: MonoTime::ZERO,
             high_watermark: Offset::ZERO,
             own_high_watermark: Offset::ZERO,
+            unapplied_since: None,
             unconfirmed: UnconfirmedResponses::new(|response| {
                 C::response_size(response).saturating_add(RESPONSE_OVERHEAD_BYTES)
             }),
@@ -118,7 +125,8 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// Queues a command. Exactly one [`EngineOutput::Response`] with this id follows, so the id must
     /// differ from those of all pending commands.
     ///
-    /// The command fails with [`CommandError::NotActive`] if this node does not lead, and with
+    /// The command fails with [`CommandError::NotActive`] if this node does not lead, or if no
+    /// majority confirms a response without records within 5 s. It fails with
     /// [`CommandError::Expired`] if it is still in the queue at `expires_at`.
     pub fn submit<P>(
         &mut self,
@@ -168,7 +176,8 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// [`apply_committed`](Self::apply_committed), if there are any. A leader has none, because it
     /// applies its records when it creates them.
     ///
-    /// A node that is elected does not become active until these offsets are applied.
+    /// A node that is elected does not become active until these offsets are applied. If they stay
+    /// unapplied, the engine outputs [`EngineError::Unapplied`].
     pub fn unapplied_offsets(&self) -> Option<Range<Offset>> {
         let start = self.engine.next_apply_offset()?;
         (start < self.high_watermark).then_some(start..self.high_watermark)
@@ -204,6 +213,8 @@ impl<C: CommandHandler> RaftEngine<C> {
         encode: impl FnMut(&[C::Record]) -> Option<P>,
     ) {
         self.now = now;
+        self.report_unapplied_offsets();
+
         let mut log = RaftLog::new(raft, now, encode);
         log.is_backlog_full = self.unconfirmed.bytes() >= MAX_UNCONFIRMED_BYTES;
         self.engine.process(now, wall_time, &mut log);
@@ -242,6 +253,20 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// [snapshots](Engine::snapshot).
     pub fn engine(&self) -> &Engine<C> {
         &self.engine
+    }
+
+    /// A driver that omits `apply_committed` would otherwise fail silently, and only at a failover.
+    fn report_unapplied_offsets(&mut self) {
+        let first = self.unapplied_offsets().map(|offsets| offsets.start);
+        if let Some((offset, since)) = self.unapplied_since
+            && first == Some(offset)
+        {
+            if self.now.since(since) < UNAPPLIED_REPORT_INTERVAL {
+                return;
+            }
+            self.outputs.push_back(EngineOutput::Error(EngineError::Unapplied { offset }));
+        }
+        self.unapplied_since = first.map(|offset| (offset, self.now));
     }
 
     /// Takes the outputs of the engine, and holds back the responses that need a confirmation.

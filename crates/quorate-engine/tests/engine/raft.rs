@@ -252,3 +252,18 @@ fn reading_continues_after_a_snapshot() {
     assert_eq!(*engine.engine().state(), 10);
     assert_eq!(engine.unapplied_offsets(), Some(Offset(5)..Offset(6)));
 }
+
+#[test]
+fn a_driver_that_passes_no_committed_batches_gets_an_error() {
+    let mut quorum = InMemoryCluster::<u64>::new([1], 1).unwrap();
+    let raft = quorum.raft_mut(NodeId(1)).unwrap();
+    let mut engine = new_engine();
+    engine.on_raft_output::<()>(&RaftOutput::HighWatermark(Offset(1)));
+
+    let reports = [0, 4, 5, 6, 10].map(|seconds| {
+        engine.process(MonoTime::ZERO + Duration::from_secs(seconds), WallTime(0), raft, |_| None);
+        let output = engine.poll();
+        matches!(output, Some(EngineOutput::Error(EngineError::Unapplied { offset: Offset(0) })))
+    });
+    assert_eq!(reports, [false, false, true, false, true]);
+}

@@ -113,6 +113,7 @@ fn closing_on_a_bad_request_reports_the_reason() {
         });
         reported.collect::<Vec<_>>()
     };
+
     let create_topics = frame(7, 1, &create_topics_request(&["orders"]));
     for (frame, what) in [
         (raw_request(ApiKey::Metadata.code(), 9, &[0; 20]), "Metadata version 9 is not supported"),

@@ -221,6 +221,7 @@ fn an_empty_controller_and_a_new_broker_fetch_the_snapshot() {
     );
     cluster.add_machine(second, disk, true);
     add_voter_addresses(&mut cluster, controller(7));
+
     let new = NodeId(9);
     let disk = MemVfs::new();
     format_disk_of(
@@ -231,12 +232,14 @@ fn an_empty_controller_and_a_new_broker_fetch_the_snapshot() {
         None,
     );
     cluster.add_machine(new, disk, false);
+
     let bootstrap: Vec<Address> = [3, 7].map(|id| address(controller(id))).to_vec();
     cluster.config(second).bootstrap_servers.clone_from(&bootstrap);
     cluster.config(new).bootstrap_servers = bootstrap;
     for id in [controller(3), controller(7), second, new] {
         cluster.start(id);
     }
+
     let active = cluster.wait_until_ready();
     assert_ne!(active, second, "a controller with an empty log cannot win");
     for id in [second, new] {
@@ -247,6 +250,7 @@ fn an_empty_controller_and_a_new_broker_fetch_the_snapshot() {
         };
         assert!(files.iter().any(snapshot), "{id} has fetched no snapshot");
     }
+
     // The next process uses the snapshot too.
     cluster.kill(new);
     cluster.start(new);
