@@ -7,23 +7,22 @@
 //!
 //! A [suspect](super::health::suspect) waits for a worker whose crash would be new evidence.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::PartitionId;
-use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::shards::{ShardFailure, ShardPhase};
 use quorate_types::{MonoTime, NodeId};
 
-use super::candidates::{Candidate, ChosenOwner, NoOwner, OwnerCandidates};
-use super::failures::{current_failure, end_quarantine, record_no_owner};
-use super::health::suspect::{CrashHistory, FailedTest, Suspicion};
-use super::health::{SETTLE_TIME, WAIT_MAX};
+use super::candidates::{Candidate, NoOwner, OwnerCandidates, fill_level};
+use super::crashes::has_silent_owner;
+use super::failures::{current_failure, end_quarantine, record_no_owner, was_on_flaky_worker};
+use super::health::WAIT_MAX;
+use super::health::suspect::{Controls, CrashHistory, Suspicion, Tester};
 use super::workers::{is_opening, is_preparing};
 use super::{ShardControlManager, ShardEvent, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
-
-/// If no test has begun for this long, a suspect accepts any worker. Some clusters are never quiet.
-const TEST_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The order in which a pass offers the workers to the unowned shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +43,8 @@ impl Turn {
 pub(super) struct Backlog {
     /// Since when ordinary shards have waited in every pass.
     waiting_since: Option<MonoTime>,
-    /// The fewest crashes of a suspect that waits for an empty worker; 0 for an untested one.
-    fewest_crashes: Option<u16>,
+    /// The fewest failed tests of a suspect that has no control.
+    fewest_failed_tests: Option<u16>,
     /// Whether a shard waits only for an `open`, so that the next pass should follow soon.
     pub(super) is_urgent: bool,
 }
@@ -54,7 +53,16 @@ pub(super) struct Backlog {
 pub(super) struct Assignments<'a> {
     pub(super) candidates: &'a mut OwnerCandidates,
     pub(super) turn: Turn,
-    pub(super) backlog: &'a mut Backlog,
+    /// Whether the suspects that are not isolated count as ordinary shards.
+    pub(super) allows_groups: bool,
+    pub(super) backlog: Backlog,
+}
+
+impl Assignments<'_> {
+    /// For single shards, outside of a pass.
+    pub(super) fn new(candidates: &mut OwnerCandidates, turn: Turn) -> Assignments<'_> {
+        Assignments { candidates, turn, allows_groups: false, backlog: Backlog::default() }
+    }
 }
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
@@ -94,7 +102,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
     ) -> Result<(), EarlyReturn> {
         for turn in Turn::ALL {
-            let pass = &mut Assignments { candidates, turn, backlog: &mut Backlog::default() };
+            let pass = &mut Assignments::new(candidates, turn);
             if self.assign_shard(proposal, pass, id)? {
                 break;
             }
@@ -110,40 +118,22 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
     ) -> Result<Option<NodeId>, NoOwner> {
         let (failure, history) = current_failure(proposal, id);
-
-        // Quarantines end one at a time, or their shards could crash all workers at once.
-        if let Some(end) = failure.quarantine_end.filter(|_| history.is_suspect()) {
-            let state = &proposal.managers().shards;
-            let is_flaky = failure
-                .worker
-                .is_some_and(|(it, _)| state.is_flaky(proposal.image(), it, proposal.now()));
-            let is_due =
-                end <= proposal.wall_time() || state.crashes.ends_quarantine(id, history, is_flaky);
-            let mut alive = state.workers.iter().filter(|(_, worker)| worker.crash.is_none());
-            if !is_due || alive.any(|(id, worker)| worker.is_testing(proposal.image(), *id)) {
-                return Ok(None);
-            }
+        if history.is_suspect() && stays_in_quarantine(proposal, &failure, history) {
+            return Ok(None);
         }
 
-        let tester = match pass.turn {
-            Turn::Ordinary if history.suspicion() != Suspicion::Isolated => {
-                return self.choose_or_spill(proposal, pass, id, history);
-            }
-            Turn::SecondTests if history.failed_test() == FailedTest::OnControl => {
-                self.choose_tester(proposal, pass, id, |it| it.is_empty() && it.tier.is_sound())
-            }
-            Turn::Tests if history.is_suspect() => self.choose_test(proposal, pass, id, history)?,
-            _ => None,
+        let needs_test = match history.suspicion() {
+            Suspicion::Suspect => !pass.allows_groups,
+            _ => history.is_suspect(),
         };
-
-        if let Some(worker) = tester {
-            let now = proposal.now();
-            let state = &mut proposal.managers_mut().shards;
-            state.worker_mut(worker).activity.on_test_started(id);
-            state.last_test = now;
-            pass.candidates.add_test(worker);
+        match pass.turn {
+            Turn::SecondTests if history.suspicion() == Suspicion::FailedOnControl => {
+                Ok(self.start_test(proposal, pass, id, |it| it.is_empty() && it.tier.is_sound()))
+            }
+            Turn::Ordinary if !needs_test => self.choose_or_spill(proposal, pass, id, history),
+            Turn::Tests if needs_test => self.find_test(proposal, pass, id, history),
+            _ => Ok(None),
         }
-        Ok(tester)
     }
 
     fn choose_or_spill(
@@ -153,50 +143,42 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
         history: CrashHistory,
     ) -> Result<Option<NodeId>, NoOwner> {
-        // Otherwise workers in crash loops would pass the same shards around for ever.
-        let needs_peer = history.crash_count() > 0;
-        let needs_control = history.is_suspect();
+        // A second crash would make a suspect of it.
+        let avoids_crash_loops = history.suspicion() == Suspicion::Involved;
 
         let now = proposal.now();
         let since = proposal.managers().shards.backlog.waiting_since.unwrap_or(now);
         let can_wait = now.since(since) < WAIT_MAX;
-        let is_worker_expected = is_worker_expected(proposal);
 
         let (best, spill) =
             self.ask_candidates(proposal, pass.candidates, id, |it, rng, shard| {
-                let best = it.choose(rng, shard, |_| true)?;
-
                 // A shard that has just failed must not be the trial of the next broken worker.
-                let can_spill = can_wait && shard.failed_on.is_empty();
-                Ok((
-                    best,
-                    if can_spill { it.choose_spill(rng, shard, best, needs_peer) } else { None },
-                ))
-            })?;
-        let standing_of = |chosen: ChosenOwner| pass.candidates.standing(chosen.worker);
-        if needs_control && !standing_of(best).is_some_and(|it| it.is_control) {
-            return Ok(None);
-        }
+                if !shard.failed_on.is_empty() {
+                    return Ok((it.choose_emptiest(rng, shard, |_| true)?, None));
+                }
 
-        let chosen = spill.unwrap_or(best);
-        let is_free = standing_of(chosen).is_some_and(|it| {
-            !it.is_testing
-                && (spill.is_none() || it.window > 0)
-                && (it.is_control || !needs_control)
-        });
+                let best = it.choose(rng, shard, |_| true)?;
+                let spill = can_wait.then(|| it.choose_spill(rng, shard, best, avoids_crash_loops));
+                Ok((best, spill.flatten()))
+            })?;
+
+        let worker = spill.unwrap_or(best).worker;
+        let standing = pass.candidates.standing(worker);
+        let is_testing = standing.is_some_and(|it| it.is_testing);
+        let is_window_full = spill.is_some() && standing.is_some_and(|it| it.window == 0);
 
         // A shard that waits counts too, so that only the worker's share waits for it.
-        pass.candidates.add_shard(chosen.worker);
-        if can_wait && (!is_free || is_worker_expected) {
+        pass.candidates.add_shard(worker);
+        if is_testing || is_window_full || (can_wait && is_worker_expected(proposal)) {
             pass.backlog.waiting_since = Some(since);
-            pass.backlog.is_urgent |= !needs_control;
+            pass.backlog.is_urgent |= is_window_full;
             return Ok(None);
         }
-        Ok(Some(chosen.worker))
+        Ok(Some(worker))
     }
 
-    /// A quiet control for a suspect, or else an empty worker that may become a control.
-    fn choose_test(
+    /// Starts a test that the suspect [accepts](CrashHistory::accepts), if a worker is free for it.
+    fn find_test(
         &self,
         proposal: &mut Proposal<'_, C>,
         pass: &mut Assignments<'_>,
@@ -204,97 +186,120 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         history: CrashHistory,
     ) -> Result<Option<NodeId>, NoOwner> {
         let best = self.choose_worker(proposal, pass.candidates, id)?;
-        let now = proposal.now();
-        let state = &proposal.managers().shards;
-        let waited = now.since(state.crashes.last_crash_of(id).unwrap_or(state.active_since));
-        let is_overdue = waited.min(now.since(state.last_test)) >= TEST_WAIT_MAX;
-        let is_next = state.backlog.fewest_crashes == Some(history.crash_count());
-
-        // The worker that it has crashed is about to restart, and will be empty.
-        if history.failed_test() == FailedTest::OnControl && waited < WAIT_MAX {
-            return Ok(None);
-        }
-
-        // A worker in a crash loop gives poor evidence, so it is used only for lack of a better control.
         let has_control = pass.candidates.standing(best.worker).is_some_and(|it| it.is_control);
+        pass.backlog.is_urgent |= has_control && history.probation().is_zero();
+
+        // A worker in a crash loop gives poor evidence, so it is used only for lack of a control.
         let is_fit = |it: Candidate<'_>| {
             it.tier.is_peer_of(best.tier) || (!has_control && it.tier.is_sound())
         };
+        let used_levels = self.ask_candidates(proposal, pass.candidates, id, |it, _, shard| {
+            let used = it.list(shard).filter(|it| is_fit(*it) && !it.is_empty());
+            Vec::from_iter(used.map(|it| fill_level(it.broker)))
+        });
 
-        // A withheld shard that is left although there is a control waits for an emptier worker.
-        if history.suspicion() == Suspicion::Isolated || !has_control {
-            pass.backlog.is_urgent |= has_control && history.probation().is_zero();
-            let quiet = quiet_controls(proposal, pass.candidates, history.probation());
-            let is_wanted = |it: Candidate<'_>| is_fit(it) && quiet.contains(&it.broker.id);
-            if let Some(worker) = self.choose_tester(proposal, pass, id, is_wanted) {
-                return Ok(Some(worker));
-            }
-        }
+        let controls = if has_control {
+            Controls::Present
+        } else {
+            // The suspects take turns, so that one that crashes cannot keep the others from a test.
+            let failed_tests = history.failed_tests();
+            let fewest = pass.backlog.fewest_failed_tests.get_or_insert(failed_tests);
+            *fewest = failed_tests.min(*fewest);
+            let is_next =
+                proposal.managers().shards.backlog.fewest_failed_tests == Some(failed_tests);
+            let is_expected = !is_next || !used_levels.is_empty() || has_silent_owner(proposal);
+            if is_expected { Controls::Expected } else { Controls::Missing }
+        };
 
-        // Crashing a second empty worker proves nothing. It is risked only if no control is in the
-        // making, and in turns, so that a shard that crashes cannot keep a healthy one from its test.
-        let is_untested = history.failed_test() == FailedTest::None;
-        let is_in_use = |it: Candidate<'_>| is_fit(it) && !it.is_empty();
-        let is_in_line = is_untested
-            || (waited >= SETTLE_TIME
-                && !has_control
-                && !pass.candidates.has_silent_worker()
-                && self.choose_tester(proposal, pass, id, is_in_use).is_none());
-        if is_in_line {
-            let fewest = pass.backlog.fewest_crashes.get_or_insert(u16::MAX);
-            *fewest = if is_untested { 0 } else { history.crash_count().min(*fewest) };
-        }
+        let state = &proposal.managers().shards;
+        let since = state.shards.get(&id).map_or(state.active_since, |it| it.due_since());
+        let mut testers = list_testers(proposal, pass.candidates, history.probation());
+        testers.retain(|_, tester| history.accepts(*tester, controls, proposal.now().since(since)));
 
-        let can_go_first = is_untested || (is_in_line && is_next);
-        Ok(self.choose_tester(proposal, pass, id, |it| {
-            let is_free = can_go_first && it.is_empty() && !it.standing.has_dying_predecessor;
-            it.tier.is_peer_of(best.tier) && (is_free || is_overdue)
-        }))
+        // Tests must not overload a worker while others have room.
+        let mean_level = used_levels.iter().sum::<u64>() / used_levels.len().max(1) as u64;
+        let is_wanted = |it: Candidate<'_>| {
+            is_fit(it)
+                && fill_level(it.broker) <= mean_level * 5 / 4
+                && testers.contains_key(&it.broker.id)
+        };
+        Ok(self.start_test(proposal, pass, id, is_wanted))
     }
 
-    /// The best worker that `is_wanted` accepts, and that is not testing a suspect.
-    fn choose_tester(
+    /// Starts a test on the best worker that `is_wanted` accepts, and that is not running another.
+    fn start_test(
         &self,
         proposal: &mut Proposal<'_, C>,
         pass: &mut Assignments<'_>,
         id: PartitionId,
         is_wanted: impl Fn(Candidate<'_>) -> bool,
     ) -> Option<NodeId> {
+        let is_free = |it: Candidate<'_>| !it.standing.is_testing && is_wanted(it);
         let chosen = self.ask_candidates(proposal, pass.candidates, id, |it, rng, shard| {
-            let is_free = |it: Candidate<'_>| !it.standing.is_testing && is_wanted(it);
-
             // Most suspects find no worker in most passes. The reason for that would cost a call of
             // the placer for each dead registration, of which a crash loop leaves hundreds.
-            if !it.has_candidate(shard, is_free) {
-                return Ok(None);
+            if !it.list(shard).any(is_free) {
+                return None;
             }
-            it.choose_emptiest(rng, shard, is_free).map(Some)
-        });
-        chosen.ok().flatten().map(|chosen| chosen.worker)
+            it.choose(rng, shard, is_free).ok()
+        })?;
+
+        proposal.managers_mut().shards.worker_mut(chosen.worker).activity.on_test_started(id);
+        pass.candidates.add_test(chosen.worker);
+        Some(chosen.worker)
     }
 }
 
-/// The controls that receive no shard, and have survived their last `open` for `probation`.
-fn quiet_controls<C: ControllerContext>(
+fn stays_in_quarantine<C: ControllerContext>(
+    proposal: &Proposal<'_, C>,
+    failure: &ShardFailure,
+    history: CrashHistory,
+) -> bool {
+    let Some(end) = failure.quarantine_end else {
+        return false;
+    };
+
+    let image = proposal.image();
+    let now = proposal.now();
+    let state = &proposal.managers().shards;
+    let remaining_ms = u64::try_from(end.0.saturating_sub(proposal.wall_time().0)).unwrap_or(0);
+    let is_flaky = was_on_flaky_worker(proposal, failure);
+    if !state.crashes.ends_quarantine(history, Duration::from_millis(remaining_ms), is_flaky, now) {
+        return true;
+    }
+
+    // Quarantines end one at a time, or their shards could crash all workers at once.
+    state.workers.iter().any(|(id, worker)| worker.crash.is_none() && worker.is_testing(image, *id))
+}
+
+/// The workers that could test a suspect with that `probation`.
+fn list_testers<C: ControllerContext>(
     proposal: &Proposal<'_, C>,
     candidates: &mut OwnerCandidates,
     probation: Duration,
-) -> Vec<NodeId> {
+) -> BTreeMap<NodeId, Tester> {
     let image = proposal.image();
-    let workers = &proposal.managers().shards.workers;
+    let state = &proposal.managers().shards;
 
-    let mut quiet = Vec::new();
-    for (id, standing) in
-        candidates.standings_mut().filter(|(_, it)| it.is_control && !it.is_testing)
-    {
-        let is_receiving = || is_preparing(image, id) || is_opening(image, id);
-        if workers.get(&id).is_some_and(|it| it.activity.is_quiet_for(probation))
-            && !*standing.is_receiving.get_or_insert_with(is_receiving)
+    let mut testers = BTreeMap::new();
+    for (id, standing) in candidates.standings_mut().filter(|(_, it)| !it.is_testing) {
+        let Some(activity) = state.workers.get(&id).map(|worker| &worker.activity) else {
+            continue;
+        };
+
+        if standing.is_control {
+            let is_receiving = || is_preparing(image, id) || is_opening(image, id);
+            let is_quiet = activity.is_quiet_for(probation)
+                && !activity.is_on_probation()
+                && !*standing.is_receiving.get_or_insert_with(is_receiving);
+            let busy = Tester::BusyControl(state.crashes.time_since_crash(proposal.now()));
+            testers.insert(id, if is_quiet { Tester::QuietControl } else { busy });
+        } else if image.topics().broker_counts(id).replicas == 0 && !standing.has_dying_predecessor
         {
-            quiet.push(id);
+            testers.insert(id, Tester::Empty(activity.session_age()));
         }
     }
-    quiet
+    testers
 }
 
 /// Whether a worker with an id of its own has restarted, and can register now that the session of

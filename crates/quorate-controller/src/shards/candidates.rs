@@ -261,14 +261,18 @@ impl OwnerCandidates {
     }
 
     /// The emptiest worker of a later tier that is emptier than `best`, and that is not known to be
-    /// worse. With `needs_peer`, it must not be in a crash loop unless `best` is.
+    /// worse. With `avoids_crash_loops`, it is in no crash loop unless `best` is, or so many workers
+    /// are that the others cannot take their shares.
     pub(super) fn choose_spill(
         &mut self,
         rng: &mut Rng,
         shard: ShardToPlace<'_>,
         best: ChosenOwner,
-        needs_peer: bool,
+        avoids_crash_loops: bool,
     ) -> Option<ChosenOwner> {
+        let looping = self.standings.iter().filter(|it| it.is_in_crash_loop).count();
+        let needs_peer = avoids_crash_loops && 2 * looping < self.len();
+
         let best_level = fill_level(&self.workers[self.position(best.worker)?]);
         let is_wanted = |it: &Candidate<'_>| {
             let is_sound = it.tier.is_sound() && it.tier.is_demoted <= best.tier.is_demoted;
@@ -278,8 +282,7 @@ impl OwnerCandidates {
                 && fill_level(it.broker) < best_level
         };
 
-        let allowed = self.allowed_workers(shard).into_iter().filter(|at| self.has_room(*at));
-        let wanted = allowed.map(|at| self.candidate(at, shard)).filter(is_wanted);
+        let wanted = self.list(shard).filter(is_wanted);
         let emptiest = wanted.min_by_key(|it| fill_level(it.broker))?.broker.id;
         self.choose(rng, shard, |it| it.broker.id == emptiest).ok()
     }
@@ -356,13 +359,11 @@ impl OwnerCandidates {
         Err(NoOwner { lacks_capacity: !full.is_empty(), ..reason })
     }
 
-    /// Whether `is_wanted` accepts any candidate that has room. It does not call the placer.
-    pub(super) fn has_candidate(
-        &self,
-        shard: ShardToPlace<'_>,
-        is_wanted: impl Fn(Candidate<'_>) -> bool,
-    ) -> bool {
-        (0..self.workers.len()).any(|at| self.has_room(at) && is_wanted(self.candidate(at, shard)))
+    /// The candidates that may own the shard and have room, without asking the placer to choose.
+    pub(super) fn list(&mut self, shard: ShardToPlace<'_>) -> impl Iterator<Item = Candidate<'_>> {
+        let allowed = self.allowed_workers(shard);
+        let this = &*self;
+        allowed.into_iter().filter(|at| this.has_room(*at)).map(move |at| this.candidate(at, shard))
     }
 
     /// The position of a worker in the order for a shard; `None` if it is excluded.
@@ -378,11 +379,6 @@ impl OwnerCandidates {
                 standing.is_control = true;
             }
         }
-    }
-
-    /// Whether a worker is late with its heartbeats, so that its shards may soon need owners.
-    pub(super) fn has_silent_worker(&self) -> bool {
-        self.excluded.iter().any(|(_, exclusion)| *exclusion == Exclusion::Silent)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -536,6 +532,6 @@ pub(super) fn placer_refusal(error: impl fmt::Display) -> String {
 }
 
 /// The shards of a worker for its weight.
-fn fill_level(worker: &UsableBroker) -> u64 {
+pub(super) fn fill_level(worker: &UsableBroker) -> u64 {
     (worker.replica_count as u64 * 1_000_000) / u64::from(worker.weight.max(1))
 }

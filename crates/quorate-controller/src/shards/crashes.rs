@@ -3,14 +3,15 @@
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::PartitionId;
-use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::shards::{EjectionCause, ShardPhase};
 use quorate_types::{MonoTime, NodeId, WallTime};
 
 use super::ShardLeaderState;
 use super::failures::{add_attempt, current_failure, push_failure};
-use super::health::WAIT_MAX;
 use super::health::crash::Involvement;
-use super::health::suspect::{CrashHistory, Evidence, Process};
+use super::health::crash_loop::LossCause;
+use super::health::suspect::{CrashHistory, Evidence, OtherWorkers, Process};
+use super::health::{SETTLE_TIME, WAIT_MAX};
 use super::workers::{WorkerLocation, is_preparing, review_workers};
 use crate::context::{ControllerContext, ManagerProposal};
 
@@ -32,19 +33,31 @@ pub(super) fn record_session_loss<C: ControllerContext>(
         return Ok(());
     }
 
+    // A worker that has forfeited its session for a missing lease is still running.
+    let has_crashed = image.worker_ejection(id).is_none_or(|it| it.cause != EjectionCause::NoLease);
     let opening = ShardPhase::Opening { owner: id };
     let owned = image.topics().leaders_on(id).map(|(id, it)| (id, ShardPhase::of(&it) == opening));
-    let crash = worker.activity.to_crash(owned, |shard| {
+    let crash = worker.activity.to_crash(owned.filter(|_| has_crashed), |shard| {
         let failure = image.shard_failure(shard).filter(|failure| failure.has_crashes())?;
         Some(CrashHistory::decode(&failure.crash_history).probation())
     });
-    let is_idle = crash.shards().next().is_none() && !is_preparing(image, id);
+    let has_shards = crash.shards().next().is_some();
+    let cause = if crash.is_repeated() {
+        LossCause::Shard
+    } else if has_shards || is_preparing(image, id) {
+        LossCause::Unknown
+    } else {
+        LossCause::NoShard
+    };
     let has_control = has_surviving_worker(proposal, died_at);
     let location = WorkerLocation::of(registered);
 
     let state = &mut proposal.managers_mut().shards;
-    state.session_losses.entry(location).or_default().on_loss(has_control, is_idle, now);
+    state.session_losses.entry(location).or_default().on_loss(has_control, cause, now);
     state.worker_mut(id).crash = Some(crash);
+    if has_shards {
+        state.crashes.on_crash(died_at, now);
+    }
 
     // Its shards must not go to the next process of a crash loop.
     review_workers(proposal)
@@ -63,12 +76,56 @@ fn has_surviving_worker<C: ControllerContext>(proposal: &Proposal<'_, C>, time: 
     })
 }
 
+/// What the other workers did around the crash of a worker. `remaining` can receive shards.
+pub(super) fn other_workers<C: ControllerContext>(
+    proposal: &Proposal<'_, C>,
+    crashed: NodeId,
+    remaining: usize,
+) -> OtherWorkers {
+    if !has_restarts(proposal) {
+        return OtherWorkers::Last(remaining);
+    }
+
+    let managers = proposal.managers();
+    let workers = &managers.shards.workers;
+    let died_at = workers.get(&crashed).map_or(proposal.now(), |it| it.activity.last_heartbeat());
+    let has_second_crash = workers.iter().any(|(id, other)| {
+        *id != crashed
+            && other.activity.has_settled_shard()
+            && died_at.since(other.activity.last_heartbeat()) < SETTLE_TIME
+            && (other.crash.is_some() || managers.sessions.is_overdue(*id, proposal.now()))
+    });
+    if has_second_crash { OtherWorkers::Crashed } else { OtherWorkers::Running(remaining) }
+}
+
+/// Whether the suspects may open as a group: the crashes have stopped, and the cluster can afford
+/// another one.
+pub(super) fn allows_groups<C: ControllerContext>(proposal: &Proposal<'_, C>) -> bool {
+    let state = &proposal.managers().shards;
+    let running = state
+        .workers
+        .iter()
+        .filter(|(id, it)| it.crash.is_none() && !state.overdue_workers.contains(id));
+    let controls = running.map(|(_, it)| &it.activity).filter(|it| it.has_settled_shard());
+    let control_age = controls.map(|it| it.session_age()).max().unwrap_or_default();
+
+    state.crashes.is_calm(control_age, proposal.now())
+        && !has_silent_owner(proposal)
+        && has_restarts(proposal)
+}
+
+/// Whether a worker with shards is late with its heartbeats, and so may have crashed.
+pub(super) fn has_silent_owner<C: ControllerContext>(proposal: &Proposal<'_, C>) -> bool {
+    let has_shards = |id: &NodeId| proposal.image().topics().broker_counts(*id).leaders > 0;
+    proposal.managers().shards.overdue_workers.iter().any(has_shards)
+}
+
 /// Counts the crash of its owner against a shard, if the shard may be the cause.
 pub(super) fn record_crash<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: PartitionId,
     owner: NodeId,
-    remaining_workers: usize,
+    others: OtherWorkers,
 ) -> Result<(), EarlyReturn> {
     let now = proposal.now();
     let state = &proposal.managers().shards;
@@ -92,21 +149,17 @@ pub(super) fn record_crash<C: ControllerContext>(
     } else {
         Process::New
     };
-    let died_at = worker.activity.last_heartbeat();
-    let state = &mut proposal.managers_mut().shards;
-    let first_crash = state.crashes.on_crash(id, died_at, now);
 
-    // If an earlier controller has seen the first crash, it may have seen restarts too.
-    let is_inherited = history.crash_count() > 0 && first_crash == died_at;
-    let has_restarts = is_inherited || has_restarts(proposal, first_crash);
-    let last_workers = (!has_restarts).then_some(remaining_workers);
+    let state = &mut proposal.managers_mut().shards;
+    state.revoked_crashes.remove(&id);
+    state.shard_mut(id).delay_until(now);
 
     let event = match survived {
         None => "the worker's session has ended while it opened the shard",
         Some(_) => "the worker's session has ended soon after it opened the shard",
     };
     add_attempt(&mut failure, proposal.image(), owner, event);
-    let evidence = Evidence { survived, among, process, last_workers };
+    let evidence = Evidence { survived, among, process, others };
     if let Some((reason, length)) = history.on_crash(evidence) {
         failure.reason = format!("{event}; {reason}");
         failure.quarantine_end = Some(WallTime(proposal.wall_time().0 + length.as_millis() as i64));
@@ -114,10 +167,13 @@ pub(super) fn record_crash<C: ControllerContext>(
     push_failure(proposal, id, failure, history)
 }
 
-/// Whether crashed workers are replaced: a process has started after `time`, is trying to register,
-/// or runs where a session was lost.
-fn has_restarts<C: ControllerContext>(proposal: &Proposal<'_, C>, time: MonoTime) -> bool {
+/// Whether crashed workers are replaced: a process has started since the first crash, is trying to
+/// register, or runs where a session was lost.
+fn has_restarts<C: ControllerContext>(proposal: &Proposal<'_, C>) -> bool {
     let state = &proposal.managers().shards;
+    let Some(time) = state.crashes.first_death() else {
+        return true;
+    };
     let is_successor = |id: NodeId| {
         let location = proposal.image().broker(id).map(WorkerLocation::of);
         location.is_some_and(|location| state.session_losses.contains_key(&location))
@@ -131,6 +187,6 @@ fn has_restarts<C: ControllerContext>(proposal: &Proposal<'_, C>, time: MonoTime
 /// Takes back the crash of a worker that has returned with its registration. It was only cut off.
 pub(super) fn revoke_crash(state: &mut ShardLeaderState, worker: NodeId) {
     if let Some(crash) = state.worker_mut(worker).crash.take() {
-        crash.shards().for_each(|id| state.crashes.on_crash_revoked(id));
+        state.revoked_crashes.extend(crash.shards());
     }
 }

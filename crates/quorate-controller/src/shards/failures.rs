@@ -11,7 +11,7 @@ use quorate_types::NodeId;
 
 use super::candidates::NoOwner;
 use super::health::suspect::CrashHistory;
-use super::workers::WorkerState;
+use super::workers::{WorkerLocation, WorkerState};
 use super::{ShardLeaderState, WorkerRank, phase_of};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -86,6 +86,19 @@ pub(super) fn confirm_failures<C: ControllerContext>(
     }
 }
 
+/// Forgets the failures that have no control, when a worker joins a cluster in which none is
+/// trusted. They would give all shards to that worker, although it is only too new to have failed.
+pub(super) fn forget_common_failures<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
+    let now = proposal.now();
+    let ShardLeaderState { shards, workers, .. } = &mut proposal.managers_mut().shards;
+    if workers.values().any(|it| it.crash.is_none() && it.health.rank() == WorkerRank::Trusted) {
+        return;
+    }
+
+    shards.values_mut().for_each(|shard| shard.forget_workers());
+    workers.values_mut().for_each(|worker| worker.health.end_unconfirmed_suspension(now));
+}
+
 /// Notes that a worker has opened a shard.
 pub(super) fn record_open<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
@@ -99,7 +112,7 @@ pub(super) fn record_open<C: ControllerContext>(
     worker.activity.on_opened(id, history.probation(), now);
 
     // The shard may still crash this worker, so its history stays until it has settled.
-    if history.crash_count() > 0 {
+    if history.has_crashes() {
         return Ok(());
     }
     clear_failure(proposal, id)
@@ -127,19 +140,38 @@ pub(super) fn settle_shards<C: ControllerContext>(
             continue;
         }
 
-        let (_, history) = current_failure(proposal, id);
-        let ShardLeaderState { workers, crashes, .. } = &mut proposal.managers_mut().shards;
-        let worker = workers.entry(owner).or_default();
+        // A test that has failed on a flaky worker was no evidence, so nothing has changed since.
+        let (failure, history) = current_failure(proposal, id);
+        let is_news = !was_on_flaky_worker(proposal, &failure);
+        let state = &mut proposal.managers_mut().shards;
+        if is_news {
+            state.crashes.on_settled(history, now);
+        }
+
+        let worker = state.worker_mut(owner);
         worker.health.on_settled(opened_at);
-        crashes.on_settled(id, history, now);
         if worker.activity.on_settled() {
-            crashes.on_new_control(worker.activity.session_start(), now);
+            record_control(proposal, owner);
         }
 
         confirm_failures(proposal, id, owner);
         clear_failure(proposal, id)?;
     }
     Ok(())
+}
+
+/// Notes that the first shard of a process has settled.
+fn record_control<C: ControllerContext>(proposal: &mut Proposal<'_, C>, worker: NodeId) {
+    let location = proposal.image().broker(worker).map(WorkerLocation::of);
+    let state = &mut proposal.managers_mut().shards;
+    let started_at = state.worker_mut(worker).activity.session_start();
+
+    // A process that this controller has not seen starting may be of any age.
+    let losses = location.and_then(|location| state.session_losses.get_mut(&location));
+    let is_restart = losses.is_some_and(|losses| losses.on_control());
+    if !is_restart && started_at > state.active_since {
+        state.crashes.on_new_worker(started_at);
+    }
 }
 
 /// Records in the log that a worker could not open or serve a shard.
@@ -238,12 +270,22 @@ pub(super) fn current_failure<C: ControllerContext>(
     // A worker that is back with the same registration was only cut off.
     let active = ActiveBrokers::from_proposal(proposal);
     let is_alive = |(worker, epoch)| active.get(worker).is_some_and(|it| it.epoch == epoch);
-    if !failure.is_reported && failure.worker.is_some_and(is_alive) {
+    let has_returned = !failure.is_reported && failure.worker.is_some_and(is_alive);
+    if has_returned || proposal.managers().shards.revoked_crashes.contains(&id) {
         return (failure, CrashHistory::default());
     }
 
-    let logged = CrashHistory::decode(&failure.crash_history);
-    (failure, proposal.managers().shards.crashes.current(id, logged, proposal.now()))
+    let history = CrashHistory::decode(&failure.crash_history);
+    (failure, history)
+}
+
+/// Whether the last attempt was where workers also crash without the help of a shard.
+pub(super) fn was_on_flaky_worker<C: ControllerContext>(
+    proposal: &Proposal<'_, C>,
+    failure: &ShardFailure,
+) -> bool {
+    let state = &proposal.managers().shards;
+    failure.worker.is_some_and(|(id, _)| state.is_flaky(proposal.image(), id, proposal.now()))
 }
 
 /// Adds a failed attempt on `worker`.

@@ -8,7 +8,8 @@ use quorate_metadata::{PartitionId, Selection, SelectionPosition};
 use quorate_types::{NodeId, TopicId};
 
 use super::assignment::{Assignments, Backlog, Turn};
-use super::crashes::revoke_crash;
+use super::crashes::{allows_groups, revoke_crash};
+use super::failures::forget_common_failures;
 use super::placement::current_candidates;
 use super::workers::review_workers;
 use super::{
@@ -95,6 +96,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         let state = &mut proposal.managers_mut().shards;
         state.worker_mut(worker).activity.on_session_started(now);
         revoke_crash(state, worker);
+        forget_common_failures(proposal);
         update_workers(proposal)?;
 
         self.assign_shards(proposal, AssignmentCursor::default()).map(|_| ())
@@ -116,7 +118,9 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                 break;
             }
 
-            let pass = &mut Assignments { candidates, turn, backlog: &mut cursor.backlog };
+            let allows_groups = proposal.image().has_shard_failures() && allows_groups(proposal);
+            let pass =
+                &mut Assignments { candidates, turn, allows_groups, backlog: cursor.backlog };
             let next =
                 for_each_selected(proposal, Selection::Leaderless, from, |proposal, id, shard| {
                     if ShardPhase::of(shard) == ShardPhase::Unowned
@@ -126,6 +130,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                     }
                     Ok(())
                 })?;
+            cursor.backlog = pass.backlog;
             if let Some(position) = next {
                 return Ok(Some(AssignmentCursor { turn: index, position, ..cursor }));
             }
@@ -170,7 +175,7 @@ fn forget_outdated_state<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
 
     let state = &mut proposal.managers_mut().shards;
     state.shards.retain(|_, shard| !shard.is_outdated(now));
-    state.crashes.retain(|id| image.topics().by_id(id.topic).is_some());
+    state.revoked_crashes.retain(|id| image.shard_failure(*id).is_some());
     state.session_losses.retain(|_, losses| !losses.is_outdated(now));
     state.workers.retain(|worker, _| image.worker(*worker).is_some());
 }

@@ -62,7 +62,7 @@ pub use self::candidates::{ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace};
 use self::cold_start::ColdStart;
 use self::health::crash_loop::SessionLosses;
 use self::health::shard::ShardHealth;
-use self::health::suspect::CrashTimeline;
+use self::health::timeline::CrashTimeline;
 pub use self::health::worker::WorkerRank;
 pub use self::loads::ReportedLoads;
 pub(crate) use self::maintenance::{end_recovery_lease_wait, find_overdue_workers};
@@ -95,8 +95,8 @@ pub(crate) struct ShardLeaderState {
     workers: BTreeMap<NodeId, WorkerState>,
     session_losses: BTreeMap<WorkerLocation, SessionLosses>,
     crashes: CrashTimeline,
-    /// When a suspect was last given to a worker.
-    last_test: MonoTime,
+    /// The shards whose last crash was none, because the worker has returned.
+    revoked_crashes: BTreeSet<PartitionId>,
     /// What the last pass over the unowned shards has left.
     backlog: Backlog,
     cold_start: ColdStart,
@@ -128,7 +128,7 @@ impl ShardLeaderState {
             workers,
             session_losses,
             crashes: CrashTimeline::new(now),
-            last_test: now,
+            revoked_crashes: BTreeSet::new(),
             backlog: Backlog::default(),
             cold_start: ColdStart::new(count_active_workers(image), now),
             pending_last_owners: BTreeMap::new(),

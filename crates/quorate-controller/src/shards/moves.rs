@@ -6,8 +6,8 @@ use quorate_metadata::{Partition, PartitionId, Selection, SelectionPosition};
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{ErrorCode, NodeId, TopicId, catch_panic};
 
-use super::assignment::{Assignments, Backlog, Turn};
-use super::crashes::{record_crash, record_session_loss};
+use super::assignment::{Assignments, Turn};
+use super::crashes::{other_workers, record_crash, record_session_loss};
 use super::failures::{current_failure, end_quarantine, keeps_failing};
 use super::placement::current_candidates;
 use super::{ShardControlManager, ShardEvent, phase_of, push_shard_event, shard_event_record};
@@ -142,6 +142,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
     ) -> Result<Option<SelectionPosition>, EarlyReturn> {
         record_session_loss(proposal, worker)?;
         let mut candidates = current_candidates(proposal);
+        let others = other_workers(proposal, worker, candidates.len());
 
         // A suspect that has failed its test goes first, while the restarted worker is still empty.
         let crash =
@@ -151,11 +152,9 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             && let Some(phase) =
                 phase_of(proposal.image(), id).filter(|it| it.owner() == Some(worker))
         {
-            record_crash(proposal, id, worker, candidates.len())?;
+            record_crash(proposal, id, worker, others)?;
             push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor: None })?;
-            let backlog = &mut Backlog::default();
-            let pass =
-                &mut Assignments { candidates: &mut candidates, turn: Turn::SecondTests, backlog };
+            let pass = &mut Assignments::new(&mut candidates, Turn::SecondTests);
             self.assign_shard(proposal, pass, id)?;
         }
 
@@ -169,7 +168,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                 return push_shard_event(proposal, id, phase, ShardEvent::TargetDropped);
             }
 
-            record_crash(proposal, id, worker, candidates.len())?;
+            record_crash(proposal, id, worker, others)?;
             self.pass_shard_on(proposal, &mut candidates, id, phase)
         })
     }

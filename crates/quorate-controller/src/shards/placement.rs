@@ -39,7 +39,9 @@ pub(super) fn current_candidates<C: ControllerContext>(
         standing.window = worker.health.window();
         standing.is_flaky = managers.shards.is_flaky(image, id, proposal.now());
         standing.is_control = worker.activity.has_settled_shard();
-        standing.is_testing = worker.is_testing(image, id);
+
+        // Other shards wait for a test, so one whose `open` hangs no longer counts.
+        standing.is_testing = worker.is_testing(image, id) && !worker.health.is_stalled();
         standing.has_dying_predecessor =
             !standing.is_control && managers.shards.has_dying_predecessor(image, id);
     }

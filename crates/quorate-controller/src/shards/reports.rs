@@ -6,7 +6,7 @@ use quorate_metadata::shards::ShardPhase;
 use quorate_protocol::extensions::ShardReport;
 use quorate_types::{NodeId, TopicId};
 
-use super::assignment::{Assignments, Backlog, Turn};
+use super::assignment::{Assignments, Turn};
 use super::candidates::OwnerCandidates;
 use super::failures::{
     clear_failure, confirm_failures, count_failure, current_failure, record_failure, record_open,
@@ -156,11 +156,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
 
         // If the shard has to wait or no worker may own it, the periodic task takes over.
         if successor.is_none() {
-            let pass = &mut Assignments {
-                candidates,
-                turn: Turn::Ordinary,
-                backlog: &mut Backlog::default(),
-            };
+            let pass = &mut Assignments::new(candidates, Turn::Ordinary);
             successor = self.next_owner(proposal, pass, id).unwrap_or_default();
         }
         push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor })

@@ -65,7 +65,11 @@ impl ShardTimers {
             let phase = shard.as_ref().map(ShardPhase::of);
 
             if phase.is_some_and(|it| it.serving_owner().is_none() && it != ShardPhase::Deleted) {
-                self.unserved.entry(change.key).or_insert(now);
+                let owner = change.before.as_ref().and_then(|it| it.leader);
+                let earlier = || owner.and_then(|owner| time_without_lease(delta.before(), owner));
+                self.unserved
+                    .entry(change.key)
+                    .or_insert_with(|| now - earlier().unwrap_or_default());
             } else {
                 self.unserved.remove(&change.key);
             }
@@ -88,6 +92,13 @@ impl ShardTimers {
             deletions: deletions.map(|(topic, _)| *topic).collect(),
         }
     }
+}
+
+/// A worker is ejected for a missing lease after a whole session, so its shards have been unserved
+/// for at least that long.
+fn time_without_lease(image: &MetadataImage, worker: NodeId) -> Option<Duration> {
+    image.worker_ejection(worker).filter(|it| it.cause == EjectionCause::NoLease)?;
+    image.worker(worker).map(|it| it.session_timeout)
 }
 
 /// The shards and the deletions that take too long, as one controller has timed them.

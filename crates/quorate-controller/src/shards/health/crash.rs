@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_metadata::PartitionId;
 use quorate_types::MonoTime;
 
-use super::SETTLE_TIME;
+use super::{PROBATION_MARGIN, SETTLE_TIME};
 
 /// The recent activity of one process. Its clock is the last heartbeat, because the process is
 /// known to have been alive only until then.
@@ -22,6 +22,8 @@ pub(crate) struct Activity {
     /// The shards that it has opened and that have not settled, in that order.
     unsettled: VecDeque<(MonoTime, PartitionId)>,
     has_settled_shard: bool,
+    /// Until then, a crash has an explanation even without a further shard.
+    probation_end: MonoTime,
     /// The last suspect that it has received alone, and the end of its probation once it is open.
     test: Option<(PartitionId, Option<MonoTime>)>,
 }
@@ -50,6 +52,7 @@ impl Activity {
 
     pub(crate) fn on_opened(&mut self, id: PartitionId, probation: Duration, now: MonoTime) {
         self.unsettled.push_back((now, id));
+        self.probation_end = self.probation_end.max(now + probation);
         if self.test == Some((id, None)) {
             self.test = Some((id, Some(now + probation)));
         }
@@ -66,7 +69,18 @@ impl Activity {
 
     /// Returns whether this is the first shard that has settled.
     pub(crate) fn on_settled(&mut self) -> bool {
-        !std::mem::replace(&mut self.has_settled_shard, true)
+        if std::mem::replace(&mut self.has_settled_shard, true) {
+            return false;
+        }
+
+        // A release that crashes about when its first shard settles would fail both kinds of test.
+        self.probation_end = self.probation_end.max(self.last_heartbeat + PROBATION_MARGIN);
+        true
+    }
+
+    /// Whether a test that began now could not be the only explanation of a crash.
+    pub(crate) fn is_on_probation(&self) -> bool {
+        self.last_heartbeat < self.probation_end
     }
 
     pub(crate) fn session_start(&self) -> MonoTime {
@@ -156,6 +170,11 @@ impl Crash {
         self.involved.keys().copied()
     }
 
+    /// Whether a shard with earlier crashes explains this one.
+    pub(crate) fn is_repeated(&self) -> bool {
+        !self.likely.is_empty()
+    }
+
     /// The shard that explains the crash, if exactly one does.
     pub(crate) fn only_cause(&self) -> Option<PartitionId> {
         self.likely.first().copied().filter(|_| self.likely.len() == 1)
@@ -165,7 +184,7 @@ impl Crash {
         let survived = *self.involved.get(&id)?;
         Some(if self.likely.contains(&id) {
             Involvement::Cause { survived, among: self.likely.len() }
-        } else if survived.is_some() && !self.likely.is_empty() {
+        } else if survived.is_some() && self.is_repeated() {
             Involvement::Bystander
         } else {
             Involvement::Cause { survived, among: self.involved.len() }

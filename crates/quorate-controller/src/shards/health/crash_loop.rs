@@ -16,6 +16,16 @@ use super::FAILURE_MEMORY;
 
 const LOSS_MEMORY: Duration = Duration::from_secs(300);
 
+/// Whether a shard has caused the loss of a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LossCause {
+    /// No shard was new on the worker.
+    NoShard,
+    Unknown,
+    /// A shard with earlier crashes was new on it.
+    Shard,
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Phase {
     #[default]
@@ -30,26 +40,34 @@ pub(crate) struct SessionLosses {
     last: Option<MonoTime>,
     /// The last repeated loss that no shard can have caused.
     last_idle: Option<MonoTime>,
+    /// Whether a shard explains the last loss, and no process has become a control here since.
+    awaits_restart: bool,
 }
 
 impl SessionLosses {
     /// A crash loop that an earlier controller has found.
     pub(crate) fn looping(now: MonoTime) -> SessionLosses {
-        SessionLosses { phase: Phase::Looping, last: Some(now), last_idle: None }
+        SessionLosses { phase: Phase::Looping, last: Some(now), ..Default::default() }
     }
 
-    /// `has_control` says that another worker has kept its session meanwhile, and `is_idle` that
-    /// no shard was new on the worker.
-    pub(crate) fn on_loss(&mut self, has_control: bool, is_idle: bool, now: MonoTime) {
+    /// `has_control` says that another worker has kept its session meanwhile.
+    pub(crate) fn on_loss(&mut self, has_control: bool, cause: LossCause, now: MonoTime) {
         // A single loss may be an operator's kill.
-        if is_idle && self.last.is_some() {
+        if cause == LossCause::NoShard && self.last.is_some() {
             self.last_idle = Some(now);
         }
         self.last = Some(now);
+        self.awaits_restart = cause == LossCause::Shard;
 
         if has_control {
             self.phase = if self.phase == Phase::Stable { Phase::LostOnce } else { Phase::Looping };
         }
+    }
+
+    /// A process has become a control here. Returns whether it is only the restart of one that a
+    /// shard has crashed.
+    pub(crate) fn on_control(&mut self) -> bool {
+        std::mem::take(&mut self.awaits_restart)
     }
 
     /// The present session has lasted this long.

@@ -9,6 +9,7 @@
 //! | [`shard`] | when a failed shard is retried, and against which workers its failures count |
 //! | [`crash`] | which shards may have caused a crash |
 //! | [`suspect`] | how such a shard is tested, and whether it is quarantined |
+//! | [`timeline`] | whether the cause of the crashes may have ended |
 //!
 //! One principle holds in all of them: **a finding needs a control.** A worker is ejected, or a
 //! shard quarantined, only if others have worked under the same conditions. Without a control the
@@ -20,6 +21,7 @@ pub(super) mod shard;
 pub(super) mod suspect;
 #[cfg(test)]
 mod tests;
+pub(super) mod timeline;
 pub(super) mod worker;
 
 use std::time::Duration;
@@ -33,3 +35,6 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Failures are forgotten after this time without another one.
 const FAILURE_MEMORY: Duration = Duration::from_secs(60);
+
+/// A worker dies up to a heartbeat interval after its last heartbeat.
+const PROBATION_MARGIN: Duration = Duration::from_millis(1500);

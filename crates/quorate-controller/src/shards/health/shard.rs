@@ -78,6 +78,12 @@ impl ShardHealth {
         if self.failed_on.contains(&worker) { Vec::new() } else { failures }
     }
 
+    /// The shard no longer avoids the workers on which it has failed.
+    pub(crate) fn forget_workers(&mut self) {
+        self.failed_on.clear();
+        self.unconfirmed.clear();
+    }
+
     /// A worker has crashed while it prepared the shard.
     pub(crate) fn on_target_lost(&mut self, now: MonoTime) {
         self.has_lost_target = true;
@@ -90,6 +96,10 @@ impl ShardHealth {
 
     pub(crate) fn is_due(&self, now: MonoTime) -> bool {
         now >= self.retry_time
+    }
+
+    pub(crate) fn due_since(&self) -> MonoTime {
+        self.retry_time
     }
 
     /// Whether a drain may move the shard again. If it moved before it has settled, its failures

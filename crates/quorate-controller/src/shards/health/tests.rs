@@ -7,10 +7,14 @@ use quorate_metadata::shards::EjectionCause;
 use quorate_types::{MonoTime, NodeId, Rng, TopicId, Uuid};
 
 use super::crash::{Activity, Involvement};
-use super::crash_loop::SessionLosses;
+use super::crash_loop::{LossCause, SessionLosses};
 use super::shard::ShardHealth;
+use super::suspect::OtherWorkers::{Crashed, Last, Running};
 use super::suspect::Process::{Control, Flaky, New};
-use super::suspect::{CrashHistory, CrashTimeline, Evidence, Process, QuarantineReason, Suspicion};
+use super::suspect::{
+    Controls, CrashHistory, Evidence, OtherWorkers, Process, QuarantineReason, Suspicion, Tester,
+};
+use super::timeline::CrashTimeline;
 use super::worker::{WorkerHealth, WorkerRank};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -131,7 +135,9 @@ fn a_crash_loop_needs_two_losses_with_a_control() {
         &[(&[true], false), (&[true, true], true), (&[false, true, false], false)];
     for (controls, is_loop) in table {
         let mut losses = SessionLosses::default();
-        controls.iter().for_each(|has_control| losses.on_loss(*has_control, false, at(0)));
+        controls
+            .iter()
+            .for_each(|has_control| losses.on_loss(*has_control, LossCause::Unknown, at(0)));
         assert_eq!(losses.is_crash_loop(), *is_loop, "{controls:?}");
 
         losses.on_session_kept(60 * SECOND);
@@ -171,18 +177,33 @@ fn a_crash_involves_the_unsettled_shards_unless_a_repeated_one_explains_it() {
     assert_eq!(involvements(&activity), [None, Some(Involvement::Bystander), alone(None)]);
 }
 
+#[test]
+fn a_process_is_on_probation_for_each_shard_with_crashes_and_after_it_became_a_control() {
+    let mut activity = Activity::default();
+    activity.on_opened(shard(0), 3 * SECOND, at(0));
+    activity.on_opened(shard(1), Duration::ZERO, at(1));
+
+    for (now, expected) in [(2, true), (3, false), (5, true), (6, true), (7, false)] {
+        activity.on_heartbeat(at(now));
+        if now >= 5 {
+            activity.on_settled();
+        }
+        assert_eq!(activity.is_on_probation(), expected, "{now} s");
+    }
+}
+
 /// Crashes in `open`, each with its process and its number of possible causes.
 type Crashes = [(Process, usize)];
 
 fn history_after(
     crashes: &Crashes,
-    last_workers: Option<usize>,
+    others: OtherWorkers,
 ) -> (CrashHistory, Option<QuarantineReason>) {
     let mut history = CrashHistory::default();
     let mut quarantine = None;
     for &(process, among) in crashes {
         assert_eq!(quarantine, None, "{crashes:?}");
-        quarantine = history.on_crash(Evidence { survived: None, among, process, last_workers });
+        quarantine = history.on_crash(Evidence { survived: None, among, process, others });
         assert_eq!(CrashHistory::decode(&history.encode()), history);
     }
     (history, quarantine.map(|(reason, _)| reason))
@@ -192,74 +213,110 @@ fn history_after(
 fn a_quarantine_needs_a_control_and_a_second_test_if_workers_restart() {
     use QuarantineReason::{FailedBothTests, NoWorkerToSpare};
 
-    let table: &[(&Crashes, Option<usize>, Option<QuarantineReason>)] = &[
-        (&[(New, 1); 50], None, None),
-        (&[(New, 1); 50], Some(1), None),
-        (&[(Control, 2); 50], None, None),
-        (&[(Control, 1); 3], None, None),
-        (&[(New, 9), (New, 9), (Control, 1), (Flaky, 1)], None, None),
-        (&[(New, 9), (New, 9), (Control, 1), (New, 1)], None, Some(FailedBothTests)),
-        (&[(New, 9), (New, 9), (New, 1), (Control, 1)], None, Some(FailedBothTests)),
-        (&[(Control, 9), (Control, 9), (Control, 1)], Some(3), Some(NoWorkerToSpare)),
-        (&[(Control, 9), (Control, 1)], Some(2), Some(NoWorkerToSpare)),
+    let table: &[(&Crashes, OtherWorkers, Option<QuarantineReason>)] = &[
+        (&[(New, 1); 50], Running(3), None),
+        (&[(New, 1); 50], Last(1), None),
+        (&[(Control, 2); 50], Running(3), None),
+        (&[(Control, 1); 3], Running(3), None),
+        (&[(New, 9), (New, 9), (Control, 1), (Flaky, 1)], Running(3), None),
+        (&[(New, 9), (New, 9), (Control, 1), (New, 1)], Running(3), Some(FailedBothTests)),
+        (&[(New, 9), (New, 9), (New, 1), (Control, 1)], Running(3), Some(FailedBothTests)),
+        (&[(Control, 9), (Control, 9), (Control, 1)], Last(3), Some(NoWorkerToSpare)),
+        (&[(Control, 9), (Control, 1)], Last(2), Some(NoWorkerToSpare)),
     ];
-    for (crashes, last_workers, reason) in table {
-        assert_eq!(history_after(crashes, *last_workers).1, *reason, "{crashes:?}");
+    for (crashes, others, reason) in table {
+        assert_eq!(history_after(crashes, *others).1, *reason, "{crashes:?}");
     }
 }
 
 #[test]
 fn a_crash_that_comes_later_than_the_earlier_ones_is_no_failed_test() {
-    let last_workers = Some(2);
-    let (mut history, _) = history_after(&[(Control, 1)], last_workers);
-    let late = Evidence { survived: Some(3 * SECOND), among: 1, process: Control, last_workers };
+    let others = Last(2);
+    let (mut history, _) = history_after(&[(Control, 1)], others);
+    let late = Evidence { survived: Some(3 * SECOND), among: 1, process: Control, others };
     assert_eq!(history.on_crash(late), None);
     assert!(history.on_crash(late).is_some());
 }
 
 #[test]
-fn crashes_without_a_control_isolate_no_shard() {
-    let table: &[(&Crashes, Suspicion)] = &[
-        (&[(Control, 9)], Suspicion::None),
-        (&[(Control, 9); 2], Suspicion::Isolated),
-        (&[(New, 9); 50], Suspicion::Withheld),
-        (&[(New, 1); 50], Suspicion::Withheld),
-    ];
-    for (crashes, suspicion) in table {
-        assert_eq!(history_after(crashes, None).0.suspicion(), *suspicion, "{crashes:?}");
+fn only_a_group_that_crashes_a_single_control_is_isolated() {
+    use Suspicion::{Isolated, Suspect};
+
+    let late = Some(SECOND);
+    for (survived, among, process, others, expected) in [
+        (late, 9, Control, Running(3), Isolated),
+        (late, 9, New, Running(3), Suspect),
+        (late, 1, New, Running(3), Suspect),
+        (late, 9, Flaky, Running(3), Suspect),
+        (late, 9, Control, Crashed, Suspect),
+        (late, 99, Control, Running(3), Suspect),
+        (late, 99, Control, Running(1), Isolated),
+        (None, 99, Control, Crashed, Isolated),
+    ] {
+        let (mut history, _) = history_after(&[(Control, 200); 2], Running(3));
+        assert_eq!(history.suspicion(), Suspect);
+
+        let evidence = Evidence { survived, among, process, others };
+        assert_eq!(
+            (history.on_crash(evidence), history.suspicion()),
+            (None, expected),
+            "{evidence:?}"
+        );
     }
 }
 
 #[test]
-fn evidence_is_outdated_when_the_conditions_change() {
-    let (untested, _) = history_after(&[(Control, 9); 2], None);
-    let (tested, _) = history_after(&[(New, 1); 3], None);
-    let is_suspect_after = |observe: &dyn Fn(&mut CrashTimeline)| {
+fn a_test_must_bring_new_evidence_or_a_control() {
+    use Controls::{Expected, Missing, Present};
+    use Tester::{BusyControl, Empty, QuietControl};
+
+    let [untested, tested, failed_on_control] = [(New, 9), (New, 1), (Control, 1)]
+        .map(|last| history_after(&[(New, 9), (New, 9), last], Running(3)).0);
+    for row in [
+        (untested, QuietControl, Present, 0, true),
+        (untested, BusyControl(29 * SECOND), Present, 99, false),
+        (untested, BusyControl(30 * SECOND), Present, 99, true),
+        (untested, Empty(SECOND), Present, 0, false),
+        (untested, Empty(SECOND), Expected, 0, true),
+        (tested, Empty(99 * SECOND), Present, 99, false),
+        (tested, Empty(29 * SECOND), Expected, 99, false),
+        (tested, Empty(30 * SECOND), Expected, 99, true),
+        (tested, Empty(SECOND), Missing, 0, true),
+        (failed_on_control, QuietControl, Present, 9, false),
+        (failed_on_control, QuietControl, Present, 10, true),
+    ] {
+        let (history, tester, controls, waited, expected) = row;
+        assert_eq!(history.accepts(tester, controls, waited * SECOND), expected, "{row:?}");
+    }
+}
+
+#[test]
+fn crashes_have_stopped_only_if_a_control_was_running() {
+    let mut timeline = CrashTimeline::new(at(0));
+    timeline.on_crash(at(7), at(10));
+    for (control_age, now, expected) in [(99, 19, false), (9, 99, false), (10, 20, true)] {
+        assert_eq!(timeline.is_calm(control_age * SECOND, at(now)), expected);
+    }
+}
+
+#[test]
+fn only_the_first_quarantine_ends_when_the_conditions_change() {
+    let (untested, _) = history_after(&[(New, 9); 2], Running(3));
+    let (first, _) = history_after(&[(Control, 1); 4], Running(3));
+    let mut second = first;
+    second.on_crash(Evidence { survived: None, among: 1, process: Control, others: Running(3) });
+
+    // The quarantine has begun at 10 s.
+    let ends_after = |history, observe: &dyn Fn(&mut CrashTimeline)| {
         let mut timeline = CrashTimeline::new(at(0));
-        timeline.on_crash(shard(0), at(7), at(10));
+        timeline.on_crash(at(7), at(10));
         observe(&mut timeline);
-        timeline.current(shard(0), untested, at(30)).is_suspect()
+        timeline.ends_quarantine(history, 580 * SECOND, false, at(30))
     };
-
-    assert!(is_suspect_after(&|it| it.on_settled(shard(1), untested, at(30))));
-    assert!(!is_suspect_after(&|it| it.on_settled(shard(1), tested, at(30))));
-    assert!(is_suspect_after(&|it| it.on_settled(shard(1), tested, at(11))));
-    assert!(is_suspect_after(&|it| it.on_new_control(at(11), at(30))));
-    assert!(!is_suspect_after(&|it| it.on_new_control(at(25), at(30))));
-    assert!(!is_suspect_after(&|it| it.on_crash_revoked(shard(0))));
-}
-
-#[test]
-fn a_weak_isolation_ends_when_the_crashes_have_stopped() {
-    use Suspicion::{Isolated, Withheld};
-
-    let crash = Evidence { survived: Some(SECOND), among: 9, process: Control, last_workers: None };
-    for (count, seconds, expected) in
-        [(3, 10, Isolated), (4, 9, Isolated), (4, 10, Withheld), (6, 10, Isolated)]
-    {
-        let mut history = CrashHistory::default();
-        (0..count).for_each(|_| assert_eq!(history.on_crash(crash), None));
-        let current = CrashTimeline::new(at(0)).current(shard(0), history, at(seconds));
-        assert_eq!(current.suspicion(), expected, "{count} crashes, {seconds} s");
-    }
+    assert!(ends_after(first, &|it| it.on_settled(first, at(30))));
+    assert!(!ends_after(first, &|it| it.on_settled(first, at(11))));
+    assert!(!ends_after(first, &|it| it.on_settled(untested, at(30))));
+    assert!(ends_after(first, &|it| it.on_new_worker(at(11))));
+    assert!(!ends_after(first, &|it| it.on_new_worker(at(9))));
+    assert!(!ends_after(second, &|it| it.on_new_worker(at(11))));
 }

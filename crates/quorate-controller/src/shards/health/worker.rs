@@ -164,6 +164,12 @@ impl WorkerHealth {
         }
     }
 
+    pub(crate) fn end_unconfirmed_suspension(&mut self, now: MonoTime) {
+        if let (Breaker::Suspended { until }, None) = (&mut self.breaker, &self.confirmed_failure) {
+            *until = now;
+        }
+    }
+
     /// No shard exists that could end the ejection, so the ejection protects none either.
     pub(crate) fn on_trial_impossible(&mut self) {
         self.confirmed_failure = None;
@@ -218,11 +224,16 @@ impl WorkerHealth {
     /// Its rank, apart from an ejection.
     pub(crate) fn rank(&self) -> WorkerRank {
         match self.breaker {
-            _ if self.progress == Progress::Stalled => WorkerRank::Suspended,
+            _ if self.is_stalled() => WorkerRank::Suspended,
             Breaker::Probing { .. } => WorkerRank::Probing,
             Breaker::Trusted => WorkerRank::Trusted,
             Breaker::Suspended { .. } => WorkerRank::Suspended,
         }
+    }
+
+    /// Whether it has shards to open, and has opened none for long.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.progress == Progress::Stalled
     }
 
     /// Whether it has opened a shard since it began to probe.

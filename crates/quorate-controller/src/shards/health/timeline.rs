@@ -1,0 +1,81 @@
+//! Notices that the cause of a series of crashes may have ended.
+//!
+//! | Observation | Consequence |
+//! |---|---|
+//! | no worker has crashed for [`WAIT_MAX`] | the suspects open as a group |
+//! | a shard settles that had failed a test | first quarantines end early |
+//! | a process becomes a control that is no restart after such a crash | the same |
+
+use std::time::Duration;
+
+use quorate_types::MonoTime;
+
+use super::suspect::{CrashHistory, FIRST_QUARANTINE};
+use super::{FAILURE_MEMORY, SETTLE_TIME, WAIT_MAX};
+
+/// The crashes of the whole cluster in which shards were involved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct CrashTimeline {
+    /// When the first worker of the latest series has died.
+    first_death: Option<MonoTime>,
+    /// When the last crash was noticed.
+    last_crash: MonoTime,
+    /// Evidence from before this time is outdated.
+    last_change: Option<MonoTime>,
+}
+
+impl CrashTimeline {
+    /// The crashes that earlier controllers have seen may have lasted until `now`.
+    pub(crate) fn new(now: MonoTime) -> CrashTimeline {
+        CrashTimeline { first_death: None, last_crash: now, last_change: None }
+    }
+
+    /// `died_at` is the worker's last heartbeat.
+    pub(crate) fn on_crash(&mut self, died_at: MonoTime, now: MonoTime) {
+        if self.first_death.is_none() || now.since(self.last_crash) > FAILURE_MEMORY {
+            self.first_death = Some(died_at);
+        }
+        self.last_crash = now;
+    }
+
+    pub(crate) fn on_settled(&mut self, history: CrashHistory, now: MonoTime) {
+        // While workers keep crashing, the shard has only found a better one.
+        if history.failed_tests() > 0 && now.since(self.last_crash) >= SETTLE_TIME {
+            self.last_change = Some(now);
+        }
+    }
+
+    /// A process that may bring a new release or more memory has become a control.
+    pub(crate) fn on_new_worker(&mut self, started_at: MonoTime) {
+        self.last_change = self.last_change.max(Some(started_at));
+    }
+
+    pub(crate) fn first_death(&self) -> Option<MonoTime> {
+        self.first_death
+    }
+
+    pub(crate) fn time_since_crash(&self, now: MonoTime) -> Duration {
+        now.since(self.last_crash)
+    }
+
+    /// Whether the crashes have stopped. Workers that wait for their restart cannot crash, so only
+    /// the time counts for which the oldest control has been running.
+    pub(crate) fn is_calm(&self, control_age: Duration, now: MonoTime) -> bool {
+        self.time_since_crash(now).min(control_age) >= WAIT_MAX
+    }
+
+    /// Whether a quarantine that has `remaining` time left ends now. Only the first one ends early,
+    /// so that costs at most one crash. `is_flaky` says that the worker of the last test has since
+    /// crashed without the shard.
+    pub(crate) fn ends_quarantine(
+        &self,
+        history: CrashHistory,
+        remaining: Duration,
+        is_flaky: bool,
+        now: MonoTime,
+    ) -> bool {
+        let age = FIRST_QUARANTINE.saturating_sub(remaining);
+        let is_outdated = self.last_change.is_some_and(|at| now.since(at) < age);
+        remaining.is_zero() || (history.quarantine_count() <= 1 && (is_flaky || is_outdated))
+    }
+}
