@@ -187,7 +187,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
     ) -> Result<Option<NodeId>, NoOwner> {
         let best = self.choose_worker(proposal, pass.candidates, id)?;
         let has_control = pass.candidates.standing(best.worker).is_some_and(|it| it.is_control);
-        pass.backlog.is_urgent |= has_control && history.probation().is_zero();
+        pass.backlog.is_urgent |= history.probation().is_zero()
+            && pass.candidates.standings().any(|(_, it)| it.is_control && it.is_testing);
 
         // A worker in a crash loop gives poor evidence, so it is used only for lack of a control.
         let is_fit = |it: Candidate<'_>| {
@@ -207,7 +208,10 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             *fewest = failed_tests.min(*fewest);
             let is_next =
                 proposal.managers().shards.backlog.fewest_failed_tests == Some(failed_tests);
-            let is_expected = !is_next || !used_levels.is_empty() || has_silent_owner(proposal);
+            let is_expected = !is_next
+                || !used_levels.is_empty()
+                || pass.candidates.has_full_worker()
+                || has_silent_owner(proposal);
             if is_expected { Controls::Expected } else { Controls::Missing }
         };
 

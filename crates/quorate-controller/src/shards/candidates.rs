@@ -381,6 +381,11 @@ impl OwnerCandidates {
         }
     }
 
+    /// Whether a worker is at its limit. It is no candidate, but it has shards for trials.
+    pub(super) fn has_full_worker(&self) -> bool {
+        (0..self.len()).any(|at| !self.has_room(at))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.workers.len()
     }

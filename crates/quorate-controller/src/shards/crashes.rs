@@ -6,7 +6,6 @@ use quorate_metadata::PartitionId;
 use quorate_metadata::shards::{EjectionCause, ShardPhase};
 use quorate_types::{MonoTime, NodeId, WallTime};
 
-use super::ShardLeaderState;
 use super::failures::{add_attempt, current_failure, push_failure};
 use super::health::crash::Involvement;
 use super::health::crash_loop::LossCause;
@@ -49,13 +48,17 @@ pub(super) fn record_session_loss<C: ControllerContext>(
     } else {
         LossCause::NoShard
     };
+
+    // A shard that has no control can crash its worker for ever, and must not hold up other pools.
+    let is_known =
+        crash.only_cause().is_some_and(|it| current_failure(proposal, it).1.failed_tests() >= 2);
     let has_control = has_surviving_worker(proposal, died_at);
     let location = WorkerLocation::of(registered);
 
     let state = &mut proposal.managers_mut().shards;
     state.session_losses.entry(location).or_default().on_loss(has_control, cause, now);
     state.worker_mut(id).crash = Some(crash);
-    if has_shards {
+    if has_shards && !is_known {
         state.crashes.on_crash(died_at, now);
     }
 
@@ -185,8 +188,13 @@ fn has_restarts<C: ControllerContext>(proposal: &Proposal<'_, C>) -> bool {
 }
 
 /// Takes back the crash of a worker that has returned with its registration. It was only cut off.
-pub(super) fn revoke_crash(state: &mut ShardLeaderState, worker: NodeId) {
-    if let Some(crash) = state.worker_mut(worker).crash.take() {
-        state.revoked_crashes.extend(crash.shards());
-    }
+pub(super) fn revoke_crash<C: ControllerContext>(proposal: &mut Proposal<'_, C>, worker: NodeId) {
+    let Some(crash) = proposal.managers_mut().shards.worker_mut(worker).crash.take() else {
+        return;
+    };
+
+    // What a shard has done to other workers since then still counts.
+    let last_worker = |id| Some(proposal.image().shard_failure(id)?.worker?.0);
+    let revoked = Vec::from_iter(crash.shards().filter(|id| last_worker(*id) == Some(worker)));
+    proposal.managers_mut().shards.revoked_crashes.extend(revoked);
 }

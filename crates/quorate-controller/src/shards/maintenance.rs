@@ -95,7 +95,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         let now = proposal.now();
         let state = &mut proposal.managers_mut().shards;
         state.worker_mut(worker).activity.on_session_started(now);
-        revoke_crash(state, worker);
+        revoke_crash(proposal, worker);
         forget_common_failures(proposal);
         update_workers(proposal)?;
 

@@ -44,13 +44,12 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             return Ok(true);
         }
 
-        let is_due = match image.worker_ejection(worker).map(|ejection| ejection.cause) {
-            None => is_requested,
-            Some(EjectionCause::FailedShards) => {
-                is_requested || !image.balancer_settings().is_paused
-            }
-            Some(_) => false,
-        };
+        // After a suspension, only a trial shows whether the cause was in this worker.
+        let has_failures = state.workers.get(&worker).is_some_and(|it| it.health.has_failures());
+        let is_due = (is_requested || has_failures)
+            && image
+                .worker_ejection(worker)
+                .is_none_or(|it| it.cause == EjectionCause::FailedShards);
         if !is_due || !state.accepts_move(image, worker) {
             return Ok(false);
         }
@@ -80,7 +79,17 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         let image = proposal.image().clone();
         let topics = image.topics().iter().filter(|topic| topic.is_single_owner());
         let mut result = TrialShard::None;
+        let mut has_skipped_shard = false;
         for topic in topics.filter(|topic| !image.is_being_deleted(topic.id())) {
+            let first = PartitionId::new(topic.id(), 0);
+            let is_allowed =
+                self.ask_candidates(proposal, &mut candidates, first, |it, _, shard| {
+                    it.list(shard).any(|candidate| candidate.broker.id == worker)
+                });
+            if !is_allowed {
+                continue;
+            }
+
             // A random start keeps one shard from paying for all trials, and from failing them all.
             let count = topic.partition_count();
             let start = proposal.rng().index(count.max(1)) as i32;
@@ -94,8 +103,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                 .sort_by_key(|(id, _)| proposal.managers().loads.get(*id).is_none_or(|it| it == 0));
 
             for (id, phase) in samples {
-                if phase.serving_owner() == Some(worker) || was_broken_before(proposal, id, worker)
-                {
+                let is_quarantined = image.shard_failure(id).is_some_and(|it| it.is_quarantined());
+                if phase.serving_owner() == Some(worker) || is_quarantined {
                     continue;
                 }
                 let chosen =
@@ -103,6 +112,12 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                         it.choose(rng, shard, |candidate| candidate.broker.id == worker)
                     });
                 if chosen.is_err() {
+                    continue;
+                }
+
+                // One corrupt shard must not block a rollout, but an outage of the storage must.
+                if !has_skipped_shard && was_broken_before(proposal, id, worker) {
+                    has_skipped_shard = true;
                     continue;
                 }
 
@@ -120,7 +135,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
     }
 }
 
-/// Whether a shard is broken for another reason than this worker, and so must not block a rollout.
+/// Whether a shard is broken for another reason than this worker.
 fn was_broken_before<C: ControllerContext>(
     proposal: &Proposal<'_, C>,
     id: PartitionId,
@@ -131,6 +146,5 @@ fn was_broken_before<C: ControllerContext>(
         let times = shard.failure_times().zip(state.workers.get(&worker));
         times.is_some_and(|((first, _), worker)| first < worker.activity.session_start())
     });
-    let is_quarantined = proposal.image().shard_failure(id).is_some_and(|it| it.is_quarantined());
-    is_quarantined || (has_failed_elsewhere && keeps_failing(proposal.image(), id))
+    has_failed_elsewhere && keeps_failing(proposal.image(), id)
 }

@@ -167,3 +167,42 @@ fn a_corrupt_shard_does_not_keep_a_good_worker_from_passing_its_trial() {
         assert!(!site.unready.contains(&new), "{shards} shards");
     }
 }
+
+#[test]
+fn an_outage_of_the_storage_lets_no_worker_pass_its_trial() {
+    let mut site = ScriptedWorkers::new(4, 2);
+    site.corrupt.extend(0..4);
+    site.restart_all();
+    site.run(30 * SECOND);
+
+    let new = site.add(Behaviour::FailsToOpen);
+    site.run(10 * SECOND);
+    assert!(site.unready.contains(&new));
+}
+
+#[test]
+fn an_ejection_ends_while_the_balancer_is_paused() {
+    let mut site = ScriptedWorkers::new(8, 2);
+    site.set_config("", "quorate.balancer.paused", "true");
+    site.set(2, Behaviour::ReadOnly);
+    site.run(15 * SECOND);
+    assert_eq!(site.ejected().len(), 1);
+
+    site.set(2, Behaviour::Good);
+    site.run(MINUTE);
+    assert_eq!(site.ejected(), []);
+}
+
+#[test]
+fn a_rollback_ends_a_quarantine_that_the_bad_rollout_has_repeated() {
+    let mut site = ScriptedWorkers::new(9, 3);
+    for _ in 0..2 {
+        deploy(&mut site, 1, Duration::ZERO);
+        site.run(90 * SECOND);
+        assert_eq!(site.quarantined(), [0]);
+    }
+
+    deploy(&mut site, 0, Duration::ZERO);
+    site.run(RECOVERY_TIME);
+    assert_eq!(site.unserved_shards(), [0; 0]);
+}

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use super::{PROBATION_MARGIN, SETTLE_TIME, WAIT_MAX};
 
-pub(super) const FIRST_QUARANTINE: Duration = Duration::from_secs(600);
+const FIRST_QUARANTINE: Duration = Duration::from_secs(600);
 
 /// The quarantine doubles until it lasts about a week.
 const QUARANTINE_DOUBLINGS_MAX: u8 = 10;
@@ -138,12 +138,11 @@ impl CrashHistory {
 
         let reason = reason?;
         assert_eq!(suspicion, Suspicion::FailedOnControl, "a quarantine needs a control");
-        let doublings = self.quarantine_count.min(QUARANTINE_DOUBLINGS_MAX);
         self.quarantine_count = self.quarantine_count.saturating_add(1);
 
         // The next quarantine needs a new control, because the conditions may differ by then.
         self.suspicion = Suspicion::Isolated;
-        Some((reason, FIRST_QUARANTINE * 2u32.pow(doublings.into())))
+        Some((reason, self.quarantine_length()))
     }
 
     /// The one function that decides a quarantine.
@@ -244,6 +243,12 @@ impl CrashHistory {
 
     pub(crate) fn quarantine_count(&self) -> u8 {
         self.quarantine_count
+    }
+
+    /// The length of its latest quarantine.
+    pub(crate) fn quarantine_length(&self) -> Duration {
+        let doublings = self.quarantine_count.saturating_sub(1).min(QUARANTINE_DOUBLINGS_MAX);
+        FIRST_QUARANTINE * 2u32.pow(doublings.into())
     }
 
     /// How long a process must survive the `open` before it tests the next suspect. It is zero if

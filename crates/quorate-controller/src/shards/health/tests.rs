@@ -300,23 +300,24 @@ fn crashes_have_stopped_only_if_a_control_was_running() {
 }
 
 #[test]
-fn only_the_first_quarantine_ends_when_the_conditions_change() {
+fn a_quarantine_ends_when_the_conditions_change() {
     let (untested, _) = history_after(&[(New, 9); 2], Running(3));
     let (first, _) = history_after(&[(Control, 1); 4], Running(3));
     let mut second = first;
     second.on_crash(Evidence { survived: None, among: 1, process: Control, others: Running(3) });
 
     // The quarantine has begun at 10 s.
-    let ends_after = |history, observe: &dyn Fn(&mut CrashTimeline)| {
+    let ends_after = |history: CrashHistory, observe: &dyn Fn(&mut CrashTimeline)| {
         let mut timeline = CrashTimeline::new(at(0));
         timeline.on_crash(at(7), at(10));
         observe(&mut timeline);
-        timeline.ends_quarantine(history, 580 * SECOND, false, at(30))
+        timeline.ends_quarantine(history, history.quarantine_length() - 20 * SECOND, false, at(30))
     };
     assert!(ends_after(first, &|it| it.on_settled(first, at(30))));
     assert!(!ends_after(first, &|it| it.on_settled(first, at(11))));
     assert!(!ends_after(first, &|it| it.on_settled(untested, at(30))));
     assert!(ends_after(first, &|it| it.on_new_worker(at(11))));
     assert!(!ends_after(first, &|it| it.on_new_worker(at(9))));
-    assert!(!ends_after(second, &|it| it.on_new_worker(at(11))));
+    assert!(!ends_after(second, &|it| it.on_new_worker(at(28))));
+    assert!(ends_after(second, &|it| it.on_new_worker(at(29))));
 }

@@ -3,15 +3,18 @@
 //! | Observation | Consequence |
 //! |---|---|
 //! | no worker has crashed for [`WAIT_MAX`] | the suspects open as a group |
-//! | a shard settles that had failed a test | first quarantines end early |
+//! | a shard settles that had failed a test | quarantines end early |
 //! | a process becomes a control that is no restart after such a crash | the same |
 
 use std::time::Duration;
 
 use quorate_types::MonoTime;
 
-use super::suspect::{CrashHistory, FIRST_QUARANTINE};
+use super::suspect::CrashHistory;
 use super::{FAILURE_MEMORY, SETTLE_TIME, WAIT_MAX};
+
+/// A repeated quarantine ignores the changes during this fraction of its length: 19 s, 38 s, and so on.
+const COOLDOWN_DIVISOR: u32 = 64;
 
 /// The crashes of the whole cluster in which shards were involved.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,9 +67,8 @@ impl CrashTimeline {
         self.time_since_crash(now).min(control_age) >= WAIT_MAX
     }
 
-    /// Whether a quarantine that has `remaining` time left ends now. Only the first one ends early,
-    /// so that costs at most one crash. `is_flaky` says that the worker of the last test has since
-    /// crashed without the shard.
+    /// Whether a quarantine that has `remaining` time left ends now. `is_flaky` says that the worker
+    /// of the last test has since crashed without the shard.
     pub(crate) fn ends_quarantine(
         &self,
         history: CrashHistory,
@@ -74,8 +76,13 @@ impl CrashTimeline {
         is_flaky: bool,
         now: MonoTime,
     ) -> bool {
-        let age = FIRST_QUARANTINE.saturating_sub(remaining);
-        let is_outdated = self.last_change.is_some_and(|at| now.since(at) < age);
-        remaining.is_zero() || (history.quarantine_count() <= 1 && (is_flaky || is_outdated))
+        let length = history.quarantine_length();
+        let age = length.saturating_sub(remaining);
+
+        // Without the cooldown, each worker of a rollout would pay for another test.
+        let is_first = history.quarantine_count() <= 1;
+        let cooldown = if is_first { Duration::ZERO } else { length / COOLDOWN_DIVISOR };
+        let is_outdated = self.last_change.is_some_and(|at| now.since(at) + cooldown < age);
+        remaining.is_zero() || is_outdated || (is_first && is_flaky)
     }
 }
