@@ -41,6 +41,9 @@ pub struct RequestContext {
     /// The voters of the quorum. A new feature level needs their registrations, and they can have
     /// configurations.
     pub voters: Vec<NodeId>,
+    /// The registered controllers that are not voters and no longer fetch. They need not support a new level of
+    /// quorate's own features. This is set only for UpdateFeatures.
+    pub retired_controllers: Vec<NodeId>,
     /// The finalized kraft.version, which brokers must support.
     pub kraft_version: KRaftVersion,
     /// The [host names in the request](crate::hosts_to_resolve) that have an address. Only
@@ -64,6 +67,7 @@ impl RequestContext {
             api_version,
             listener: "CONTROLLER".to_string(),
             voters: Vec::new(),
+            retired_controllers: Vec::new(),
             kraft_version: KRaftVersion::STATIC,
             resolved_hosts: BTreeSet::new(),
             request_bytes: 0,

@@ -43,7 +43,8 @@ enum Command {
     },
     /// Finalize a feature level. Versions that do not support the level can no longer run, so you cannot roll back.
     ///
-    /// The request is refused while any registered node, even a fenced node, does not support the level. With ACLs, the
+    /// The request is refused while any registered node, even a fenced node, does not support the level. For quorate's
+    /// own features, a controller that has left the voters and no longer runs does not count. With ACLs, the
     /// principal needs Alter on the cluster.
     Finalize(Finalize),
 }

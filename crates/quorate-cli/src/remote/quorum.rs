@@ -3,9 +3,10 @@
 use std::ops::Deref;
 use std::time::Instant;
 
+use anyhow::bail;
 use clap::{Args, Subcommand};
-use quorate::protocol::messages::DescribeQuorumRequest;
 use quorate::protocol::messages::describe_quorum::ReplicaState;
+use quorate::protocol::messages::{DescribeQuorumRequest, UnregisterControllerRequest};
 use quorate::types::ErrorCode;
 use quorate_kafka_node::health::{HealthRequest, ProblemKind, quorum_problems};
 use quorate_kafka_node::quorum_info::{QuorumInfo, SILENCE_MIN, metadata_partition};
@@ -13,7 +14,7 @@ use serde::Serialize;
 
 use super::transfer_leader::TransferLeader;
 use super::voters::{AddVoter, RemoveVoter};
-use super::{ClientArgs, RETRY_INTERVAL, format_table};
+use super::{ClientArgs, RETRY_INTERVAL, error_text, format_table};
 use crate::output;
 
 /// Show the quorum of controllers, add or remove voters, and move the leadership.
@@ -33,6 +34,18 @@ enum Command {
     Replication(QueryArgs),
     Add(AddVoter),
     Remove(RemoveVoter),
+    /// Remove the registration of a controller that is permanently gone.
+    ///
+    /// Until then, the controller blocks the levels of Kafka's features that it did not support. First remove the
+    /// controller from the voters and stop it, because a running controller registers again. The cluster needs
+    /// metadata.version 4.4-IV2. With ACLs, the principal needs Alter on the cluster.
+    Unregister {
+        #[command(flatten)]
+        client: ClientArgs,
+        /// The controller's id.
+        #[arg(long, value_name = "ID")]
+        id: i32,
+    },
     TransferLeader(TransferLeader),
 }
 
@@ -51,6 +64,7 @@ impl Quorum {
         match &self.command {
             Command::Add(add) => return add.run(),
             Command::Remove(remove) => return remove.run(),
+            Command::Unregister { client, id } => unregister_controller(client, *id)?,
             Command::TransferLeader(transfer) => return transfer.run(),
             Command::Status(query) => return show_status(query),
             Command::Replication(query) => {
@@ -64,6 +78,29 @@ impl Quorum {
         }
         Ok(true)
     }
+}
+
+fn unregister_controller(client: &ClientArgs, id: i32) -> anyhow::Result<()> {
+    // A voter without a registration would block every upgrade.
+    let state = LeaderView::request_from_leader(client)?;
+    if state.partition.current_voters.iter().any(|voter| voter.replica_id == id) {
+        bail!(
+            "controller {id} is a voter; first remove it with `quorate quorum remove`, and stop it"
+        );
+    }
+
+    let request = UnregisterControllerRequest { controller_id: id, ..Default::default() };
+    let response = client.send_with_retries(&request, |response| response.error_code)?;
+    let error = error_text(response.error_code, &response.error_message);
+    match response.error_code {
+        ErrorCode::None => output::print_line(format_args!("controller {id} unregistered")),
+        ErrorCode::UnsupportedVersion => bail!(
+            "{error} If controller {id} blocks an upgrade, replace its registration: format an empty directory with \
+             node.id={id} and --no-initial-controllers, and run the new version on that directory once"
+        ),
+        _ => bail!("{error}"),
+    }
+    Ok(())
 }
 
 /// Prints the status. Returns whether the leader hears from all voters.

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 
 use quorate::kafka::Plugins;
+use quorate::metadata::MetadataVersion;
 use quorate::shards::{RouteError, Routes, RunningWorker, WorkerSpec};
 use quorate::types::NodeId;
 use quorate::{ControllerSpec, ObserverSpec, RunningController, StartError};
@@ -13,7 +14,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use crate::process::{CommandLine, TIMEOUT, free_port, wait_until};
-use crate::process_cluster::controller_properties;
+use crate::process_cluster::{ProcessCluster, controller_properties};
 
 struct VersionedProgram {
     runtime: Runtime,
@@ -143,4 +144,32 @@ fn a_recovery_keeps_the_level_of_its_source_or_raises_it() {
 
     let controller = cluster.start_controller(4);
     assert_eq!(controller.metadata().unwrap().image.program_level(), 3);
+}
+
+#[test]
+fn a_retired_controller_is_unregistered_once_the_metadata_version_allows_it() {
+    let mut cluster = ProcessCluster::new(false);
+    (1..=3).for_each(|id| cluster.start(id));
+    cluster.start_observer("");
+    let run = |cluster: &ProcessCluster, command: &str| {
+        let (code, printed, errors) = cluster.run(&Vec::from_iter(command.split(' ')));
+        (code.unwrap(), printed + &errors)
+    };
+    let registered = |cluster: &ProcessCluster| {
+        let (_, text) = run(cluster, "features list --json");
+        let features: Value = serde_json::from_str(&text).unwrap_or_default();
+        features[0]["supported"][0]["nodes"].as_array().map_or(0, Vec::len)
+    };
+    assert!(wait_until(|| registered(&cluster) == 4), "{}", cluster.logs());
+    cluster.stop(4);
+
+    assert_output(run(&cluster, "quorum unregister --id 3"), false, "is a voter");
+    assert_output(run(&cluster, "quorum unregister --id 4"), false, "replace its registration");
+
+    let level = MetadataVersion::V4_4_IV2.level();
+    let finalize = format!("features finalize {level} --feature metadata.version");
+    assert_output(run(&cluster, &finalize), true, "is finalized");
+    assert_output(run(&cluster, "quorum unregister --id 4"), true, "controller 4 unregistered");
+    assert_output(run(&cluster, "quorum unregister --id 4"), false, "not currently registered");
+    assert_eq!(registered(&cluster), 3);
 }

@@ -57,6 +57,7 @@ pub(super) struct CheckedNode<'a> {
     pub(super) replica: &'a mut Replica<KafkaCodec>,
     pub(super) published: &'a PublishedState,
     pub(super) split_brain: &'a SplitBrainDetector,
+    pub(super) retired_controllers: &'a [NodeId],
     pub(super) incarnation_id: Uuid,
     pub(super) connections: &'a mut AcceptedConnections,
 }
@@ -311,7 +312,7 @@ impl CheckedNode<'_> {
             }
             problems.extend(status.and_then(|status| balancer_problem(status, shows_names)));
             report.notes.extend(balancer_notes(&self.published.image, status, shows_names));
-            report.notes.extend(version_notes(&self.published.image));
+            report.notes.extend(version_notes(&self.published.image, self.retired_controllers));
         }
         report.problems.extend(problems_to_wire(problems));
 

@@ -177,7 +177,7 @@ fn check_upgrade(
     }
 
     let view = ControllerView { replica, image: replica.engine.state() };
-    check_feature_support(view.config(), view.image, &view.voter_ids(), &update.feature, to.0)
+    check_feature_support(view.config(), view.image, &view.voter_ids(), &[], &update.feature, to.0)
         .or_else(|error| reject(&error.to_string()))?;
 
     if to < from {

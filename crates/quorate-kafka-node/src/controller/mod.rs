@@ -22,6 +22,7 @@ mod recovered_brokers;
 mod registration;
 pub(crate) mod request_limits;
 mod requests;
+mod retired_controllers;
 pub(crate) mod scram_users;
 mod split_brain;
 
@@ -56,6 +57,7 @@ use self::pending_requests::PendingRequests;
 use self::published_state::{ControllerView, PublishedState};
 pub use self::registration::ControllerRegistrationConfig;
 use self::registration::ControllerRegistrationManager;
+use self::retired_controllers::RetiredControllers;
 use self::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
 use crate::delta_events::delta_events;
@@ -91,6 +93,7 @@ pub struct ControllerNode {
     health_checks: HealthChecks,
     split_brain: SplitBrainDetector,
     crash_detector: CrashDetector,
+    retired: RetiredControllers,
 
     /// What peers with an empty directory are told, and the name of the listener on which they ask.
     status: Option<(NodeStatus, String)>,
@@ -163,6 +166,7 @@ impl ControllerNode {
             health_checks: HealthChecks::default(),
             split_brain,
             crash_detector,
+            retired: RetiredControllers::default(),
             status: None,
             is_stopping: false,
             events,
@@ -221,6 +225,7 @@ impl ControllerNode {
             replica: &mut self.replica,
             published: &self.published,
             split_brain: &self.split_brain,
+            retired_controllers: self.retired.ids(),
             incarnation_id: self.registration.incarnation_id(),
             connections: &mut self.clients.connections,
         };
@@ -266,6 +271,7 @@ impl ControllerNode {
                 }
                 ReplicaEvent::Active { epoch } => {
                     self.events.push(NodeEvent::Active { epoch });
+                    self.retired.on_active(now.mono, epoch);
                     self.crash_detector
                         .continue_session_of_fenced_broker(now.mono, &mut self.replica);
                     self.check_tables_feature(now);
@@ -388,7 +394,7 @@ impl ControllerNode {
     }
 
     /// Finalizes the feature for users' tables, or stops a controller that does not support it. Called when the published
-    /// metadata changes, and when this controller becomes active.
+    /// metadata or the retired controllers change, and when this controller becomes active.
     ///
     /// The node does this and not the engine, because only the node knows the voters.
     fn check_tables_feature(&mut self, now: Now) {
@@ -415,13 +421,19 @@ impl ControllerNode {
     /// publication leads to the next attempt.
     fn submit_tables_upgrade(&mut self, now: Now) {
         let voters = self.view().voter_ids();
-        let Some(request) = due_tables_upgrade(self.config(), &self.published.image, &voters)
+        let retired_controllers = self.retired.find(now.mono, self.view());
+        let Some(request) =
+            due_tables_upgrade(self.config(), &self.published.image, &voters, &retired_controllers)
         else {
             return;
         };
 
         let id = CommandId(self.pending.next_id());
-        let context = RequestContext { voters, ..RequestContext::anonymous(1, now.mono) };
+        let context = RequestContext {
+            voters,
+            retired_controllers,
+            ..RequestContext::anonymous(1, now.mono)
+        };
         let command = Command { context, request: request.into() };
         self.pending.tables_upgrade = Some(id);
         self.replica.submit(id, command.priority(), command, None);
@@ -510,6 +522,9 @@ impl Node for ControllerNode {
     fn drive(&mut self, now: Now) {
         self.clients.connections.set_time(now.mono);
         self.detect_crashes(now.mono);
+        if self.retired.update_if_due(now.mono, self.published.view(&self.replica)) {
+            self.check_tables_feature(now);
+        }
         self.replica.begin_round(now);
         self.clients.respond_to_failed_logins(now.mono);
         while self.replica.continue_round(now) {
@@ -554,8 +569,9 @@ impl Node for ControllerNode {
         let mut node = node_metrics(now, &self.replica, &self.split_brain, event_loop);
         node.requests = self.clients.connections.request_metrics();
 
-        let controller =
+        let mut controller =
             controller_metrics(now, &self.replica, &self.published, self.events.counts);
+        controller.retired_controllers = self.retired.ids().to_vec();
         let kraft_version = self.quorum().raft().kraft_version();
         Some(KafkaMetrics {
             controller: Some(controller),

@@ -197,8 +197,10 @@ impl ControllerNode {
         to: Responder,
         body: Bytes,
         mut request: UpdateFeaturesRequest,
-        context: RequestContext,
+        mut context: RequestContext,
     ) {
+        context.retired_controllers = self.retired.find(now.mono, self.view());
+
         let id = CommandId(self.pending.next_id());
         match self.kraft_version_upgrades.begin(now, id, &mut request, &mut self.replica) {
             Ok(()) => self.submit_operation(id, to, body, request.into(), context),

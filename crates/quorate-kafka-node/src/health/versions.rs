@@ -2,27 +2,39 @@
 
 use std::collections::BTreeMap;
 
+use quorate_kafka::features::nodes_in_service;
 use quorate_metadata::{Features, MetadataImage, NodeFeatures};
-use quorate_types::VersionRange;
+use quorate_types::{NodeId, VersionRange};
 
 /// The nodes and the ranges that one sentence names. The others are counted.
 const NAMED_MAX: usize = 5;
 
 /// Sentences about the versions of the user's program and of quorate; none if all nodes support the same levels, and the
 /// highest is finalized. They are no problems, because a rolling upgrade waits for a healthy cluster between its steps.
-pub fn version_notes(image: &MetadataImage) -> Vec<String> {
+///
+/// The `retired` controllers are left out, because they do not block an upgrade.
+pub fn version_notes(image: &MetadataImage, retired: &[NodeId]) -> Vec<String> {
     if !image.features().has_tables() {
         return Vec::new();
     }
 
-    let program = note(image, "the program", Features::PROGRAM, image.program_level());
-    let own = note(image, "quorate", Features::TABLES, image.features().level(Features::TABLES));
+    let program = note(image, retired, "the program", Features::PROGRAM, image.program_level());
+    let own =
+        note(image, retired, "quorate", Features::TABLES, image.features().level(Features::TABLES));
     program.into_iter().chain(own).collect()
 }
 
-fn note(image: &MetadataImage, subject: &str, feature: &str, level: i16) -> Option<String> {
+fn note(
+    image: &MetadataImage,
+    retired: &[NodeId],
+    subject: &str,
+    feature: &str,
+    level: i16,
+) -> Option<String> {
     let mut nodes_by_range: BTreeMap<VersionRange, Vec<NodeFeatures<'_>>> = BTreeMap::new();
-    for node in image.node_features() {
+
+    // A standby knows of no retired controllers. But a node that is too old for the cluster's level cannot be running.
+    for node in nodes_in_service(image, retired).filter(|node| node.range(feature).max >= level) {
         nodes_by_range.entry(node.range(feature)).or_default().push(node);
     }
 

@@ -108,6 +108,8 @@ pub struct ControllerMetrics {
     pub is_balancer_paused: bool,
     /// The state of the balancer; only on the active controller.
     pub balancer: Option<BalancerStatus>,
+    /// The registered controllers that are not voters and no longer fetch; only on the active controller.
+    pub retired_controllers: Vec<NodeId>,
     /// The last applied record, committed or not, and its append time.
     pub last_applied: Option<(Offset, WallTime)>,
     /// Counters since the start.

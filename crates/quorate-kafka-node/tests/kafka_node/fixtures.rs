@@ -7,7 +7,8 @@ use bytes::Bytes;
 use quorate_node::io::ConnId;
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
-    ApiKey, ApiRequest, CreateTopicsRequest, Request, RequestHeader, Response,
+    ApiKey, ApiRequest, CreateTopicsRequest, RemoveRaftVoterRequest, Request, RequestHeader,
+    Response,
 };
 pub use quorate_sim::kafka::test_cluster::DIRECTORY as METADATA_LOG_DIR;
 pub use quorate_sim::kafka::test_cluster::{
@@ -141,4 +142,19 @@ impl TestClusterExt for TestCluster {
         self.run_for(FRAME_DELAY * 2);
         (conn, correlation)
     }
+}
+
+/// Removes a controller from the voters, through the active controller.
+pub fn remove_from_voters(cluster: &mut TestCluster, id: NodeId) {
+    let active = cluster.wait_until_ready();
+    let directory = cluster.raft(active).unwrap().voters().get(id).unwrap().directory.unwrap();
+    let request = RemoveRaftVoterRequest {
+        voter_id: id.0,
+        voter_directory_id: directory.0,
+        ..Default::default()
+    };
+    let Some(Response::RemoveRaftVoter(response)) = cluster.call(active, &request.into()) else {
+        panic!("no response");
+    };
+    assert_eq!(response.error_code, ErrorCode::None);
 }

@@ -85,7 +85,7 @@ fn finalize(cluster: &mut TestCluster, level: i16) -> Result<(), String> {
 }
 
 fn notes(cluster: &TestCluster) -> String {
-    version_notes(cluster.image(cluster.active_controller().unwrap()).unwrap()).concat()
+    version_notes(cluster.image(cluster.active_controller().unwrap()).unwrap(), &[]).concat()
 }
 
 #[track_caller]
@@ -159,6 +159,57 @@ fn a_level_is_finalized_only_when_no_old_node_is_registered_and_is_never_lowered
         assert!(update(&mut cluster, lower, upgrade_type).unwrap_err().contains("be lowered"));
     }
     assert_eq!((level(&mut cluster), notes(&cluster)), (2, String::new()));
+}
+
+#[test]
+fn a_controller_counts_until_it_has_left_the_voters_and_stopped_fetching() {
+    let mut cluster = new_cluster(&[1..=2, 1..=2, 1..=1], 0);
+    let old = controller(3);
+    let assert_blocked = |cluster: &mut TestCluster| {
+        assert!(finalize(cluster, 2).unwrap_err().contains("controller 3 supports level 1"));
+    };
+
+    // A silent voter.
+    cluster.kill(old);
+    cluster.run_for(SETTLE);
+    assert_blocked(&mut cluster);
+
+    // An observer that fetches.
+    remove_from_voters(&mut cluster, old);
+    deploy(&mut cluster, old, 1..=1);
+    assert_blocked(&mut cluster);
+
+    // A new leader cannot know yet whether the observer runs.
+    cluster.kill(old);
+    let active = cluster.active_controller().unwrap();
+    cluster.kill(active);
+    cluster.start(active);
+    cluster.wait_until_ready();
+    assert_blocked(&mut cluster);
+
+    cluster.run_for(SETTLE);
+    let image = cluster.image(active).unwrap();
+    assert!(version_notes(image, &[old]).concat().contains("quorate features finalize 2"));
+    finalize(&mut cluster, 2).unwrap();
+    assert_eq!(notes(&cluster), "");
+
+    deploy(&mut cluster, old, 1..=1);
+    assert_stopped(&cluster, old, "start a version that supports level 2");
+}
+
+#[test]
+fn a_retired_controller_still_blocks_the_features_of_kafka() {
+    let (mut cluster, active) = TestCluster::running(1, 0);
+    let registration = ControllerRegistrationRequest { controller_id: 9, ..Default::default() };
+    cluster.call(active, &registration.into()).unwrap();
+    cluster.run_for(SETTLE);
+
+    let feature_updates = vec![feature_upgrade("group.version", 1)];
+    let request = UpdateFeaturesRequest { feature_updates, ..Default::default() };
+    let Some(Response::UpdateFeatures(response)) = cluster.call(active, &request.into()) else {
+        panic!("no response");
+    };
+    assert!(response.error_message.unwrap().contains("Controller 9 does not support"));
 }
 
 #[test]

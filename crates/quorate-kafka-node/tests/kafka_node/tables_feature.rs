@@ -133,6 +133,20 @@ fn a_voter_that_has_never_run_delays_it() {
 }
 
 #[test]
+fn a_retired_controller_without_a_manager_does_not_prevent_it() {
+    let (mut cluster, _) = TestCluster::running(3, 0);
+    (1..=2).for_each(|n| restart_with_tables(&mut cluster, controller(n)));
+    assert!(!is_finalized_soon(&mut cluster));
+    remove_from_voters(&mut cluster, controller(3));
+    cluster.run_for(Duration::from_secs(10));
+    assert!(!is_finalized_soon(&mut cluster), "the controller still fetches");
+
+    cluster.kill(controller(3));
+    cluster.run_for(Duration::from_secs(5));
+    assert!(is_finalized_soon(&mut cluster));
+}
+
+#[test]
 fn a_stock_broker_prevents_it_until_it_is_unregistered() {
     let (mut cluster, active) = TestCluster::running(1, 1);
     assert_eq!(register_stock_broker(&mut cluster), ErrorCode::None);

@@ -6,6 +6,7 @@ mod tables_feature;
 mod update_features;
 
 pub use feature_levels::default_feature_levels;
+pub use program_feature::nodes_in_service;
 pub use tables_feature::{TablesDisabled, check_tables_enabled, due_tables_upgrade};
 pub use update_features::{
     DOWNGRADE_TO_NEWER_MESSAGE, FeatureSupportError, UNKNOWN_UPGRADE_TYPE_MESSAGE,

@@ -11,8 +11,8 @@
 //!    The same batch sets the first level of the user's program, so no entry is written before the level is known.
 //! 4. From then on a node without the feature cannot register, and the feature cannot be lowered.
 //!
-//! Controllers that are not voters count too, because they may still follow the log. So the
-//! registration of a retired controller must be removed or replaced first.
+//! Controllers that are not voters count too, because they may still follow the log. The exception is a retired
+//! controller, which no longer fetches. If it returns without the feature, it stops.
 
 use quorate_controller::__private::TABLES_DISABLED;
 use quorate_controller::ApiError;
@@ -38,10 +38,8 @@ pub enum TablesDisabled {
     #[error(
         "tables need the feature {feature} on all nodes: {0} Every controller must run with the manager \
          or with quorate.shards.enable, and every broker must be one of quorate's; start or replace that node, or unregister it. \
-         Unregistering a controller needs metadata.version {unregistration}; with an older one, \
-         start a controller with that id and the manager once",
-        feature = Features::TABLES,
-        unregistration = MetadataVersion::V4_4_IV2
+         A controller no longer counts soon after you have removed it from the voters and stopped it",
+        feature = Features::TABLES
     )]
     UnsupportedNode(FeatureSupportError),
     /// The nodes of a new cluster run versions of the user's program that share no level.
@@ -80,7 +78,7 @@ pub fn check_tables_enabled(
         return Ok(());
     }
 
-    check_tables_support(config, image, &[])?;
+    check_tables_support(config, image, &[], &[])?;
     Err(TablesDisabled::NotFinalized)
 }
 
@@ -90,13 +88,16 @@ pub fn due_tables_upgrade(
     config: &ControllerConfig,
     image: &MetadataImage,
     voters: &[NodeId],
+    retired: &[NodeId],
 ) -> Option<UpdateFeaturesRequest> {
-    if image.features().has_tables() || check_tables_support(config, image, voters).is_err() {
+    if image.features().has_tables()
+        || check_tables_support(config, image, voters, retired).is_err()
+    {
         return None;
     }
 
     let mut feature_updates = vec![feature_upgrade(Features::TABLES, 1)];
-    let program_level = first_program_level(config, image);
+    let program_level = first_program_level(config, image, retired);
     if program_level > 1 {
         feature_updates.push(feature_upgrade(Features::PROGRAM, program_level));
     }
@@ -107,14 +108,21 @@ fn check_tables_support(
     config: &ControllerConfig,
     image: &MetadataImage,
     voters: &[NodeId],
+    retired: &[NodeId],
 ) -> Result<(), TablesDisabled> {
     let version = image.features().metadata_version();
     if !version.has_controller_registration() {
         return Err(TablesDisabled::OldMetadataVersion(version));
     }
 
-    check_feature_support(config, image, voters, Features::TABLES, 1)
+    check_feature_support(config, image, voters, retired, Features::TABLES, 1)
         .map_err(TablesDisabled::UnsupportedNode)?;
-    check_program_support(config, image, voters, first_program_level(config, image))
-        .map_err(TablesDisabled::NoCommonProgramLevel)
+    check_program_support(
+        config,
+        image,
+        voters,
+        retired,
+        first_program_level(config, image, retired),
+    )
+    .map_err(TablesDisabled::NoCommonProgramLevel)
 }

@@ -168,6 +168,12 @@ fn check_feature_update(
         return reject("A feature version cannot be less than 0.");
     }
 
+    // Kafka counts every registered controller, and its features get the same verdict here.
+    let retired: &[NodeId] = match name {
+        Features::PROGRAM | Features::TABLES => &context.retired_controllers,
+        _ => &[],
+    };
+
     if name == Features::PROGRAM {
         let has_tables = proposed.get(Features::TABLES).is_some_and(|level| *level > 0);
         if !has_tables {
@@ -181,12 +187,12 @@ fn check_feature_update(
         if direction != UpgradeType::Upgrade && level > image.program_level() {
             return reject(DOWNGRADE_TO_NEWER_MESSAGE);
         }
-        return check_program_support(controller.config(), image, &context.voters, level)
+        return check_program_support(controller.config(), image, &context.voters, retired, level)
             .or_else(|error| reject(&error.to_string()));
     }
 
     // A node that does not support the level could not read the log from then on.
-    check_feature_support(controller.config(), image, &context.voters, name, level)
+    check_feature_support(controller.config(), image, &context.voters, retired, name, level)
         .or_else(|error| reject(&error.to_string()))?;
     if name == Features::KRAFT {
         return reject("This feature is finalized by the quorum, not by the controller.");
@@ -309,7 +315,8 @@ pub enum FeatureSupportError {
     /// Nodes run a version of the user's program that does not support the level.
     #[error(
         "Not all nodes support level {level} of the program: {}. Deploy a version that supports it on these nodes, \
-         or unregister those that are gone for good.",
+         or unregister those that are gone for good. A controller no longer counts soon after you have removed it from \
+         the voters and stopped it.",
         nodes.join(", ")
     )]
     UnsupportedProgramLevel {
@@ -323,8 +330,8 @@ pub enum FeatureSupportError {
     UnregisteredVoter(NodeId),
 }
 
-/// Checks that this controller and all other nodes support the level. Each of the `voters` must
-/// have registered.
+/// Checks that this controller and all other nodes support the level, except the `retired` controllers. Each of the
+/// `voters` must have registered.
 ///
 /// # Errors
 /// For the first node that does not support it, or may not.
@@ -332,6 +339,7 @@ pub fn check_feature_support(
     config: &ControllerConfig,
     image: &MetadataImage,
     voters: &[NodeId],
+    retired: &[NodeId],
     name: &str,
     level: i16,
 ) -> Result<(), FeatureSupportError> {
@@ -354,7 +362,8 @@ pub fn check_feature_support(
     if !image.features().metadata_version().has_controller_registration() {
         return Ok(());
     }
-    for other in image.controllers().filter(|other| other.id != config.node_id) {
+    let is_checked = |id: NodeId| id != config.node_id && !retired.contains(&id);
+    for other in image.controllers().filter(|other| is_checked(other.id)) {
         check_node(&other.features, "Controller", other.id)?;
     }
 

@@ -188,6 +188,11 @@ impl NodeReport for ControllerReport {
             partitions: &page.partitions.get(&image, overdue.unwrap_or_default()),
             image: &image,
             balancer: self.metrics.controller.as_ref().and_then(|it| it.balancer.as_ref()),
+            retired_controllers: self
+                .metrics
+                .controller
+                .as_ref()
+                .map_or(&[], |it| &it.retired_controllers),
             changes,
         };
         Some(status.to_json().to_string())

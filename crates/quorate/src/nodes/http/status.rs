@@ -43,6 +43,8 @@ pub(super) struct Status<'a> {
     pub(super) partitions: &'a PartitionHealth,
     /// `None` on a standby.
     pub(super) balancer: Option<&'a BalancerStatus>,
+    /// Empty on a standby.
+    pub(super) retired_controllers: &'a [NodeId],
     pub(super) changes: Vec<LoggedChange>,
 }
 
@@ -70,7 +72,7 @@ impl Status<'_> {
             },
             "shards": self.shards_json(),
             "balancer": Value::from_iter(balancer_notes(self.image, self.balancer, self.shows_names)),
-            "versions": version_notes(self.image),
+            "versions": version_notes(self.image, self.retired_controllers),
             "changes": Value::from_iter(self.changes.iter().map(change)),
         })
     }
