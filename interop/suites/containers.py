@@ -1,6 +1,8 @@
 """The files in `deploy/`: they are valid, and their commands and environments start a cluster."""
 
 import json
+import re
+import shlex
 import shutil
 import socket
 import urllib.request
@@ -84,7 +86,7 @@ class ContainersSuite:
         code, out = run(["systemd-analyze", "verify", str(unit)])
         check(code == 0 and UNIT.name not in out, out)
 
-    @step("the command of the unit reports its start while the other initial voters are missing, and ends with 0")
+    @step("the command of the unit reports its start while the other initial voters are missing, reloads, and ends with 0")
     def unit_starts(self):
         unit = containers.unit_container()
         engine = LocalEngine(self.context, [f"{name}.example.com" for name in ("one", "two", "three")])
@@ -96,6 +98,12 @@ class ContainersSuite:
             server.start()
             while systemd.recv(1024) != b"READY=1":
                 pass
+
+            # The command may need no program other than the shell.
+            reload = re.search(r"^ExecReload=(.*)$", UNIT.read_text(), re.MULTILINE)[1]
+            words = shlex.split(reload.replace("${MAINPID}", str(server.process.pid)))
+            check(words[0] == "/bin/sh" and run(words, env={"PATH": "/nowhere"})[0] == 0, reload)
+            server.wait_for("SIGHUP: reloaded", 30)
             code = server.terminate(30)
         check(code == 0, f"exit code {code}")
 

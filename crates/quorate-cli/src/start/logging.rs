@@ -26,6 +26,7 @@ use quorate_kafka::configs::Loggers;
 
 use super::log_queue::{DroppedLines, LogQueue};
 use super::loggers::{LogLevels, is_audit_target};
+use super::systemd::is_stderr_journal;
 use crate::json;
 use crate::output::escape_invisible;
 
@@ -64,6 +65,7 @@ impl Drop for Log {
 
 /// Starts logging to stderr. `RUST_LOG` sets the initial levels (default: `info`).
 pub fn start_logging(format: LogFormat) -> anyhow::Result<Log> {
+    let format = LogLineFormat { format, is_for_journal: is_stderr_journal() };
     let report = move |dropped| format.line(Level::WARN, dropped_lines_event(dropped));
     let stderr = BufWriter::with_capacity(WRITE_BYTES_MAX, io::stderr());
     let queue =
@@ -74,7 +76,7 @@ pub fn start_logging(format: LogFormat) -> anyhow::Result<Log> {
         .with_writer(QueueWriters(queue.clone()))
         // The subscriber would report them on stderr itself, which can block.
         .log_internal_errors(false)
-        .event_format(LogLineFormat { format });
+        .event_format(format);
     tracing_subscriber::registry().with(filter).with(lines).init();
 
     // Rust's own hook writes to stderr. A thread that blocks there never ends, and the node never stops.
@@ -197,8 +199,28 @@ fn serialize_in_order<S: Serializer>(
     serializer.collect_map(fields.iter().map(|(name, value)| (name, value)))
 }
 
+#[derive(Clone, Copy)]
 struct LogLineFormat {
     format: LogFormat,
+    is_for_journal: bool,
+}
+
+impl LogLineFormat {
+    fn line(self, level: Level, fields: EventFields) -> String {
+        let line = self.format.line(level, fields);
+        if !self.is_for_journal {
+            return line;
+        }
+
+        // The journal removes this prefix, and files a line without one as information; see sd-daemon(3).
+        let priority = match level {
+            Level::ERROR => 3,
+            Level::WARN => 4,
+            Level::INFO => 6,
+            _ => 7,
+        };
+        format!("<{priority}>{line}")
+    }
 }
 
 impl<S, N> FormatEvent<S, N> for LogLineFormat
@@ -214,7 +236,7 @@ where
     ) -> fmt::Result {
         let mut fields = EventFields::default();
         event.record(&mut fields);
-        writer.write_str(&self.format.line(*event.metadata().level(), fields))
+        writer.write_str(&self.line(*event.metadata().level(), fields))
     }
 }
 
@@ -285,7 +307,7 @@ mod tests {
             let writer = buffer.clone();
             let subscriber = tracing_subscriber::fmt()
                 .with_writer(move || writer.clone())
-                .event_format(LogLineFormat { format })
+                .event_format(LogLineFormat { format, is_for_journal: false })
                 .finish();
             tracing::subscriber::with_default(subscriber, || {
                 let mechanism = "\x1b[2J\nPLAIN\u{9b}";

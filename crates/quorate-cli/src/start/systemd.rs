@@ -6,7 +6,10 @@
 //! Unlike `/readyz`, it does not wait until a controller with a new disk votes either, because that needs a leader.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -86,6 +89,16 @@ impl Notifier {
             None => Ok(()),
         }
     }
+}
+
+/// Whether stderr is connected to the journal; see `JOURNAL_STREAM` in systemd.exec(5). The variable alone does not
+/// prove that, because a process inherits it even if a script has redirected stderr.
+pub fn is_stderr_journal() -> bool {
+    let Ok(stream) = std::env::var("JOURNAL_STREAM") else {
+        return false;
+    };
+    let stderr = io::stderr().as_fd().try_clone_to_owned().and_then(|fd| File::from(fd).metadata());
+    stderr.is_ok_and(|stderr| stream == format!("{}:{}", stderr.dev(), stderr.ino()))
 }
 
 fn connect(name: &OsStr) -> io::Result<UnixDatagram> {

@@ -1,6 +1,7 @@
 //! Controllers that start from environment variables and empty directories, and their notifications to systemd.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -480,4 +481,23 @@ fn systemd_is_notified_at_an_abstract_socket() {
     let _first =
         cluster.spawn(1, cluster.command(1, &["start"]).env("NOTIFY_SOCKET", format!("@{name}")));
     wait_for_notification(&socket, "READY=1");
+}
+
+#[test]
+fn log_lines_have_a_priority_only_if_stderr_is_the_journal() {
+    let directory = tempfile::tempdir().unwrap();
+    let containers = Containers::new(&directory);
+    let stderr = fs::File::create(directory.path().join("1.log")).unwrap().metadata().unwrap();
+
+    for (inode, expected) in [(stderr.ino(), vec!["<4>", "<3>"]), (stderr.ino() + 1, vec![])] {
+        let mut command = containers.command(1, &["start"]);
+        command.env("JOURNAL_STREAM", format!("{}:{inode}", stderr.dev()));
+        command.env("KAFKA_UNKNOWN", "1").env("KAFKA_PROCESS_ROLES", "broker");
+        let mut process = containers.spawn(1, &mut command);
+        process.wait();
+
+        let log = process.log();
+        let priorities = log.lines().filter(|line| line.starts_with('<')).map(|line| &line[..3]);
+        assert_eq!((log.lines().count(), Vec::from_iter(priorities)), (2, expected), "{log}");
+    }
 }
