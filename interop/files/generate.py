@@ -159,11 +159,11 @@ class Files:
             entries["sasl.enabled.mechanisms"] = rng.choice([mechanism, mechanism, "PLAIN,SCRAM-SHA-512", ""])
             entries[f"listener.name.controller.{mechanism.lower()}.sasl.jaas.config"] = rng.choice(LOGINS[:1] * 6 + LOGINS)
         if "SSL" in protocol:
-            kind, end = rng.choice([("PEM", "pem"), ("PKCS12", "p12"), ("JKS", "p12"), ("PEM", "p12"), ("BKS", "p12")])
+            kind, end = rng.choice([("PEM", "pem"), ("PKCS12", "p12"), ("JKS", "p12"), ("JKS", "jks"), ("PKCS12", "jks"), ("PEM", "p12"), ("BKS", "p12")])
             for store in ("keystore", "truststore"):
                 entries[f"{own}ssl.{store}.type"] = kind
                 entries[f"{own}ssl.{store}.location"] = f"@STORES/{store}.{end}" if rng.random() < 0.9 else "@STORES/none"
-                if end == "p12":
+                if end != "pem":
                     entries[f"{own}ssl.{store}.password"] = "secret" if rng.random() < 0.9 else "wrong"
             entries[f"{own}ssl.client.auth"] = rng.choice(["none", "required", "requested", "REQUIRED"])
             if rng.random() < 0.5:

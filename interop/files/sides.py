@@ -187,6 +187,9 @@ def make_stores(directory):
     _run("openssl", "pkcs12", "-export", "-passout", "pass:secret", "-in", server, "-out", directory / "keystore.p12")
     store = ["-keystore", directory / "truststore.p12", "-storetype", "PKCS12", "-storepass", "secret"]
     _run("keytool", "-importcert", "-noprompt", "-alias", "ca", "-file", authority.trust, *store)
+    for name in ("keystore", "truststore"):
+        source = ["-srckeystore", directory / f"{name}.p12", "-srcstorepass", "secret"]
+        _run("keytool", "-importkeystore", *source, "-destkeystore", directory / f"{name}.jks", "-deststoretype", "JKS", "-deststorepass", "secret")
     (directory / "secret").mkdir()
     (directory / "secret" / "number").write_text("3\n")
     (directory / "secrets").write_text("number=3\n")

@@ -16,11 +16,16 @@ class Authority:
 
     def server(self, days=2):
         """A file with the private key and the certificate of a server at 127.0.0.1, valid for so many days."""
-        key, certificate, both = (self.directory / f"server.{end}" for end in ("key", "crt", "pem"))
+        return self.issue("server", "/CN=127.0.0.1", "subjectAltName=IP:127.0.0.1,DNS:localhost", days=days)
+
+    def issue(self, name, subject, *extensions, days=2):
+        """A file with a private key and its certificate. The subject and the extensions have OpenSSL's syntax."""
+        key, certificate, both = (self.directory / f"{name}.{end}" for end in ("key", "crt", "pem"))
         self._openssl(
-            "req", "-x509", "-keyout", key, "-out", certificate, "-subj", "/CN=127.0.0.1", "-days", days,
+            "req", "-x509", "-keyout", key, "-out", certificate, "-utf8", "-subj", subject, "-days", days,
             "-CA", self.trust, "-CAkey", self.key,
-            "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE",
+            *[word for extension in extensions for word in ("-addext", extension)],
+            "-addext", "basicConstraints=critical,CA:FALSE",
         )  # fmt: skip
         both.write_text(key.read_text() + certificate.read_text())
         return both

@@ -4,6 +4,7 @@ import java.net.InetSocketAddress;
 import java.nio.charset.StandardCharsets;
 import java.util.Optional;
 import java.util.Scanner;
+import javax.security.auth.login.Configuration;
 import kafka.server.KafkaConfig;
 import kafka.server.KafkaRaftServer;
 import kafka.tools.StorageTool;
@@ -27,8 +28,8 @@ import org.slf4j.LoggerFactory;
  * Runs Kafka's checks on many properties files in one process.
  *
  * <p>Reads one command a line, its arguments separated by tabs, and prints one result a line. {@code format ARGS} runs
- * kafka-storage; {@code start FILE} runs the checks of a controller before it opens its listeners. The result is
- * {@code ok}, or {@code refused} and the reason.
+ * kafka-storage; {@code start FILE} runs the checks of a controller before it opens its listeners;
+ * {@code jaas FILE} selects the JAAS file for later commands. The result is {@code ok}, or {@code refused} and the reason.
  */
 public class FileVerdicts {
     private static final LogContext LOG = new LogContext();
@@ -47,6 +48,7 @@ public class FileVerdicts {
             switch (words[0]) {
                 case "format" -> out.println(verdict(() -> format(words)));
                 case "start" -> out.println(verdict(() -> start(words[1])));
+                case "jaas" -> out.println(verdict(() -> selectJaasFile(words[1])));
                 default -> throw new IllegalArgumentException(words[0]);
             }
         }
@@ -70,6 +72,11 @@ public class FileVerdicts {
         if (StorageTool.execute(args, nowhere) != 0) {
             throw new IllegalArgumentException("wrong usage");
         }
+    }
+
+    private static void selectJaasFile(String file) {
+        System.setProperty("java.security.auth.login.config", file);
+        Configuration.setConfiguration(null);
     }
 
     private static void start(String file) throws Exception {

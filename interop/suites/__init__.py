@@ -18,6 +18,7 @@ from .rebalance import RebalanceSuite
 from .records import RecordsSuite
 from .recovery import RecoverySuite
 from .security import SecuritySuite
+from .site_files import SiteFilesSuite
 from .flood import FloodSuite
 from .static import StaticSuite
 from .status_page import StatusPageSuite
@@ -30,5 +31,5 @@ SUITES = [
     BrokerSuite, MixedSuite, DivergedLogsSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, CrashedBrokersSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
-    AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite,
+    AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite, SiteFilesSuite,
 ]  # fmt: skip

@@ -14,8 +14,8 @@ use crate::settings_source::load_settings;
 /// Show whether the directories of a controller are formatted, and for which cluster and node.
 ///
 /// Also shows problems that would prevent the controller from starting: unsupported settings, and metadata
-/// that cannot be read, for example because its metadata.version is too new. Nothing is changed. The exit
-/// code is 1 if there is a problem.
+/// that cannot be read, for example because its metadata.version is too new. With TLS, it tries a handshake
+/// of the controller with itself. Nothing is changed. The exit code is 1 if there is a problem.
 #[derive(Debug, clap::Args)]
 pub struct Info {
     /// The controller's configuration (a Kafka properties file) [default: the KAFKA_* variables].
@@ -55,8 +55,15 @@ impl Info {
         }
 
         // Certificates, keys and credentials are checked when the controller starts.
-        let security = SecuritySettings::new(&settings, &controller);
-        problems.extend(security.err().map(|it| it.to_string()));
+        match SecuritySettings::new(&settings, &controller) {
+            Ok(security) => {
+                let failure = security.handshake_error.map(|error| error.to_string());
+                let others = security.warnings.iter().filter(|it| Some(*it) != failure.as_ref());
+                others.for_each(output::print_error);
+                problems.extend(failure);
+            }
+            Err(error) => problems.push(error.to_string()),
+        }
         problems.extend(metadata_problems(&controller.metadata_log_dir));
 
         let dirs: Vec<String> = found.iter().map(|dir| dir.display().to_string()).collect();

@@ -34,7 +34,7 @@ pub struct AcceptedPeer {
     pub address: Vec<u8>,
     /// The index of the listener that accepted the connection.
     pub listener_index: usize,
-    /// The subject of its trusted TLS certificate, if there is one.
+    /// The subject of its trusted TLS certificate after the listener's principal mapping, if there is one.
     pub certificate_subject: Option<String>,
 }
 

@@ -115,7 +115,7 @@ impl FramedStream {
         self.can_replicate = can_replicate;
     }
 
-    /// The subject of the client's trusted certificate, if it has presented one.
+    /// The subject of the client's trusted certificate after the principal mapping, if it has presented one.
     pub fn certificate_subject(&self) -> Option<&str> {
         self.certificate_subject.as_deref()
     }

@@ -91,6 +91,11 @@ final class ControllerProcess {
 
         Path log = Path.of(prefix + ".log");
         var command = new ProcessBuilder(System.getProperty("quorate.binary"), "start", prefix + ".properties");
+        String jaasFile = System.getProperty("java.security.auth.login.config");
+        if (jaasFile != null) {
+            command.environment().put("KAFKA_OPTS", "-Djava.security.auth.login.config=" + jaasFile);
+        }
+
         var controller = new ControllerProcess(command.redirectErrorStream(true).redirectOutput(log.toFile()).start(), log);
         PROCESSES.add(controller);
         return controller;

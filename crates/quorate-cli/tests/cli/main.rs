@@ -22,6 +22,7 @@ mod rebalance;
 mod recover;
 mod recover_embedded;
 mod released_formats;
+mod security_files;
 mod shards;
 mod snapshot;
 mod untrusted_text;

@@ -10,7 +10,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::handshake_thread::HandshakeThread;
-use super::{ServerTls, certificate_subject};
+use super::{ListenerTls, ServerTls, certificate_subject};
 use crate::acceptor::{Acceptor, PendingConnection};
 use crate::connection::{ConnectionStream, EncryptedStream};
 
@@ -52,7 +52,8 @@ impl Handshakes {
         pending: PendingConnection,
         stream: TcpStream,
     ) {
-        let accepting = TlsAcceptor::from(self.tls.0.current()).accept(stream);
+        let tls = self.tls.0.current();
+        let accepting = TlsAcceptor::from(tls.config.clone()).accept(stream);
         let PendingConnection { origin, permit } = &pending;
         permit.add_memory(HANDSHAKE_BYTES);
 
@@ -68,7 +69,7 @@ impl Handshakes {
 
         permit.release_memory(HANDSHAKE_BYTES);
         let (error, _stream) = match result {
-            Ok(Ok(stream)) => match client_subject(&stream, acceptor.requires_sasl) {
+            Ok(Ok(stream)) => match tls.client_name(&stream, acceptor.requires_sasl) {
                 Ok(subject) => {
                     let stream = ConnectionStream::Encrypted(Box::new(stream));
                     return acceptor.open_connection(pending, stream, subject);
@@ -87,26 +88,41 @@ impl Handshakes {
 }
 
 impl ServerTls {
-    /// Performs a handshake on the calling task. Returns the subject of the client's certificate too.
+    /// Performs a handshake on the calling task. Returns the mapped subject of the client's certificate too.
     pub(crate) async fn accept(
         &self,
         socket: TcpStream,
         has_sasl: bool,
     ) -> io::Result<(Box<dyn EncryptedStream>, Option<String>)> {
-        let stream = TlsAcceptor::from(self.0.current()).accept(socket).await?;
-        let subject = client_subject(&stream, has_sasl)?;
+        let tls = self.0.current();
+        let stream = TlsAcceptor::from(tls.config.clone()).accept(socket).await?;
+        let subject = tls.client_name(&stream, has_sasl)?;
         Ok((Box::new(stream), subject))
     }
 }
 
-/// The subject of the client's certificate, if it has presented one.
-fn client_subject(stream: &TlsStream<TcpStream>, has_sasl: bool) -> io::Result<Option<String>> {
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    match certificate.map(certificate_subject) {
-        // With SASL, the principal is the user that authenticates.
-        Some(None) if !has_sasl => {
-            Err(io::Error::other("the certificate has no subject for the principal"))
+impl ListenerTls {
+    /// The mapped subject of the client's certificate, if it has presented one.
+    fn client_name(
+        &self,
+        stream: &TlsStream<TcpStream>,
+        has_sasl: bool,
+    ) -> io::Result<Option<String>> {
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        match certificate.map(certificate_subject) {
+            None => Ok(None),
+            // With SASL, the principal is the user that authenticates.
+            Some(subject) if has_sasl => Ok(subject),
+            Some(None) => Err(io::Error::other("the certificate has no subject for the principal")),
+            Some(Some(subject)) => self.principal_name(&subject).map(Some),
         }
-        subject => Ok(subject.flatten()),
+    }
+
+    pub(super) fn principal_name(&self, subject: &str) -> io::Result<String> {
+        (self.map_principal)(subject).ok_or_else(|| {
+            io::Error::other(format!(
+                "no rule of ssl.principal.mapping.rules applies to the subject \"{subject}\""
+            ))
+        })
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! - [`KeyStore`] holds a private key and its certificates, [`TrustStore`] the trusted certificates.
 //! - [`ServerTls`] configures a listener, [`ClientTls`] a connection to another controller.
+//! - [`ServerTls::try_handshake`] finds a certificate that peers would reject, before they do.
 //! - [`certificate_subject`] returns a certificate's subject as Kafka's principals show it.
 //!
 //! TLS 1.2 and 1.3 are supported. Older protocols, RSA key exchange, and host names in a certificate's
@@ -13,8 +14,10 @@
 mod connect;
 mod handshake_thread;
 mod handshakes;
+mod own_certificate;
 mod reloadable;
 mod subject;
+mod trial_handshake;
 mod verify;
 
 use std::fmt;
@@ -31,6 +34,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion
 
 pub(crate) use self::connect::is_tls_error;
 pub(crate) use self::handshakes::Handshakes;
+use self::own_certificate::{check_server_usage, usable_key};
 use self::reloadable::ReloadableConfig;
 pub use self::subject::certificate_subject;
 use self::subject::describe_certificate;
@@ -154,11 +158,39 @@ pub enum TlsError {
     /// Certificates have to be verified, but none is trusted.
     #[error("there is no trusted certificate to verify others with")]
     NoTrust,
+    /// The node's certificate cannot work, whichever authorities its peers trust.
+    #[error("the certificate \"{subject}\" {problem}")]
+    UnusableCertificate {
+        /// The subject of the certificate.
+        subject: String,
+        /// What is wrong, and how to issue a certificate that works.
+        problem: &'static str,
+    },
+    /// In a trial handshake, the certificate was not valid for this host.
+    #[error(
+        "the certificate is not valid for the host \"{0}\"; issue it with that name in subjectAltName, because the \
+         common name (CN) does not count"
+    )]
+    HostName(String),
+    /// A trial handshake has failed for this other reason. Peers with different settings may accept the certificate.
+    #[error("{0}")]
+    Handshake(String),
 }
 
 /// The TLS configuration of a listener; clones share it.
 #[derive(Clone)]
-pub struct ServerTls(ReloadableConfig<ServerConfig>);
+pub struct ServerTls(ReloadableConfig<ListenerTls>);
+
+#[derive(Clone)]
+struct ListenerTls {
+    config: Arc<ServerConfig>,
+    /// rustls does not reveal the chain and the kind of authentication, which explain a failed trial handshake.
+    chain: Vec<CertificateDer<'static>>,
+    client_auth: ClientAuth,
+    map_principal: Arc<MapPrincipal>,
+}
+
+type MapPrincipal = dyn Fn(&str) -> Option<String> + Send + Sync;
 
 /// The TLS configuration of connections to other controllers; clones share it.
 #[derive(Clone)]
@@ -205,8 +237,9 @@ impl ServerTls {
             }
         };
 
+        check_server_usage(&key.chain)?;
         let mut config = builder
-            .with_single_cert(key.chain.clone(), key.key.clone_key())
+            .with_single_cert(key.chain.clone(), usable_key(key)?)
             .map_err(TlsError::Identity)?;
         // A resumed session would skip the verification of the client's certificate.
         if client_auth != ClientAuth::None {
@@ -215,7 +248,27 @@ impl ServerTls {
         }
 
         let trust = trust.filter(|_| client_auth != ClientAuth::None);
-        Ok(ServerTls(ReloadableConfig::new(config, describe_stores(Some(key), trust))))
+        let listener = ListenerTls {
+            config: Arc::new(config),
+            chain: key.chain.clone(),
+            client_auth,
+            map_principal: Arc::new(|subject| Some(subject.to_owned())),
+        };
+        Ok(ServerTls(ReloadableConfig::new(listener, describe_stores(Some(key), trust))))
+    }
+
+    /// Derives the name of a client's principal from the subject of its certificate, as Kafka's
+    /// `ssl.principal.mapping.rules` do. If `map` returns `None`, the client is rejected. A listener with SASL does not
+    /// use the mapping.
+    ///
+    /// The result is a new configuration, which earlier clones do not share. A [reload](Self::reload) replaces the
+    /// mapping too.
+    pub fn with_principal_mapping(
+        self,
+        map: impl Fn(&str) -> Option<String> + Send + Sync + 'static,
+    ) -> ServerTls {
+        let listener = ListenerTls { map_principal: Arc::new(map), ..(*self.0.current()).clone() };
+        ServerTls(ReloadableConfig::new(listener, self.certificates()))
     }
 
     pub(crate) fn certificates(&self) -> Vec<LoadedCertificate> {
@@ -257,7 +310,7 @@ impl ClientTls {
 
         let mut config = match key {
             Some(key) => builder
-                .with_client_auth_cert(key.chain.clone(), key.key.clone_key())
+                .with_client_auth_cert(key.chain.clone(), usable_key(key)?)
                 .map_err(TlsError::Identity)?,
             None => builder.with_no_client_auth(),
         };

@@ -5,9 +5,9 @@ use std::time::Duration;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::time_provider::TimeProvider;
-use rustls::{ClientConnection, Connection, ServerConnection};
 use x509_cert::der::Decode;
 
+use super::trial_handshake::handshake_in_memory;
 use super::*;
 
 const CA: &[u8] = include_bytes!("../../tests/data/tls/ca.pem");
@@ -40,28 +40,7 @@ fn client_tls(pem: Option<&[u8]>, ca: &[u8], names: bool) -> ClientTls {
 /// Performs a handshake. Returns the subject of the client's certificate.
 fn handshake(server: &ServerTls, client: &ClientTls) -> Result<Option<String>, String> {
     let name = ServerName::try_from("localhost").unwrap();
-    let mut client: Connection = ClientConnection::new(client.0.current(), name).unwrap().into();
-    let mut server: Connection = ServerConnection::new(server.0.current()).unwrap().into();
-    for _ in 0..10 {
-        transfer_tls(&mut client, &mut server)?;
-        transfer_tls(&mut server, &mut client)?;
-    }
-    assert!(!client.is_handshaking() && !server.is_handshaking());
-    let certificate = server.peer_certificates().and_then(<[_]>::first);
-    Ok(certificate.and_then(certificate_subject))
-}
-
-fn transfer_tls(from: &mut Connection, to: &mut Connection) -> Result<(), String> {
-    let mut bytes = Vec::new();
-    while from.wants_write() {
-        from.write_tls(&mut bytes).unwrap();
-    }
-    let mut rest = &bytes[..];
-    while !rest.is_empty() {
-        to.read_tls(&mut rest).unwrap();
-        to.process_new_packets().map_err(|error| error.to_string())?;
-    }
-    Ok(())
+    handshake_in_memory(&server.0.current(), client, name).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -134,9 +113,9 @@ fn an_expired_client_certificate_is_rejected_in_a_resumed_session() {
         client.resumption = Resumption::in_memory_sessions(8);
         let client = ClientTls(ReloadableConfig::new(client, Vec::new()));
         let server_at = |time| {
-            let mut config = (*server.0.current()).clone();
-            config.time_provider = time;
-            ServerTls(ReloadableConfig::new(config, Vec::new()))
+            let mut listener = (*server.0.current()).clone();
+            Arc::make_mut(&mut listener.config).time_provider = time;
+            ServerTls(ReloadableConfig::new(listener, Vec::new()))
         };
         assert!(handshake(&server_at(before), &client).is_ok(), "{protocol}");
         let error = handshake(&server_at(after), &client).unwrap_err();

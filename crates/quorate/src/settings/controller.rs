@@ -87,6 +87,13 @@ impl ControllerSettings {
         &self.listeners[0].endpoint
     }
 
+    /// The host name to which other controllers connect. Static voters ignore the advertised one.
+    #[cfg(feature = "tls")]
+    pub(crate) fn host_for_peers(&self) -> &str {
+        let voter = self.quorum.static_voters.as_ref().and_then(|voters| voters.get(self.node));
+        &voter.and_then(|voter| voter.endpoints.first()).unwrap_or(self.endpoint()).host
+    }
+
     /// The names of its listeners.
     pub fn listener_names(&self) -> Vec<String> {
         self.listeners.iter().map(|listener| listener.endpoint.name.clone()).collect()
@@ -102,7 +109,7 @@ fn check_role(settings: &Settings) -> Result<(), SettingsError> {
         roles if roles.contains(&"broker") => Err(settings.setting_error(
             ROLES,
             "quorate can only be a controller; run Kafka's brokers as separate nodes with \
-             process.roles=broker",
+             process.roles=broker. To split a combined node, see docs/operations/unsupported.md",
         )),
         _ => Err(settings.setting_error(ROLES, "must be controller")),
     }

@@ -1,6 +1,7 @@
 //! The effect that each of Kafka's configuration keys has on a controller. `quorate-config` has their
 //! allowed values and defaults. `docs/operations/configuration.md` contains these tables; a test compares them.
 
+use super::sasl::UNSUPPORTED_CLASS;
 use super::setting_key::{
     SettingKeySection, default_only_key, ignored_key, supported_key, unsupported_key,
 };
@@ -62,19 +63,19 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         title: "TLS",
         is_for_topics: false,
         keys: &[
-            supported_key("ssl.keystore.type", "use `PEM` or `PKCS12`. The value `JKS` is treated as `PKCS12`, and files in the JKS format are not supported"),
+            supported_key("ssl.keystore.type", "use `PEM`, `PKCS12` or `JKS`. As in Java, each of the last two values accepts files in both formats"),
             supported_key("ssl.keystore.location", "the controller [reloads](security.md#replacing-certificates) the file when it changes"),
-            supported_key("ssl.keystore.password", "the password of a PKCS12 key store. Do not set it for PEM"),
+            supported_key("ssl.keystore.password", "the password of a PKCS12 or JKS key store. Do not set it for PEM"),
             supported_key("ssl.keystore.certificate.chain", "the certificate chain itself, as PEM text"),
             supported_key("ssl.keystore.key", "the private key itself, as PEM text"),
-            supported_key("ssl.key.password", "the password of an encrypted private key in PEM format"),
+            supported_key("ssl.key.password", "the password of an encrypted private key in PEM format, or of a JKS key whose password differs from that of its store"),
             supported_key("ssl.truststore.type", "accepts the same values as `ssl.keystore.type`"),
             supported_key("ssl.truststore.location", "the controller trusts only the certificates in this file, and [reloads](security.md#replacing-certificates) the file when it changes"),
-            supported_key("ssl.truststore.password", "the password of a PKCS12 trust store. Do not set it for PEM"),
+            supported_key("ssl.truststore.password", "the password of a PKCS12 or JKS trust store. It is optional for JKS. Do not set it for PEM"),
             supported_key("ssl.truststore.certificates", "the trusted certificates themselves, as PEM text"),
             supported_key("ssl.client.auth", "a SASL_SSL listener ignores this key unless you add the listener's prefix: `listener.name.<listener>.ssl.client.auth`"),
             supported_key("ssl.endpoint.identification.algorithm", "`https` enables host name verification, and an empty value disables it"),
-            supported_key("ssl.principal.mapping.rules", "must be `DEFAULT` on a TLS listener, which means that the principal is the subject of the client's certificate"),
+            supported_key("ssl.principal.mapping.rules", "[derives the principal](security.md#mapping-certificates-to-principals) from the subject of the client's certificate. A few constructs of Java's regular expressions are [rejected](unsupported.md#principal-mapping-rules)"),
             supported_key("ssl.enabled.protocols", ""),
             supported_key("ssl.cipher.suites", ""),
             ignored_key("ssl.protocol", "`ssl.enabled.protocols` is used instead"),
@@ -84,7 +85,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             ignored_key("ssl.secure.random.implementation", "quorate uses the operating system's random number generator"),
             supported_key("ssl.allow.dn.changes", "if true, a [reloaded](security.md#replacing-certificates) certificate may have a different subject than the previous certificate"),
             supported_key("ssl.allow.san.changes", "if true, a reloaded certificate may omit subject alternative names that the previous certificate had"),
-            unsupported_key("ssl.engine.factory.class", "JVM classes are not supported"),
+            unsupported_key("ssl.engine.factory.class", UNSUPPORTED_CLASS),
         ],
     },
     SettingKeySection {
@@ -93,14 +94,14 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
         keys: &[
             supported_key("sasl.enabled.mechanisms", "choose from PLAIN, SCRAM-SHA-256 and SCRAM-SHA-512. The default, GSSAPI, is not supported, so you must set this key for a SASL listener"),
             supported_key("sasl.mechanism.controller.protocol", "the mechanism with which this controller logs in to other controllers: PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512. The default, GSSAPI, is not supported"),
-            ignored_key("sasl.jaas.config", "as in Kafka, the key is ignored without a prefix. Set `listener.name.<listener>.<mechanism>.sasl.jaas.config` instead"),
+            ignored_key("sasl.jaas.config", "as in Kafka, the key is ignored without a prefix. Set `listener.name.<listener>.<mechanism>.sasl.jaas.config` instead, or use a [JAAS file](security.md#using-a-jaas-file)"),
             supported_key("connections.max.reauth.ms", "to configure a single mechanism, set `listener.name.<listener>.<mechanism>.connections.max.reauth.ms`"),
             supported_key("connection.failed.authentication.delay.ms", "the delay also applies after a failed TLS handshake"),
             supported_key("sasl.server.max.receive.size", "limits the size of a request before the client has logged in, in bytes. Kafka has a higher default, 524288, to leave room for Kerberos tickets").with_default("8192"),
-            unsupported_key("sasl.server.callback.handler.class", "JVM classes are not supported"),
-            unsupported_key("sasl.client.callback.handler.class", "JVM classes are not supported"),
-            unsupported_key("sasl.login.callback.handler.class", "JVM classes are not supported"),
-            unsupported_key("sasl.login.class", "JVM classes are not supported"),
+            unsupported_key("sasl.server.callback.handler.class", UNSUPPORTED_CLASS),
+            unsupported_key("sasl.client.callback.handler.class", UNSUPPORTED_CLASS),
+            unsupported_key("sasl.login.callback.handler.class", UNSUPPORTED_CLASS),
+            unsupported_key("sasl.login.class", UNSUPPORTED_CLASS),
         ],
     },
     SettingKeySection {

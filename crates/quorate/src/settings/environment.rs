@@ -9,6 +9,7 @@ use std::ffi::OsString;
 use quorate_config::node::file_key;
 use quorate_storage::properties::parse_properties;
 
+use super::jaas_file::{KAFKA_OPTS, SystemProperties};
 use super::{SettingOrigin, Settings, SettingsError};
 
 const PREFIX: &str = "KAFKA_";
@@ -26,7 +27,7 @@ const EXCLUDED_VARIABLES: [&str; 11] = [
     "KAFKA_LOG4J_LOGGERS",
     "KAFKA_LOG4J_OPTS",
     "KAFKA_LOG4J_ROOT_LOGLEVEL",
-    "KAFKA_OPTS",
+    KAFKA_OPTS,
     "KAFKA_TOOLS_LOG4J_LOGLEVEL",
     "KAFKA_VERSION",
 ];
@@ -35,6 +36,7 @@ const EXCLUDED_VARIABLES: [&str; 11] = [
 #[derive(Clone, Default)]
 pub struct Environment {
     variables: BTreeMap<String, String>,
+    system_properties: SystemProperties,
 }
 
 impl Environment {
@@ -43,6 +45,9 @@ impl Environment {
         let to_text = |text: T| text.into().to_string_lossy().into_owned();
         let mut variables: BTreeMap<String, String> =
             variables.into_iter().map(|(name, value)| (to_text(name), to_text(value))).collect();
+
+        let system_properties =
+            SystemProperties::parse(variables.get(KAFKA_OPTS).map_or("", String::as_str));
 
         let services: Vec<String> = variables
             .keys()
@@ -54,7 +59,7 @@ impl Environment {
                 && !services.iter().any(|service| is_service_link(name, service));
             is_setting || name == CLUSTER_ID
         });
-        Environment { variables }
+        Environment { variables, system_properties }
     }
 
     /// The names of the variables that set one of Kafka's keys. Others, such as `KAFKA_HOME`, may have another purpose.
@@ -82,6 +87,7 @@ impl Settings {
         overrides: &[String],
     ) -> Result<Settings, SettingsError> {
         let mut settings = Settings::empty(None);
+        settings.system_properties = environment.system_properties.clone();
         for (name, value) in &environment.variables {
             let Some(key) = key_of_variable(name) else {
                 continue;

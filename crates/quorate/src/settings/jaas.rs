@@ -1,10 +1,10 @@
-//! Parses Kafka's `sasl.jaas.config`: a login module with its options in JAAS syntax.
+//! Parses the syntax of JAAS. Kafka's `sasl.jaas.config` is one login module with its options:
 //!
 //! `org.example.Module required name="value" other="value";`
+//!
+//! A JAAS file has named sections with any number of modules: `KafkaServer { … };`
 
 use std::collections::BTreeMap;
-use std::iter::Peekable;
-use std::str::Chars;
 
 /// A configured login module.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub struct LoginModule {
     pub options: BTreeMap<String, String>,
 }
 
-/// Why a text is not one login module. The messages quote nothing, because the text contains passwords.
+/// Why a text is not valid JAAS. The messages quote nothing, because the text contains passwords.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JaasError {
@@ -29,7 +29,7 @@ pub enum JaasError {
     #[error("options must have the form name=\"value\"")]
     InvalidOption,
     /// The module does not end.
-    #[error("it must end with a semicolon")]
+    #[error("a login module must end with a semicolon")]
     NoSemicolon,
     /// There is text after the first module.
     #[error("it must contain only one login module")]
@@ -37,118 +37,184 @@ pub enum JaasError {
     /// A quoted value does not end in its line.
     #[error("a quotation mark is not closed")]
     UnclosedQuote,
+    /// A section of a file lacks its name, a brace or its semicolon.
+    #[error("a section must have the form Name {{ … }}; with the final semicolon")]
+    InvalidSection,
+    /// Two sections of a file have the same name.
+    #[error("an earlier section has the same name; merge the two")]
+    DuplicateSection,
+    /// Java does not read this text of a file as one word.
+    #[error("put this value in double quotes, or begin a comment with //")]
+    UnquotedText,
 }
+
+/// The login modules of a file, by the name of their section.
+pub type JaasSections = BTreeMap<String, Vec<LoginModule>>;
 
 #[derive(Debug, PartialEq, Eq)]
 enum JaasToken {
     Word(String),
-    Equals,
-    End,
+    Symbol(char),
 }
 
 /// Parses a text that contains one module.
 pub fn parse_jaas(text: &str) -> Result<LoginModule, JaasError> {
-    let mut tokens = tokenize_jaas(text)?.into_iter().peekable();
-    let Some(JaasToken::Word(class)) = tokens.next() else {
+    let mut parser = JaasParser { rest: text, is_file: false };
+    let Some(JaasToken::Word(class)) = parser.next_token()? else {
         return Err(JaasError::NoModule);
     };
 
-    const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
-    match tokens.next() {
-        Some(JaasToken::Word(flag)) if FLAGS.contains(&&*flag.to_lowercase()) => {}
-        _ => return Err(JaasError::NoFlag),
-    }
-
-    let mut options = BTreeMap::new();
-    loop {
-        match tokens.next() {
-            Some(JaasToken::End) => break,
-            Some(JaasToken::Word(name)) => match (tokens.next(), tokens.next()) {
-                (Some(JaasToken::Equals), Some(JaasToken::Word(value))) => {
-                    options.insert(name, value);
-                }
-                _ => return Err(JaasError::InvalidOption),
-            },
-            Some(JaasToken::Equals) => return Err(JaasError::InvalidOption),
-            None => return Err(JaasError::NoSemicolon),
-        }
-    }
-
-    match tokens.peek() {
-        None => Ok(LoginModule { class, options }),
+    let module = parser.parse_module(class)?;
+    match parser.next_token()? {
+        None => Ok(module),
         Some(_) => Err(JaasError::SeveralModules),
     }
 }
 
-fn tokenize_jaas(text: &str) -> Result<Vec<JaasToken>, JaasError> {
-    let mut letters = text.chars().peekable();
-    let mut tokens = Vec::new();
-    while let Some(letter) = letters.next() {
-        match letter {
-            '=' => tokens.push(JaasToken::Equals),
-            ';' => tokens.push(JaasToken::End),
-            '"' | '\'' => tokens.push(JaasToken::Word(read_quoted(letter, &mut letters)?)),
-            '/' => skip_comment(&mut letters),
-            blank if blank.is_whitespace() => {}
-            first => {
-                let mut word = String::from(first);
-                let ends = |it: &char| it.is_whitespace() || "=;\"'/".contains(*it);
-                while let Some(next) = letters.next_if(|it| !ends(it)) {
-                    word.push(next);
+/// Parses a file. An error comes with the number of its line.
+pub fn parse_jaas_file(text: &str) -> Result<JaasSections, (usize, JaasError)> {
+    let mut parser = JaasParser { rest: text, is_file: true };
+    parser.parse_sections().map_err(|error| {
+        let parsed = &text[..text.len() - parser.rest.len()];
+        (parsed.lines().count(), error)
+    })
+}
+
+struct JaasParser<'a> {
+    rest: &'a str,
+    /// Java parses a file, and is stricter about quotes than Kafka is in a setting.
+    is_file: bool,
+}
+
+impl JaasParser<'_> {
+    fn parse_sections(&mut self) -> Result<JaasSections, JaasError> {
+        let mut sections = JaasSections::new();
+        while let Some(first) = self.next_token()? {
+            let (JaasToken::Word(name), Some(JaasToken::Symbol('{'))) = (first, self.next_token()?)
+            else {
+                return Err(JaasError::InvalidSection);
+            };
+            if sections.contains_key(&name) {
+                return Err(JaasError::DuplicateSection);
+            }
+
+            let mut modules = Vec::new();
+            loop {
+                match self.next_token()? {
+                    Some(JaasToken::Word(class)) => modules.push(self.parse_module(class)?),
+                    Some(JaasToken::Symbol('}')) => break,
+                    _ => return Err(JaasError::InvalidSection),
                 }
-                tokens.push(JaasToken::Word(word));
+            }
+            if self.next_token()? != Some(JaasToken::Symbol(';')) {
+                return Err(JaasError::InvalidSection);
+            }
+            sections.insert(name, modules);
+        }
+        Ok(sections)
+    }
+
+    /// Parses what follows the class of a module.
+    fn parse_module(&mut self, class: String) -> Result<LoginModule, JaasError> {
+        const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
+        match self.next_token()? {
+            Some(JaasToken::Word(flag)) if FLAGS.contains(&&*flag.to_lowercase()) => {}
+            _ => return Err(JaasError::NoFlag),
+        }
+
+        let mut options = BTreeMap::new();
+        loop {
+            match self.next_token()? {
+                Some(JaasToken::Symbol(';')) => return Ok(LoginModule { class, options }),
+                Some(JaasToken::Word(name)) => match (self.next_token()?, self.next_token()?) {
+                    (Some(JaasToken::Symbol('=')), Some(JaasToken::Word(value))) => {
+                        options.insert(name, value);
+                    }
+                    _ => return Err(JaasError::InvalidOption),
+                },
+                None | Some(JaasToken::Symbol('}')) => return Err(JaasError::NoSemicolon),
+                Some(JaasToken::Symbol(_)) => return Err(JaasError::InvalidOption),
             }
         }
     }
-    Ok(tokens)
-}
 
-fn read_quoted(quote: char, letters: &mut Peekable<Chars<'_>>) -> Result<String, JaasError> {
-    let mut word = String::new();
-    loop {
-        match letters.next().ok_or(JaasError::UnclosedQuote)? {
-            letter if letter == quote => return Ok(word),
-            '\n' | '\r' => return Err(JaasError::UnclosedQuote),
-            '\\' => match letters.next().ok_or(JaasError::UnclosedQuote)? {
-                'n' => word.push('\n'),
-                't' => word.push('\t'),
-                'r' => word.push('\r'),
-                'f' => word.push('\x0c'),
-                'b' => word.push('\x08'),
-                'a' => word.push('\x07'),
-                digit @ '0'..='7' => word.push(read_octal_escape(digit, letters)),
-                other => word.push(other),
-            },
-            letter => word.push(letter),
+    fn next_token(&mut self) -> Result<Option<JaasToken>, JaasError> {
+        while let Some(letter) = self.next_letter_if(|_| true) {
+            match letter {
+                '=' | ';' | '{' | '}' => return Ok(Some(JaasToken::Symbol(letter))),
+                '\'' if self.is_file => return Err(JaasError::UnquotedText),
+                '"' | '\'' => return Ok(Some(JaasToken::Word(self.read_quoted(letter)?))),
+                '/' => self.skip_comment(),
+                blank if blank <= ' ' => {}
+                first => return Ok(Some(JaasToken::Word(self.read_word(first)?))),
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_letter_if(&mut self, is_wanted: impl Fn(char) -> bool) -> Option<char> {
+        let letter = self.rest.chars().next().filter(|it| is_wanted(*it))?;
+        self.rest = &self.rest[letter.len_utf8()..];
+        Some(letter)
+    }
+
+    fn read_word(&mut self, first: char) -> Result<String, JaasError> {
+        let mut word = String::from(first);
+        while let Some(next) = self.next_letter_if(|it| it > ' ' && !"=;{}\"'/".contains(it)) {
+            word.push(next);
+        }
+
+        let is_number = matches!(first, '0'..='9' | '-' | '.');
+        let is_letter =
+            |it: char| it.is_ascii_alphanumeric() || "$_-*.".contains(it) || it >= '\u{a0}';
+        if self.is_file && (is_number || !word.chars().all(is_letter)) {
+            return Err(JaasError::UnquotedText);
+        }
+        Ok(word)
+    }
+
+    fn read_quoted(&mut self, quote: char) -> Result<String, JaasError> {
+        let mut word = String::new();
+        loop {
+            match self.next_letter_if(|_| true).ok_or(JaasError::UnclosedQuote)? {
+                letter if letter == quote => return Ok(word),
+                '\n' | '\r' => return Err(JaasError::UnclosedQuote),
+                '\\' => match self.next_letter_if(|_| true).ok_or(JaasError::UnclosedQuote)? {
+                    'n' => word.push('\n'),
+                    't' => word.push('\t'),
+                    'r' => word.push('\r'),
+                    'f' => word.push('\x0c'),
+                    'v' => word.push('\x0b'),
+                    'b' => word.push('\x08'),
+                    'a' => word.push('\x07'),
+                    digit @ '0'..='7' => word.push(self.read_octal_escape(digit)),
+                    other => word.push(other),
+                },
+                letter => word.push(letter),
+            }
         }
     }
-}
 
-/// Up to three digits, as in C.
-fn read_octal_escape(first: char, letters: &mut Peekable<Chars<'_>>) -> char {
-    let mut code = first.to_digit(8).unwrap_or_default();
-    let more = if first <= '3' { 2 } else { 1 };
-    for _ in 0..more {
-        match letters.next_if(|it| it.is_digit(8)).and_then(|it| it.to_digit(8)) {
-            Some(digit) => code = code * 8 + digit,
-            None => break,
+    /// Up to three digits, as in C.
+    fn read_octal_escape(&mut self, first: char) -> char {
+        let mut code = first.to_digit(8).unwrap_or_default();
+        let more = if first <= '3' { 2 } else { 1 };
+        for _ in 0..more {
+            match self.next_letter_if(|it| it.is_digit(8)).and_then(|it| it.to_digit(8)) {
+                Some(digit) => code = code * 8 + digit,
+                None => break,
+            }
         }
+        char::from_u32(code).unwrap_or_default()
     }
-    char::from_u32(code).unwrap_or_default()
-}
 
-/// Skips a comment after its first slash.
-fn skip_comment(letters: &mut Peekable<Chars<'_>>) {
-    if letters.next_if_eq(&'*').is_none() {
-        while letters.next_if(|it| *it != '\n').is_some() {}
-        return;
-    }
-    let mut after_star = false;
-    for letter in letters.by_ref() {
-        if after_star && letter == '/' {
-            return;
-        }
-        after_star = letter == '*';
+    /// Skips a comment after its first slash.
+    fn skip_comment(&mut self) {
+        let parts = match self.rest.strip_prefix('*') {
+            Some(block) => block.split_once("*/"),
+            None => self.rest.split_once(['\n', '\r']),
+        };
+        self.rest = parts.map_or("", |(_, after)| after);
     }
 }
 
@@ -174,6 +240,21 @@ mod tests {
                 ("username", "admin"),
             ]
         );
+    }
+
+    #[test]
+    fn a_malformed_file_is_rejected_with_the_line() {
+        for (text, expected) in [
+            ("A {\n a.B required c=\"d\"\n};\n", (3, JaasError::NoSemicolon)),
+            ("A {\n a.B required;\n}\n", (3, JaasError::InvalidSection)),
+            ("a.B required;", (1, JaasError::InvalidSection)),
+            ("A {};\n/*\n*/ A {};", (3, JaasError::DuplicateSection)),
+            ("A {\n a.B required\n #c=\"d\";\n};", (3, JaasError::UnquotedText)),
+            ("A {\n a.B required c=1;\n};", (2, JaasError::UnquotedText)),
+            ("A {\n a.B required c=\"d;\n};", (2, JaasError::UnclosedQuote)),
+        ] {
+            assert_eq!(parse_jaas_file(text), Err(expected), "{text}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Reads keys and certificates from PEM texts and PKCS#12 files, which `ssl.keystore.*` and
+//! Reads keys and certificates from PEM texts, PKCS#12 files and JKS files, which `ssl.keystore.*` and
 //! `ssl.truststore.*` name.
 
 use base64::Engine;
@@ -9,7 +9,7 @@ use regex::Regex;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use super::SettingsError;
+use super::{SettingsError, jks_file};
 
 /// The format of a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,26 +18,59 @@ pub enum KeyStoreKind {
     Pem,
     /// The default format of keytool since Java 9.
     Pkcs12,
+    /// The default format of keytool before Java 9.
+    Jks,
 }
 
-/// Reads a key and its certificates from a file; `password` opens the file or, in PEM, the key.
+/// Reads a key and its certificates from a file. `password` opens the file, and `key_password` a key in PEM or JKS.
 pub fn parse_key_store(
     kind: KeyStoreKind,
     bytes: &[u8],
     password: Option<&str>,
+    key_password: Option<&str>,
 ) -> Result<KeyStore, SettingsError> {
-    if kind == KeyStoreKind::Pem {
-        let text = String::from_utf8_lossy(bytes);
-        return parse_pem_key_store(&text, &text, password);
-    }
-    let store = open_pkcs12(bytes, password)?;
-    let (_, entry) = store.private_key_chain().ok_or_else(|| SettingsError::new(NO_KEY))?;
-    let key = PrivatePkcs8KeyDer::from(entry.key().to_vec()).into();
-    let chain: Vec<_> = entry.chain().iter().map(certificate_der).collect();
+    let (key, chain): (_, Vec<_>) = match kind {
+        KeyStoreKind::Pem => {
+            let text = String::from_utf8_lossy(bytes);
+            return parse_pem_key_store(&text, &text, key_password);
+        }
+        KeyStoreKind::Pkcs12 => {
+            let store = open_pkcs12(bytes, password)?;
+            let entry = single_key(store.entries().filter_map(|(_, entry)| match entry {
+                KeyStoreEntry::PrivateKeyChain(key) => Some(key),
+                _ => None,
+            }))?;
+            (entry.key().to_vec(), entry.chain().iter().map(certificate_der).collect())
+        }
+        KeyStoreKind::Jks => {
+            // Unlike a trust store, a key store always needs its password in Kafka.
+            let password = password.unwrap_or_default();
+            let entries = jks_file::read_entries(bytes, Some(password))?;
+            let entry = single_key(entries.into_iter().filter_map(|entry| match entry {
+                jks::Entry::PrivateKey(key) => Some(key),
+                jks::Entry::TrustedCertificate(_) => None,
+            }))?;
+            let key = jks_file::decrypt_key(&entry.private_key, key_password.unwrap_or(password))?;
+            (key, entry.certificate_chain.into_iter().map(|it| it.content.into()).collect())
+        }
+    };
+
     if chain.is_empty() {
         return Err(SettingsError::new(NO_CERTIFICATE));
     }
-    Ok(KeyStore { chain, key })
+    Ok(KeyStore { chain, key: PrivatePkcs8KeyDer::from(key).into() })
+}
+
+/// Java chooses among several keys for each connection. The key decides the node's principal, so this does not guess.
+fn single_key<T>(mut keys: impl Iterator<Item = T>) -> Result<T, SettingsError> {
+    match (keys.next(), keys.next()) {
+        (Some(key), None) => Ok(key),
+        (None, _) => Err(SettingsError::new(NO_KEY)),
+        (Some(_), Some(_)) => Err(SettingsError::new(
+            "it contains several private keys; copy this node's key to a store of its own with: keytool \
+             -importkeystore -srckeystore OLD -srcalias ALIAS -destkeystore NEW.p12",
+        )),
+    }
 }
 
 /// Reads a key and its certificates from PEM texts.
@@ -72,7 +105,8 @@ pub fn parse_pem_key_store(
     Ok(KeyStore { chain, key })
 }
 
-/// Reads trusted certificates from a file.
+/// Reads trusted certificates from a file. As in Java, the certificate of a private key in the file is trusted too,
+/// but the rest of its chain is not.
 pub fn parse_trust_store(
     kind: KeyStoreKind,
     bytes: &[u8],
@@ -84,9 +118,18 @@ pub fn parse_trust_store(
             let store = open_pkcs12(bytes, password)?;
             let trusted = store.entries().filter_map(|(_, entry)| match entry {
                 KeyStoreEntry::Certificate(trusted) => Some(certificate_der(trusted)),
+                KeyStoreEntry::PrivateKeyChain(key) => key.chain().first().map(certificate_der),
                 _ => None,
             });
             trusted.collect()
+        }
+        KeyStoreKind::Jks => {
+            let entries = jks_file::read_entries(bytes, password)?;
+            let trusted = entries.into_iter().filter_map(|entry| match entry {
+                jks::Entry::TrustedCertificate(trusted) => Some(trusted.certificate),
+                jks::Entry::PrivateKey(key) => key.certificate_chain.into_iter().next(),
+            });
+            trusted.map(|it| it.content.into()).collect()
         }
     };
     if certificates.is_empty() {
@@ -104,9 +147,9 @@ fn invalid_certificate(error: impl std::fmt::Display) -> SettingsError {
 }
 
 fn open_pkcs12(bytes: &[u8], password: Option<&str>) -> Result<Pkcs12, SettingsError> {
-    if bytes.starts_with(&[0xfe, 0xed, 0xfe, 0xed]) {
+    if bytes.starts_with(&[0xce; 4]) {
         return Err(SettingsError::new(
-            "JKS files are not supported; convert it to PKCS12 with: keytool \
+            "JCEKS files are not supported; convert it to PKCS12 with: keytool \
          -importkeystore -srckeystore OLD -destkeystore NEW.p12 -deststoretype PKCS12",
         ));
     }
@@ -151,7 +194,7 @@ fn compile_pattern(regex: &str) -> Regex {
 
 #[cfg(test)]
 mod tests {
-    use quorate_runtime::tls::{ClientAuth, ServerTls, TlsOptions};
+    use quorate_runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
 
     use super::*;
 
@@ -172,15 +215,17 @@ mod tests {
     const SERVER_P12: &[u8] = data!(binary "server.p12");
     const TRUST_P12: &[u8] = data!(binary "trust.p12");
     const TRUST_JKS: &[u8] = data!(binary "trust.jks");
+    const KEYTOOL_JKS: &[u8] = data!(binary "keytool.jks");
+    const KEYTOOL_PASSWORD: Option<&str> = Some("störe-€-secret");
 
     #[test]
     fn stores_of_every_kind_are_read() {
-        let expected = parse_key_store(KeyStoreKind::Pem, SERVER, None).unwrap();
+        let expected = parse_key_store(KeyStoreKind::Pem, SERVER, None, None).unwrap();
         // Certificates in a properties file can be in one line.
         let one_line = SERVER_CHAIN.replace('\n', " ");
         for (index, store) in [
-            parse_key_store(KeyStoreKind::Pem, ENCRYPTED, Some("key-secret")),
-            parse_key_store(KeyStoreKind::Pkcs12, SERVER_P12, Some("store-secret")),
+            parse_key_store(KeyStoreKind::Pem, ENCRYPTED, None, Some("key-secret")),
+            parse_key_store(KeyStoreKind::Pkcs12, SERVER_P12, Some("store-secret"), None),
             parse_pem_key_store(SERVER_CHAIN, SERVER_SEC1, None),
             parse_pem_key_store(&one_line, SERVER_SEC1, None),
         ]
@@ -196,11 +241,57 @@ mod tests {
             parse_trust_store(KeyStoreKind::Pkcs12, TRUST_P12, Some("store-secret")).unwrap();
         let expected = parse_trust_store(KeyStoreKind::Pem, CA, None).unwrap();
         assert_eq!(trusted, expected);
+        for password in [Some("store-secret"), None] {
+            assert_eq!(
+                parse_trust_store(KeyStoreKind::Jks, TRUST_JKS, password).unwrap(),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn a_self_signed_elliptic_curve_key_of_keytool_serves_as_key_store_and_trust_store() {
+        let kind = KeyStoreKind::Jks;
+        let key = parse_key_store(kind, KEYTOOL_JKS, KEYTOOL_PASSWORD, Some("key-secret")).unwrap();
+        let trust = parse_trust_store(kind, KEYTOOL_JKS, None).unwrap();
+
+        let options = TlsOptions::default();
+        let server = ServerTls::new(&key, Some(&trust), ClientAuth::Required, &options).unwrap();
+        let client = ClientTls::new(Some(&key), Some(&trust), true, &options).unwrap();
+        server.try_handshake(&client, "localhost").unwrap();
+
+        let other = KeyStore { chain: parse_certificates(SERVER_CHAIN).unwrap(), ..key };
+        assert!(ServerTls::new(&other, None, ClientAuth::None, &options).is_err());
+    }
+
+    #[test]
+    fn the_authority_in_the_chain_of_a_key_is_not_trusted() {
+        let trusted = parse_trust_store(KeyStoreKind::Pkcs12, SERVER_P12, Some("store-secret"));
+        assert_eq!(trusted, parse_trust_store(KeyStoreKind::Pem, SERVER_CHAIN.as_bytes(), None));
+    }
+
+    #[test]
+    fn no_damage_to_a_jks_file_causes_a_panic_or_a_huge_allocation() {
+        for at in 0..KEYTOOL_JKS.len() {
+            assert!(jks_file::read_entries(&KEYTOOL_JKS[..at], KEYTOOL_PASSWORD).is_err());
+            for mask in [0x01, 0x40, 0x80, 0xff] {
+                let mut damaged = KEYTOOL_JKS.to_vec();
+                damaged[at] ^= mask;
+                assert!(jks_file::read_entries(&damaged, KEYTOOL_PASSWORD).is_err());
+
+                // Without a password, no checksum protects the key.
+                for entry in jks_file::read_entries(&damaged, None).unwrap_or_default() {
+                    if let jks::Entry::PrivateKey(key) = entry {
+                        let _ = jks_file::decrypt_key(&key.private_key, "key-secret");
+                    }
+                }
+            }
+        }
     }
 
     #[test]
     fn invalid_stores_are_rejected_with_the_reason() {
-        use KeyStoreKind::{Pem, Pkcs12};
+        use KeyStoreKind::{Jks, Pem, Pkcs12};
         for (kind, bytes, password, expected) in [
             (Pem, CA, None, "no private key"),
             (Pem, SERVER_SEC1.as_bytes(), None, "no certificate"),
@@ -215,15 +306,18 @@ mod tests {
             (Pkcs12, SERVER_P12, Some("wrong"), "password is wrong"),
             (Pkcs12, SERVER, Some("store-secret"), "not a PKCS12 file"),
             (Pkcs12, b"", None, "not a PKCS12 file"),
-            (Pkcs12, TRUST_JKS, Some("store-secret"), "keytool -importkeystore"),
+            (Pkcs12, &[0xce; 8], Some("store-secret"), "keytool -importkeystore"),
+            (Jks, TRUST_JKS, Some("store-secret"), "no private key"),
+            (Jks, KEYTOOL_JKS, None, "password is wrong"),
+            (Jks, KEYTOOL_JKS, KEYTOOL_PASSWORD, "set ssl.key.password"),
             (Pkcs12, TRUST_P12, Some("store-secret"), "no private key"),
         ] {
-            let problem = parse_key_store(kind, bytes, password).unwrap_err().to_string();
+            let problem = parse_key_store(kind, bytes, password, password).unwrap_err().to_string();
             assert!(problem.contains(expected), "{expected}\nin\n{problem}");
         }
         for (kind, bytes, expected) in [
             (Pem, SERVER_SEC1.as_bytes(), "no certificate"),
-            (Pkcs12, SERVER_P12, "no certificate"),
+            (Jks, KEYTOOL_JKS, "password is wrong"),
             (
                 Pem,
                 &b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----"[..],

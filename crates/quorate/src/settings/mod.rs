@@ -5,6 +5,9 @@
 //! can share a file. An unknown key causes a warning. The protocols `SSL` and `SASL_SSL` are an error without the
 //! feature `tls`.
 //!
+//! As with Kafka's scripts, the variable `KAFKA_OPTS` of the process can name a JAAS file, even if the other settings
+//! come from a properties file.
+//!
 //! To start a node, you only need [`ControllerSpec::from_properties`](crate::ControllerSpec::from_properties) or
 //! [`BrokerSpec::from_properties`](crate::BrokerSpec::from_properties).
 
@@ -18,11 +21,16 @@ mod controller_keys;
 mod controller_spec;
 mod environment;
 mod jaas;
+mod jaas_file;
+#[cfg(feature = "tls")]
+mod jks_file;
 #[cfg(feature = "tls")]
 mod key_stores;
 mod listeners;
 mod log_directories;
 mod node;
+#[cfg(feature = "tls")]
+mod principal_mapping;
 mod quotas;
 mod related_settings;
 mod sasl;
@@ -45,6 +53,7 @@ use quorate_kafka::configs::NodeSetting;
 use quorate_storage::properties;
 
 use self::config_providers::ConfigProviders;
+use self::jaas_file::{KAFKA_OPTS, SystemProperties};
 use self::log_directories::read_cluster_id;
 pub(crate) use self::node::ProcessRoles;
 
@@ -88,6 +97,7 @@ pub struct Settings {
     file: Option<PathBuf>,
     /// `CLUSTER_ID` of the environment.
     cluster_id: Option<String>,
+    system_properties: SystemProperties,
     entries: BTreeMap<String, SettingEntry>,
     /// The prefix of keys that take precedence, such as `listener.name.controller.`; otherwise empty.
     prefix: String,
@@ -126,6 +136,9 @@ impl Settings {
         overrides: &[String],
     ) -> Result<Settings, SettingsError> {
         let mut settings = Settings::parse_unresolved(file, bytes, overrides)?;
+        let options = std::env::var_os(KAFKA_OPTS).unwrap_or_default();
+        settings.system_properties = SystemProperties::parse(&options.to_string_lossy());
+
         settings.resolve_references()?;
         settings.check_settings()?;
         Ok(settings)
@@ -152,6 +165,7 @@ impl Settings {
         Settings {
             file,
             cluster_id: None,
+            system_properties: SystemProperties::default(),
             entries: BTreeMap::new(),
             prefix: String::new(),
             references: BTreeMap::new(),
@@ -299,13 +313,18 @@ impl Settings {
 
     /// An error about the value of a key, with file and line.
     pub fn setting_error(&self, name: &str, problem: impl std::fmt::Display) -> SettingsError {
+        SettingsError::new(format!("{}: {problem}", self.describe_setting(name)))
+    }
+
+    /// The place, the name and the value of a key. Secrets are hidden.
+    fn describe_setting(&self, name: &str) -> String {
         let value = match self.effective_entry(name) {
             Some((name, entry)) => {
                 format!("{name}={}", setting_key::redact_secret(name, java::trim(&entry.value)))
             }
             None => format!("{name} is not set"),
         };
-        SettingsError::new(format!("{}: {value}: {problem}", self.setting_location(name)))
+        format!("{}: {value}", self.setting_location(name))
     }
 
     fn insert_entry(&mut self, key: String, value: String, origin: SettingOrigin) {

@@ -2,7 +2,7 @@
 
 use quorate_runtime::tls::{ClientTls, ServerTls};
 
-use super::{Settings, SettingsError};
+use super::{ControllerSettings, SecuritySettings, Settings, SettingsError};
 
 pub fn read_server_tls(_: &Settings, _has_sasl: bool) -> Result<ServerTls, SettingsError> {
     Err(missing_feature())
@@ -10,6 +10,14 @@ pub fn read_server_tls(_: &Settings, _has_sasl: bool) -> Result<ServerTls, Setti
 
 pub fn read_client_tls(_: &Settings) -> Result<ClientTls, SettingsError> {
     Err(missing_feature())
+}
+
+pub fn try_handshake(
+    _: &Settings,
+    _: &ControllerSettings,
+    _: &SecuritySettings,
+) -> Result<Option<SettingsError>, SettingsError> {
+    Ok(None)
 }
 
 fn missing_feature() -> SettingsError {

@@ -1,6 +1,7 @@
 //! Reads how listeners authenticate clients and how the controller authenticates itself, including key and
 //! certificate files.
 
+use quorate_config::node::file_key;
 use quorate_runtime::ClientSecurity;
 use quorate_sasl::Mechanism;
 use quorate_types::SecurityProtocol;
@@ -18,13 +19,16 @@ pub struct SecuritySettings {
     pub outgoing: ClientSecurity,
     /// Problems that do not prevent the use of the configuration.
     pub warnings: Vec<String>,
+    /// Why a TLS handshake of the controller with itself fails. This is also one of the warnings. It does not prevent
+    /// a start, because the peers may trust other authorities, or connect to another host name.
+    pub handshake_error: Option<SettingsError>,
 }
 
 impl SecuritySettings {
     /// Reads the settings, and the key and certificate files.
     ///
     /// # Errors
-    /// Invalid settings, with file and line.
+    /// Invalid settings, with file and line, or a certificate that no other controller can accept.
     pub fn new(
         settings: &Settings,
         controller: &ControllerSettings,
@@ -48,7 +52,12 @@ impl SecuritySettings {
                  certificates between controllers"
             ));
         }
-        Ok(SecuritySettings { listeners, outgoing, warnings })
+
+        let mut security =
+            SecuritySettings { listeners, outgoing, warnings, handshake_error: None };
+        security.handshake_error = tls_settings::try_handshake(settings, controller, &security)?;
+        security.warnings.extend(security.handshake_error.as_ref().map(ToString::to_string));
+        Ok(security)
     }
 }
 
@@ -75,6 +84,15 @@ pub(super) fn listener_security(
     listener: &ListenerSettings,
 ) -> Result<ListenerSecurity, SettingsError> {
     let settings = &settings.for_listener(&listener.endpoint.name);
+
+    // Ignoring a listener's own class would give its clients other principals than they have in Kafka.
+    const BUILDER: &str = "principal.builder.class";
+    if settings.text_value(BUILDER) != file_key(BUILDER).and_then(|key| key.default) {
+        let problem =
+            "JVM classes are not supported; remove the key, and use ssl.principal.mapping.rules";
+        return Err(settings.setting_error(BUILDER, problem));
+    }
+
     let has_tls = listener.protocol.has_tls();
     let has_sasl = listener.protocol.has_sasl();
     let tls = has_tls.then(|| tls_settings::read_server_tls(settings, has_sasl));
@@ -87,8 +105,11 @@ mod tests {
     use quorate_sasl::Secret;
 
     use super::*;
+    use crate::settings::jaas_file::SystemProperties;
 
     const TLS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../quorate-cli/tests/cli/tls");
+    const MORE_TLS_DIR: &str =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../quorate-runtime/tests/data/tls");
 
     const BASE_SETTINGS: &str = "process.roles=controller\nnode.id=1\nlog.dirs=/data\n\
         controller.quorum.bootstrap.servers=a:1\ncontroller.listener.names=A,B\n\
@@ -152,6 +173,111 @@ mod tests {
     }
 
     #[test]
+    fn certificates_that_no_peer_accepts_are_rejected_with_the_remedy() {
+        for (file, problem, remedy) in [
+            ("version-1.pem", "X.509 version 1", "-extfile"),
+            ("p-521.pem", "P-521", "P-256"),
+            ("rsa-4096.pem", "CA:TRUE", "CA:FALSE"),
+            ("alice.pem", "common name", "subjectAltName="),
+            ("server-only.pem", "usage clientAuth", "extendedKeyUsage="),
+            ("client-only.pem", "usage serverAuth", "extendedKeyUsage="),
+        ] {
+            let error = read_with_key(file, "").unwrap_err().to_string();
+            assert!([file, problem, remedy].iter().all(|it| error.contains(it)), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_needs_only_what_the_settings_verify() {
+        let one_way = format!(
+            "listener.name.a.ssl.client.auth=none\nssl.truststore.location={MORE_TLS_DIR}/server-only.pem"
+        );
+        for (file, settings) in [
+            ("server.pem", ""),
+            ("server-only.pem", &one_way),
+            ("alice.pem", "ssl.endpoint.identification.algorithm="),
+            ("elsewhere.pem", "controller.quorum.voters=1@elsewhere.example.com:1"),
+        ] {
+            assert_eq!(read_with_key(file, settings).unwrap().warnings, [""; 0], "{file}");
+        }
+    }
+
+    #[test]
+    fn a_failed_handshake_that_depends_on_the_peers_is_a_warning() {
+        for (file, settings, expected) in [
+            ("elsewhere.pem", "", "not valid for the host \"localhost\""),
+            ("new-authority.pem", "", "no authority in the trust store"),
+            ("server.pem", "ssl.principal.mapping.rules=RULE:CN=a/a/", "add a rule, or DEFAULT"),
+        ] {
+            let security = read_with_key(file, settings).unwrap();
+            assert!(security.handshake_error.is_some());
+            assert!(security.warnings[0].contains(expected), "{security:?}");
+        }
+    }
+
+    fn read_with_key(file: &str, more: &str) -> Result<SecuritySettings, SettingsError> {
+        read(&format!(
+            "{}listeners=A://localhost:1,B://b:2\nssl.keystore.location={MORE_TLS_DIR}/{file}\n{more}",
+            certificate_settings()
+        ))
+    }
+
+    fn read_with_jaas_file(text: &str, more: &str) -> Result<SecuritySettings, SettingsError> {
+        let module = "org.apache.kafka.common.security.plain.PlainLoginModule required";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text.replace("MODULE", module)).unwrap();
+
+        let mut settings = Settings::from_text(&format!(
+            "{BASE_SETTINGS}listener.security.protocol.map=A:SASL_PLAINTEXT,B:SASL_PLAINTEXT\n\
+             sasl.mechanism.controller.protocol=PLAIN\nsasl.enabled.mechanisms=PLAIN\n{}",
+            more.replace("MODULE", module)
+        ))?;
+        let options = format!(
+            "-Xmx1g -Dmine=secret -Djava.security.auth.login.config={}",
+            file.path().display()
+        );
+        settings.system_properties = SystemProperties::parse(&options);
+        SecuritySettings::new(&settings, &ControllerSettings::new(&settings)?)
+    }
+
+    #[test]
+    fn a_listeners_setting_precedes_its_jaas_section_which_precedes_the_common_section() {
+        let file = "KafkaServer { MODULE username=me password=\"my-${mine}\" user_common=x; };\n\
+                    b.KafkaServer { MODULE user_section=x; }; Client { zookeeper.Module required; };";
+        for (more, expected) in [
+            ("", ["common", "section"]),
+            ("plain.sasl.jaas.config=MODULE user_setting=x;", ["common", "section"]),
+            (
+                "listener.name.b.plain.sasl.jaas.config=MODULE user_setting=x;",
+                ["common", "setting"],
+            ),
+        ] {
+            let security = read_with_jaas_file(file, more).unwrap();
+            let listeners = security.listeners.iter().flat_map(|it| &it.sasl);
+            let users = listeners.flat_map(|it| it.mechanisms[&Mechanism::Plain].users.keys());
+            assert_eq!(Vec::from_iter(users), expected);
+            assert_eq!(security.outgoing.credentials().unwrap().password, Secret::new("my-secret"));
+        }
+    }
+
+    #[test]
+    fn an_unusable_jaas_file_is_rejected_without_revealing_passwords() {
+        for (file, expected) in [
+            ("KafkaClient { MODULE user_a=hush; };", "section a.KafkaServer or KafkaServer"),
+            (
+                "KafkaServer {\nMODULE user_a=hush };",
+                ":2: a login module must end with a semicolon",
+            ),
+            ("KafkaServer { MODULE user_a=\"${hush}\"; };", "the option user_a contains ${…}"),
+            ("KafkaServer { MODULE user_a=hush; };", "section KafkaServer: must have the options"),
+            ("KafkaServer { MODULE user_a=hush; a.Ldap required; };", "JVM classes"),
+        ] {
+            let error = read_with_jaas_file(file, "").unwrap_err().to_string();
+            assert!(error.contains(expected) && !error.contains("hush"), "{error}");
+        }
+    }
+
+    #[test]
     fn scram_between_controllers_causes_a_warning() {
         let scram =
             SASL_SETTINGS.replace("controller.protocol=PLAIN", "controller.protocol=SCRAM-SHA-256");
@@ -195,6 +321,11 @@ mod tests {
                 "listener.name.b.plain.sasl.server.callback.handler.class=a.B\nsasl.enabled",
                 "JVM classes are not supported",
             ),
+            (
+                "sasl.enabled",
+                "listener.name.b.principal.builder.class=a.B\nsasl.enabled",
+                "use ssl.principal.mapping.rules",
+            ),
             ("plain.sasl.jaas", "x.plain.sasl.jaas", "PLAIN needs users"),
             (
                 "b.scram-sha-512.sasl.jaas",
@@ -211,14 +342,14 @@ mod tests {
     /// Stock Kafka rejects most of these too; docs/compatibility.md lists the others.
     #[test]
     fn invalid_certificates_are_rejected_with_the_file() {
-        let jks = format!("truststore.type=JKS\nssl.truststore.location={TLS_DIR}/trust.jks");
+        let jks = format!("truststore.password=x\nssl.truststore.location={TLS_DIR}/trust.jks");
         let trust = format!("truststore.type=PEM\nssl.truststore.location={TLS_DIR}/ca.pem");
         for (from, to, expected) in [
             ("server.pem", "nobody.pem", "nobody.pem: the file cannot be read: No such file"),
             ("server.pem", "ca.pem", "ca.pem: it contains no private key"),
             ("keystore.type=PEM", "keystore.type=PKCS12", "so set its type to PEM"),
-            ("keystore.type=PEM", "keystore.type=BKS", "must be PEM or PKCS12"),
-            (&*trust, &*jks, "keytool -importkeystore"),
+            ("keystore.type=PEM", "keystore.type=BKS", "must be PEM, PKCS12 or JKS"),
+            (&*trust, &*jks, "trust.jks: the password is wrong"),
             (&*trust, "client.auth=none", "ssl.client.auth needs the trusted certificates"),
             ("client.auth=required", "client.auth=maybe", "must be one of none, requested"),
             ("ssl.keystore.location", "ssl.protocol", "needs a private key and a certificate"),
@@ -238,7 +369,7 @@ mod tests {
                 "keystore.type=PEM\nssl.key.password=x",
                 "the private key is not encrypted",
             ),
-            ("truststore.type=PEM", "truststore.type=pem", "must be PEM or PKCS12"),
+            ("truststore.type=PEM", "truststore.type=pem", "must be PEM, PKCS12 or JKS"),
             (
                 "truststore.type=PEM",
                 "truststore.type=PEM\nssl.truststore.certificates=",
@@ -252,8 +383,8 @@ mod tests {
             ("ssl.keystore.type", "ssl.enabled.protocols=SSLv3\nssl.keystore.type", "TLSv1.3 are"),
             (
                 "ssl.keystore.type",
-                "ssl.principal.mapping.rules=RULE:x/y/\nssl.keystore.type",
-                "DEFAULT",
+                "ssl.principal.mapping.rules=RULE:(?=x)x/y/\nssl.keystore.type",
+                "rule 1: a group that begins with (?",
             ),
         ] {
             let problem =

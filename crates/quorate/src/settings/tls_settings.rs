@@ -5,13 +5,17 @@ use std::path::Path;
 
 use quorate_kafka::configs::is_tls_key;
 use quorate_node::certificates::LoadedCertificate;
-use quorate_runtime::tls::{ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, TrustStore};
+use quorate_runtime::tls::{
+    ClientAuth, ClientTls, KeyStore, ServerTls, TlsError, TlsOptions, TrustStore,
+};
 
 use super::config_providers::ConfigProviders;
 use super::key_stores::{self, KeyStoreKind};
-use super::{Settings, SettingsError};
+use super::principal_mapping::SslPrincipalMapper;
+use super::{ControllerSettings, SecuritySettings, Settings, SettingsError, jks_file};
 
 const KEYSTORE_LOCATION: &str = "ssl.keystore.location";
+const KEY: &str = "ssl.keystore.key";
 const KEY_PASSWORD: &str = "ssl.key.password";
 const KEYSTORE_PASSWORD: &str = "ssl.keystore.password";
 const TRUSTSTORE_LOCATION: &str = "ssl.truststore.location";
@@ -91,14 +95,6 @@ impl Settings {
 /// # Errors
 /// Invalid settings, with file and line.
 pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> Result<ServerTls, SettingsError> {
-    if settings.text_value(PRINCIPAL_MAPPING_RULES).is_some_and(|rules| rules != "DEFAULT") {
-        return Err(settings.setting_error(
-            PRINCIPAL_MAPPING_RULES,
-            "only DEFAULT is supported: the principal is the subject of the client's certificate, such \
-             as User:CN=alice,O=example"
-        ));
-    }
-
     // With SASL, client certificates are optional unless this listener has its own `ssl.client.auth`.
     let configured = if has_sasl {
         settings.text_value(&settings.listener_key(CLIENT_AUTH))
@@ -127,8 +123,49 @@ pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> Result<ServerTls,
         ));
     }
 
-    ServerTls::new(&key, trust.as_ref(), client_auth, &tls_options(settings))
-        .map_err(|problem| settings.setting_error(KEYSTORE_LOCATION, problem))
+    let tls = ServerTls::new(&key, trust.as_ref(), client_auth, &tls_options(settings))
+        .map_err(|problem| key_store_error(settings, problem))?;
+
+    // Kafka does not even parse the rules of a listener whose principals come from SASL.
+    if has_sasl {
+        return Ok(tls);
+    }
+    let mapper =
+        SslPrincipalMapper::parse(settings.text_value(PRINCIPAL_MAPPING_RULES).unwrap_or_default())
+            .map_err(|problem| settings.setting_error(PRINCIPAL_MAPPING_RULES, problem))?;
+    Ok(tls.with_principal_mapping(move |subject| mapper.principal_name(subject)))
+}
+
+/// Tries the handshake that other controllers perform with this one. Returns a failure that depends on their settings.
+///
+/// # Errors
+/// If the certificate cannot work with any peer.
+pub fn try_handshake(
+    settings: &Settings,
+    controller: &ControllerSettings,
+    security: &SecuritySettings,
+) -> Result<Option<SettingsError>, SettingsError> {
+    let (Some(server), Some(client)) = (&security.listeners[0].tls, security.outgoing.tls()) else {
+        return Ok(None);
+    };
+    let Err(cause) = server.try_handshake(client, controller.host_for_peers()) else {
+        return Ok(None);
+    };
+
+    let error = key_store_error(
+        &settings.for_listener(&controller.endpoint().name),
+        format!("a TLS handshake of this controller with itself fails: {cause}"),
+    );
+    match cause {
+        TlsError::UnusableCertificate { .. } => Err(error),
+        _ => Ok(Some(error)),
+    }
+}
+
+/// An error at the setting that supplies the private key.
+fn key_store_error(settings: &Settings, problem: impl std::fmt::Display) -> SettingsError {
+    let key = if settings.is_set(KEY) { KEY } else { KEYSTORE_LOCATION };
+    settings.setting_error(key, problem)
 }
 
 /// The TLS configuration of connections to listeners with these settings.
@@ -154,7 +191,7 @@ pub fn read_client_tls(settings: &Settings) -> Result<ClientTls, SettingsError> 
             )),
         };
     ClientTls::new(key.as_ref(), Some(&trust), verifies, &tls_options(settings))
-        .map_err(|problem| settings.setting_error(KEYSTORE_LOCATION, problem))
+        .map_err(|problem| key_store_error(settings, problem))
 }
 
 fn tls_options(settings: &Settings) -> TlsOptions {
@@ -167,9 +204,8 @@ fn tls_options(settings: &Settings) -> TlsOptions {
 
 fn read_key_store(settings: &Settings) -> Result<Option<KeyStore>, SettingsError> {
     const CHAIN: &str = "ssl.keystore.certificate.chain";
-    const KEY: &str = "ssl.keystore.key";
-    let key_password = settings.text_value(KEY_PASSWORD);
-    match (inline_store(settings, CHAIN), inline_store(settings, KEY)) {
+    let key_password = value_if_set(settings, KEY_PASSWORD);
+    match (value_if_set(settings, CHAIN), value_if_set(settings, KEY)) {
         (Some(chain), Some(key)) => {
             check_inline_store(settings, KEY, "keystore")?;
             check_key_password(settings, KeyStoreKind::Pem, key.as_bytes())?;
@@ -188,22 +224,18 @@ fn read_key_store(settings: &Settings) -> Result<Option<KeyStore>, SettingsError
     let Some(path) = settings.text_value(KEYSTORE_LOCATION) else {
         return Ok(None);
     };
-    let kind = read_store_kind(settings, "keystore")?;
-    let bytes = read_file(settings, KEYSTORE_LOCATION, path)?;
+    let (kind, bytes) = read_store_file(settings, "keystore", path)?;
     check_key_password(settings, kind, &bytes)?;
 
-    let password = match kind {
-        KeyStoreKind::Pem => key_password,
-        KeyStoreKind::Pkcs12 => settings.text_value(KEYSTORE_PASSWORD),
-    };
-    key_stores::parse_key_store(kind, &bytes, password).map(Some).map_err(|problem| {
+    let password = value_if_set(settings, KEYSTORE_PASSWORD);
+    key_stores::parse_key_store(kind, &bytes, password, key_password).map(Some).map_err(|problem| {
         settings.setting_error(KEYSTORE_LOCATION, add_format_hint(kind, &bytes, problem))
     })
 }
 
 fn read_trust_store(settings: &Settings) -> Result<Option<TrustStore>, SettingsError> {
     const CERTIFICATES: &str = "ssl.truststore.certificates";
-    if let Some(certificates) = inline_store(settings, CERTIFICATES) {
+    if let Some(certificates) = value_if_set(settings, CERTIFICATES) {
         check_inline_store(settings, CERTIFICATES, "truststore")?;
         let read = key_stores::parse_trust_store(KeyStoreKind::Pem, certificates.as_bytes(), None);
         return read.map(Some).map_err(|problem| settings.setting_error(CERTIFICATES, problem));
@@ -213,19 +245,17 @@ fn read_trust_store(settings: &Settings) -> Result<Option<TrustStore>, SettingsE
         return Ok(None);
     };
 
-    let kind = read_store_kind(settings, "truststore")?;
-    let bytes = read_file(settings, TRUSTSTORE_LOCATION, path)?;
-    key_stores::parse_trust_store(kind, &bytes, settings.text_value("ssl.truststore.password"))
+    let (kind, bytes) = read_store_file(settings, "truststore", path)?;
+    key_stores::parse_trust_store(kind, &bytes, value_if_set(settings, "ssl.truststore.password"))
         .map(Some)
         .map_err(|problem| {
             settings.setting_error(TRUSTSTORE_LOCATION, add_format_hint(kind, &bytes, problem))
         })
 }
 
-/// The format of the `keystore` or `truststore`. The type JKS, which is Kafka's default, includes PKCS12
-/// files, because Java detects the format. As in Kafka, PEM must be in capitals and must not have a
+/// Whether the `keystore` or `truststore` has the type PEM. As in Kafka, PEM must be in capitals and must not have a
 /// password.
-fn read_store_kind(settings: &Settings, store: &str) -> Result<KeyStoreKind, SettingsError> {
+fn is_pem_store(settings: &Settings, store: &str) -> Result<bool, SettingsError> {
     let key = format!("ssl.{store}.type");
     let password = format!("ssl.{store}.password");
     match settings.text_value(&key).unwrap_or("JKS") {
@@ -233,14 +263,17 @@ fn read_store_kind(settings: &Settings, store: &str) -> Result<KeyStoreKind, Set
             Err(settings
                 .setting_error(&password, format!("a PEM {store} has no password; remove it")))
         }
-        "PEM" => Ok(KeyStoreKind::Pem),
-        kind if ["PKCS12", "JKS"].contains(&&*kind.to_uppercase()) => Ok(KeyStoreKind::Pkcs12),
-        _ => Err(settings.setting_error(&key, "must be PEM or PKCS12")),
+        "PEM" => Ok(true),
+        kind if ["PKCS12", "JKS"].contains(&&*kind.to_uppercase()) => Ok(false),
+        _ => Err(settings.setting_error(
+            &key,
+            "must be PEM, PKCS12 or JKS; convert other stores with `keytool -importkeystore`",
+        )),
     }
 }
 
-/// The value of a key that contains a store itself. Like Kafka, this accepts an empty value.
-fn inline_store<'a>(settings: &'a Settings, key: &str) -> Option<&'a str> {
+/// The value of a password or of an inline store. For Kafka, an empty value differs from none.
+fn value_if_set<'a>(settings: &'a Settings, key: &str) -> Option<&'a str> {
     let is_set = settings.is_set(key);
     is_set.then(|| settings.text_value(key).unwrap_or_default())
 }
@@ -248,7 +281,7 @@ fn inline_store<'a>(settings: &'a Settings, key: &str) -> Option<&'a str> {
 /// Checks that an inline store has the type PEM and that no file is configured as well.
 fn check_inline_store(settings: &Settings, key: &str, store: &str) -> Result<(), SettingsError> {
     let location = format!("ssl.{store}.location");
-    if read_store_kind(settings, store)? != KeyStoreKind::Pem {
+    if !is_pem_store(settings, store)? {
         return Err(settings.setting_error(key, format!("ssl.{store}.type must be PEM")));
     }
     if settings.is_set(&location) {
@@ -286,9 +319,27 @@ fn contains_bytes(bytes: &[u8], wanted: &[u8]) -> bool {
     bytes.windows(wanted.len()).any(|part| part == wanted)
 }
 
-fn read_file(settings: &Settings, key: &str, path: &str) -> Result<Vec<u8>, SettingsError> {
-    std::fs::read(Path::new(path))
-        .map_err(|error| settings.setting_error(key, format!("the file cannot be read: {error}")))
+/// The format and the contents of the `keystore` or `truststore`. Java tells JKS from PKCS12 by the contents,
+/// whichever of the two types is configured.
+fn read_store_file(
+    settings: &Settings,
+    store: &str,
+    path: &str,
+) -> Result<(KeyStoreKind, Vec<u8>), SettingsError> {
+    let is_pem = is_pem_store(settings, store)?;
+    let bytes = std::fs::read(path).map_err(|error| {
+        let key = format!("ssl.{store}.location");
+        settings.setting_error(&key, format!("the file cannot be read: {error}"))
+    })?;
+
+    let kind = if is_pem {
+        KeyStoreKind::Pem
+    } else if jks_file::is_jks(&bytes) {
+        KeyStoreKind::Jks
+    } else {
+        KeyStoreKind::Pkcs12
+    };
+    Ok((kind, bytes))
 }
 
 /// The error with its probable cause.

@@ -4,9 +4,10 @@
 //!    replacement of a symbolic link, by which Kubernetes updates a secret.
 //! 2. A change is loaded when two reads in a row agree. A file that is being written can be valid, and lack
 //!    certificates.
-//! 3. All stores are replaced, or none. After an error the previous ones stay in use, and there is one warning. The
+//! 3. The new stores are checked, which includes a TLS handshake of the controller with itself.
+//! 4. All stores are replaced, or none. After an error the previous ones stay in use, and there is one warning. The
 //!    load is repeated, because a certificate can become valid later.
-//! 4. While the stores are rejected, the node's health and metrics say so, because a restart would read them. If
+//! 5. While the stores are rejected, the node's health and metrics say so, because a restart would read them. If
 //!    SIGHUP has found them, that lasts until one succeeds: the thread watches only the stores of the previous settings.
 //!
 //! Open connections are not affected.
@@ -22,7 +23,7 @@ use std::{io, thread};
 
 use parking_lot::Mutex;
 use quorate_node::certificates::{CertificateStore, LoadedCertificate};
-use quorate_runtime::tls::{ClientTls, ServerTls};
+use quorate_runtime::tls::{ClientTls, ServerTls, TlsError};
 use quorate_runtime::{Clock, LoadedCertificates};
 use quorate_types::WallTime;
 use tracing::{info, warn};
@@ -31,6 +32,8 @@ use crate::loggers::CONNECTIONS;
 
 /// How often the stores are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+const HANDSHAKE_FAILS: &str = "a TLS handshake of this controller with itself fails";
 
 /// Why key or trust stores cannot be used. It contains no secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -184,6 +187,7 @@ impl StoreWatcher {
         let in_use = self.in_use.certificates();
         check_validity(&certificates, &in_use, now)?;
         check_names(&certificates, &in_use, &*new.source)?;
+        check_handshake(&new.in_use, &self.in_use)?;
         Ok(new)
     }
 
@@ -203,9 +207,19 @@ struct TlsConfigs {
     /// Those of the listeners, by name.
     listeners: Vec<(String, ServerTls)>,
     client: Option<ClientTls>,
+    /// The host name to which other controllers connect.
+    host: String,
 }
 
 impl TlsConfigs {
+    /// Other controllers connect to the first listener, which uses TLS if there is a client.
+    fn try_handshake(&self) -> Result<(), TlsError> {
+        match (self.listeners.first(), &self.client) {
+            (Some((_, server)), Some(client)) => server.try_handshake(client, &self.host),
+            _ => Ok(()),
+        }
+    }
+
     fn loaded(&self) -> LoadedCertificates {
         LoadedCertificates::new(self.listeners.clone(), self.client.clone())
     }
@@ -286,6 +300,24 @@ fn check_names(
         }
     }
     Ok(())
+}
+
+/// Rejects stores that would break the connections between controllers.
+///
+/// The new certificate is tried against the new trust store only, so every step of a change of the authority passes.
+fn check_handshake(new: &TlsConfigs, in_use: &TlsConfigs) -> Result<(), CertificateError> {
+    let Err(error) = new.try_handshake() else {
+        return Ok(());
+    };
+    let message = format!("{HANDSHAKE_FAILS}: {error}");
+
+    // Keeping stores that fail in the same way gains nothing. And `check_names` decides whether a host name may go.
+    let is_known = in_use.try_handshake().is_err_and(|old| old.to_string() == error.to_string());
+    if is_known || matches!(error, TlsError::HostName(_)) {
+        warn!(target: CONNECTIONS, "{message}");
+        return Ok(());
+    }
+    Err(CertificateError::new(message))
 }
 
 fn describe_own_certificates(certificates: &[LoadedCertificate]) -> String {

@@ -10,7 +10,7 @@ use quorate_runtime::tls::{
     ClientAuth, ClientTls, KeyStore, ServerTls, TlsError, TlsOptions, trust_from_pem,
 };
 
-use super::{CertificateError, StoreSource, StoreWatcher, TlsConfigs};
+use super::{CertificateError, HANDSHAKE_FAILS, StoreSource, StoreWatcher, TlsConfigs};
 use crate::ControllerSpec;
 
 impl ControllerSpec {
@@ -19,18 +19,27 @@ impl ControllerSpec {
     /// is one with the certificates that have signed those of all peers and clients. It needs the feature `tls`.
     ///
     /// The controller reloads the files when they change. It keeps the previous ones if the new certificate is not
-    /// valid now, has another subject, or lacks a name.
+    /// valid now, has another subject, lacks a name, or fails a handshake of the controller with itself.
     ///
     /// # Errors
-    /// If a file cannot be read, or the key does not belong to the certificate.
+    /// If a file cannot be read, the key does not belong to the certificate, or no peer could accept the certificate.
     pub fn with_tls_files(
         mut self,
         key: impl Into<PathBuf>,
         authority: impl Into<PathBuf>,
     ) -> Result<ControllerSpec, CertificateError> {
         let listeners = self.listeners.iter().map(|it| it.endpoint.name.clone()).collect();
-        let files = PemFiles { key: key.into(), authority: authority.into(), listeners };
-        let watcher = StoreWatcher::load(Arc::new(files))?;
+        let host = self.listeners.first().map(|it| it.endpoint.host.clone()).unwrap_or_default();
+        let files =
+            Arc::new(PemFiles { key: key.into(), authority: authority.into(), listeners, host });
+        let watcher = StoreWatcher::load(files.clone())?;
+        match watcher.in_use.try_handshake() {
+            Ok(()) => {}
+            Err(error @ TlsError::UnusableCertificate { .. }) => {
+                return Err(file_error(&files.key, error));
+            }
+            Err(error) => tracing::warn!("{}: {HANDSHAKE_FAILS}: {error}", files.key.display()),
+        }
 
         for (listener, (_, tls)) in self.listeners.iter_mut().zip(&watcher.in_use.listeners) {
             listener.security.tls = Some(tls.clone());
@@ -48,6 +57,7 @@ struct PemFiles {
     key: PathBuf,
     authority: PathBuf,
     listeners: Vec<String>,
+    host: String,
 }
 
 impl StoreSource for PemFiles {
@@ -75,7 +85,11 @@ impl StoreSource for PemFiles {
         let client = client.map_err(|error| file_error(&self.key, error))?;
 
         let listeners = self.listeners.iter().map(|name| (name.clone(), server.clone()));
-        Ok(TlsConfigs { listeners: listeners.collect(), client: Some(client) })
+        Ok(TlsConfigs {
+            listeners: listeners.collect(),
+            client: Some(client),
+            host: self.host.clone(),
+        })
     }
 
     /// Peers would reject another identity only at their next connection, which is often the next election (KIP-978).

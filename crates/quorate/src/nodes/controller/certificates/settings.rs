@@ -128,6 +128,7 @@ impl TlsConfigs {
                 })
                 .collect(),
             client: security.outgoing.tls().cloned(),
+            host: controller.host_for_peers().to_owned(),
         }
     }
 }

@@ -233,7 +233,12 @@ fn another_subject_or_a_removed_alternative_name_needs_its_setting() {
         ("server.pem", "elsewhere.pem", DN, Some(SAN)),
         ("alice.pem", "server.pem", DN, None),
     ] {
-        let mut fixture = WatchedStores::with_key_store(old, settings);
+        // These certificates do not suit the first listener, to which controllers connect.
+        let settings = format!(
+            "{settings}\ncontroller.listener.names=FIRST,A\nlisteners=FIRST://a:2,A://a:1\n\
+             listener.security.protocol.map=FIRST:PLAINTEXT,A:SSL"
+        );
+        let mut fixture = WatchedStores::with_key_store(old, &settings);
         let before = fixture.subjects(CertificateStore::Key);
         fixture.write("key.pem", &pem(new));
         let reports = fixture.poll(5, YEAR_2100);
@@ -244,6 +249,68 @@ fn another_subject_or_a_removed_alternative_name_needs_its_setting() {
             matches!(&reports[..], [only] if only.ends_with(missing.unwrap_or(")"))),
             "{reports:?}"
         );
+    }
+}
+
+/// Controllers at `localhost` that trust these files: one from settings, and one from `with_tls_files`.
+fn controllers_at_localhost(trusted: &[&str]) -> [WatchedStores; 2] {
+    let [mut configured, mut embedded] = [(); 2].map(|()| {
+        let fixture = WatchedStores::new();
+        fixture.write("key.pem", &pem("server.pem"));
+        fixture.write("ca.pem", &String::from_iter(trusted.iter().map(|name| pem(name))));
+        fixture
+    });
+    configured.load(&format!("{FILES}listeners=A://localhost:1"));
+
+    let spec = ControllerSpec::new(NodeId(1), "unused", "localhost:1,b:1").unwrap();
+    let mut spec = spec.with_tls_files(embedded.path("key.pem"), embedded.path("ca.pem")).unwrap();
+    embedded.watcher = spec.store_watcher.take();
+    [configured, embedded]
+}
+
+#[test]
+fn stores_that_peers_would_reject_are_not_loaded() {
+    for (store, file, expected) in [
+        ("key.pem", "server-only.pem", "lacks the extended key usage clientAuth"),
+        ("key.pem", "new-authority.pem", "first add its authority"),
+        ("ca.pem", "other-ca.pem", "first add its authority"),
+    ] {
+        for mut fixture in controllers_at_localhost(&["ca.pem", "server-only.pem"]) {
+            let before = fixture.watcher.as_ref().unwrap().in_use.certificates();
+            fixture.write(store, &pem(file));
+            fixture.poll(2, YEAR_2100);
+
+            let error = fixture.reload_error().expect(file);
+            assert!(error.contains(expected), "{error}");
+            assert_eq!(fixture.watcher.unwrap().in_use.certificates(), before);
+        }
+    }
+}
+
+#[test]
+fn the_authority_can_change_in_three_steps_or_in_one() {
+    let both = pem("ca.pem") + &pem("new-ca.pem");
+    let steps = [
+        ("server.pem", both.clone()),
+        ("new-authority.pem", both),
+        ("new-authority.pem", pem("new-ca.pem")),
+    ];
+    for steps in [&steps[..], &steps[2..]] {
+        for mut fixture in controllers_at_localhost(&["ca.pem"]) {
+            for (key, trusted) in steps {
+                fixture.write("key.pem", &pem(key));
+                fixture.write("ca.pem", trusted);
+                assert_eq!((fixture.poll(2, YEAR_2100).len(), fixture.reload_error()), (1, None));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_controller_that_trusts_only_its_peers_can_renew_its_certificate() {
+    for mut fixture in controllers_at_localhost(&["other-ca.pem"]) {
+        fixture.write("key.pem", &pem("new-authority.pem"));
+        assert_eq!((fixture.poll(2, YEAR_2100).len(), fixture.reload_error()), (1, None));
     }
 }
 
