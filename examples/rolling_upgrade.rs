@@ -5,7 +5,7 @@
 //! `sharded_store`. A real program has one version at a time; here `--release` chooses it.
 
 #[allow(dead_code, reason = "only its worker runs here")]
-#[path = "sharded_store.rs"]
+#[path = "sharded_store/main.rs"]
 mod sharded_store;
 
 use std::ops::RangeInclusive;

@@ -84,7 +84,7 @@ impl Manager for Toggle {
 
     fn handle(&self, tx: &mut Tx<'_>, name: String) -> Result<(), ApiError> {
         if tx.get(SCHEMAS, &name)?.is_some() {
-            return tx.delete_topic(&name);
+            return tx.delete_topic(tx.image().topics().by_name(&name).unwrap().id());
         }
         let topic = tx.create_topic(&TopicSpec::new(&name, 1, 2))?;
         tx.put_for_topic(SCHEMAS, topic, &name, &"schema".to_owned())

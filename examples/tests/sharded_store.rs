@@ -3,7 +3,7 @@
 
 #[allow(dead_code, reason = "only its manager and its store run here")]
 #[allow(clippy::duplicate_mod, reason = "the example of a rolling upgrade includes this one")]
-#[path = "../sharded_store.rs"]
+#[path = "../sharded_store/main.rs"]
 mod example;
 
 use std::collections::BTreeMap;
@@ -65,13 +65,19 @@ fn a_store_is_removed_with_its_entry_after_its_workers_have_deleted_it() {
     cluster.call(&Request::Create { name: "users".into(), shards: 4 }).unwrap();
     cluster.run_workers();
 
-    cluster.call(&Request::Delete { name: "users".into() }).unwrap();
+    let topic = cluster.image().topics().by_name("users").unwrap().id();
+    cluster.call(&Request::Delete { topic, force: false }).unwrap();
     cluster.advance_time(Duration::from_secs(1));
     assert!(cluster.call(&Request::Create { name: "users".into(), shards: 4 }).is_err());
 
     cluster.run_workers();
     cluster.advance_time(Duration::from_secs(1));
     assert!(cluster.image().topics().is_empty() && cluster.image().tables().is_empty());
+
+    // A late retry of the deletion spares the next store of that name.
+    cluster.call(&Request::Create { name: "users".into(), shards: 4 }).unwrap();
+    cluster.call(&Request::Delete { topic, force: false }).unwrap();
+    assert_eq!(cluster.image().topics_being_deleted().count(), 0);
 }
 
 /// The shared files, and what the clients know.
@@ -95,6 +101,12 @@ impl Storage for Shared {
         let bytes = self.files.lock().get(file).map(|it| it.get(from..).unwrap_or(&[]).to_vec());
         sleep(STORAGE_DELAY).await;
         bytes.ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    async fn exists(&self, file: &str) -> io::Result<bool> {
+        let exists = self.files.lock().contains_key(file);
+        sleep(STORAGE_DELAY).await;
+        Ok(exists)
     }
 
     async fn remove(&self, file: &str) -> io::Result<()> {
@@ -319,8 +331,10 @@ fn values_outlive_a_worker_that_leaves_and_a_frozen_one_serves_no_stale_value() 
     assert_eq!(files_in(&shared).len(), SHARDS);
 }
 
+/// The files of the shards.
 fn files_in(directory: &Path) -> Vec<PathBuf> {
-    fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect()
+    let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|file| !file.ends_with("storage-id")).collect()
 }
 
 #[test]
@@ -348,6 +362,7 @@ fn without_controllers_a_worker_serves_only_while_the_file_shows_its_fence() {
 
     // A successor, a lost file, a shortened one, and a deleted one that late appends have filled again.
     let mut files = files_in(&site.directory.path().join("shared"));
+    files.retain(|file| file.extension().is_none());
     files.sort();
     let fence = "\n{\"epoch\":99,\"key_and_value\":null}\n";
     File::options().append(true).open(&files[0]).unwrap().write_all(fence.as_bytes()).unwrap();
@@ -433,4 +448,65 @@ fn a_write_with_the_route_of_a_deleted_store_is_refused() {
         send(&mut socket, &format!("PUT users {shard} k v"));
         assert_eq!(receive(&socket), response);
     }
+}
+
+#[test]
+fn a_mistyped_directory_or_a_lost_file_is_not_taken_for_a_new_shard() {
+    let site = StoreDeployment {
+        directory: TempDir::new().unwrap(),
+        base_port: crate::common::free_base_port(),
+    };
+    let _controllers = ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("c{id}")]));
+    let first = site.start(&["worker", &site.address(3), "shared"]);
+    site.run(&["create", "users", "1"]);
+    site.run(&["put", "users", "alice", "42"]);
+    drop(first);
+
+    let files = files_in(&site.directory.path().join("shared"));
+    let file = files.iter().find(|file| file.extension().is_none()).unwrap();
+    fs::remove_file(file).unwrap();
+
+    for (directory, cause) in [("typo", "check the directory"), ("shared", "is missing")] {
+        let worker = site.start(&["worker", &site.address(4), directory]);
+        wait_until(cause, || {
+            assert_eq!(worker.count_lines("opened"), 0, "{directory}");
+            fs::read_to_string(worker.stdout.with_extension("log")).unwrap().contains(cause)
+        });
+    }
+}
+
+#[test]
+fn controllers_that_lack_a_store_adopt_it_above_its_fences_unless_it_was_deleted() {
+    let site = StoreDeployment {
+        directory: TempDir::new().unwrap(),
+        base_port: crate::common::free_base_port(),
+    };
+    let start = |disks: &str| {
+        let controllers =
+            ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("{disks}{id}")]));
+        (controllers, site.start(&["worker", &site.address(3), "shared"]))
+    };
+
+    let lost = start("lost");
+    for name in ["users", "gone"] {
+        site.run(&["create", name, "1"]);
+        site.run(&["put", name, "alice", "42"]);
+    }
+    drop(lost);
+
+    // One store has had many owners, and the deletion of the other was interrupted.
+    let files = files_in(&site.directory.path().join("shared"));
+    for file in files.iter().filter(|file| file.extension().is_none()) {
+        let fence = b"\n{\"epoch\":99,\"key_and_value\":null}\n";
+        File::options().append(true).open(file).unwrap().write_all(fence).unwrap();
+        if file.file_name().unwrap().to_string_lossy().starts_with("gone") {
+            fs::write(file.with_extension("deleted"), "").unwrap();
+        }
+    }
+
+    let _new = start("new");
+    assert_eq!(site.run(&["adopt", "shared"]), "adopted users");
+    assert_eq!(site.run(&["adopt", "shared"]), "");
+    assert_eq!(site.run(&["get", "users", "alice"]), "VALUE 42");
+    assert_eq!(site.run(&["put", "users", "alice", "43"]), "OK");
 }

@@ -238,9 +238,10 @@ pub enum NodeFailure {
         "the log of the leader at {leader} (epoch {leader_epoch}) has diverged from the log \
          of this node: {conflict}; a majority of the voters was formatted again, emptied or started \
          from old copies, or this directory is from before that; this node stops and has not \
-         changed its log; copy its directory to a safe place, because it may have the only copy \
-         of acknowledged changes; to give them up and follow that leader, start this node with \
-         a new directory"
+         changed its log; if it has a directory, copy that to a safe place, because it may have the \
+         only copy of acknowledged changes; to give them up and follow that leader, start this node \
+         with a new directory; a worker or a router has no directory and follows that leader after \
+         a restart, so restore the controllers from a backup first"
     )]
     DivergedLog {
         /// The address of the leader.

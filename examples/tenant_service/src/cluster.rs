@@ -1,17 +1,15 @@
-//! How a process reaches the controllers, and the commands of an administrator.
+//! How a process reaches the controllers, and what they allow it to do.
 
 use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use quorate::ClientSecurity;
 use quorate::client::{Client, ConnectionConfig};
-use quorate::manager::{ErrorCode, ManagerClient};
-use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
+use quorate::manager::ErrorCode;
+use quorate::metadata::{AclOperation, AclPermission, MetadataImage, PatternType, ResourceType};
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
-
-use crate::tenants::{Request, Tenants};
+use quorate::{ClientSecurity, ObserverSpec};
 
 /// The files in the directory of `--tls`. The second has the key and the certificate of this process.
 pub const AUTHORITY_FILE: &str = "ca.pem";
@@ -42,16 +40,25 @@ impl Cluster {
         Ok(ClientSecurity::from_pem(&read(AUTHORITY_FILE)?, Some(&read(KEY_FILE)?))?)
     }
 
-    pub async fn call(&self, request: Request) -> anyhow::Result<()> {
-        let mut manager = ManagerClient::<Tenants>::new(&self.controllers)?
-            .with_client_security(self.security()?);
+    pub fn observer(&self) -> anyhow::Result<ObserverSpec> {
+        let mut spec = ObserverSpec::new(&self.controllers)?.with_client_security(self.security()?);
         if let Some(id) = &self.cluster_id {
-            manager = manager.with_cluster_id(id);
+            spec = spec.with_cluster_id(id);
         }
-        Ok(manager.call(&request).await?)
+        Ok(spec)
     }
 
-    /// Lets workers register, and routers read the metadata. Neither can create or delete a tenant.
+    /// Returns the cluster's id, and its metadata with every change that was acknowledged before.
+    /// It waits for the controllers without a limit.
+    pub async fn read_metadata(&self) -> anyhow::Result<(String, MetadataImage)> {
+        let mut observer = self.observer()?.start().await?;
+        let update = observer.next().await.context("the observer has stopped")??;
+        let cluster_id = observer.cluster_id().to_owned();
+        observer.shutdown().await?;
+        Ok((cluster_id, update.image().clone()))
+    }
+
+    /// Lets workers register, and workers and routers read the metadata. Neither can create or delete a tenant.
     pub async fn create_acls(&self) -> anyhow::Result<()> {
         let allow =
             |name: &str, operation: AclOperation, topic: &str, pattern: PatternType| AclCreation {
@@ -66,6 +73,7 @@ impl Cluster {
             };
         let creations = vec![
             allow("worker", AclOperation::WRITE, "quorate:worker:", PatternType::PREFIXED),
+            allow("worker", AclOperation::READ, "quorate:observer", PatternType::LITERAL),
             allow("router", AclOperation::READ, "quorate:observer", PatternType::LITERAL),
         ];
         let request = CreateAclsRequest { creations, ..Default::default() };

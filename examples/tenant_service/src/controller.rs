@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::kafka::{AuthorizerConfig, Principal};
 use quorate::manager::Plugins;
-use quorate::{ControllerSpec, HttpServer, NodeId};
+use quorate::{ControllerSpec, HttpServer, NodeId, StartMode};
 
 use crate::Shutdown;
 use crate::cluster::{AUTHORITY_FILE, Cluster, KEY_FILE};
@@ -22,6 +22,9 @@ pub struct Options {
     /// Runs the only controller of a cluster. With an empty directory it starts a new cluster, also after a lost disk
     #[arg(long)]
     standalone: bool,
+    /// Creates a new cluster if the directories of all controllers are empty. Give it only at the first start
+    #[arg(long, env = "BOOTSTRAP")]
+    bootstrap: bool,
     /// The directory of the metadata log
     #[arg(long)]
     directory: PathBuf,
@@ -48,6 +51,10 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         .with_plugins(plugins)
         .with_broker_session_timeout(Duration::from_secs(options.session_seconds));
 
+    // Empty directories can also mean lost disks. A new cluster would then deny that any tenant exists.
+    if !options.bootstrap && !options.standalone {
+        spec = spec.with_start_mode(StartMode::JoinOnly);
+    }
     if let Some(id) = &cluster.cluster_id {
         spec = spec.with_cluster_id(id);
     }

@@ -1,111 +1,324 @@
-//! The SlateDB database of one shard: its fence, and its deletion.
+//! The SlateDB database of one shard: its fence, its write buffer, and its deletion.
 //!
 //! SlateDB has its own fence, the *writer epoch* in its manifest. Each writer claims the next epoch, and the writes of earlier
 //! ones fail from then on. So this service does not store the epoch of the grant.
 
-use std::sync::Arc;
-
-use anyhow::ensure;
-use futures::{StreamExt, TryStreamExt};
+use anyhow::{bail, ensure};
+use axum::body::Bytes;
+use futures::TryStreamExt;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
-use slatedb::Db;
 use slatedb::admin::Admin;
+use slatedb::config::{CloseOptions, CompactorOptions, FlushOptions, FlushType};
+use slatedb::{Db, Settings, WriteHandle};
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::task::JoinHandle;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use uuid::Uuid;
+
+use crate::compaction;
+use crate::storage::Storage;
+
+/// An estimate of the memory that a buffered write needs besides its key and its value.
+const WRITE_OVERHEAD_BYTES: usize = 256;
 
 /// Where the database of a shard is.
 #[derive(Clone)]
 pub struct Location {
-    store: Arc<dyn ObjectStore>,
+    storage: Storage,
+    data_id: Uuid,
     path: Path,
-    tombstone: Path,
+}
+
+/// What the storage says about a database.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Fence {
+    /// The epoch of the newest writer.
+    Epoch(u64),
+    Deleted,
+    Missing,
 }
 
 impl Location {
-    /// `name` must contain the id of the topic: a tenant that is created again has the same name as before.
-    pub fn new(store: Arc<dyn ObjectStore>, name: &str) -> Location {
-        let path = Path::from(format!("databases/{name}"));
-        Location { store, path, tombstone: Path::from(format!("tombstones/{name}")) }
+    pub fn new(storage: Storage, data_id: Uuid, index: i32) -> Location {
+        Location { storage, data_id, path: Path::from(format!("databases/{data_id}/{index}")) }
     }
 
-    /// The epoch of the newest writer, or 0 for a new database. It is read from the store, never from a cache.
-    ///
-    /// Returns `None` if the database is deleted.
-    pub async fn read_epoch(&self) -> anyhow::Result<Option<u64>> {
-        let admin = Admin::builder(self.path.clone(), self.store.clone()).build();
-        let epoch = admin.read_manifest(None).await?.map_or(0, |manifest| manifest.writer_epoch());
+    /// Creates an empty database. Workers never call this.
+    pub async fn create(&self) -> anyhow::Result<()> {
+        Ok(self.claim(1).await?.close().await?)
+    }
+
+    /// Reads the fence from the store, never from a cache.
+    pub async fn read_fence(&self) -> anyhow::Result<Fence> {
+        let manifest = self.admin().read_manifest(None).await?;
 
         // After a deletion, an old writer can store its manifest again. The tombstone is older than such a manifest, so it is
         // read second.
-        Ok(if self.is_deleted().await? { None } else { Some(epoch) })
+        if self.storage.has_tombstone(self.data_id).await? {
+            return Ok(Fence::Deleted);
+        }
+
+        // A claim that finds no database fails, but leaves an empty manifest with the epoch 0.
+        Ok(match manifest.map(|manifest| manifest.writer_epoch()) {
+            None | Some(0) => Fence::Missing,
+            Some(epoch) => Fence::Epoch(epoch),
+        })
     }
 
-    pub async fn is_deleted(&self) -> anyhow::Result<bool> {
-        match self.store.head(&self.tombstone).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::NotFound { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
+    /// The epoch that the next writer has to claim. Fails if the database is missing or deleted.
+    pub async fn read_next_epoch(&self) -> anyhow::Result<u64> {
+        // This request returns a denial at once, which SlateDB would retry without a limit.
+        self.storage.store.list(Some(&self.path)).try_next().await?;
+
+        match self.read_fence().await? {
+            Fence::Epoch(epoch) => Ok(epoch + 1),
+            Fence::Deleted => {
+                bail!("the tenant is deleted; after a restore, run `tenant-service adopt`")
+            }
+            Fence::Missing => {
+                bail!("{} is missing from the storage; restore its objects", self.path)
+            }
         }
     }
 
     /// Opens the database as the writer with `epoch`. Fails unless the newest writer has the epoch before it.
     ///
     /// The database retries failed requests without a limit, so it outlasts an outage of the store.
-    pub async fn claim(&self, epoch: u64) -> anyhow::Result<Db> {
-        ensure!(epoch > 0, "the first writer has the epoch 1");
-        let builder = Db::builder(self.path.clone(), self.store.clone());
-        Ok(builder.with_expected_epoch(epoch - 1).build().await?)
+    async fn claim(&self, epoch: u64) -> anyhow::Result<Db> {
+        let settings = Settings {
+            // The module `compaction` executes what the compactor schedules.
+            compactor_options: Some(CompactorOptions { worker: None, ..Default::default() }),
+            // Without a filter, a read would fetch a large value from each small file.
+            min_filter_keys: 1,
+            ..Settings::default()
+        };
+        let builder = Db::builder(self.path.clone(), self.storage.store.clone());
+        Ok(builder.with_settings(settings).with_expected_epoch(epoch - 1).build().await?)
     }
 
     /// Deletes the data. That erases the fence, so a tombstone takes its place first, and stays.
     pub async fn delete(&self) -> anyhow::Result<()> {
-        self.store.put(&self.tombstone, "".into()).await?;
+        self.storage.write_tombstone(self.data_id).await?;
+        self.storage.remove_all(&self.path).await
+    }
 
-        let paths = self.store.list(Some(&self.path)).map_ok(|object| object.location);
-        self.store.delete_stream(paths.boxed()).try_for_each(|_| async { Ok(()) }).await?;
+    /// If the tenant was deleted while this worker was cut off or stalled, the worker may have
+    /// written objects again.
+    async fn remove_late_writes(&self) -> anyhow::Result<()> {
+        if self.storage.has_tombstone(self.data_id).await? {
+            self.storage.remove_all(&self.path).await?;
+        }
         Ok(())
     }
+
+    fn admin(&self) -> Admin {
+        Admin::builder(self.path.clone(), self.storage.store.clone()).build()
+    }
+}
+
+/// An open database. Unlike a `Db`, it also closes when it is dropped, as it is if a call times out.
+pub struct Database {
+    pub db: Db,
+    pub location: Location,
+    /// The writer epoch that this worker has claimed.
+    pub epoch: u64,
+    /// An upper bound of the writes that SlateDB keeps in memory, and that the next owner would replay.
+    buffered_bytes: Mutex<usize>,
+    max_buffered_bytes: usize,
+    stop: DropGuard,
+    background: JoinHandle<anyhow::Result<()>>,
+}
+
+impl Database {
+    /// Claims exactly `epoch`, and fails if another writer has claimed that epoch first.
+    pub async fn open(
+        location: Location,
+        epoch: u64,
+        max_buffered_bytes: usize,
+    ) -> anyhow::Result<Database> {
+        // A claim that is dropped halfway would leave SlateDB's tasks running. So it has its own task.
+        let opening = tokio::spawn(async move {
+            let db = match location.claim(epoch).await {
+                Ok(db) => db,
+                Err(error) => {
+                    location.remove_late_writes().await?;
+                    return Err(error);
+                }
+            };
+
+            let stop = CancellationToken::new();
+            let background =
+                tokio::spawn(run_until_closed(db.clone(), location.clone(), stop.clone()));
+
+            // The replay of the log may have filled the buffer.
+            let buffered_bytes = Mutex::new(max_buffered_bytes);
+            let stop = stop.drop_guard();
+            Ok(Database {
+                db,
+                location,
+                epoch,
+                buffered_bytes,
+                max_buffered_bytes,
+                stop,
+                background,
+            })
+        });
+        opening.await?
+    }
+
+    /// Waits until the buffer has room for a write, and flushes the buffer if it is full.
+    ///
+    /// SlateDB has backpressure too, but inside the write. A request that gave up there would have
+    /// an unknown outcome, whereas a request that gives up here has changed nothing.
+    pub async fn reserve(&self, bytes: usize) -> anyhow::Result<Reservation<'_>> {
+        let bytes = bytes + WRITE_OVERHEAD_BYTES;
+        let mut buffered_bytes = self.buffered_bytes.lock().await;
+        if *buffered_bytes + bytes > self.max_buffered_bytes {
+            self.flush().await?;
+            *buffered_bytes = 0;
+        }
+
+        *buffered_bytes += bytes;
+        Ok(Reservation { db: &self.db, _lock: buffered_bytes })
+    }
+
+    /// Writes the buffer into a file of the database. This waits if the compactions are behind.
+    pub async fn flush(&self) -> anyhow::Result<()> {
+        // SlateDB uploads the file before it checks its fence. That would bring back deleted data.
+        ensure!(self.is_newest_writer().await?, "the database is deleted or has a newer writer");
+        Ok(self.db.flush_with_options(FlushOptions { flush_type: FlushType::MemTable }).await?)
+    }
+
+    /// `Db::status` would not do: it is only as new as SlateDB's last poll.
+    pub async fn is_newest_writer(&self) -> anyhow::Result<bool> {
+        Ok(self.location.read_fence().await? == Fence::Epoch(self.epoch))
+    }
+
+    /// Closes the database without a flush. Every acknowledged write is durable in its log.
+    pub async fn close(self) -> anyhow::Result<()> {
+        drop(self.stop);
+        self.background.await?
+    }
+}
+
+/// Room for one write. No flush can come between the reservation and the write.
+pub struct Reservation<'a> {
+    db: &'a Db,
+    _lock: MutexGuard<'a, usize>,
+}
+
+impl Reservation<'_> {
+    /// Sets or deletes a key. The write is not durable yet.
+    pub async fn write(
+        self,
+        key: &str,
+        value: Option<Bytes>,
+    ) -> Result<WriteHandle, slatedb::Error> {
+        match value {
+            Some(value) => self.db.put(key, value).await,
+            None => self.db.delete(key).await,
+        }
+    }
+}
+
+async fn run_until_closed(
+    db: Db,
+    location: Location,
+    stop: CancellationToken,
+) -> anyhow::Result<()> {
+    let close = async {
+        stop.cancelled().await;
+        db.close_with_options(CloseOptions { flush_type: None }).await
+    };
+    let (closed, ()) = tokio::join!(close, compaction::run(location.admin(), stop.clone()));
+
+    location.remove_late_writes().await?;
+    Ok(closed?)
 }
 
 #[cfg(test)]
 mod tests {
-    use object_store::memory::InMemory;
+    use futures::StreamExt;
+    use tempfile::TempDir;
 
     use super::*;
 
-    fn location() -> Location {
-        Location::new(Arc::new(InMemory::new()), "topic/0")
+    async fn location() -> (Location, TempDir) {
+        let directory = TempDir::new().unwrap();
+        let path = directory.path().to_str().unwrap();
+        let storage = Storage::open(path, "cluster".into(), &Default::default()).await.unwrap();
+        (Location::new(storage, Uuid::new_v4(), 0), directory)
+    }
+
+    async fn count_objects(location: &Location) -> usize {
+        location.storage.store.list(Some(&location.path)).count().await
+    }
+
+    async fn put(database: &Database, key: &str, bytes: usize) {
+        let reservation = database.reserve(bytes).await.unwrap();
+        let write = reservation.write(key, Some(vec![0; bytes].into())).await.unwrap();
+        write.await_durable().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_former_owner_does_not_flush_deleted_data() {
+        let (location, _directory) = location().await;
+        let database = Database::open(location.clone(), 1, 1 << 20).await.unwrap();
+        put(&database, "key", 10).await;
+        location.delete().await.unwrap();
+
+        assert!(database.flush().await.is_err());
+        assert_eq!(count_objects(&location).await, 0);
+    }
+
+    #[tokio::test]
+    async fn a_dropped_database_closes() {
+        let (location, _directory) = location().await;
+        let mut status = Database::open(location, 1, 1 << 20).await.unwrap().db.subscribe();
+        status.wait_for(|status| status.close_reason.is_some()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_full_buffer_is_flushed_before_the_next_write() {
+        let (location, _directory) = location().await;
+        let database = Database::open(location, 1, 25_000).await.unwrap();
+        for (key, file_count) in [("a", 0), ("b", 0), ("c", 1), ("d", 1), ("e", 2)] {
+            put(&database, key, 10_000).await;
+            assert_eq!(database.db.manifest().l0().len(), file_count, "{key}");
+        }
     }
 
     #[tokio::test]
     async fn a_worker_that_wakes_inside_open_does_not_fence_the_owner() {
-        let location = location();
-        let frozen_epoch = location.read_epoch().await.unwrap().unwrap() + 1;
-        let owner = location.claim(1).await.unwrap();
+        let (location, _directory) = location().await;
+        location.create().await.unwrap();
+        let frozen_epoch = location.read_next_epoch().await.unwrap();
+        let owner = location.claim(2).await.unwrap();
 
         assert!(location.claim(frozen_epoch).await.is_err());
-        assert_eq!(location.read_epoch().await.unwrap(), Some(1));
+        assert_eq!(location.read_fence().await.unwrap(), Fence::Epoch(2));
         owner.put("key", "value").await.unwrap().await_durable().await.unwrap();
     }
 
     #[tokio::test]
     async fn a_successor_shows_in_the_epoch_and_fences_writes() {
-        let location = location();
+        let (location, _directory) = location().await;
         let old = location.claim(1).await.unwrap();
         let _new = location.claim(2).await.unwrap();
 
-        assert_eq!(location.read_epoch().await.unwrap(), Some(2));
+        assert_eq!(location.read_fence().await.unwrap(), Fence::Epoch(2));
         let write = async { old.put("key", "value").await?.await_durable().await };
         assert!(write.await.is_err());
     }
 
     #[tokio::test]
     async fn a_database_that_reappears_after_its_deletion_confirms_nobody() {
-        let location = location();
+        let (location, _directory) = location().await;
         location.claim(1).await.unwrap().close().await.unwrap();
         location.delete().await.unwrap();
-        assert_eq!(location.store.list(Some(&location.path)).count().await, 0);
+        assert_eq!(count_objects(&location).await, 0);
 
         let _woken = location.claim(1).await.unwrap();
-        assert_eq!(location.read_epoch().await.unwrap(), None);
+        assert_eq!(location.read_fence().await.unwrap(), Fence::Deleted);
     }
 }

@@ -5,7 +5,10 @@
 //!                       └── controllers ──┘
 //! ```
 
+mod admin;
+mod admission;
 mod cluster;
+mod compaction;
 mod controller;
 mod database;
 mod router;
@@ -18,6 +21,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context;
 use axum::http::StatusCode;
 use clap::Parser;
 use quorate::ControllerSpec;
@@ -25,12 +29,15 @@ use quorate::manager::Plugins;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tracing::Level;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
+use crate::admin::Admin;
 use crate::cluster::Cluster;
-use crate::tenants::{Request, Tenant, Tenants};
+use crate::tenants::{Settings, Tenants};
+
+/// The levels without `RUST_LOG`. SlateDB reports the errors of the storage only as it retries them.
+const DEFAULT_LOG_LEVELS: &str = "info,slatedb=warn,slatedb::retrying_object_store=info";
 
 #[derive(Parser)]
 #[command(about)]
@@ -60,24 +67,31 @@ enum Command {
     Create {
         name: String,
         #[command(flatten)]
-        tenant: Tenant,
+        settings: Settings,
         #[command(flatten)]
-        cluster: Cluster,
+        options: admin::Options,
     },
     /// Deletes a tenant with its data
     Delete {
         name: String,
+        /// Ends a deletion that is stuck, by giving up on the shards that keep failing
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
-        cluster: Cluster,
+        options: admin::Options,
     },
+    /// After a restore, adopts the stored tenants that the backup lacks, and repeats later deletions
+    Adopt(admin::Options),
     /// Creates the ACLs for the certificates CN=worker and CN=router
     CreateAcls(Cluster),
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let levels = Targets::new().with_default(Level::INFO).with_target("slatedb", Level::WARN);
-    tracing_subscriber::fmt().with_writer(std::io::stderr).finish().with(levels).init();
+    let levels = std::env::var("RUST_LOG").unwrap_or_else(|_| DEFAULT_LOG_LEVELS.to_owned());
+    let levels: Targets = levels.parse().context("RUST_LOG must look like info,slatedb=debug")?;
+    let output = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    tracing_subscriber::registry().with(output).with(levels).init();
 
     // The HTTP clients of the router and the object store use this for TLS.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -89,10 +103,13 @@ async fn main() -> anyhow::Result<()> {
         Command::Controller(options) => controller::run(options, Shutdown::on_signal()?).await,
         Command::Worker(options) => worker::run(options, Shutdown::on_signal()?).await,
         Command::Router(options) => router::run(options, Shutdown::on_signal()?).await,
-        Command::Create { name, tenant, cluster } => {
-            cluster.call(Request::Create { name, tenant }).await
+        Command::Create { name, settings, options } => {
+            Admin::connect(&options).await?.create(&name, settings).await
         }
-        Command::Delete { name, cluster } => cluster.call(Request::Delete { name }).await,
+        Command::Delete { name, force, options } => {
+            Admin::connect(&options).await?.delete(&name, force).await
+        }
+        Command::Adopt(options) => Admin::connect(&options).await?.adopt().await,
         Command::CreateAcls(cluster) => cluster.create_acls().await,
     }
 }
@@ -111,14 +128,17 @@ async fn run_local(
 
     let controllers = controller.address().to_string();
     let cluster = Cluster { controllers, cluster_id: None, tls: None };
-    cluster.call(Request::Create { name: "demo".into(), tenant: Tenant::DEFAULT }).await?;
+    let storage = storage.unwrap_or_else(|| directory.join("shards").display().to_string());
+    let options = admin::Options { cluster: cluster.clone(), storage: storage.clone() };
+    Admin::connect(&options).await?.create("demo", Settings::DEFAULT).await?;
 
     let worker = worker::Options {
         cluster: cluster.clone(),
-        storage: storage.unwrap_or_else(|| directory.join("shards").display().to_string()),
+        storage,
         listen: SocketAddr::from(([127, 0, 0, 1], 0)),
         advertised_ip: None,
-        max_shards: None,
+        max_shards: worker::MAX_SHARDS,
+        write_buffer_mib: worker::WRITE_BUFFER_MIB,
         leave_seconds: worker::LEAVE_SECONDS,
     };
     let router = router::Options { cluster, listen };

@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, Path, State};
+use axum::body::{Body, Bytes, to_bytes};
+use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use quorate::ObserverSpec;
 use quorate::shards::{Route, RouteError, Routes};
+use quorate::types::TopicId;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout_at};
 
+use crate::admission::{Admission, discard, max_value_bytes};
 use crate::cluster::Cluster;
-use crate::tenants::{TENANTS, VALUE_BYTES_MAX, is_valid_key};
+use crate::tenants::is_valid_key;
 use crate::{Shutdown, probe, serve};
 
 /// How long a request is retried. It outlasts the session of a dead worker, and the opening of its shards.
@@ -39,11 +40,7 @@ pub struct Options {
 pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     let listener = TcpListener::bind(options.listen).await?;
 
-    let mut spec = ObserverSpec::new(&options.cluster.controllers)?
-        .with_client_security(options.cluster.security()?);
-    if let Some(id) = &options.cluster.cluster_id {
-        spec = spec.with_cluster_id(id);
-    }
+    let spec = options.cluster.observer()?;
     let Some(routes) = shutdown.interrupt(Routes::start(spec)).await.transpose()? else {
         return Ok(());
     };
@@ -55,7 +52,13 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(ATTEMPT_TIMEOUT)
         .build()?;
-    let forwarder = Forwarder { routes, client, requests: 0.into(), failures: 0.into() };
+    let forwarder = Forwarder {
+        routes,
+        client,
+        admission: Admission::new(),
+        requests: 0.into(),
+        failures: 0.into(),
+    };
     println!("router at {}", listener.local_addr()?);
 
     let is_running = async |State(it): Shared| probe(it.routes.status().await.is_running);
@@ -64,7 +67,6 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         .route("/livez", get(is_running))
         .route("/readyz", get(is_running))
         .route("/metrics", get(metrics))
-        .layer(DefaultBodyLimit::max(VALUE_BYTES_MAX))
         .with_state(Arc::new(forwarder));
     serve(listener, app, shutdown.requested(), REQUEST_TIMEOUT).await;
     Ok(())
@@ -73,6 +75,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
 struct Forwarder {
     routes: Routes,
     client: reqwest::Client,
+    admission: Admission,
     requests: AtomicU64,
     failures: AtomicU64,
 }
@@ -99,25 +102,52 @@ async fn handle(
     State(forwarder): Shared,
     method: Method,
     Path((tenant, key)): Path<(String, String)>,
-    value: Bytes,
+    body: Body,
 ) -> Response {
     if !is_valid_key(&key) {
         let rule = "a key has 1 to 256 letters, digits and -_.: and does not begin with a dot\n";
         return (StatusCode::BAD_REQUEST, rule).into_response();
     }
 
-    let response = forwarder.forward(&KeyRequest { method, tenant, key, value }).await;
+    let response = forwarder.receive(method, tenant, key, body).await;
     forwarder.requests.fetch_add(1, Ordering::Relaxed);
     forwarder.failures.fetch_add(response.status().is_server_error().into(), Ordering::Relaxed);
     response
 }
 
 impl Forwarder {
-    async fn forward(&self, request: &KeyRequest) -> Response {
+    /// Waits for memory, reads the value, and forwards the request.
+    async fn receive(&self, method: Method, tenant: String, key: String, body: Body) -> Response {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let image = self.routes.image();
+        let topic = image.topics().by_name(&tenant).map(|topic| topic.id());
+        let topic = topic.filter(|id| !image.is_being_deleted(*id));
+
+        let max_bytes = max_value_bytes(&image, &tenant);
+        let Ok(_permits) = timeout_at(deadline, self.admission.admit(&tenant, max_bytes)).await
+        else {
+            discard(body).await;
+            return unavailable("there are too many requests");
+        };
+        let value = match timeout_at(deadline, to_bytes(body, max_bytes)).await {
+            Ok(Ok(value)) => value,
+            Ok(Err(_)) => return too_large(max_bytes),
+            Err(_) => return unavailable("the value has not arrived in time"),
+        };
+
+        self.forward(&KeyRequest { method, tenant, key, value }, topic, deadline).await
+    }
+
+    /// `topic` is the tenant's topic when the request arrived, if the router knew one.
+    async fn forward(
+        &self,
+        request: &KeyRequest,
+        mut topic: Option<TopicId>,
+        deadline: Instant,
+    ) -> Response {
         // This function can never change: it decides which database has a key.
         let hash = crc32c::crc32c(request.key.as_bytes()).into();
 
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
         while Instant::now() < deadline {
             let route = match timeout_at(deadline, self.routes.owner_of_hash(&request.tenant, hash))
                 .await
@@ -129,12 +159,16 @@ impl Forwarder {
                 Ok(Err(_)) | Err(_) => break,
             };
 
+            // A request that has waited for one tenant must not reach the next tenant of that name.
+            let routed_topic = route.shard().topic_id;
+            if *topic.get_or_insert(routed_topic) != routed_topic {
+                return unavailable("the tenant was deleted and created again meanwhile");
+            }
+
             // Only now is the metadata known to be new enough to have the tenant.
-            if let Ok(Some(tenant)) = TENANTS.get(&self.routes.image(), &request.tenant)
-                && request.value.len() > tenant.value_bytes_max
-            {
-                let limit = format!("a value has at most {} bytes\n", tenant.value_bytes_max);
-                return (StatusCode::PAYLOAD_TOO_LARGE, limit).into_response();
+            let max_bytes = max_value_bytes(&self.routes.image(), &request.tenant);
+            if request.value.len() > max_bytes {
+                return too_large(max_bytes);
             }
 
             match self.send(&route, request).await {
@@ -150,8 +184,7 @@ impl Forwarder {
                 }
             }
         }
-        (StatusCode::SERVICE_UNAVAILABLE, "no worker serves the key; nothing has changed\n")
-            .into_response()
+        unavailable("no worker has accepted the request")
     }
 
     async fn send(&self, route: &Route, request: &KeyRequest) -> Attempt {
@@ -179,6 +212,15 @@ impl Forwarder {
             Err(error) => Attempt::Unknown(error.to_string()),
         }
     }
+}
+
+fn unavailable(reason: &str) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}; nothing has changed\n")).into_response()
+}
+
+fn too_large(max_bytes: usize) -> Response {
+    (StatusCode::PAYLOAD_TOO_LARGE, format!("a value has at most {max_bytes} bytes\n"))
+        .into_response()
 }
 
 async fn metrics(State(forwarder): Shared) -> String {

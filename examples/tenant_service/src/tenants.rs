@@ -1,7 +1,9 @@
 //! The manager, which runs in the controllers. A tenant is a single-owner topic with an entry in a table.
 
 use quorate::manager::{ApiError, ErrorCode, Manager, Table, TopicSpec, Tx};
+use quorate::types::TopicId;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 /// The tenants, by name.
 pub const TENANTS: Table<String, Tenant> = Table::new("tenants");
@@ -12,24 +14,48 @@ pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 /// Each shard is a database with its own background tasks and requests to the object store.
 const SHARDS_MAX: i32 = 64;
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, clap::Args)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Tenant {
+    /// Names the tenant's objects in the storage. Unlike the topic id, it exists before the topic,
+    /// and stays the same if the tenant is adopted after a restore.
+    pub data_id: Uuid,
+    pub settings: Settings,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, clap::Args)]
+pub struct Settings {
     /// The number of databases. It cannot change, because nothing moves keys between them
-    #[arg(long, default_value_t = Tenant::DEFAULT.shards)]
+    #[arg(long, default_value_t = Settings::DEFAULT.shards)]
     pub shards: i32,
     /// The size of the largest value
-    #[arg(long, default_value_t = Tenant::DEFAULT.value_bytes_max)]
+    #[arg(long, default_value_t = Settings::DEFAULT.value_bytes_max)]
     pub value_bytes_max: usize,
 }
 
-impl Tenant {
-    pub const DEFAULT: Tenant = Tenant { shards: 4, value_bytes_max: 64 * 1024 };
+impl Settings {
+    pub const DEFAULT: Settings = Settings { shards: 4, value_bytes_max: 64 * 1024 };
+
+    pub fn validate(&self) -> Result<(), ApiError> {
+        if !(1..=SHARDS_MAX).contains(&self.shards) || self.value_bytes_max > VALUE_BYTES_MAX {
+            let limits =
+                format!("1 to {SHARDS_MAX} shards, and values of at most {VALUE_BYTES_MAX} bytes");
+            return Err(ApiError::new(ErrorCode::InvalidRequest, format!("a tenant has {limits}")));
+        }
+        Ok(())
+    }
 }
 
 #[derive(Serialize, Deserialize)]
 pub enum Request {
-    Create { name: String, tenant: Tenant },
-    Delete { name: String },
+    Create {
+        name: String,
+        tenant: Tenant,
+    },
+    /// With a name instead of the id, a late retry would delete the next tenant of that name.
+    Delete {
+        topic: TopicId,
+        force: bool,
+    },
 }
 
 pub struct Tenants;
@@ -42,23 +68,19 @@ impl Manager for Tenants {
     fn handle(&self, tx: &mut Tx<'_>, request: Request) -> Result<(), ApiError> {
         match request {
             Request::Create { name, tenant } => create(tx, &name, &tenant),
-            Request::Delete { name } if tx.get(TENANTS, &name)?.is_none() => Ok(()),
-            Request::Delete { name } => tx.delete_topic(&name),
+            Request::Delete { topic, force: false } => tx.delete_topic(topic),
+            Request::Delete { topic, force: true } => tx.force_delete_topic(topic),
         }
     }
 }
 
 fn create(tx: &mut Tx<'_>, name: &str, tenant: &Tenant) -> Result<(), ApiError> {
-    if !(1..=SHARDS_MAX).contains(&tenant.shards) || tenant.value_bytes_max > VALUE_BYTES_MAX {
-        let limits =
-            format!("1 to {SHARDS_MAX} shards, and values of at most {VALUE_BYTES_MAX} bytes");
-        return Err(ApiError::new(ErrorCode::InvalidRequest, format!("a tenant has {limits}")));
-    }
+    tenant.settings.validate()?;
     if tx.get(TENANTS, name)?.as_ref() == Some(tenant) {
         return Ok(());
     }
 
-    let topic = tx.create_topic(&TopicSpec::single_owner(name, tenant.shards))?;
+    let topic = tx.create_topic(&TopicSpec::single_owner(name, tenant.settings.shards))?;
     tx.put_for_topic(TENANTS, topic, name, tenant)
 }
 

@@ -1,10 +1,11 @@
 //! Decides when a worker gives up a shard whose storage does not work.
 //!
 //! A release is final: only a controller can have the shard opened again. So the database stays
-//! open and retries, and the shard is released only in two cases:
+//! open and retries, and the shard is released only in these cases:
 //!
 //! - The database has closed itself. Its fence is then in doubt, because a writer epoch does not
 //!   say who has claimed it. Claiming the next epoch could fence a successor that has a lease.
+//! - The database has vanished, or was deleted while this worker was cut off. It must not write again.
 //! - The storage has stalled for [`STALL_TIMEOUT`], and another worker can take the shard over.
 
 use std::time::Duration;
@@ -14,7 +15,7 @@ use slatedb::{CloseReason, Db};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::database::Location;
+use crate::database::{Fence, Location};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -60,9 +61,7 @@ pub async fn watch_shard(
         Some(reason) = wait_for_close(&db) => {
             grant.release(format!("the database has closed itself: {reason:?}"));
         }
-        () = wait_for_stall(&db, &location, can_hand_over) => {
-            grant.release(format!("the storage has not worked for {STALL_TIMEOUT:?}"));
-        }
+        reason = wait_for_fault(&db, &location, &grant, can_hand_over) => grant.release(reason),
     }
 }
 
@@ -71,14 +70,25 @@ async fn wait_for_close(db: &Db) -> Option<CloseReason> {
     status.wait_for(|status| status.close_reason.is_some()).await.ok()?.close_reason
 }
 
-/// Returns when a check of the storage is overdue while the shard can be handed over.
-async fn wait_for_stall(db: &Db, location: &Location, mut can_hand_over: watch::Receiver<bool>) {
+/// Returns why the shard has to be released: the database is gone, or a check of the storage is
+/// overdue while the shard can be handed over.
+async fn wait_for_fault(
+    db: &Db,
+    location: &Location,
+    grant: &Grant,
+    mut can_hand_over: watch::Receiver<bool>,
+) -> String {
     loop {
         sleep(CHECK_INTERVAL).await;
 
         // The flush waits for the pending writes, and the read covers a shard that has none.
         let check = async {
-            while db.flush().await.is_err() || location.read_epoch().await.is_err() {
+            loop {
+                if db.flush().await.is_ok()
+                    && let Ok(fence) = location.read_fence().await
+                {
+                    return fence;
+                }
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -86,9 +96,16 @@ async fn wait_for_stall(db: &Db, location: &Location, mut can_hand_over: watch::
             sleep(STALL_TIMEOUT).await;
             can_hand_over.wait_for(|can| *can).await.is_ok()
         };
-        tokio::select! {
-            () = check => {}
-            true = should_release => return,
+        let fence = tokio::select! {
+            fence = check => fence,
+            true = should_release => return format!("the storage has not worked for {STALL_TIMEOUT:?}"),
+        };
+
+        match fence {
+            Fence::Missing => return "the database is missing from the storage".to_owned(),
+            // A worker with a lease learns of the deletion from the controller.
+            Fence::Deleted if grant.check().is_err() => return "the tenant is deleted".to_owned(),
+            Fence::Deleted | Fence::Epoch(_) => {}
         }
     }
 }

@@ -6,36 +6,46 @@
 //! | 421 | Refused, and nothing has changed. Retry with a new route. |
 //! | 500 | Failed. A write may have taken effect. |
 
+use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
-use axum::body::Bytes;
+use anyhow::{anyhow, ensure};
+use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::{Path, Query, State};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use object_store::ObjectStore;
 use quorate::shards::{
     CloseReason, Grant, ShardError, ShardInfo, ShardOwner, WorkerHandle, WorkerSpec,
 };
 use serde::Deserialize;
-use slatedb::Db;
 use slatedb::config::{DurabilityLevel, ReadOptions};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use crate::admission::{Admission, discard, max_value_bytes};
 use crate::cluster::Cluster;
-use crate::database::Location;
-use crate::tenants::is_valid_key;
+use crate::database::{Database, Location, Reservation};
+use crate::storage::Storage;
+use crate::tenants::{TENANTS, VALUE_BYTES_MAX, is_valid_key};
 use crate::watchdog::{watch_cluster, watch_shard};
-use crate::{Shutdown, probe, serve, storage};
+use crate::{Shutdown, probe, serve};
 
 /// Kubernetes kills a process 30 seconds after SIGTERM.
 pub const LEAVE_SECONDS: u64 = 25;
+
+/// The default limits, which suit a worker with 2 GiB of memory.
+pub const MAX_SHARDS: usize = 100;
+pub const WRITE_BUFFER_MIB: usize = 512;
+
+/// How long a request may wait for memory. The router must get the refusal before it gives up.
+const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often a worker looks for remains of deleted tenants.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
 /// How long a request may delay the close of its shard. A write normally ends well before, with a known outcome.
 const CLOSING_GRACE: Duration = Duration::from_secs(3);
@@ -62,15 +72,25 @@ pub struct Options {
     /// The address at which routers reach this machine, if it is not that of --listen
     #[arg(long, env = "POD_IP")]
     pub advertised_ip: Option<IpAddr>,
-    /// The most shards that fit into this worker's memory
-    #[arg(long)]
-    pub max_shards: Option<usize>,
+    /// The most shards that this worker opens
+    #[arg(long, default_value_t = MAX_SHARDS)]
+    pub max_shards: usize,
+    /// The memory for recent writes, which is divided by --max-shards. The worker needs twice as much, and 1 GiB more
+    #[arg(long, default_value_t = WRITE_BUFFER_MIB)]
+    pub write_buffer_mib: usize,
     /// The time to hand the shards over after SIGTERM; use 7 with Docker's default of 10
     #[arg(long, default_value_t = LEAVE_SECONDS)]
     pub leave_seconds: u64,
 }
 
 pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
+    // Fixed shares also hold after a failover, when a worker replays the buffers of several others.
+    let buffer_bytes_per_shard = (options.write_buffer_mib << 20) / options.max_shards.max(1);
+    ensure!(
+        buffer_bytes_per_shard >= VALUE_BYTES_MAX,
+        "each shard must be able to buffer a value of {VALUE_BYTES_MAX} bytes; raise --write-buffer-mib, or lower --max-shards"
+    );
+
     let listener = TcpListener::bind(options.listen).await?;
     let mut address = listener.local_addr()?;
     address.set_ip(options.advertised_ip.unwrap_or(address.ip()));
@@ -78,23 +98,27 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     let mut spec = WorkerSpec::new(&options.cluster.controllers)?
         .with_address(address.to_string())
         .with_client_security(options.cluster.security()?)
+        .with_max_shards(options.max_shards)
         .with_leave_timeout(Duration::from_secs(options.leave_seconds));
     if let Some(id) = &options.cluster.cluster_id {
         spec = spec.with_cluster_id(id);
     }
-    if let Some(count) = options.max_shards {
-        spec = spec.with_max_shards(count);
-    }
 
     let (hand_over_sender, can_hand_over) = watch::channel(false);
     let start = async {
-        let store = storage::open(&options.storage).await?;
-        anyhow::Ok(spec.start(Databases { store, can_hand_over }).await?)
+        // A worker with the wrong storage exits before it registers, so it never gets a shard.
+        let (cluster_id, image) = options.cluster.read_metadata().await?;
+        let storage = Storage::open(&options.storage, cluster_id, &image).await?;
+
+        let admission = Admission::new();
+        let databases = Databases { storage, admission, buffer_bytes_per_shard, can_hand_over };
+        anyhow::Ok(spec.start(databases).await?)
     };
     let Some(worker) = shutdown.interrupt(start).await.transpose()? else {
         return Ok(());
     };
     tokio::spawn(watch_cluster(worker.handle(), hand_over_sender));
+    tokio::spawn(clean_up(worker.owner().storage.clone()));
     println!("worker at {address}");
 
     let app = axum::Router::new()
@@ -116,18 +140,27 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     Ok(serve(listener, app, leave, DRAIN_TIMEOUT).await?)
 }
 
+async fn clean_up(storage: Storage) {
+    loop {
+        if let Err(error) = storage.remove_deleted_data().await {
+            tracing::warn!("cannot remove the remains of deleted tenants: {error:#}");
+        }
+        sleep(CLEANUP_INTERVAL).await;
+    }
+}
+
 struct Databases {
-    store: Arc<dyn ObjectStore>,
+    storage: Storage,
+    admission: Admission,
+    buffer_bytes_per_shard: usize,
     /// Whether a controller could give a released shard to another worker now.
     can_hand_over: watch::Receiver<bool>,
 }
 
+#[derive(Default)]
 struct Shard {
-    location: Location,
     /// `None` if the shard was opened only to be deleted.
-    db: Option<Db>,
-    /// The writer epoch that `open` has claimed.
-    epoch: u64,
+    database: Option<Database>,
     requests: AtomicU64,
 }
 
@@ -136,42 +169,65 @@ impl ShardOwner for Databases {
 
     /// A worker whose storage hangs looks idle. This keeps the balancer from moving shards to it.
     async fn prepare(&self, _: &ShardInfo) -> Result<(), ShardError> {
-        Ok(storage::check_writable(&self.store).await?)
+        Ok(self.storage.check().await?)
     }
 
     async fn open(&self, shard: &ShardInfo, grant: Grant) -> Result<Shard, ShardError> {
-        storage::check_writable(&self.store).await?;
+        // A deletion needs this check too: in the wrong storage it would succeed, and delete nothing.
+        self.storage.check().await?;
 
-        let name = format!("{}/{}", shard.topic_id(), shard.index());
-        let location = Location::new(self.store.clone(), &name);
+        let is_being_deleted = shard.image().is_being_deleted(shard.topic_id());
+        let tenant = match TENANTS.get(shard.image(), shard.topic())? {
+            Some(tenant) => tenant,
+            None if is_being_deleted => return Ok(Shard::default()),
+            None => {
+                return Err("the topic is no tenant; remove it with `quorate topics delete`".into());
+            }
+        };
+        let location = Location::new(self.storage.clone(), tenant.data_id, shard.index());
 
         // An earlier attempt may have deleted half of the files, so SlateDB could not open them.
-        if shard.image().is_being_deleted(shard.topic_id()) {
-            return Ok(Shard { location, db: None, epoch: 0, requests: AtomicU64::new(0) });
+        if is_being_deleted {
+            location.delete().await?;
+            return Ok(Shard::default());
         }
+
+        // The command `create` may have died before it stored the name. No data may exist without one.
+        self.storage.write_tenant(shard.topic(), &tenant).await?;
 
         // The order matters. A worker can be frozen at any point, and must not fence its successor when it wakes. If it was
         // frozen before the check, the check fails. If it was frozen after it, the successor has taken this epoch.
-        let stored = location.read_epoch().await?;
-        let epoch = stored.ok_or("its data is deleted; delete the tenant again")? + 1;
+        let epoch = location.read_next_epoch().await?;
         grant.check()?;
-        let db = location.claim(epoch).await?;
+        let database = Database::open(location.clone(), epoch, self.buffer_bytes_per_shard).await?;
 
-        tokio::spawn(watch_shard(db.clone(), location.clone(), grant, self.can_hand_over.clone()));
-        Ok(Shard { location, db: Some(db), epoch, requests: AtomicU64::new(0) })
+        tokio::spawn(watch_shard(database.db.clone(), location, grant, self.can_hand_over.clone()));
+        Ok(Shard { database: Some(database), requests: AtomicU64::new(0) })
     }
 
     async fn close(&self, shard: Shard, reason: CloseReason) -> Result<(), ShardError> {
-        // In a task of its own, the database finishes closing even if the storage returns late.
-        let closing = tokio::spawn(close_database(shard, reason));
+        let Some(database) = shard.database else {
+            return Ok(());
+        };
+
         if reason == CloseReason::Deleted {
-            return Ok(closing.await??);
+            let location = database.location.clone();
+            database.close().await?;
+            return Ok(location.delete().await?);
         }
 
         // Every acknowledged write is durable already. The flush only shortens the next owner's
         // replay of the log, so that owner does not wait long for it.
+        let closing = async {
+            if reason != CloseReason::Lost
+                && let Err(error) = database.flush().await
+            {
+                tracing::warn!("the flush has failed: {error:#}");
+            }
+            database.close().await
+        };
         match timeout(FLUSH_TIMEOUT, closing).await {
-            Ok(closed) => Ok(closed??),
+            Ok(closed) => Ok(closed?),
             Err(_) => {
                 tracing::warn!("the flush has not ended within {FLUSH_TIMEOUT:?}");
                 Ok(())
@@ -182,20 +238,6 @@ impl ShardOwner for Databases {
     fn load(&self, shard: &Shard) -> Option<u64> {
         Some(shard.requests.swap(0, Ordering::Relaxed))
     }
-}
-
-async fn close_database(shard: Shard, reason: CloseReason) -> anyhow::Result<()> {
-    let closed = match shard.db {
-        Some(db) => db.close().await,
-        None => Ok(()),
-    };
-
-    // If the tenant was deleted while this worker was cut off or stalled, the flush may have
-    // written objects again.
-    if reason == CloseReason::Deleted || shard.location.is_deleted().await? {
-        return shard.location.delete().await;
-    }
-    Ok(closed?)
 }
 
 type Worker = State<WorkerHandle<Databases>>;
@@ -210,25 +252,47 @@ async fn handle(
     method: Method,
     Path((tenant, key)): Path<(String, String)>,
     Query(routed): Query<Routed>,
-    value: Bytes,
+    body: Body,
 ) -> Response {
     let (Ok(routed), true) = (routed.shard.parse(), is_valid_key(&key)) else {
         return (StatusCode::BAD_REQUEST, "the shard or the key is invalid").into_response();
     };
+
+    let deadline = Instant::now() + BACKPRESSURE_TIMEOUT;
+    let max_bytes = max_value_bytes(&worker.metadata().image, &tenant);
+    let Ok(_permits) =
+        timeout_at(deadline, worker.owner().admission.admit(&tenant, max_bytes)).await
+    else {
+        discard(body).await;
+        return refuse("the worker has too many requests");
+    };
+    let Ok(Ok(value)) = timeout(BACKPRESSURE_TIMEOUT, to_bytes(body, max_bytes)).await else {
+        return refuse("the value is too large, or has not arrived");
+    };
+
     let shard = match worker.unconfirmed_shard(&tenant, routed) {
         Ok(shard) => shard,
-        Err(refusal) => {
-            return (StatusCode::MISDIRECTED_REQUEST, refusal.to_string()).into_response();
-        }
+        Err(refusal) => return refuse(refusal),
+    };
+    let Some(database) = &shard.database else {
+        return refuse("the tenant is being deleted");
     };
     shard.requests.fetch_add(1, Ordering::Relaxed);
 
-    // A write of a former owner would have an unknown outcome, and could bring back objects of a deleted tenant. Nothing is
-    // written yet, so the router can retry elsewhere.
-    if method != Method::GET
-        && let Err(refusal) = confirm(&shard, shard.grant()).await
-    {
-        return (StatusCode::MISDIRECTED_REQUEST, format!("{refusal:#}")).into_response();
+    let mut operation = Operation::Read;
+    if !method.is_safe() {
+        // A write of a former owner would have an unknown outcome, and could bring back objects of a deleted tenant.
+        if let Err(refusal) = confirm(database, shard.grant()).await {
+            return refuse(refusal);
+        }
+
+        let reservation =
+            match timeout_at(deadline, database.reserve(key.len() + value.len())).await {
+                Ok(Ok(reservation)) => reservation,
+                Ok(Err(error)) => return refuse(error),
+                Err(_) => return refuse("the write buffer of the shard is full"),
+            };
+        operation = Operation::Write(reservation, (method == Method::PUT).then_some(value));
     }
 
     // The shard cannot close while this request holds it, and nobody else serves it meanwhile.
@@ -237,7 +301,7 @@ async fn handle(
         sleep(CLOSING_GRACE).await;
     };
     let result = tokio::select! {
-        result = execute(&shard, shard.grant(), method, &key, value) => result,
+        result = execute(database, shard.grant(), &key, operation) => result,
         () = closing => Err(anyhow!("the shard is closing")),
     };
 
@@ -248,40 +312,46 @@ async fn handle(
     }
 }
 
+/// The response to a request that has changed nothing, so that the router can retry it.
+fn refuse(reason: impl Display) -> Response {
+    (StatusCode::MISDIRECTED_REQUEST, format!("{reason:#}")).into_response()
+}
+
+enum Operation<'a> {
+    Read,
+    /// Without a value, the write deletes the key.
+    Write(Reservation<'a>, Option<Bytes>),
+}
+
 /// Reads or writes a key, and then confirms that this worker still owns the shard.
 async fn execute(
-    shard: &Shard,
+    database: &Database,
     grant: &Grant,
-    method: Method,
     key: &str,
-    value: Bytes,
+    operation: Operation<'_>,
 ) -> anyhow::Result<Option<Bytes>> {
-    let db = shard.db.as_ref().context("the tenant is being deleted")?;
     let mut found = None;
-    match method {
-        Method::PUT => db.put(key, value).await?.await_durable().await?,
-        Method::DELETE => db.delete(key).await?.await_durable().await?,
-        _ => {
+    match operation {
+        Operation::Write(reservation, value) => {
+            reservation.write(key, value).await?.await_durable().await?
+        }
+        Operation::Read => {
             // By default a read sees writes that are only in memory, and that a crash would take back.
             let durable = ReadOptions {
                 durability_filter: DurabilityLevel::Remote,
                 ..ReadOptions::default()
             };
-            found = db.get_with_options(key, &durable).await?;
+            found = database.db.get_with_options(key, &durable).await?;
         }
     }
 
-    confirm(shard, grant).await?;
+    confirm(database, grant).await?;
     Ok(found)
 }
 
 /// Checks that this worker still owns the shard. With a valid lease it returns at once. Without one the store decides, so
 /// the controllers can be down.
-async fn confirm(shard: &Shard, grant: &Grant) -> anyhow::Result<()> {
-    // `Db::status` would not do: it is only as new as SlateDB's last poll.
-    let is_newest_fence = || async {
-        let stored = timeout(CONFIRM_TIMEOUT, shard.location.read_epoch()).await??;
-        anyhow::Ok(stored == Some(shard.epoch))
-    };
+async fn confirm(database: &Database, grant: &Grant) -> anyhow::Result<()> {
+    let is_newest_fence = || async { timeout(CONFIRM_TIMEOUT, database.is_newest_writer()).await? };
     Ok(grant.confirm(is_newest_fence).await?)
 }

@@ -1,4 +1,4 @@
-//! Runs `examples/sharded_store.rs` as processes under load and faults, and checks each read for linearizability.
+//! Runs `examples/sharded_store/main.rs` as processes under load and faults, and checks each read for linearizability.
 //!
 //! ```sh
 //! cargo run --release --bin shard_load            # all scenarios, about three minutes
@@ -14,7 +14,7 @@ mod events;
 mod processes;
 mod scenarios;
 #[allow(dead_code, reason = "its commands are not used")]
-#[path = "../../../../examples/sharded_store.rs"]
+#[path = "../../../../examples/sharded_store/main.rs"]
 mod sharded_store;
 mod storage;
 

@@ -26,6 +26,10 @@ impl<S: Storage> Storage for ColdReads<S> {
         self.inner.read(file, from).await
     }
 
+    async fn exists(&self, file: &str) -> io::Result<bool> {
+        self.inner.exists(file).await
+    }
+
     async fn remove(&self, file: &str) -> io::Result<()> {
         self.inner.remove(file).await
     }
@@ -48,6 +52,10 @@ impl Storage for Memory {
 
     async fn read(&self, file: &str, from: usize) -> io::Result<Vec<u8>> {
         Ok(self.0.lock().await.entry(file.to_owned()).or_insert_with(new_file)[from..].to_vec())
+    }
+
+    async fn exists(&self, file: &str) -> io::Result<bool> {
+        Ok(self.0.lock().await.contains_key(file))
     }
 
     async fn remove(&self, file: &str) -> io::Result<()> {

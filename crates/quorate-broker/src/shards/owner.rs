@@ -9,7 +9,7 @@ use quorate_types::TopicId;
 
 use super::Grant;
 
-/// Any error of a [`ShardOwner`]. Its text is logged, and operators see its start.
+/// Any error of a [`ShardOwner`]. Its text is logged with that of its sources, and operators see its start.
 pub type ShardError = Box<dyn Error + Send + Sync>;
 
 /// Opens and closes the shards that the controller gives to this worker.
@@ -43,6 +43,9 @@ pub trait ShardOwner: Send + Sync + 'static {
 
     /// Opens a shard. First fence its storage with [`Grant::epoch`], so that no earlier owner can write to it any more,
     /// and then read it.
+    ///
+    /// Do not take missing data for a new shard: this worker may have been given the wrong storage. Create the data
+    /// before the topic, or check first that the storage belongs to this cluster.
     ///
     /// A shard without an owner is also opened to be deleted. If an earlier deletion has failed, a part of its data is
     /// gone; [`MetadataImage::is_being_deleted`] tells.

@@ -1,6 +1,7 @@
 //! Runs the calls of a [`ShardOwner`], and holds its open shards for the request path.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::fmt;
 use std::future::poll_fn;
 use std::ops::Deref;
@@ -198,7 +199,7 @@ async fn run_contained(
     call: impl Future<Output = Result<(), ShardError>>,
     cancellation: &Cancellation,
 ) -> Result<(), String> {
-    let mut call = Box::pin(async { call.await.map_err(|error| error.to_string()) });
+    let mut call = Box::pin(async { call.await.map_err(|error| error_with_causes(&*error)) });
     let result = poll_fn(|context| {
         if cancellation.poll(context.waker()) {
             return Poll::Ready(Err("it was cancelled".to_owned()));
@@ -210,6 +211,19 @@ async fn run_contained(
 
     // The broker waits for a result even if a destructor panics.
     catch_panic(|| drop(call)).map_err(|panic| format!("it {panic}")).and(result)
+}
+
+/// The outermost error often says only what was attempted, and its sources say why that failed.
+fn error_with_causes(error: &dyn Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+        // Many errors repeat their source in their own text.
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
 }
 
 /// An open shard, for the time of one request. It dereferences to your [`ShardOwner::Shard`].

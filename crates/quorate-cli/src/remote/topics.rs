@@ -1,5 +1,7 @@
 //! `quorate topics`: lists, describes, creates and deletes topics.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args, Subcommand};
 use quorate::broker::cache::is_internal_topic;
@@ -9,10 +11,11 @@ use quorate::protocol::messages::delete_topics::DeleteTopicState;
 use quorate::protocol::messages::describe_topic_partitions::{
     DescribeTopicPartitionsResponseTopic, TopicRequest,
 };
+use quorate::protocol::messages::metadata::MetadataRequestTopic;
 use quorate::protocol::messages::{
     CreateTopicsRequest, DeleteTopicsRequest, DescribeTopicPartitionsRequest, MetadataRequest,
 };
-use quorate::types::ErrorCode;
+use quorate::types::{ErrorCode, Uuid};
 use serde::Serialize;
 use serde_json::to_value;
 
@@ -22,8 +25,8 @@ use crate::output;
 
 /// List, describe, create and delete topics.
 ///
-/// With --bootstrap-controller, `list` and `describe` fetch all metadata. With ACLs, the principal then needs Read on
-/// the topic quorate:observer.
+/// With --bootstrap-controller, `list`, `describe` and `delete` fetch all metadata. With ACLs, the principal then needs
+/// Read on the topic quorate:observer.
 #[derive(Debug, Args)]
 pub struct Topics {
     #[command(subcommand)]
@@ -433,13 +436,63 @@ impl CreateTopics {
 
 impl DeleteTopics {
     fn run(&self) -> anyhow::Result<bool> {
+        // The request is retried if its response is lost. By then a name may belong to a new topic, but an id cannot.
+        let mut names_by_id = BTreeMap::new();
+        let mut outcomes = Vec::new();
+        for (name, found) in self.look_up_ids()? {
+            let result = match found {
+                Ok(id) => {
+                    names_by_id.insert(id, name);
+                    continue;
+                }
+                Err(ErrorCode::UnknownTopicOrPartition) if self.if_exists => Ok("does not exist"),
+                Err(code) => Err(error_text(code, &None)),
+            };
+            outcomes.push(TopicOutcome { name, id: None, result });
+        }
+
+        if !names_by_id.is_empty() {
+            outcomes.extend(self.delete(&names_by_id)?);
+        }
+        Ok(print_topic_outcomes(&outcomes, self.json))
+    }
+
+    fn look_up_ids(&self) -> anyhow::Result<BTreeMap<String, Result<Uuid, ErrorCode>>> {
+        if self.client.uses_controllers() {
+            let image = self.client.read_metadata()?;
+            let ids = self.topics.iter().map(|name| {
+                let id = image.topics().by_name(name).map(|topic| topic.id().0);
+                (name.clone(), id.ok_or(ErrorCode::UnknownTopicOrPartition))
+            });
+            return Ok(ids.collect());
+        }
+
         let topics = self
             .topics
             .iter()
-            .map(|name| DeleteTopicState { name: Some(name.clone()), ..Default::default() });
+            .map(|name| MetadataRequestTopic { name: Some(name.clone()), ..Default::default() });
+        let request = MetadataRequest {
+            topics: Some(topics.collect()),
+            allow_auto_topic_creation: false,
+            ..Default::default()
+        };
+        let response = self.client.send_with_retries(&request, |_| ErrorCode::None)?;
+
+        let ids = response.topics.into_iter().map(|topic| {
+            let id = match topic.error_code {
+                ErrorCode::None => Ok(topic.topic_id),
+                code => Err(code),
+            };
+            (topic.name.unwrap_or_default(), id)
+        });
+        Ok(ids.collect())
+    }
+
+    fn delete(&self, names_by_id: &BTreeMap<Uuid, String>) -> anyhow::Result<Vec<TopicOutcome>> {
+        let topics =
+            names_by_id.keys().map(|&topic_id| DeleteTopicState { topic_id, ..Default::default() });
         let request = DeleteTopicsRequest {
             topics: topics.collect(),
-            topic_names: self.topics.clone(),
             timeout_ms: self.client.timeout_ms(),
             ..Default::default()
         };
@@ -450,16 +503,16 @@ impl DeleteTopics {
 
         let outcomes = response.responses.into_iter().map(|topic| {
             let result = match topic.error_code {
-                ErrorCode::None => Ok("deleted"),
-                ErrorCode::UnknownTopicOrPartition if self.if_exists => Ok("does not exist"),
+                // An unknown id means that an earlier attempt or another client has deleted the topic.
+                ErrorCode::None | ErrorCode::UnknownTopicId => Ok("deleted"),
                 code => Err(error_text(code, &topic.error_message)),
             };
             TopicOutcome {
-                name: topic.name.unwrap_or_default(),
+                name: names_by_id.get(&topic.topic_id).cloned().unwrap_or_default(),
                 id: topic.topic_id.non_zero().map(|id| id.to_string()),
                 result,
             }
         });
-        Ok(print_topic_outcomes(&outcomes.collect::<Vec<_>>(), self.json))
+        Ok(outcomes.collect())
     }
 }

@@ -56,6 +56,7 @@ fn deletions_through_a_broker_are_logged_and_protected_topics_stay() {
     // The pattern must match the whole name.
     for (topic, result) in [("orders", "denied"), ("orders-old", "succeeded")] {
         assert!(wait_until(|| topics("create", topic).status.success()), "{}", cluster.logs());
+        assert!(wait_until(|| topics("describe", topic).status.success()), "{}", cluster.logs());
         let deletion = topics("delete", topic);
         let errors = String::from_utf8(deletion.stderr).unwrap();
         assert_eq!(deletion.status.success(), result == "succeeded", "{errors}");

@@ -303,6 +303,30 @@ fn two_empty_disks_bootstrap_no_cluster_and_a_recovery_from_the_third_is_joined(
     let [first, _second, _third] = [1, 2, 3].map(|id| cluster.start(id));
     assert_logs(&first, STAYS_OBSERVER);
     cluster.wait_for_voters(&[3]);
+    cluster.wait_for_health(1, 1, &["only one voter, and controller 1 does not vote"]);
+}
+
+#[test]
+fn without_bootstrapping_one_empty_disk_joins_and_three_wait_for_a_restore() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Containers::new(&directory);
+    let join = |id| {
+        let mut command = cluster.command(id, &["start"]);
+        cluster.spawn(id, command.env("KAFKA_QUORATE_BOOTSTRAP_ENABLE", "false"))
+    };
+
+    let [first, _second, _third] = [1, 2, 3].map(join);
+    assert_logs(&first, "restore a backup");
+    cluster.wait_for_health(1, 1, &["restore a backup"]);
+
+    drop(first);
+    let mut first = cluster.start(1);
+    cluster.wait_for_voters(&[1, 2, 3]);
+    cluster.wait_for_health(1, 0, &[]);
+
+    cluster.lose_disk(1, &mut first);
+    let _first = join(1);
+    cluster.wait_for_voters(&[1, 2, 3]);
 }
 
 #[test]

@@ -343,19 +343,36 @@ impl Tx<'_> {
 
     /// Deletes a topic with its partitions, its configuration and its [entries](Self::put_for_topic).
     ///
-    /// The manager no longer sees it. But a single-owner topic keeps its name, and [stays](Self::image_with_deleted_topics)
-    /// for its workers, until they have deleted its shards. A further call gives up on those that are quarantined or have
-    /// failed five times, and leaves their data behind.
+    /// It does nothing if the topic is already deleted, so a retry is harmless. **Take the id from the request.** If the
+    /// manager looked up a name instead, a late retry would delete the next topic of that name. The client should look
+    /// up the id once, before its first attempt.
+    ///
+    /// The manager no longer sees the topic. But a single-owner topic keeps its name, and
+    /// [stays](Self::image_with_deleted_topics) for its workers, until they have deleted its shards.
     ///
     /// # Errors
-    /// If it does not exist. In the full node, also if `quorate.protected.topics` matches it, or
-    /// `delete.topic.enable` is off.
-    pub fn delete_topic(&mut self, topic: &str) -> Result<(), ApiError> {
+    /// In the full node, if `quorate.protected.topics` matches the topic, or `delete.topic.enable` is off.
+    pub fn delete_topic(&mut self, topic: TopicId) -> Result<(), ApiError> {
+        if self.image_with_deleted_topics().is_being_deleted(topic) {
+            return Ok(());
+        }
+        self.apply(TxChange::DeleteTopic(topic))
+    }
+
+    /// Like [`delete_topic`](Self::delete_topic), but if the topic is already being deleted, it gives up on the shards
+    /// that are quarantined or have failed five times. Their data stays in your storage.
+    ///
+    /// # Errors
+    /// As for `delete_topic`.
+    pub fn force_delete_topic(&mut self, topic: TopicId) -> Result<(), ApiError> {
         self.apply(TxChange::DeleteTopic(topic))
     }
 
     fn topic(&self, name: &str) -> Result<Topic<'_>, ApiError> {
-        find_topic(self.image(), name)
+        self.image().topics().by_name(name).ok_or_else(|| {
+            let message = format!("The topic '{name}' does not exist.");
+            ApiError::new(ErrorCode::UnknownTopicOrPartition, message)
+        })
     }
 }
 
@@ -470,13 +487,6 @@ impl fmt::Debug for Tx<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tx").field("principal", &self.principal).finish_non_exhaustive()
     }
-}
-
-pub(super) fn find_topic<'a>(image: &'a MetadataImage, name: &str) -> Result<Topic<'a>, ApiError> {
-    image.topics().by_name(name).ok_or_else(|| {
-        let message = format!("The topic '{name}' does not exist.");
-        ApiError::new(ErrorCode::UnknownTopicOrPartition, message)
-    })
 }
 
 /// The error for the manager. A proposal that has failed remembers why, and the engine reports that reason.

@@ -9,7 +9,6 @@ use quorate_protocol::records::VersionedRecord;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, Rng, TopicId, WallTime};
 
 use super::leader_state::UserLeaderState;
-use super::tx::find_topic;
 use crate::quorum_controller::extension::ControllerExtension;
 use crate::quorum_controller::topics::plan_topic;
 use crate::quorum_controller::wiring::{cluster, replication};
@@ -21,7 +20,7 @@ pub(super) enum TxChange<'a> {
     WriteEntry(VersionedRecord),
     CreatePartitions(&'a CreatePartitionsTopic),
     Reassign { topic: &'a str, target: &'a ReassignablePartition },
-    DeleteTopic(&'a str),
+    DeleteTopic(TopicId),
     SetTopicConfig { topic: &'a str, key: &'a str, value: Option<&'a str> },
     SetBrokerConfig { resource: &'a ConfigResource, key: &'a str, value: Option<&'a str> },
     UnregisterBroker(NodeId),
@@ -105,9 +104,11 @@ impl<C: ControllerExtension> TxProposal for ControllerProposal<'_, '_, C> {
             TxChange::DeleteTopic(_) if !controller.is_topic_deletion_enabled() => {
                 Err(ApiError::with_default_message(ErrorCode::TopicDeletionDisabled).into())
             }
-            TxChange::DeleteTopic(topic) => {
-                let id = find_topic(proposal.state(), topic)?.id();
-                controller.check_topic_deletion(topic)?;
+            TxChange::DeleteTopic(id) => {
+                let Some(topic) = proposal.state().topics().by_id(id) else {
+                    return Ok(());
+                };
+                controller.check_topic_deletion(topic.name())?;
                 replication.delete_topic(proposal, id)
             }
 

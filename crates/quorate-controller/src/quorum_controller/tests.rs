@@ -40,7 +40,7 @@ impl Manager for Script {
             ["set", topic, key, value] => tx.set_topic_config(topic, key, Some(value)),
             ["move", topic, to] => tx.reassign(topic, 0, &[NodeId(to.parse().unwrap())]),
             ["grow", topic] => tx.add_partitions(topic, 2),
-            ["delete", topic] => tx.delete_topic(topic),
+            ["delete", topic] => tx.delete_topic(tx.image().topics().by_name(topic).unwrap().id()),
             ["weigh", weight] => tx.set_broker_weight(NodeId(1), weight.parse().unwrap()),
             _ => panic!("an unknown request"),
         }

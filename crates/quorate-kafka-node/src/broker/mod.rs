@@ -272,7 +272,7 @@ impl BrokerNode {
             LifecycleOutput::RegistrationRejected(error) => {
                 self.registration_error = Some(error);
                 let mut text = format!(
-                    "the controller rejected the registration with {error}; the broker retries"
+                    "the controller rejected the registration with {error}; this node retries"
                 );
                 if error == ErrorCode::ClusterAuthorizationFailed {
                     text += ". It needs Write on the topic quorate:worker:ID with its own id, or ClusterAction";
@@ -296,7 +296,7 @@ impl BrokerNode {
                 }
 
                 if !self.is_stopping {
-                    let text = format!("the broker shuts down on its own: {reason:?}");
+                    let text = format!("this node shuts down on its own: {reason:?}");
                     self.push_event(NodeEvent::Warning(text));
                 } else if reason == ShutdownReason::ControlledShutdownTimedOut {
                     self.has_shutdown_timed_out = true;

@@ -36,7 +36,7 @@ impl Manager for Search {
                 tx.put_for_topic(SCHEMAS, topic, "t", &schema)
             }
 
-            "delete" => tx.delete_topic("t"),
+            "delete" => tx.delete_topic(tx.image().topics().by_name("t").unwrap().id()),
             "remove entry" => tx.remove(SCHEMAS, "t"),
             "keep shards" => tx.add_partitions("t", 2),
             "add shards" => tx.add_partitions("t", 3),
@@ -51,7 +51,7 @@ impl Manager for Search {
                 assert_eq!(tx.image().topics().by_name("u").unwrap().partition_count(), 4);
                 assert_eq!(SCHEMAS.iter(tx.image()).count(), 1);
 
-                tx.delete_topic("u")?;
+                tx.delete_topic(other)?;
                 assert!(tx.image().topics().is_empty() && tx.get(SCHEMAS, "u")?.is_none());
                 Ok(())
             }

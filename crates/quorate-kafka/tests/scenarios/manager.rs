@@ -119,7 +119,7 @@ fn home(topic: &dyn TopicDescriber) -> i32 {
 fn a_request_sees_its_own_changes_and_entries_go_with_their_topic() {
     let mut cluster = harness(|tx, request| {
         if request == "delete" {
-            tx.delete_topic("books")?;
+            tx.delete_topic(tx.image().topics().by_name("books").unwrap().id())?;
         } else {
             create(tx, "books")?;
             tx.put(NOTES, "other", &"stays".to_owned())?;
@@ -361,7 +361,7 @@ impl CreateTopicPolicy for NoTopics {
 #[test]
 fn the_operators_rules_apply_to_a_manager() {
     let manager = script(|tx, request| match request {
-        "delete" => tx.delete_topic("any").map(|()| String::new()),
+        "delete" => tx.delete_topic(Default::default()).map(|()| String::new()),
         _ => create(tx, request),
     });
     let mut cluster = TestController::with_config(|config| {
@@ -411,7 +411,9 @@ fn the_policy_for_configurations_and_the_gate_for_shards_apply_to_a_manager() {
 
 #[test]
 fn a_manager_cannot_delete_a_protected_topic() {
-    let manager = script(|tx, topic| tx.delete_topic(topic).map(|()| String::new()));
+    let manager = script(|tx, topic| {
+        tx.delete_topic(tx.image().topics().by_name(topic).unwrap().id()).map(|()| String::new())
+    });
     let protected = quorate_kafka::ProtectedTopics::new("orders", |name| name == "orders");
     let mut cluster = TestController::with_config(|config| {
         config.protected_topics = Some(protected);

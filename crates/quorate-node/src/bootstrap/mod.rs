@@ -81,6 +81,8 @@ pub enum StartMode {
     #[default]
     BootstrapOrJoin,
     /// It waits until a peer has a cluster, and joins that. Use it for a node that is added to a running cluster.
+    ///
+    /// If all controllers use it after their first start, the loss of all disks does not create an empty cluster.
     JoinOnly,
     /// It bootstraps a cluster whose only voter it is, for example on a laptop or in a test.
     ///

@@ -59,6 +59,11 @@ pub(super) fn decide(
     }
 
     let Some(cluster_id) = new_cluster_id else {
+        if problems.is_empty() {
+            let advice = "if all disks were lost, restore a backup; only if the cluster is new, \
+                          start the nodes once with bootstrapping enabled";
+            problems.push(advice.to_owned());
+        }
         problems.insert(0, "it joins a cluster, but no peer has answered as a member".to_owned());
         return Decision::Wait(problems.join("; "));
     };

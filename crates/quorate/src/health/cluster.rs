@@ -213,8 +213,17 @@ impl ClusterHealth {
         let observers = reports.filter(|report| !report.is_joining && survey.is_observer(report));
         let ids: BTreeSet<_> = observers.map(|report| NodeId(report.node_id)).collect();
 
-        // One with the id of a voter may only be too new to know that it replaces that voter.
+        // A recovery ends like this if its last step has failed. All controllers run, but one disk decides everything.
         let voters = survey.voters();
+        if voters.len() == 1 {
+            for &id in ids.iter().filter(|id| !voters.contains_key(id)) {
+                let summary =
+                    format!("The quorum has only one voter, and controller {id} does not vote");
+                self.problems.push(Problem::new(ProblemKind::NotVoting, Some(id), summary));
+            }
+        }
+
+        // One with the id of a voter may only be too new to know that it replaces that voter.
         self.notes.extend(ids.iter().map(|id| match voters.contains_key(id) {
             true => format!(
                 "Unless controller {id} replaces the voter with its id by itself, use `quorate quorum remove` and \
@@ -237,7 +246,10 @@ fn no_controller_problem(survey: &Survey) -> Problem {
     } else if has_error(|it| matches!(it, SurveyError::Refused(_))) {
         (ProblemKind::Unknown, "No controller accepts the request")
     } else if has_error(|it| matches!(it, SurveyError::Bootstrapping)) {
-        (ProblemKind::NoLeader, "No controller that responds has a cluster yet")
+        (
+            ProblemKind::NoLeader,
+            "No controller that responds has a cluster yet; if their disks were lost, restore a backup",
+        )
     } else {
         (ProblemKind::NoLeader, "No controller responds")
     };

@@ -4,7 +4,6 @@ use std::fmt;
 
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_node::events::NodeEvent;
-use quorate_types::NodeId;
 
 use crate::loggers::{AUTHORIZER, EVENTS};
 
@@ -42,31 +41,31 @@ impl fmt::Debug for EventHandler {
 
 /// Logs the events of a broker with `tracing`; its denials in the format of controllers, under Kafka's name for their
 /// logger.
-pub(super) fn log_broker_events(node: NodeId) -> OnEvent {
+pub(super) fn log_broker_events(name: String) -> OnEvent {
     Box::new(move |event| match event {
         KafkaEvent::Audit(denial) => {
             for entry in denial.entries() {
-                tracing::info!(target: AUTHORIZER, "broker {node}: audit: {entry}");
+                tracing::info!(target: AUTHORIZER, "{name}: audit: {entry}");
             }
         }
         KafkaEvent::AuditSuppressed(lines) => {
-            tracing::info!(target: AUTHORIZER, "broker {node}: audit: {lines}");
+            tracing::info!(target: AUTHORIZER, "{name}: audit: {lines}");
         }
 
         KafkaEvent::Published(_) => {}
         KafkaEvent::Node(NodeEvent::Fault(_)) => {
-            tracing::error!(target: EVENTS, "broker {node}: {event}")
+            tracing::error!(target: EVENTS, "{name}: {event}")
         }
         KafkaEvent::Node(NodeEvent::Warning(_) | NodeEvent::PeerLost { .. }) => {
-            tracing::warn!(target: EVENTS, "broker {node}: {event}")
+            tracing::warn!(target: EVENTS, "{name}: {event}")
         }
         // These can be as frequent as the requests of clients.
         KafkaEvent::Node(NodeEvent::Connection { .. })
         | KafkaEvent::TopicCreated { .. }
         | KafkaEvent::TopicDeleted { .. }
         | KafkaEvent::LeaderChanged { .. } => {
-            tracing::debug!(target: EVENTS, "broker {node}: {event}")
+            tracing::debug!(target: EVENTS, "{name}: {event}")
         }
-        _ => tracing::info!(target: EVENTS, "broker {node}: {event}"),
+        _ => tracing::info!(target: EVENTS, "{name}: {event}"),
     })
 }

@@ -25,6 +25,7 @@ pub const CONTROLLER_KEY_SECTIONS: &[SettingKeySection] = &[
             supported_key("controller.quorum.bootstrap.servers", ""),
             supported_key("controller.quorum.voters", ""),
             supported_key("controller.quorum.auto.join.enable", ""),
+            supported_key("quorate.bootstrap.enable", "quorate only: if false, controllers with [empty directories](containers.md#empty-directories) never bootstrap a new cluster, and only join an existing one. The key has no effect in a properties file"),
             supported_key("controller.quorum.election.timeout.ms", "a value below 1 is treated as 1"),
             supported_key("controller.quorum.fetch.timeout.ms", "a value below 1 is treated as 1"),
             supported_key("controller.quorum.request.timeout.ms", "a value below 1 is treated as 1"),

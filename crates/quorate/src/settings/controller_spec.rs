@@ -56,7 +56,12 @@ impl ControllerSpec {
         let metrics_address = controller.metrics_address.clone();
         let mut spec =
             controller_spec(settings, controller, ProcessRoles::Controller, &cluster_id)?;
-        spec.start_mode = settings.is_from_environment().then_some(StartMode::BootstrapOrJoin);
+        let start_mode = match settings.boolean_value("quorate.bootstrap.enable") {
+            true => StartMode::BootstrapOrJoin,
+            false => StartMode::JoinOnly,
+        };
+        spec.start_mode = settings.is_from_environment().then_some(start_mode);
+
         #[cfg(feature = "http")]
         if let Some(address) = metrics_address {
             let server = quorate_runtime::http::HttpServer::bind(&address);

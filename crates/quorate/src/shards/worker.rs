@@ -176,8 +176,10 @@ impl WorkerSpec {
     /// not allow workers or this client.
     pub async fn start<O: ShardOwner>(mut self, owner: O) -> Result<RunningWorker<O>, StartError> {
         self.check()?;
+        self.broker.is_worker = true;
         self.broker.cluster_id = self.broker.request_cluster_id().await?;
 
+        let name = self.broker.log_name();
         let bootstrap = self.broker.bootstrap_servers.clone();
         let is_ephemeral = self.config.is_ephemeral;
         let runner = ShardRunner::new(owner);
@@ -189,7 +191,7 @@ impl WorkerSpec {
             run_blocking(move || self.start_threads(shared_runner, shared_calls, tokio)).await??;
 
         let refusal = tokio::select! {
-            has_started = wait_until_started(&broker, &bootstrap) => match has_started {
+            has_started = wait_until_started(&broker, &name, &bootstrap) => match has_started {
                 true => None,
                 false => return Err(failed_start(broker).await),
             },

@@ -391,8 +391,9 @@ fn assert_quotes(page: &str, files: &[PathBuf]) {
 
 #[test]
 fn the_guide_to_shards_quotes_its_example() {
-    let files = ["examples/sharded_store.rs", "examples/tests/sharded_store.rs"];
-    assert_quotes("docs/shards.md", &files.map(PathBuf::from));
+    let mut files = tree::rust_files(&tree::root().join("examples/sharded_store"));
+    files.push("examples/tests/sharded_store.rs".into());
+    assert_quotes("docs/shards.md", &files);
 }
 
 #[test]

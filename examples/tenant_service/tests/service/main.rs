@@ -1,6 +1,7 @@
 //! The service as processes. Its data is in a temporary directory, or below the URL in `TEST_STORAGE`.
 
 mod clients;
+mod mistakes;
 mod storage_faults;
 mod storage_proxy;
 

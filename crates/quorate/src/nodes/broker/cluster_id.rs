@@ -52,10 +52,10 @@ impl BrokerSpec {
         let observer = ObserverSpec::from_servers(self.bootstrap_servers.clone())
             .with_client_security(self.client_security.clone());
         let node = self.node;
+        let waiter = self.log_name();
         let configured = Some(self.cluster_id.clone()).filter(|id| !id.is_empty());
 
         async move {
-            let waiter = format!("broker {node}");
             let reported = observer.wait_for_cluster_id(&waiter, configured.as_deref()).await;
             choose_cluster_id(node, configured, reported)
         }

@@ -126,6 +126,7 @@ pub struct BrokerSpec {
     pub(super) event_handler: EventHandler,
     pub(crate) controller: Option<ControllerSpec>,
     pub(super) is_from_addresses: bool,
+    pub(crate) is_worker: bool,
     pub(crate) plugin_settings: PluginSettings,
 }
 
@@ -193,6 +194,7 @@ impl BrokerSpec {
             event_handler: EventHandler::default(),
             controller: None,
             is_from_addresses: false,
+            is_worker: false,
             plugin_settings: PluginSettings::default(),
         }
     }

@@ -62,17 +62,20 @@ pub(crate) struct NodeParts {
 }
 
 /// Waits until the broker is unfenced, and logs why that takes long. Returns `false` if it stops first.
-pub(crate) async fn wait_until_started(broker: &RunningBroker, bootstrap: &[Address]) -> bool {
-    let node = broker.id();
+pub(crate) async fn wait_until_started(
+    broker: &RunningBroker,
+    name: &str,
+    bootstrap: &[Address],
+) -> bool {
     loop {
         match tokio::time::timeout(PROGRESS_INTERVAL, broker.wait_until_unfenced()).await {
             Ok(is_unfenced) => return is_unfenced,
             Err(_) if broker.epoch().is_none() => {
                 let servers =
                     bootstrap.iter().map(Address::to_string).collect::<Vec<_>>().join(", ");
-                tracing::warn!("broker {node} waits to register at the controllers {servers}");
+                tracing::warn!("{name} waits to register at the controllers {servers}");
             }
-            Err(_) => tracing::info!("broker {node} waits for the metadata and its storage"),
+            Err(_) => tracing::info!("{name} waits for the metadata and its storage"),
         }
     }
 }
@@ -81,7 +84,7 @@ pub(crate) async fn wait_until_started(broker: &RunningBroker, bootstrap: &[Addr
 pub(crate) async fn failed_start(broker: RunningBroker) -> StartError {
     match broker.shutdown().await {
         Err(error) => error.into(),
-        Ok(()) => NodeError::other("the broker has stopped before it was unfenced").into(),
+        Ok(()) => NodeError::other("the node has stopped before it was unfenced").into(),
     }
 }
 
@@ -103,11 +106,12 @@ impl BrokerSpec {
             self.cluster_id = self.find_cluster_id().await?;
         }
 
+        let name = self.log_name();
         let bootstrap = self.bootstrap_servers.clone();
         let tokio = Handle::current();
         let broker = run_blocking(move || self.start_threads(&tokio)).await??;
 
-        if !wait_until_started(&broker, &bootstrap).await {
+        if !wait_until_started(&broker, &name, &bootstrap).await {
             return Err(failed_start(broker).await);
         }
         Ok(broker)
@@ -202,8 +206,14 @@ impl BrokerSpec {
         })
     }
 
+    /// What the node calls itself in its log.
+    pub(crate) fn log_name(&self) -> String {
+        let role = if self.is_worker { "worker" } else { "broker" };
+        format!("{role} {}", self.node)
+    }
+
     pub(crate) fn thread_name(&self) -> String {
-        format!("broker-{}", self.node)
+        self.log_name().replace(' ', "-")
     }
 
     pub(crate) fn start_event_loop(self, parts: NodeParts) -> Result<RunningBroker, StartError> {
@@ -217,6 +227,7 @@ impl BrokerSpec {
         let node = HostedNode::new(node, shared.clone(), parts.user_code, publisher);
 
         let name = self.thread_name();
+        let log_name = self.log_name();
         let mut runtime =
             RuntimeConfig { tokio: &socket_thread.tokio, clock: self.clock, limits: self.limits };
         // This node accepts no connections, so their memory limit would only halve the size of its frames. The response
@@ -225,7 +236,7 @@ impl BrokerSpec {
         let worker = DiskWorker::for_observer(parts.log);
         let sockets =
             Sockets { listeners: Vec::new(), outbound_tls: self.client_security.tls().cloned() };
-        let on_event = self.event_handler.before(log_broker_events(self.node));
+        let on_event = self.event_handler.before(log_broker_events(log_name));
         let node = NodeHandle::start_with_messages(
             &name, node, worker, sockets, &runtime, on_event, receiver,
         )?;

@@ -5,9 +5,13 @@
 //!
 //! While the controllers are down, a worker confirms with the file that it still owns a shard, and keeps serving.
 
+mod admin;
+mod catalog;
+mod storage;
+
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::fs;
+use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,140 +19,25 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Parser, Subcommand};
-use quorate::manager::{
-    ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, TopicSpec, Tx,
-};
+use quorate::manager::{ManagerClient, Plugins};
+use quorate::metadata::Topic;
 use quorate::shards::{
     CloseReason, ConfirmError, Grant, OpenShard, Route, Routes, ShardError, ShardInfo, ShardOwner,
     WorkerHandle, WorkerSpec,
 };
 use quorate::{ControllerSpec, NodeId, StartMode};
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-// The control plane.
-
-/// The prefix of each store's files, by the store's name.
-const FILE_PREFIXES: Table<String, String> = Table::new("file-prefixes");
-
-#[derive(Serialize, Deserialize)]
-pub(crate) enum Request {
-    Create { name: String, shards: i32 },
-    Move { name: String, shard: i32, address: String },
-    Delete { name: String },
-}
-
-pub(crate) struct Catalog;
-
-impl Manager for Catalog {
-    type Request = Request;
-    type Response = ();
-
-    fn handle(&self, tx: &mut Tx<'_>, request: Request) -> Result<(), ApiError> {
-        match request {
-            Request::Create { name, shards } => create_store(tx, &name, shards),
-            Request::Move { name, shard, address } => {
-                let image = tx.image().clone();
-                let mut active = image.brokers().filter(|it| it.is_active()).map(|it| it.id);
-                match active.find(|id| image.worker(*id).is_some_and(|it| it.address == address)) {
-                    Some(worker) => tx.move_shard(&name, shard, worker),
-                    None => Err(ApiError::new(ErrorCode::InvalidRequest, "no worker is there")),
-                }
-            }
-            // The client has retried its request.
-            Request::Delete { name } if tx.image().topics().by_name(&name).is_none() => Ok(()),
-            Request::Delete { name } => tx.delete_topic(&name),
-        }
-    }
-}
-
-fn create_store(tx: &mut Tx<'_>, name: &str, shards: i32) -> Result<(), ApiError> {
-    // The client has retried its request.
-    if let Some(topic) = tx.image().topics().by_name(name)
-        && topic.partition_count() == shards as usize
-    {
-        return Ok(());
-    }
-
-    // A name can be used again, so the files have the id too.
-    let id = tx.create_topic(&TopicSpec::single_owner(name, shards))?;
-    tx.put_for_topic(FILE_PREFIXES, id, &name.to_owned(), &format!("{name:.100}-{id}"))
-}
-
-// The data.
-
-/// Files that all workers reach. An append is durable when it returns, and never overlaps another one. A read uses
-/// no cache, and fails with `NotFound` if there is no such file.
-pub(crate) trait Storage: Send + Sync + 'static {
-    fn append(&self, file: &str, bytes: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
-    fn read(&self, file: &str, from: usize) -> impl Future<Output = io::Result<Vec<u8>>> + Send;
-    fn remove(&self, file: &str) -> impl Future<Output = io::Result<()>> + Send;
-}
-
-/// A line in the file of a shard. An owner begins with one that has no key.
-#[derive(Serialize, Deserialize)]
-struct Entry {
-    epoch: i32,
-    key_and_value: Option<(String, String)>,
-}
-
-impl Entry {
-    fn to_line(&self) -> io::Result<String> {
-        Ok(format!("\n{}\n", serde_json::to_string(self)?))
-    }
-}
-
-/// A shard's file in memory.
-#[derive(Default)]
-struct Log {
-    end: usize,
-    /// The largest epoch in the file.
-    epoch: i32,
-    values: BTreeMap<String, String>,
-}
-
-impl Log {
-    /// Applies the new entries of the file, and returns the epoch of the first one that counts.
-    async fn catch_up(&mut self, storage: &impl Storage, file: &str) -> io::Result<Option<i32>> {
-        // The last known byte is read again, because a file that has lost its end must not look unchanged.
-        let bytes = storage.read(file, self.end.saturating_sub(1)).await?;
-        let known: &[u8] = if self.end == 0 { b"" } else { b"\n" };
-        let Some(bytes) = bytes.strip_prefix(known) else {
-            return Err(io::Error::new(ErrorKind::NotFound, format!("{file} was shortened")));
-        };
-
-        let mut first_epoch = None;
-        for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|it| it.ends_with(b"\n")) {
-            self.end += line.len();
-            // A worker that is killed can leave a part of a line. It has not acknowledged that write.
-            let Ok(entry) = serde_json::from_slice::<Entry>(line) else { continue };
-
-            // This is the fence: an entry that follows one of a later owner does not count.
-            if entry.epoch >= self.epoch {
-                first_epoch.get_or_insert(entry.epoch);
-                self.epoch = entry.epoch;
-                self.values.extend(entry.key_and_value);
-            }
-        }
-        Ok(first_epoch)
-    }
-
-    /// Appends an entry, and reads it back. Returns whether it is the first new one that counts.
-    async fn write(
-        &mut self,
-        storage: &impl Storage,
-        file: &str,
-        entry: Entry,
-    ) -> io::Result<bool> {
-        storage.append(file, entry.to_line()?.into()).await?;
-        Ok(self.catch_up(storage, file).await? == Some(entry.epoch))
-    }
-}
+pub(crate) use self::catalog::{Catalog, Request};
+use self::catalog::{Files, STORAGE_ID, files_of};
+use self::storage::{
+    Description, Entry, ID_FILE, Log, description_of, read_first, to_line, tombstone_of,
+};
+pub(crate) use self::storage::{Directory, Storage};
 
 // The worker.
 
@@ -180,17 +69,10 @@ pub(crate) struct Shard {
     /// The store's name and the index.
     name: String,
     file: String,
-    epoch: i32,
+    epoch: i64,
     log: Mutex<Log>,
     /// The lines that `close` has to append.
     buffer: Mutex<String>,
-}
-
-impl Shard {
-    /// The file that outlives a deletion, with the epoch of the owner that has deleted the shard.
-    fn tombstone(&self) -> String {
-        format!("{}.deleted", self.file)
-    }
 }
 
 impl<S> Store<S> {
@@ -205,7 +87,7 @@ impl<S: Storage> ShardOwner for Store<S> {
     async fn prepare(&self, shard: &ShardInfo) -> Result<(), ShardError> {
         tokio::time::sleep(Duration::from_secs(self.options.prepare_seconds)).await;
 
-        let file = file_of(shard)?;
+        let (file, _) = file_of(shard)?;
         let mut log = Log::default();
         log.catch_up(&*self.storage, &file).await?;
         self.prepared.lock().await.insert(prepared_key(shard), log);
@@ -218,14 +100,23 @@ impl<S: Storage> ShardOwner for Store<S> {
 
     async fn open(&self, shard: &ShardInfo, grant: Grant) -> Result<Shard, ShardError> {
         let mut log = self.prepared.lock().await.remove(&prepared_key(shard)).unwrap_or_default();
-        let file = file_of(shard)?;
-        let epoch = grant.epoch().0;
+        let (file, files) = file_of(shard)?;
+        let epoch = files.first_epoch + i64::from(grant.epoch().0);
+        let is_new = self.check_files(shard, &file, &mut log).await?;
 
         // `write` appends the fence, and then reads the file to its end. The new owner therefore sees
         // every write that an earlier owner made before the fence.
         log.write(&*self.storage, &file, Entry { epoch, key_and_value: None }).await?;
         if log.epoch != epoch {
             return Err("a later owner has opened it".into());
+        }
+
+        // The description follows the fence, so a crash between the two leaves a shard that is still new.
+        if is_new {
+            let shards = topic_of(shard)?.partition_count() as i32;
+            let store =
+                Description { name: shard.topic().to_owned(), shards, prefix: files.prefix };
+            self.storage.append(&description_of(&file), to_line(&store)?.into()).await?;
         }
 
         let name = format!("{} {}", shard.topic(), shard.index());
@@ -235,23 +126,31 @@ impl<S: Storage> ShardOwner for Store<S> {
 
     async fn close(&self, shard: Shard, reason: CloseReason) -> Result<(), ShardError> {
         let buffer = std::mem::take(&mut *shard.buffer.lock().await);
+        let tombstone = tombstone_of(&shard.file);
         if reason == CloseReason::Deleted {
             // The fence disappears with the file, so the tombstone takes its place first.
-            let fence = Entry { epoch: shard.epoch, key_and_value: None };
-            self.storage.append(&shard.tombstone(), fence.to_line()?.into()).await?;
-            self.storage.remove(&shard.file).await?;
-        } else if !buffer.is_empty() {
+            self.storage.append(&tombstone, Vec::new()).await?;
+        } else if !buffer.is_empty() && !self.storage.exists(&tombstone).await? {
             self.storage.append(&shard.file, buffer.into()).await?;
+        }
+
+        // If another worker has deleted the shard, a late append of this one may have created the file again.
+        if self.storage.exists(&tombstone).await? {
+            self.storage.remove(&shard.file).await?;
+            self.storage.remove(&description_of(&shard.file)).await?;
         }
         println!("closed {}", shard.name);
         Ok(())
     }
 }
 
-fn file_of(shard: &ShardInfo) -> Result<String, ShardError> {
-    // A topic that was not created by the manager has no entry.
-    let prefix = FILE_PREFIXES.get(shard.image(), shard.topic())?;
-    Ok(format!("{}-{}", prefix.unwrap_or_else(|| shard.topic_id().to_string()), shard.index()))
+fn topic_of(shard: &ShardInfo) -> Result<Topic<'_>, ShardError> {
+    Ok(shard.image().topics().by_id(shard.topic_id()).ok_or("its topic is gone")?)
+}
+
+fn file_of(shard: &ShardInfo) -> Result<(String, Files), ShardError> {
+    let files = files_of(shard.image(), topic_of(shard)?)?;
+    Ok((format!("{}-{}", files.prefix, shard.index()), files))
 }
 
 fn prepared_key(shard: &ShardInfo) -> String {
@@ -259,6 +158,39 @@ fn prepared_key(shard: &ShardInfo) -> String {
 }
 
 impl<S: Storage> Store<S> {
+    /// Returns whether the shard is new. Fails if its data is lost or deleted, which would otherwise look the same.
+    async fn check_files(
+        &self,
+        shard: &ShardInfo,
+        file: &str,
+        log: &mut Log,
+    ) -> Result<bool, ShardError> {
+        let storage = &*self.storage;
+        if let Some(id) = STORAGE_ID.get(shard.image(), &())?
+            && read_first(storage, ID_FILE).await? != Some(id)
+        {
+            return Err("the directory is not that of this cluster; check its mount".into());
+        }
+
+        if shard.image().is_being_deleted(shard.topic_id()) {
+            return Ok(false);
+        }
+        if storage.exists(&tombstone_of(file)).await? {
+            return Err("the store is deleted; after a restore, run `adopt`".into());
+        }
+        if read_first::<Description>(storage, &description_of(file)).await?.is_none() {
+            return Ok(true);
+        }
+
+        if storage.exists(file).await? {
+            log.catch_up(storage, file).await?;
+        }
+        if !log.has_fence {
+            return Err(format!("the data in {file} is missing; restore that file").into());
+        }
+        Ok(false)
+    }
+
     /// Returns the response. `NOT_OWNER` means that the client has to ask the new owner.
     pub(crate) async fn get(&self, shard: &OpenShard<Shard>, key: &str) -> String {
         let value = shard.log.lock().await.values.get(key).cloned();
@@ -288,7 +220,7 @@ impl<S: Storage> Store<S> {
 
         let mut log = shard.log.lock().await;
         if self.options.buffer_writes {
-            shard.buffer.lock().await.push_str(&entry.to_line()?);
+            shard.buffer.lock().await.push_str(&to_line(&entry)?);
             log.values.extend(entry.key_and_value);
             return Ok("OK".to_owned());
         }
@@ -334,11 +266,7 @@ impl<S: Storage> Store<S> {
 
         // A deletion writes the tombstone first. If there is none now, the file above was not one that a late append has
         // created again.
-        let mut tombstone = Log::default();
-        match tombstone.catch_up(&*self.storage, &shard.tombstone()).await {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => Ok(tombstone.epoch <= shard.epoch),
-        }
+        Ok(!self.storage.exists(&tombstone_of(&shard.file)).await?)
     }
 }
 
@@ -410,42 +338,6 @@ pub(crate) async fn run_worker(
     Ok(worker.leave().await?)
 }
 
-/// A directory of a local file system, where appends of several processes do not overlap.
-pub(crate) struct Directory(pub(crate) PathBuf);
-
-impl Storage for Directory {
-    async fn append(&self, file: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let directory = self.0.clone();
-        let path = self.0.join(file);
-        let append = move || {
-            let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-            if file.metadata()?.len() == 0 {
-                File::open(directory)?.sync_all()?;
-            }
-            file.write_all(&bytes)?;
-            file.sync_data()
-        };
-        spawn_blocking(append).await?
-    }
-
-    async fn read(&self, file: &str, from: usize) -> io::Result<Vec<u8>> {
-        let path = self.0.join(file);
-        let read = move || {
-            let mut file = File::open(path)?;
-            let mut bytes = Vec::new();
-            file.seek(SeekFrom::Start(from as u64))?;
-            file.read_to_end(&mut bytes)?;
-            Ok(bytes)
-        };
-        spawn_blocking(read).await?
-    }
-
-    async fn remove(&self, file: &str) -> io::Result<()> {
-        let path = self.0.join(file);
-        spawn_blocking(move || fs::remove_file(path)).await?
-    }
-}
-
 // The client.
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -465,8 +357,13 @@ async fn send(
     let hash = key.bytes().fold(0u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
 
     let attempts = async {
+        let topic = routes.owner_of_hash(name, hash.into()).await?.shard().topic_id;
         loop {
             let route = routes.owner_of_hash(name, hash.into()).await?;
+            if verb == "PUT" && route.shard().topic_id != topic {
+                bail!("the store was deleted and created again meanwhile");
+            }
+
             let line = format!("{verb} {name} {} {key} {value}\n", route.shard());
             match timeout(ATTEMPT_TIMEOUT, send_once(&route, &line)).await {
                 Ok(Ok(response)) if response.starts_with("ERROR") => bail!(response),
@@ -485,6 +382,9 @@ async fn send_once(route: &Route, line: &str) -> io::Result<String> {
 }
 
 // The commands.
+
+/// How long a new worker waits for the controllers.
+const START_TIMEOUT: Duration = Duration::from_secs(3600);
 
 #[derive(Parser)]
 #[command(about = "A key-value store whose shards move between workers")]
@@ -521,7 +421,14 @@ enum Command {
     /// Moves a shard to the worker at an address
     Move { name: String, shard: i32, address: String },
     /// Deletes a store with its files
-    Delete { name: String },
+    Delete {
+        name: String,
+        /// Ends a deletion that is stuck, and leaves the files of the failing shards behind
+        #[arg(long)]
+        force: bool,
+    },
+    /// After a restore, adopts the stores that the backup lacks, and repeats later deletions
+    Adopt { shared_directory: PathBuf },
     /// Prints NAME SHARD ADDRESS for each open shard; SHARD is INDEX/SHARD_COUNT/TOPIC_ID, as in a request
     Routes,
     /// Sets the value of a key
@@ -573,14 +480,25 @@ async fn main() -> anyhow::Result<()> {
         Command::Worker { address, shared_directory, options } => {
             let spec = WorkerSpec::new(&controllers)?;
             fs::create_dir_all(&shared_directory)?;
-            run_worker(spec, &address, Directory(shared_directory), options).await?;
+            let storage = Directory(shared_directory);
+            admin::bind_storage(&catalog.with_timeout(START_TIMEOUT), &storage).await?;
+            run_worker(spec, &address, storage, options).await?;
         }
 
         Command::Create { name, shards } => catalog.call(&Request::Create { name, shards }).await?,
         Command::Move { name, shard, address } => {
             catalog.call(&Request::Move { name, shard, address }).await?
         }
-        Command::Delete { name } => catalog.call(&Request::Delete { name }).await?,
+        Command::Delete { name, force } => {
+            // The name is looked up once, so that all attempts are for the same store.
+            let topic = follow().await?.image().topics().by_name(&name).map(|topic| topic.id());
+            if let Some(topic) = topic {
+                catalog.call(&Request::Delete { topic, force }).await?;
+            }
+        }
+        Command::Adopt { shared_directory } => {
+            admin::adopt(&catalog, &Directory(shared_directory), &follow().await?.image()).await?;
+        }
 
         Command::Routes => {
             for route in follow().await?.all().iter().filter(|route| !route.is_last_owner) {

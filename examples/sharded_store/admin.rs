@@ -1,0 +1,107 @@
+//! The steps that keep the controllers and the shared directory in agreement.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::hash::{BuildHasher, RandomState};
+
+use anyhow::{Context, ensure};
+use quorate::manager::ManagerClient;
+use quorate::metadata::MetadataImage;
+
+use super::catalog::{Catalog, Files, Request, files_of};
+use super::storage::{
+    Description, Directory, ID_FILE, Log, Storage, read_first, to_line, tombstone_of,
+};
+
+/// Exceeds the epoch of any grant, including one whose worker has not written its fence yet.
+const EPOCH_MARGIN: i64 = 1 << 31;
+
+/// Fails unless the cluster uses this storage, or has none yet. In a mistyped directory, every shard would look new.
+pub(super) async fn bind_storage(
+    catalog: &ManagerClient<Catalog>,
+    storage: &Directory,
+) -> anyhow::Result<()> {
+    if read_first::<String>(storage, ID_FILE).await?.is_none() {
+        let random = format!("{:016x}", RandomState::new().hash_one(()));
+        storage.append(ID_FILE, to_line(&random)?.into()).await?;
+    }
+
+    let id = read_first(storage, ID_FILE).await?.context("the id of the storage has vanished")?;
+    let bound = catalog.call(&Request::BindStorage { id }).await;
+    bound.with_context(|| format!("cannot use {}", storage.0.display()))
+}
+
+/// Repeats the deletions and creations that the controllers have lost in a restore.
+pub(super) async fn adopt(
+    catalog: &ManagerClient<Catalog>,
+    storage: &Directory,
+    image: &MetadataImage,
+) -> anyhow::Result<()> {
+    ensure!(storage.exists(ID_FILE).await?, "no worker has used {}", storage.0.display());
+    bind_storage(catalog, storage).await?;
+    let mut unknown = read_descriptions(storage).await?;
+
+    for topic in image.topics().iter() {
+        let prefix = files_of(image, topic)?.prefix;
+        unknown.remove(&prefix);
+        if is_deleted(storage, &prefix, topic.partition_count() as i32).await? {
+            catalog.call(&Request::Delete { topic: topic.id(), force: false }).await?;
+        }
+    }
+
+    let mut failures = Vec::new();
+    for Description { name, shards, prefix } in unknown.into_values() {
+        if is_deleted(storage, &prefix, shards).await? {
+            continue;
+        }
+
+        let first_epoch = newest_fence(storage, &prefix, shards).await? + EPOCH_MARGIN;
+        let files = Files { prefix, first_epoch };
+        match catalog.call(&Request::Adopt { name: name.clone(), shards, files }).await {
+            Ok(()) => println!("adopted {name}"),
+            Err(error) => failures.push(format!("{name}: {error}")),
+        }
+    }
+    ensure!(
+        failures.is_empty(),
+        "adopt these stores again when their names are free: {failures:#?}"
+    );
+    Ok(())
+}
+
+/// The stores in the directory, by their prefixes.
+async fn read_descriptions(storage: &Directory) -> anyhow::Result<BTreeMap<String, Description>> {
+    let mut stores = BTreeMap::new();
+    for entry in fs::read_dir(&storage.0)? {
+        let file = entry?.file_name().to_string_lossy().into_owned();
+        if file.ends_with(".description")
+            && let Some(store) = read_first::<Description>(storage, &file).await?
+        {
+            stores.insert(store.prefix.clone(), store);
+        }
+    }
+    Ok(stores)
+}
+
+/// One tombstone is enough, because the disaster may have interrupted the deletion.
+async fn is_deleted(storage: &Directory, prefix: &str, shards: i32) -> anyhow::Result<bool> {
+    for index in 0..shards {
+        if storage.exists(&tombstone_of(&format!("{prefix}-{index}"))).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn newest_fence(storage: &Directory, prefix: &str, shards: i32) -> anyhow::Result<i64> {
+    let mut newest = 0;
+    for index in 0..shards {
+        let file = format!("{prefix}-{index}");
+        if storage.exists(&file).await? {
+            let mut log = Log::default();
+            log.catch_up(storage, &file).await?;
+            newest = newest.max(log.epoch);
+        }
+    }
+    Ok(newest)
+}

@@ -1,0 +1,113 @@
+//! The control plane: the manager, which runs in the controllers.
+
+use quorate::manager::{ApiError, ErrorCode, Manager, Table, TopicSpec, Tx};
+use quorate::metadata::{MetadataImage, Topic};
+use quorate::types::TopicId;
+use serde::{Deserialize, Serialize};
+
+/// The files of each store, by the store's name.
+const FILES: Table<String, Files> = Table::new("files");
+
+/// The id of the storage that has all files of this cluster.
+pub(super) const STORAGE_ID: Table<(), String> = Table::new("storage-id");
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Files {
+    pub(super) prefix: String,
+    /// It is added to the epoch of each grant. The grants of an adopted store start again at zero.
+    pub(super) first_epoch: i64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Request {
+    Create {
+        name: String,
+        shards: i32,
+    },
+    Move {
+        name: String,
+        shard: i32,
+        address: String,
+    },
+    /// With a name instead of the id, a late retry would delete the next store of that name.
+    Delete {
+        topic: TopicId,
+        force: bool,
+    },
+    /// Creates a store for files that exist.
+    Adopt {
+        name: String,
+        shards: i32,
+        files: Files,
+    },
+    /// The first such request decides which storage the cluster uses.
+    BindStorage {
+        id: String,
+    },
+}
+
+pub(crate) struct Catalog;
+
+impl Manager for Catalog {
+    type Request = Request;
+    type Response = ();
+
+    fn handle(&self, tx: &mut Tx<'_>, request: Request) -> Result<(), ApiError> {
+        match request {
+            Request::Create { name, shards } => create_store(tx, &name, shards),
+            Request::Move { name, shard, address } => {
+                let image = tx.image().clone();
+                let mut active = image.brokers().filter(|it| it.is_active()).map(|it| it.id);
+                match active.find(|id| image.worker(*id).is_some_and(|it| it.address == address)) {
+                    Some(worker) => tx.move_shard(&name, shard, worker),
+                    None => Err(ApiError::new(ErrorCode::InvalidRequest, "no worker is there")),
+                }
+            }
+            Request::Delete { topic, force: false } => tx.delete_topic(topic),
+            Request::Delete { topic, force: true } => tx.force_delete_topic(topic),
+            Request::Adopt { name, shards, files } => adopt_store(tx, &name, shards, &files),
+            Request::BindStorage { id } => bind_storage(tx, &id),
+        }
+    }
+}
+
+fn create_store(tx: &mut Tx<'_>, name: &str, shards: i32) -> Result<(), ApiError> {
+    // The client has retried its request.
+    if let Some(topic) = tx.image().topics().by_name(name)
+        && topic.partition_count() == shards as usize
+    {
+        return Ok(());
+    }
+
+    // A name can be used again, so the files have the id too.
+    let id = tx.create_topic(&TopicSpec::single_owner(name, shards))?;
+    let files = Files { prefix: format!("{name:.100}-{id}"), first_epoch: 0 };
+    tx.put_for_topic(FILES, id, name, &files)
+}
+
+fn adopt_store(tx: &mut Tx<'_>, name: &str, shards: i32, files: &Files) -> Result<(), ApiError> {
+    // The client has retried its request.
+    if tx.get(FILES, name)?.is_some_and(|known| known.prefix == files.prefix) {
+        return Ok(());
+    }
+
+    let id = tx.create_topic(&TopicSpec::single_owner(name, shards))?;
+    tx.put_for_topic(FILES, id, name, files)
+}
+
+fn bind_storage(tx: &mut Tx<'_>, id: &String) -> Result<(), ApiError> {
+    match tx.get(STORAGE_ID, &())? {
+        Some(bound) if bound != *id => {
+            let message =
+                format!("the cluster uses the storage {bound}, not {id}; check the directory");
+            Err(ApiError::new(ErrorCode::InvalidRequest, message))
+        }
+        _ => tx.put(STORAGE_ID, &(), id),
+    }
+}
+
+/// The files of a topic. A topic that was not created by the manager has no entry.
+pub(super) fn files_of(image: &MetadataImage, topic: Topic<'_>) -> Result<Files, ApiError> {
+    let files = FILES.get(image, &**topic.name())?;
+    Ok(files.unwrap_or_else(|| Files { prefix: topic.id().to_string(), first_epoch: 0 }))
+}

@@ -1,0 +1,164 @@
+//! The data: a file for each shard, and the small files beside it.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::path::PathBuf;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+
+/// The file with the random id of the storage.
+pub(super) const ID_FILE: &str = "storage-id";
+
+/// Files that all workers reach. An append is durable when it returns, and never overlaps another one. A read uses
+/// no cache, and fails with `NotFound` if there is no such file.
+pub(crate) trait Storage: Send + Sync + 'static {
+    fn append(&self, file: &str, bytes: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
+    fn read(&self, file: &str, from: usize) -> impl Future<Output = io::Result<Vec<u8>>> + Send;
+    fn exists(&self, file: &str) -> impl Future<Output = io::Result<bool>> + Send;
+    /// Also succeeds if there is no such file.
+    fn remove(&self, file: &str) -> impl Future<Output = io::Result<()>> + Send;
+}
+
+/// A line in the file of a shard. An owner begins with one that has no key.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) epoch: i64,
+    pub(super) key_and_value: Option<(String, String)>,
+}
+
+/// Says whose data a file is, in case the controllers are restored from an older backup.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Description {
+    pub(super) name: String,
+    pub(super) shards: i32,
+    pub(super) prefix: String,
+}
+
+/// The file with a shard's [`Description`]. It also shows that the shard is not new.
+pub(super) fn description_of(file: &str) -> String {
+    format!("{file}.description")
+}
+
+/// The file that outlives the deletion of a shard.
+pub(super) fn tombstone_of(file: &str) -> String {
+    format!("{file}.deleted")
+}
+
+pub(super) fn to_line(value: &impl Serialize) -> io::Result<String> {
+    Ok(format!("\n{}\n", serde_json::to_string(value)?))
+}
+
+/// The first complete line of a file. If several workers have appended one, all agree on this one.
+pub(super) async fn read_first<T: DeserializeOwned>(
+    storage: &impl Storage,
+    file: &str,
+) -> io::Result<Option<T>> {
+    if !storage.exists(file).await? {
+        return Ok(None);
+    }
+
+    // The first byte is a line break.
+    let bytes = storage.read(file, 1).await?;
+    Ok(bytes.split(|byte| *byte == b'\n').find_map(|line| serde_json::from_slice(line).ok()))
+}
+
+/// A shard's file in memory.
+#[derive(Default)]
+pub(super) struct Log {
+    end: usize,
+    /// The largest epoch in the file.
+    pub(super) epoch: i64,
+    /// A file that was lost, and that a late append has created again, has no fence.
+    pub(super) has_fence: bool,
+    pub(super) values: BTreeMap<String, String>,
+}
+
+impl Log {
+    /// Applies the new entries of the file, and returns the epoch of the first one that counts.
+    pub(super) async fn catch_up(
+        &mut self,
+        storage: &impl Storage,
+        file: &str,
+    ) -> io::Result<Option<i64>> {
+        // The last known byte is read again, because a file that has lost its end must not look unchanged.
+        let bytes = storage.read(file, self.end.saturating_sub(1)).await?;
+        let known: &[u8] = if self.end == 0 { b"" } else { b"\n" };
+        let Some(bytes) = bytes.strip_prefix(known) else {
+            return Err(io::Error::new(ErrorKind::NotFound, format!("{file} was shortened")));
+        };
+
+        let mut first_epoch = None;
+        for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|it| it.ends_with(b"\n")) {
+            self.end += line.len();
+            // A worker that is killed can leave a part of a line. It has not acknowledged that write.
+            let Ok(entry) = serde_json::from_slice::<Entry>(line) else { continue };
+
+            // This is the fence: an entry that follows one of a later owner does not count.
+            if entry.epoch >= self.epoch {
+                first_epoch.get_or_insert(entry.epoch);
+                self.epoch = entry.epoch;
+                self.has_fence |= entry.key_and_value.is_none();
+                self.values.extend(entry.key_and_value);
+            }
+        }
+        Ok(first_epoch)
+    }
+
+    /// Appends an entry, and reads it back. Returns whether it is the first new one that counts.
+    pub(super) async fn write(
+        &mut self,
+        storage: &impl Storage,
+        file: &str,
+        entry: Entry,
+    ) -> io::Result<bool> {
+        storage.append(file, to_line(&entry)?.into()).await?;
+        Ok(self.catch_up(storage, file).await? == Some(entry.epoch))
+    }
+}
+
+/// A directory of a local file system, where appends of several processes do not overlap.
+pub(crate) struct Directory(pub(crate) PathBuf);
+
+impl Storage for Directory {
+    async fn append(&self, file: &str, bytes: Vec<u8>) -> io::Result<()> {
+        let directory = self.0.clone();
+        let path = self.0.join(file);
+        let append = move || {
+            let mut file = OpenOptions::new().create(true).append(true).open(path)?;
+            if file.metadata()?.len() == 0 {
+                File::open(directory)?.sync_all()?;
+            }
+            file.write_all(&bytes)?;
+            file.sync_data()
+        };
+        spawn_blocking(append).await?
+    }
+
+    async fn read(&self, file: &str, from: usize) -> io::Result<Vec<u8>> {
+        let path = self.0.join(file);
+        let read = move || {
+            let mut file = File::open(path)?;
+            let mut bytes = Vec::new();
+            file.seek(SeekFrom::Start(from as u64))?;
+            file.read_to_end(&mut bytes)?;
+            Ok(bytes)
+        };
+        spawn_blocking(read).await?
+    }
+
+    async fn exists(&self, file: &str) -> io::Result<bool> {
+        let path = self.0.join(file);
+        spawn_blocking(move || fs::exists(path)).await?
+    }
+
+    async fn remove(&self, file: &str) -> io::Result<()> {
+        let path = self.0.join(file);
+        match spawn_blocking(move || fs::remove_file(path)).await? {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
+    }
+}
