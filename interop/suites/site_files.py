@@ -161,7 +161,11 @@ class SiteFilesSuite:
             types = {"ssl.keystore.type": "PEM", "ssl.truststore.type": "PEM"}
             return types | {"ssl.keystore.location": key, "ssl.truststore.location": trust or key}
 
+        pinned = self.home / "pinned.pem"
+        pinned.write_text((CERTIFICATES / "ca.pem").read_text() + (CERTIFICATES / "alice.crt").read_text())
+
         for remedy, entries in {
+            "trust only that authority": pem(CERTIFICATES / "server.pem", pinned),
             "-extfile": pem(CERTIFICATES / "version-1.pem"),
             "P-256": pem(CERTIFICATES / "p-521.pem"),
             "CA:FALSE": pem(CERTIFICATES / "rsa-4096.pem"),

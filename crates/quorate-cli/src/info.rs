@@ -57,10 +57,11 @@ impl Info {
         // Certificates, keys and credentials are checked when the controller starts.
         match SecuritySettings::new(&settings, &controller) {
             Ok(security) => {
-                let failure = security.handshake_error.map(|error| error.to_string());
-                let others = security.warnings.iter().filter(|it| Some(*it) != failure.as_ref());
+                let failures =
+                    Vec::from_iter(security.certificate_problems.iter().map(ToString::to_string));
+                let others = security.warnings.iter().filter(|it| !failures.contains(it));
                 others.for_each(output::print_error);
-                problems.extend(failure);
+                problems.extend(failures);
             }
             Err(error) => problems.push(error.to_string()),
         }

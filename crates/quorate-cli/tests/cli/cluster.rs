@@ -363,12 +363,14 @@ fn tools_authenticate_over_tls_and_certificates_are_reloaded() {
     fs::copy(Path::new(TLS_DIR).join("server.pem"), cluster.path().join("server.pem")).unwrap();
     assert!(wait_until(|| without_first().0 == Some(0)), "{:?}", without_first());
 
-    // The settings that allow other names need no restart.
+    // The settings that allow other names need no restart. The host name may go only if peers do not verify it.
     fs::write(cluster.path().join("server.pem"), rejected).unwrap();
     for id in 1..=3 {
         let file = cluster.path().join(format!("c{id}.properties"));
         let text = fs::read_to_string(&file).unwrap();
-        fs::write(file, text + "ssl.allow.dn.changes=true\nssl.allow.san.changes=true\n").unwrap();
+        let any_names = "ssl.allow.dn.changes=true\nssl.allow.san.changes=true\n\
+            ssl.endpoint.identification.algorithm=\n";
+        fs::write(file, text + any_names).unwrap();
 
         let reloads = || cluster.process(id).log().matches("SIGHUP: reloaded").count();
         let before = reloads();

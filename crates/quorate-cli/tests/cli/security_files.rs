@@ -1,6 +1,7 @@
 //! A quorum and its tools with the files of a Kafka site: JKS stores, principal mapping rules and a JAAS file.
 
 use std::fs;
+use std::net::TcpStream;
 use std::process::Command;
 
 use crate::environment::Containers;
@@ -95,4 +96,28 @@ fn info_fails_if_the_controller_cannot_connect_to_itself() {
         let printed = String::from_utf8(output.stdout).unwrap();
         assert!(output.status.code() == Some(code) && printed.contains(expected), "{printed}");
     }
+}
+
+#[test]
+fn stores_are_reloaded_after_the_jaas_file_is_removed() {
+    let cluster = ProcessCluster::new(false);
+    let jaas = cluster.path().join("jaas.conf");
+    let section = "KafkaServer { org.apache.kafka.common.security.plain.PlainLoginModule required \
+        username=node password=one user_node=one; };";
+    fs::write(&jaas, section).unwrap();
+    let key = fs::read_to_string(format!("{TLS_DIR}/server.pem")).unwrap();
+    fs::write(cluster.path().join("key.pem"), &key).unwrap();
+    let settings = "listener.security.protocol.map=CONTROLLER:SASL_SSL\nssl.keystore.location=key.pem\n\
+        sasl.enabled.mechanisms=PLAIN\nsasl.mechanism.controller.protocol=PLAIN\n";
+    append_settings(&cluster, 1, &(stores("server.pem") + settings));
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    command.args(["start", "c1.properties"]).current_dir(cluster.path());
+    command.env("KAFKA_OPTS", "-Djava.security.auth.login.config=jaas.conf");
+    let process = Process::spawn_with_log(&mut command, cluster.path().join("log"));
+    assert!(wait_until(|| TcpStream::connect(("localhost", cluster.ports[0])).is_ok()));
+
+    fs::remove_file(jaas).unwrap();
+    fs::write(cluster.path().join("key.pem"), key + "\n").unwrap();
+    assert!(process.wait_for_log("new connections use"), "{}", process.log());
 }

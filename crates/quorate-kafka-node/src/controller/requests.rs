@@ -19,7 +19,7 @@ use quorate_protocol::messages::{
     DescribeConfigsRequest, DescribeConfigsResponse, IncrementalAlterConfigsRequest,
     ListPartitionReassignmentsRequest, Request, Response, UpdateFeaturesRequest,
 };
-use quorate_types::{ErrorCode, KRaftVersion, catch_panic};
+use quorate_types::{ErrorCode, KRaftVersion, NodeId, catch_panic};
 
 use super::authorization::Permissions;
 use super::clients::AdmittedRequest;
@@ -47,6 +47,9 @@ impl ControllerNode {
         }
 
         self.crash_detector.watch_sender(now.mono, &admitted, view, &mut self.events);
+        if let Request::FetchSnapshot(fetch) = &admitted.request {
+            self.retired.on_fetch_snapshot(now.mono, NodeId(fetch.replica_id), view.image);
+        }
         self.dispatch_request(now, admitted);
     }
 

@@ -9,7 +9,7 @@ use quorate_kafka::manager::{ApiError, Manager, Plugins, Table, Tx};
 use quorate_kafka_node::health::version_notes;
 use quorate_metadata::Features;
 use quorate_protocol::messages::{
-    ControllerRegistrationRequest, Request, Response, UpdateFeaturesRequest,
+    ControllerRegistrationRequest, FetchSnapshotRequest, Request, Response, UpdateFeaturesRequest,
 };
 use quorate_protocol::records::Feature;
 use quorate_storage::LogFiles;
@@ -195,6 +195,48 @@ fn a_controller_counts_until_it_has_left_the_voters_and_stopped_fetching() {
 
     deploy(&mut cluster, old, 1..=1);
     assert_stopped(&cluster, old, "start a version that supports level 2");
+}
+
+#[test]
+fn a_controller_that_downloads_a_snapshot_is_not_retired() {
+    let mut cluster = new_cluster(&[1..=2, 1..=2, 1..=1], 0);
+    let old = controller(3);
+    cluster.kill(old);
+    cluster.run_for(SETTLE);
+    remove_from_voters(&mut cluster, old);
+    cluster.run_for(SETTLE);
+
+    let fetch = FetchSnapshotRequest { replica_id: old.0, ..Default::default() };
+    cluster.call(cluster.active_controller().unwrap(), &fetch.into()).unwrap();
+    assert!(finalize(&mut cluster, 2).unwrap_err().contains("controller 3 supports level 1"));
+
+    cluster.run_for(SETTLE);
+    finalize(&mut cluster, 2).unwrap();
+}
+
+#[test]
+fn the_controller_of_a_split_node_retires_when_its_broker_is_upgraded() {
+    let mut cluster = new_cluster(&[1..=1], 1);
+    let active = controller(1);
+    let mut registration =
+        ControllerRegistrationRequest { controller_id: broker(1).0, ..Default::default() };
+    for (name, range) in &cluster.image(active).unwrap().controller(active).unwrap().features {
+        registration.features.push(Feature {
+            name: name.clone(),
+            min_supported_version: range.min,
+            max_supported_version: range.max,
+            ..Default::default()
+        });
+    }
+    cluster.call(active, &registration.into()).unwrap();
+
+    // With equal levels, this could be a combined node that is an observer.
+    deploy(&mut cluster, active, 1..=2);
+    let blocker = format!("controller {} supports level 1", broker(1));
+    assert!(finalize(&mut cluster, 2).unwrap_err().contains(&blocker));
+
+    deploy(&mut cluster, broker(1), 1..=2);
+    finalize(&mut cluster, 2).unwrap();
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod own_certificate;
 mod reloadable;
 mod subject;
 mod trial_handshake;
+mod trust_anchors;
 mod verify;
 
 use std::fmt;
@@ -38,6 +39,8 @@ use self::own_certificate::{check_server_usage, usable_key};
 use self::reloadable::ReloadableConfig;
 pub use self::subject::certificate_subject;
 use self::subject::describe_certificate;
+use self::trust_anchors::is_leaf;
+pub use self::trust_anchors::is_self_issued;
 
 /// A private key and its certificates.
 pub struct KeyStore {
@@ -67,6 +70,8 @@ pub struct TrustStore {
     roots: RootCertStore,
     /// rustls keeps only the names and keys of the authorities.
     certificates: Vec<LoadedCertificate>,
+    /// The certificates that are not marked as authorities.
+    leaves: Vec<CertificateDer<'static>>,
 }
 
 impl TrustStore {
@@ -82,7 +87,8 @@ impl TrustStore {
         let described = certificates
             .iter()
             .filter_map(|it| describe_certificate(it, CertificateStore::Trust, false));
-        Ok(TrustStore { roots, certificates: described.collect() })
+        let leaves = certificates.iter().filter(|it| is_leaf(it)).map(|it| it.clone().into_owned());
+        Ok(TrustStore { roots, certificates: described.collect(), leaves: leaves.collect() })
     }
 }
 
@@ -158,6 +164,12 @@ pub enum TlsError {
     /// Certificates have to be verified, but none is trusted.
     #[error("there is no trusted certificate to verify others with")]
     NoTrust,
+    /// A listener verifies clients with the certificate of this subject, which is not marked as an authority.
+    #[error(
+        "the trusted certificate \"{0}\" is not an authority (CA:TRUE), but its key could issue a certificate for any \
+         principal; sign the certificates of nodes and clients with an authority, and trust only that authority"
+    )]
+    NotAnAuthority(String),
     /// The node's certificate cannot work, whichever authorities its peers trust.
     #[error("the certificate \"{subject}\" {problem}")]
     UnusableCertificate {
@@ -187,6 +199,8 @@ struct ListenerTls {
     /// rustls does not reveal the chain and the kind of authentication, which explain a failed trial handshake.
     chain: Vec<CertificateDer<'static>>,
     client_auth: ClientAuth,
+    /// The certificates that verify clients, but are not marked as authorities.
+    trusted_leaves: Vec<CertificateDer<'static>>,
     map_principal: Arc<MapPrincipal>,
 }
 
@@ -252,6 +266,7 @@ impl ServerTls {
             config: Arc::new(config),
             chain: key.chain.clone(),
             client_auth,
+            trusted_leaves: trust.map(|it| it.leaves.clone()).unwrap_or_default(),
             map_principal: Arc::new(|subject| Some(subject.to_owned())),
         };
         Ok(ServerTls(ReloadableConfig::new(listener, describe_stores(Some(key), trust))))
@@ -268,6 +283,13 @@ impl ServerTls {
         map: impl Fn(&str) -> Option<String> + Send + Sync + 'static,
     ) -> ServerTls {
         let listener = ListenerTls { map_principal: Arc::new(map), ..(*self.0.current()).clone() };
+        ServerTls(ReloadableConfig::new(listener, self.certificates()))
+    }
+
+    /// Like [`with_principal_mapping`](Self::with_principal_mapping), with the mapping that `other` uses now.
+    pub fn with_principal_mapping_of(self, other: &ServerTls) -> ServerTls {
+        let map_principal = other.0.current().map_principal.clone();
+        let listener = ListenerTls { map_principal, ..(*self.0.current()).clone() };
         ServerTls(ReloadableConfig::new(listener, self.certificates()))
     }
 

@@ -10,7 +10,7 @@ use quorate_node::certificates::{CertificateStore, LoadedCertificate};
 use quorate_types::WallTime;
 use rustls::pki_types::CertificateDer;
 use x509_cert::attr::AttributeTypeAndValue;
-use x509_cert::der::asn1::{BmpString, TeletexStringRef};
+use x509_cert::der::asn1::BmpString;
 use x509_cert::der::{Decode, Encode, Tag, Tagged};
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
@@ -120,10 +120,8 @@ fn attribute_text(pair: &AttributeTypeAndValue) -> Option<String> {
         Tag::Utf8String | Tag::PrintableString | Tag::Ia5String => {
             String::from_utf8(value.value().to_vec()).ok()
         }
-        Tag::TeletexString => {
-            let text = value.decode_as::<TeletexStringRef<'_>>().ok()?;
-            Some(text.as_bytes().iter().map(|byte| char::from(*byte)).collect())
-        }
+        // Current releases of Java read Latin-1. The decoder of `der` accepts only ASCII.
+        Tag::TeletexString => Some(value.value().iter().copied().map(char::from).collect()),
         Tag::BmpString => Some(value.decode_as::<BmpString>().ok()?.to_string()),
         _ => None,
     }
@@ -150,4 +148,15 @@ fn escape_attribute(text: &str) -> String {
         escaped.push_str(&"\\ ".repeat(trailing));
     }
     escaped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_teletex_string_is_latin_1() {
+        let pair = AttributeTypeAndValue::from_der(b"\x30\x0b\x06\x03\x55\x04\x03\x14\x04J\xf6rg");
+        assert_eq!(format_attribute(&pair.unwrap()), "CN=Jörg");
+    }
 }

@@ -4,7 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use p12_keystore::{Certificate, KeyStore as Pkcs12, KeyStoreEntry};
-use quorate_runtime::tls::{KeyStore, TrustStore};
+use quorate_runtime::tls::{KeyStore, TrustStore, is_self_issued};
 use regex::Regex;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -105,8 +105,8 @@ pub fn parse_pem_key_store(
     Ok(KeyStore { chain, key })
 }
 
-/// Reads trusted certificates from a file. As in Java, the certificate of a private key in the file is trusted too,
-/// but the rest of its chain is not.
+/// Reads trusted certificates from a file. The certificate of a private key in the file is trusted only if it is
+/// self-issued, because rustls would let that key sign for any principal. The rest of its chain is never trusted.
 pub fn parse_trust_store(
     kind: KeyStoreKind,
     bytes: &[u8],
@@ -118,7 +118,9 @@ pub fn parse_trust_store(
             let store = open_pkcs12(bytes, password)?;
             let trusted = store.entries().filter_map(|(_, entry)| match entry {
                 KeyStoreEntry::Certificate(trusted) => Some(certificate_der(trusted)),
-                KeyStoreEntry::PrivateKeyChain(key) => key.chain().first().map(certificate_der),
+                KeyStoreEntry::PrivateKeyChain(key) => {
+                    key.chain().first().map(certificate_der).filter(is_self_issued)
+                }
                 _ => None,
             });
             trusted.collect()
@@ -126,14 +128,19 @@ pub fn parse_trust_store(
         KeyStoreKind::Jks => {
             let entries = jks_file::read_entries(bytes, password)?;
             let trusted = entries.into_iter().filter_map(|entry| match entry {
-                jks::Entry::TrustedCertificate(trusted) => Some(trusted.certificate),
-                jks::Entry::PrivateKey(key) => key.certificate_chain.into_iter().next(),
+                jks::Entry::TrustedCertificate(trusted) => Some(trusted.certificate.content.into()),
+                jks::Entry::PrivateKey(key) => {
+                    let leaf = key.certificate_chain.into_iter().next();
+                    leaf.map(|it| CertificateDer::from(it.content)).filter(is_self_issued)
+                }
             });
-            trusted.map(|it| it.content.into()).collect()
+            trusted.collect()
         }
     };
     if certificates.is_empty() {
-        return Err(SettingsError::new(NO_CERTIFICATE));
+        return Err(SettingsError::new(
+            "it contains no certificate of an authority; add one with: keytool -importcert",
+        ));
     }
 
     TrustStore::new(&certificates).map_err(|error| SettingsError::new(error.to_string()))
@@ -265,9 +272,9 @@ mod tests {
     }
 
     #[test]
-    fn the_authority_in_the_chain_of_a_key_is_not_trusted() {
+    fn neither_a_signed_key_nor_the_authority_in_its_chain_is_trusted() {
         let trusted = parse_trust_store(KeyStoreKind::Pkcs12, SERVER_P12, Some("store-secret"));
-        assert_eq!(trusted, parse_trust_store(KeyStoreKind::Pem, SERVER_CHAIN.as_bytes(), None));
+        assert!(trusted.unwrap_err().to_string().contains("no certificate of an authority"));
     }
 
     #[test]

@@ -12,12 +12,12 @@ pub fn read_client_tls(_: &Settings) -> Result<ClientTls, SettingsError> {
     Err(missing_feature())
 }
 
-pub fn try_handshake(
+pub fn find_certificate_problems(
     _: &Settings,
     _: &ControllerSettings,
     _: &SecuritySettings,
-) -> Result<Option<SettingsError>, SettingsError> {
-    Ok(None)
+) -> Vec<SettingsError> {
+    Vec::new()
 }
 
 fn missing_feature() -> SettingsError {

@@ -19,16 +19,16 @@ pub struct SecuritySettings {
     pub outgoing: ClientSecurity,
     /// Problems that do not prevent the use of the configuration.
     pub warnings: Vec<String>,
-    /// Why a TLS handshake of the controller with itself fails. This is also one of the warnings. It does not prevent
-    /// a start, because the peers may trust other authorities, or connect to another host name.
-    pub handshake_error: Option<SettingsError>,
+    /// A failed TLS handshake of the controller with itself, and trusted certificates that are not authorities. These
+    /// are also among the warnings. They do not prevent a start, because the peers may use Java or other settings.
+    pub certificate_problems: Vec<SettingsError>,
 }
 
 impl SecuritySettings {
     /// Reads the settings, and the key and certificate files.
     ///
     /// # Errors
-    /// Invalid settings, with file and line, or a certificate that no other controller can accept.
+    /// Invalid settings, with file and line, or a certificate that a listener cannot present.
     pub fn new(
         settings: &Settings,
         controller: &ControllerSettings,
@@ -54,9 +54,10 @@ impl SecuritySettings {
         }
 
         let mut security =
-            SecuritySettings { listeners, outgoing, warnings, handshake_error: None };
-        security.handshake_error = tls_settings::try_handshake(settings, controller, &security)?;
-        security.warnings.extend(security.handshake_error.as_ref().map(ToString::to_string));
+            SecuritySettings { listeners, outgoing, warnings, certificate_problems: Vec::new() };
+        security.certificate_problems =
+            tls_settings::find_certificate_problems(settings, controller, &security);
+        security.warnings.extend(security.certificate_problems.iter().map(ToString::to_string));
         Ok(security)
     }
 }
@@ -177,13 +178,44 @@ mod tests {
         for (file, problem, remedy) in [
             ("version-1.pem", "X.509 version 1", "-extfile"),
             ("p-521.pem", "P-521", "P-256"),
-            ("rsa-4096.pem", "CA:TRUE", "CA:FALSE"),
-            ("alice.pem", "common name", "subjectAltName="),
-            ("server-only.pem", "usage clientAuth", "extendedKeyUsage="),
             ("client-only.pem", "usage serverAuth", "extendedKeyUsage="),
         ] {
             let error = read_with_key(file, "").unwrap_err().to_string();
             assert!([file, problem, remedy].iter().all(|it| error.contains(it)), "{error}");
+        }
+    }
+
+    #[test]
+    fn certificates_that_suit_only_java_clients_cause_a_warning_with_the_remedy() {
+        for (file, problem, remedy) in [
+            ("rsa-4096.pem", "CA:TRUE", "CA:FALSE"),
+            ("alice.pem", "common name", "subjectAltName="),
+            ("server-only.pem", "usage clientAuth", "extendedKeyUsage="),
+        ] {
+            let security = read_with_key(file, "").unwrap();
+            let error = security.certificate_problems[0].to_string();
+            assert!([file, problem, remedy].iter().all(|it| error.contains(it)), "{error}");
+            assert_eq!(security.warnings, [error]);
+        }
+    }
+
+    #[test]
+    fn a_trusted_certificate_that_is_no_authority_is_a_problem_with_client_authentication() {
+        for (key, trusted, client_auth, expected) in [
+            ("server.pem", "alice.crt", "required", true),
+            ("server.pem", "client-only.pem", "requested", true),
+            ("server.pem", "server.crt", "required", true),
+            ("server.pem", "alice.crt", "none", false),
+            ("server.pem", "ca.pem", "required", false),
+            ("server.pem", "version-1.pem", "required", false),
+            ("server-only.pem", "server-only.pem", "required", false),
+        ] {
+            let settings = format!(
+                "listener.name.a.ssl.client.auth={client_auth}\nssl.truststore.location={MORE_TLS_DIR}/{trusted}"
+            );
+            let problems = read_with_key(key, &settings).unwrap().certificate_problems;
+            let is_found = problems.iter().any(|it| it.to_string().contains("is not an authority"));
+            assert_eq!(is_found, expected, "{trusted}: {problems:?}");
         }
     }
 
@@ -210,7 +242,7 @@ mod tests {
             ("server.pem", "ssl.principal.mapping.rules=RULE:CN=a/a/", "add a rule, or DEFAULT"),
         ] {
             let security = read_with_key(file, settings).unwrap();
-            assert!(security.handshake_error.is_some());
+            assert_eq!(security.certificate_problems.len(), 1);
             assert!(security.warnings[0].contains(expected), "{security:?}");
         }
     }

@@ -5,12 +5,11 @@ use std::path::Path;
 
 use quorate_kafka::configs::is_tls_key;
 use quorate_node::certificates::LoadedCertificate;
-use quorate_runtime::tls::{
-    ClientAuth, ClientTls, KeyStore, ServerTls, TlsError, TlsOptions, TrustStore,
-};
+use quorate_runtime::tls::{ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, TrustStore};
 
 use super::config_providers::ConfigProviders;
 use super::key_stores::{self, KeyStoreKind};
+use super::listeners::ListenerSettings;
 use super::principal_mapping::SslPrincipalMapper;
 use super::{ControllerSettings, SecuritySettings, Settings, SettingsError, jks_file};
 
@@ -19,6 +18,7 @@ const KEY: &str = "ssl.keystore.key";
 const KEY_PASSWORD: &str = "ssl.key.password";
 const KEYSTORE_PASSWORD: &str = "ssl.keystore.password";
 const TRUSTSTORE_LOCATION: &str = "ssl.truststore.location";
+const CERTIFICATES: &str = "ssl.truststore.certificates";
 const CLIENT_AUTH: &str = "ssl.client.auth";
 const ENDPOINT_IDENTIFICATION_ALGORITHM: &str = "ssl.endpoint.identification.algorithm";
 const PRINCIPAL_MAPPING_RULES: &str = "ssl.principal.mapping.rules";
@@ -26,6 +26,25 @@ const ALLOW_DN_CHANGES: &str = "ssl.allow.dn.changes";
 const ALLOW_SAN_CHANGES: &str = "ssl.allow.san.changes";
 
 impl Settings {
+    /// Reads only the TLS configuration of a listener, if it uses TLS.
+    pub(crate) fn server_tls(
+        &self,
+        listener: &ListenerSettings,
+    ) -> Result<Option<ServerTls>, SettingsError> {
+        let settings = self.for_listener(&listener.endpoint.name);
+        let protocol = listener.protocol;
+        protocol.has_tls().then(|| read_server_tls(&settings, protocol.has_sasl())).transpose()
+    }
+
+    /// Reads only the TLS configuration of connections to this listener of other nodes, if it uses TLS.
+    pub(crate) fn client_tls(
+        &self,
+        listener: &ListenerSettings,
+    ) -> Result<Option<ClientTls>, SettingsError> {
+        let settings = self.for_listener(&listener.endpoint.name);
+        listener.protocol.has_tls().then(|| read_client_tls(&settings)).transpose()
+    }
+
     /// Checks that a listener's certificate `new` may replace `old` without a restart (KIP-978).
     ///
     /// # Errors
@@ -136,30 +155,32 @@ pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> Result<ServerTls,
     Ok(tls.with_principal_mapping(move |subject| mapper.principal_name(subject)))
 }
 
-/// Tries the handshake that other controllers perform with this one. Returns a failure that depends on their settings.
-///
-/// # Errors
-/// If the certificate cannot work with any peer.
-pub fn try_handshake(
+/// Tries the handshake that other controllers perform with this one, and checks whom each listener trusts.
+pub fn find_certificate_problems(
     settings: &Settings,
     controller: &ControllerSettings,
     security: &SecuritySettings,
-) -> Result<Option<SettingsError>, SettingsError> {
-    let (Some(server), Some(client)) = (&security.listeners[0].tls, security.outgoing.tls()) else {
-        return Ok(None);
-    };
-    let Err(cause) = server.try_handshake(client, controller.host_for_peers()) else {
-        return Ok(None);
-    };
-
-    let error = key_store_error(
-        &settings.for_listener(&controller.endpoint().name),
-        format!("a TLS handshake of this controller with itself fails: {cause}"),
-    );
-    match cause {
-        TlsError::UnusableCertificate { .. } => Err(error),
-        _ => Ok(Some(error)),
+) -> Vec<SettingsError> {
+    let mut problems = Vec::new();
+    if let (Some(server), Some(client)) = (&security.listeners[0].tls, security.outgoing.tls())
+        && let Err(cause) = server.try_handshake(client, controller.host_for_peers())
+    {
+        problems.push(key_store_error(
+            &settings.for_listener(&controller.endpoint().name),
+            format!("a TLS handshake of this controller with itself fails: {cause}"),
+        ));
     }
+
+    for (listener, security) in controller.listeners.iter().zip(&security.listeners) {
+        if let Some(Err(cause)) = security.tls.as_ref().map(ServerTls::check_authorities) {
+            let name = &listener.endpoint.name;
+            let settings = settings.for_listener(name);
+            let key =
+                if settings.is_set(CERTIFICATES) { CERTIFICATES } else { TRUSTSTORE_LOCATION };
+            problems.push(settings.setting_error(key, format!("on listener {name}, {cause}")));
+        }
+    }
+    problems
 }
 
 /// An error at the setting that supplies the private key.
@@ -234,7 +255,6 @@ fn read_key_store(settings: &Settings) -> Result<Option<KeyStore>, SettingsError
 }
 
 fn read_trust_store(settings: &Settings) -> Result<Option<TrustStore>, SettingsError> {
-    const CERTIFICATES: &str = "ssl.truststore.certificates";
     if let Some(certificates) = value_if_set(settings, CERTIFICATES) {
         check_inline_store(settings, CERTIFICATES, "truststore")?;
         let read = key_stores::parse_trust_store(KeyStoreKind::Pem, certificates.as_bytes(), None);

@@ -182,12 +182,15 @@ impl StoreWatcher {
         source: Arc<dyn StoreSource>,
         now: WallTime,
     ) -> Result<StoreWatcher, CertificateError> {
-        let new = StoreWatcher::load(source)?;
+        let mut new = StoreWatcher::load(source)?;
+        new.in_use.keep_static_settings(&self.in_use);
+
         let certificates = new.in_use.certificates();
         let in_use = self.in_use.certificates();
         check_validity(&certificates, &in_use, now)?;
         check_names(&certificates, &in_use, &*new.source)?;
         check_handshake(&new.in_use, &self.in_use)?;
+        new.in_use.warn_of_trusted_leaves();
         Ok(new)
     }
 
@@ -217,6 +220,25 @@ impl TlsConfigs {
         match (self.listeners.first(), &self.client) {
             (Some((_, server)), Some(client)) => server.try_handshake(client, &self.host),
             _ => Ok(()),
+        }
+    }
+
+    fn warn_of_trusted_leaves(&self) {
+        for (name, tls) in &self.listeners {
+            if let Err(error) = tls.check_authorities() {
+                warn!(target: CONNECTIONS, "on listener {name}, {error}");
+            }
+        }
+    }
+
+    /// Copies what only a restart changes. New mapping rules with the old `super.users` could lock out the other
+    /// controllers, or make a client a super user.
+    fn keep_static_settings(&mut self, in_use: &TlsConfigs) {
+        self.host.clone_from(&in_use.host);
+        for (name, tls) in &mut self.listeners {
+            if let Some((_, old)) = in_use.listeners.iter().find(|(it, _)| it == name) {
+                *tls = tls.clone().with_principal_mapping_of(old);
+            }
         }
     }
 
@@ -311,9 +333,9 @@ fn check_handshake(new: &TlsConfigs, in_use: &TlsConfigs) -> Result<(), Certific
     };
     let message = format!("{HANDSHAKE_FAILS}: {error}");
 
-    // Keeping stores that fail in the same way gains nothing. And `check_names` decides whether a host name may go.
+    // Keeping stores that fail in the same way gains nothing.
     let is_known = in_use.try_handshake().is_err_and(|old| old.to_string() == error.to_string());
-    if is_known || matches!(error, TlsError::HostName(_)) {
+    if is_known {
         warn!(target: CONNECTIONS, "{message}");
         return Ok(());
     }

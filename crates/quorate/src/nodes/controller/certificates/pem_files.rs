@@ -22,7 +22,7 @@ impl ControllerSpec {
     /// valid now, has another subject, lacks a name, or fails a handshake of the controller with itself.
     ///
     /// # Errors
-    /// If a file cannot be read, the key does not belong to the certificate, or no peer could accept the certificate.
+    /// If a file cannot be read, the key does not belong to the certificate, or a listener cannot present the certificate.
     pub fn with_tls_files(
         mut self,
         key: impl Into<PathBuf>,
@@ -33,13 +33,10 @@ impl ControllerSpec {
         let files =
             Arc::new(PemFiles { key: key.into(), authority: authority.into(), listeners, host });
         let watcher = StoreWatcher::load(files.clone())?;
-        match watcher.in_use.try_handshake() {
-            Ok(()) => {}
-            Err(error @ TlsError::UnusableCertificate { .. }) => {
-                return Err(file_error(&files.key, error));
-            }
-            Err(error) => tracing::warn!("{}: {HANDSHAKE_FAILS}: {error}", files.key.display()),
+        if let Err(error) = watcher.in_use.try_handshake() {
+            tracing::warn!("{}: {HANDSHAKE_FAILS}: {error}", files.key.display());
         }
+        watcher.in_use.warn_of_trusted_leaves();
 
         for (listener, (_, tls)) in self.listeners.iter_mut().zip(&watcher.in_use.listeners) {
             listener.security.tls = Some(tls.clone());

@@ -65,7 +65,16 @@ impl StoreSource for SettingsSource {
             ProcessRoles::Controller => ControllerSettings::new(&self.settings)?,
             roles => ControllerSettings::with_roles(&self.settings, roles)?,
         };
-        Ok(TlsConfigs::new(&controller, &SecuritySettings::new(&self.settings, &controller)?))
+
+        // SASL is not reloaded, so a JAAS file that has been removed must not prevent a renewal.
+        let mut listeners = Vec::new();
+        for listener in &controller.listeners {
+            if let Some(tls) = self.settings.server_tls(listener)? {
+                listeners.push((listener.endpoint.name.clone(), tls));
+            }
+        }
+        let client = self.settings.client_tls(&controller.listeners[0])?;
+        Ok(TlsConfigs { listeners, client, host: controller.host_for_peers().to_owned() })
     }
 
     fn check_change(
@@ -102,6 +111,12 @@ impl StoreWatcher {
         let settings = settings.inspect_err(|_| {
             self.reject_configuration("the configuration is invalid, see the log")
         })?;
+
+        // A restart would read all security settings, so the health has to report an error in any of them.
+        ControllerSettings::new(&settings)
+            .and_then(|controller| SecuritySettings::new(&settings, &controller))
+            .inspect_err(|error| self.reject_configuration(&error.to_string()))?;
+
         let source = Arc::new(SettingsSource { settings, roles: ProcessRoles::Controller });
         let new = self
             .load_checked(source, now)

@@ -376,3 +376,41 @@ fn pem_files_are_reloaded_unless_the_identity_changes() {
     assert!(matches!(&reports[..], [error] if error.contains("another subject")), "{reports:?}");
     assert_eq!(fixture.subjects(CertificateStore::Key), [LOCALHOST, LOCALHOST]);
 }
+
+#[test]
+fn a_certificate_that_suits_only_java_clients_does_not_prevent_a_start() {
+    for key in ["alice.pem", "rsa-4096.pem", "server-only.pem"] {
+        let fixture = WatchedStores::with_key_store(key, "");
+        let spec = ControllerSpec::new(NodeId(1), "unused", "a:1,b:1").unwrap();
+        let result = spec.with_tls_files(fixture.path("key.pem"), fixture.path("ca.pem"));
+        assert_eq!(result.err(), None, "{key}");
+    }
+}
+
+#[test]
+fn the_host_name_of_the_controller_cannot_be_removed() {
+    let settings = format!("{ANY_NAMES}listeners=A://localhost:1");
+    let mut fixture = WatchedStores::with_key_store("server.pem", &settings);
+    fixture.write("key.pem", &pem("elsewhere.pem"));
+    fixture.poll(2, YEAR_2100);
+    assert!(fixture.reload_error().unwrap().contains("not valid for the host"));
+
+    // Peers connect to the previous name until the controller restarts.
+    let moved = format!("{FILES}{ANY_NAMES}listeners=A://elsewhere.example.com:1");
+    fixture.send_sighup(&moved).unwrap_err();
+    assert_eq!(fixture.subjects(CertificateStore::Key), [LOCALHOST; 2]);
+}
+
+#[test]
+fn a_reload_keeps_the_mapping_rules() {
+    const RULES: &str = "listeners=A://localhost:1\nssl.principal.mapping.rules=";
+    for (old, new) in [("DEFAULT", "RULE:CN=a/a/"), ("RULE:CN=a/a/", "DEFAULT")] {
+        let mut fixture = WatchedStores::with_key_store("server.pem", &format!("{RULES}{old}"));
+        fixture.send_sighup(&format!("{FILES}{RULES}{new}")).unwrap();
+        fixture.write("ca.pem", &(pem("ca.pem") + &pem("other-ca.pem")));
+        assert_eq!((fixture.poll(2, YEAR_2100).len(), fixture.reload_error()), (1, None));
+
+        let has_principal = fixture.watcher.unwrap().in_use.try_handshake().is_ok();
+        assert_eq!(has_principal, old == "DEFAULT");
+    }
+}
