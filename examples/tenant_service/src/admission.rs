@@ -1,7 +1,8 @@
 //! Limits the memory of the requests that a router or a worker handles at a time.
 //!
 //! A request reserves its tenant's largest value before its body is read. One tenant can reserve
-//! only a part of the total, so its backlog does not delay the other tenants.
+//! only a part of the total, so its backlog does not delay the other tenants. The flushes of a
+//! worker have a second limit of the same kind.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -36,7 +37,7 @@ impl Admission {
 
     /// Waits until there is memory for a request. Dropping the permits frees the memory.
     pub async fn admit(&self, tenant: &str, bytes: usize) -> [OwnedSemaphorePermit; 2] {
-        let bytes = bytes.max(MIN_REQUEST_BYTES) as u32;
+        let bytes = bytes.clamp(MIN_REQUEST_BYTES, BYTES_PER_TENANT) as u32;
 
         // The tenant's limit comes first, so that its backlog stays out of the common queue.
         let of_tenant = self.semaphore_of(tenant).acquire_many_owned(bytes).await;

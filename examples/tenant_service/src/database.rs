@@ -3,6 +3,9 @@
 //! SlateDB has its own fence, the *writer epoch* in its manifest. Each writer claims the next epoch, and the writes of earlier
 //! ones fail from then on. So this service does not store the epoch of the grant.
 
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
 use anyhow::{bail, ensure};
 use axum::body::Bytes;
 use futures::TryStreamExt;
@@ -10,16 +13,21 @@ use object_store::path::Path;
 use slatedb::admin::Admin;
 use slatedb::config::{CloseOptions, CompactorOptions, FlushOptions, FlushType};
 use slatedb::{Db, Settings, WriteHandle};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use uuid::Uuid;
 
+use crate::admission::Admission;
 use crate::compaction;
 use crate::storage::Storage;
 
 /// An estimate of the memory that a buffered write needs besides its key and its value.
 const WRITE_OVERHEAD_BYTES: usize = 256;
+
+/// The shards of a busy tenant fill up together. If all of them flushed at once on a slow link,
+/// every upload would time out and start again, and none would ever finish.
+static FLUSHES: LazyLock<Admission> = LazyLock::new(Admission::new);
 
 /// Where the database of a shard is.
 #[derive(Clone)]
@@ -54,7 +62,7 @@ impl Location {
 
         // After a deletion, an old writer can store its manifest again. The tombstone is older than such a manifest, so it is
         // read second.
-        if self.storage.has_tombstone(self.data_id).await? {
+        if self.is_deleted().await? {
             return Ok(Fence::Deleted);
         }
 
@@ -63,6 +71,10 @@ impl Location {
             None | Some(0) => Fence::Missing,
             Some(epoch) => Fence::Epoch(epoch),
         })
+    }
+
+    pub async fn is_deleted(&self) -> anyhow::Result<bool> {
+        self.storage.has_tombstone(self.data_id).await
     }
 
     /// The epoch that the next writer has to claim. Fails if the database is missing or deleted.
@@ -90,6 +102,8 @@ impl Location {
             compactor_options: Some(CompactorOptions { worker: None, ..Default::default() }),
             // Without a filter, a read would fetch a large value from each small file.
             min_filter_keys: 1,
+            // A worker has many databases, and does not rely on this poll to notice a successor.
+            manifest_poll_interval: Duration::from_secs(5),
             ..Settings::default()
         };
         let builder = Db::builder(self.path.clone(), self.storage.store.clone());
@@ -105,7 +119,7 @@ impl Location {
     /// If the tenant was deleted while this worker was cut off or stalled, the worker may have
     /// written objects again.
     async fn remove_late_writes(&self) -> anyhow::Result<()> {
-        if self.storage.has_tombstone(self.data_id).await? {
+        if self.is_deleted().await? {
             self.storage.remove_all(&self.path).await?;
         }
         Ok(())
@@ -123,7 +137,7 @@ pub struct Database {
     /// The writer epoch that this worker has claimed.
     pub epoch: u64,
     /// An upper bound of the writes that SlateDB keeps in memory, and that the next owner would replay.
-    buffered_bytes: Mutex<usize>,
+    buffered_bytes: Arc<Mutex<usize>>,
     max_buffered_bytes: usize,
     stop: DropGuard,
     background: JoinHandle<anyhow::Result<()>>,
@@ -151,7 +165,7 @@ impl Database {
                 tokio::spawn(run_until_closed(db.clone(), location.clone(), stop.clone()));
 
             // The replay of the log may have filled the buffer.
-            let buffered_bytes = Mutex::new(max_buffered_bytes);
+            let buffered_bytes = Arc::new(Mutex::new(max_buffered_bytes));
             let stop = stop.drop_guard();
             Ok(Database {
                 db,
@@ -166,27 +180,45 @@ impl Database {
         opening.await?
     }
 
-    /// Waits until the buffer has room for a write, and flushes the buffer if it is full.
+    /// Waits until the buffer has room for a write, and flushes the buffer if it is full. Confirm
+    /// the grant first.
     ///
     /// SlateDB has backpressure too, but inside the write. A request that gave up there would have
     /// an unknown outcome, whereas a request that gives up here has changed nothing.
     pub async fn reserve(&self, bytes: usize) -> anyhow::Result<Reservation<'_>> {
         let bytes = bytes + WRITE_OVERHEAD_BYTES;
-        let mut buffered_bytes = self.buffered_bytes.lock().await;
+        let mut buffered_bytes = self.buffered_bytes.clone().lock_owned().await;
         if *buffered_bytes + bytes > self.max_buffered_bytes {
-            self.flush().await?;
-            *buffered_bytes = 0;
+            buffered_bytes = self.flush_buffer(buffered_bytes).await?;
         }
 
         *buffered_bytes += bytes;
         Ok(Reservation { db: &self.db, _lock: buffered_bytes })
     }
 
-    /// Writes the buffer into a file of the database. This waits if the compactions are behind.
+    /// Writes the buffer into a file of the database, unless this worker has lost the database.
     pub async fn flush(&self) -> anyhow::Result<()> {
         // SlateDB uploads the file before it checks its fence. That would bring back deleted data.
         ensure!(self.is_newest_writer().await?, "the database is deleted or has a newer writer");
-        Ok(self.db.flush_with_options(FlushOptions { flush_type: FlushType::MemTable }).await?)
+        self.flush_buffer(self.buffered_bytes.clone().lock_owned().await).await.map(drop)
+    }
+
+    /// Waits for the other flushes of the tenant, and for the compactions if they are behind.
+    async fn flush_buffer(
+        &self,
+        mut buffered_bytes: OwnedMutexGuard<usize>,
+    ) -> anyhow::Result<OwnedMutexGuard<usize>> {
+        let permits = FLUSHES.admit(&self.location.data_id.to_string(), *buffered_bytes).await;
+
+        // The upload goes on if the caller gives up, so a task keeps the permits until its end.
+        let db = self.db.clone();
+        let flush = tokio::spawn(async move {
+            db.flush_with_options(FlushOptions { flush_type: FlushType::MemTable }).await?;
+            drop(permits);
+            *buffered_bytes = 0;
+            Ok(buffered_bytes)
+        });
+        flush.await?
     }
 
     /// `Db::status` would not do: it is only as new as SlateDB's last poll.
@@ -204,7 +236,7 @@ impl Database {
 /// Room for one write. No flush can come between the reservation and the write.
 pub struct Reservation<'a> {
     db: &'a Db,
-    _lock: MutexGuard<'a, usize>,
+    _lock: OwnedMutexGuard<usize>,
 }
 
 impl Reservation<'_> {
@@ -230,7 +262,7 @@ async fn run_until_closed(
         stop.cancelled().await;
         db.close_with_options(CloseOptions { flush_type: None }).await
     };
-    let (closed, ()) = tokio::join!(close, compaction::run(location.admin(), stop.clone()));
+    let (closed, ()) = tokio::join!(close, compaction::run(&db, location.admin(), stop.clone()));
 
     location.remove_late_writes().await?;
     Ok(closed?)
@@ -269,6 +301,18 @@ mod tests {
 
         assert!(database.flush().await.is_err());
         assert_eq!(count_objects(&location).await, 0);
+    }
+
+    #[tokio::test]
+    async fn compactions_let_writes_continue_beyond_the_limit_of_uncompacted_files() {
+        let (location, _directory) = location().await;
+        let database = Database::open(location, 1, 1).await.unwrap();
+        let writes = async {
+            for _ in 0..Settings::default().l0_max_ssts + 2 {
+                put(&database, "key", 10).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(120), writes).await.unwrap();
     }
 
     #[tokio::test]

@@ -209,7 +209,7 @@ impl Forwarder {
                 Attempt::Unknown(format!("{status}: {}", String::from_utf8_lossy(&text)))
             }
             Err(error) if error.is_connect() => Attempt::Refused,
-            Err(error) => Attempt::Unknown(error.to_string()),
+            Err(error) => Attempt::Unknown(format!("{:#}", anyhow::Error::from(error))),
         }
     }
 }

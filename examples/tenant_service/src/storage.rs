@@ -202,6 +202,11 @@ impl Storage {
 
     /// Writes an object unless it exists.
     async fn write_once(&self, path: &Path, value: &impl Serialize) -> anyhow::Result<()> {
+        // MinIO drops the connection when it refuses a write with a body, which fails the next request too.
+        if self.exists(path).await? {
+            return Ok(());
+        }
+
         let bytes = serde_json::to_vec(value)?;
         match self.store.put_opts(path, bytes.into(), PutMode::Create.into()).await {
             Ok(_) | Err(Error::AlreadyExists { .. }) => Ok(()),

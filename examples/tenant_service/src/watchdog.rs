@@ -13,11 +13,15 @@ use std::time::Duration;
 use quorate::shards::{Grant, ShardOwner, WorkerHandle};
 use slatedb::{CloseReason, Db};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::database::{Fence, Location};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Reading the fence takes several requests, so most checks only look for the tombstone.
+const FENCE_INTERVAL: Duration = Duration::from_secs(30);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A worker cannot tell its own fault from an outage of the whole storage, in which moving shards
@@ -78,18 +82,24 @@ async fn wait_for_fault(
     grant: &Grant,
     mut can_hand_over: watch::Receiver<bool>,
 ) -> String {
+    let mut fence_read_at = Instant::now();
     loop {
         sleep(CHECK_INTERVAL).await;
 
-        // The flush waits for the pending writes, and the read covers a shard that has none.
+        // The flush waits for the pending writes, and the reads cover a shard that has none.
+        let try_check = || async {
+            db.flush().await?;
+            if location.is_deleted().await? || fence_read_at.elapsed() >= FENCE_INTERVAL {
+                return location.read_fence().await.map(Some);
+            }
+            Ok(None)
+        };
         let check = async {
             loop {
-                if db.flush().await.is_ok()
-                    && let Ok(fence) = location.read_fence().await
-                {
-                    return fence;
+                match try_check().await {
+                    Ok(fence) => return fence,
+                    Err(_) => sleep(POLL_INTERVAL).await,
                 }
-                sleep(POLL_INTERVAL).await;
             }
         };
         let should_release = async {
@@ -101,6 +111,8 @@ async fn wait_for_fault(
             true = should_release => return format!("the storage has not worked for {STALL_TIMEOUT:?}"),
         };
 
+        let Some(fence) = fence else { continue };
+        fence_read_at = Instant::now();
         match fence {
             Fence::Missing => return "the database is missing from the storage".to_owned(),
             // A worker with a lease learns of the deletion from the controller.

@@ -18,7 +18,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use quorate::shards::{
-    CloseReason, Grant, ShardError, ShardInfo, ShardOwner, WorkerHandle, WorkerSpec,
+    CloseReason, Grant, ShardError, ShardInfo, ShardOwner, ShardRef, WorkerHandle, WorkerSpec,
 };
 use serde::Deserialize;
 use slatedb::config::{DurabilityLevel, ReadOptions};
@@ -258,6 +258,19 @@ async fn handle(
         return (StatusCode::BAD_REQUEST, "the shard or the key is invalid").into_response();
     };
 
+    // A write goes on if the router disconnects. In a task of its own, it keeps counting against the limits.
+    let response = tokio::spawn(respond(worker, method, tenant, routed, key, body)).await;
+    response.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+}
+
+async fn respond(
+    worker: WorkerHandle<Databases>,
+    method: Method,
+    tenant: String,
+    routed: ShardRef,
+    key: String,
+    body: Body,
+) -> Response {
     let deadline = Instant::now() + BACKPRESSURE_TIMEOUT;
     let max_bytes = max_value_bytes(&worker.metadata().image, &tenant);
     let Ok(_permits) =
