@@ -1,5 +1,13 @@
-# Three controllers, for Kubernetes 1.28 or later; see docs/operations/containers.md.
+# Three controllers, for Kubernetes 1.28 or later; see docs/operations/kubernetes.md.
 # Set the image and CLUSTER_ID before you apply it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: quorate
+data:
+  # Empty volumes can also mean lost disks. The guide overrides this once, with the ConfigMap quorate-bootstrap.
+  KAFKA_QUORATE_BOOTSTRAP_ENABLE: "false"
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -8,7 +16,7 @@ metadata:
     app.kubernetes.io/name: quorate
 spec:
   clusterIP: None
-  # A controller is ready only when there is a leader, and the election needs the addresses.
+  # The monitoring must also find the pods that are not ready.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: quorate
@@ -17,6 +25,36 @@ spec:
       port: 9093
     - name: http
       port: 9404
+---
+# Each controller has a Service of its own, whose address stays the same when the pod is replaced. With the address of
+# the pod, DNS caches would hide a restarted controller from its peers, although the controller is ready.
+# A controller is ready only when there is a leader, so the election needs the pods that are not ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate-0
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: quorate-0}
+  ports: [{name: controller, port: 9093}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate-1
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: quorate-1}
+  ports: [{name: controller, port: 9093}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate-2
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: quorate-2}
+  ports: [{name: controller, port: 9093}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -42,7 +80,7 @@ spec:
   # The first pod cannot become ready without the others.
   podManagementPolicy: Parallel
   # With parallel pods, a rolling update deletes a pod although another is down, and ignores the disruption budget.
-  # docs/operations/containers.md has a script that replaces the pods safely.
+  # docs/operations/kubernetes.md has a script that replaces the pods safely.
   updateStrategy:
     type: OnDelete
   selector:
@@ -77,6 +115,9 @@ spec:
         - name: controller
           image: registry.example.com/quorate:VERSION
           args: [start, --log-format, json]
+          envFrom:
+            - configMapRef: {name: quorate}
+            - configMapRef: {name: quorate-bootstrap, optional: true}
           env:
             # Each cluster needs its own id; `quorate random-uuid` prints one.
             - name: CLUSTER_ID
@@ -97,9 +138,12 @@ spec:
               value: CONTROLLER://:9093
             - name: KAFKA_CONTROLLER_QUORUM_VOTERS
               value: >-
-                0@quorate-0.quorate.$(POD_NAMESPACE).svc:9093,
-                1@quorate-1.quorate.$(POD_NAMESPACE).svc:9093,
-                2@quorate-2.quorate.$(POD_NAMESPACE).svc:9093
+                0@quorate-0.$(POD_NAMESPACE).svc:9093,
+                1@quorate-1.$(POD_NAMESPACE).svc:9093,
+                2@quorate-2.$(POD_NAMESPACE).svc:9093
+            # After a recovery, the other controllers become voters by themselves, and are not ready before that.
+            - name: KAFKA_CONTROLLER_QUORUM_AUTO_JOIN_ENABLE
+              value: "true"
             - name: KAFKA_QUORATE_METRICS_LISTENER
               value: 0.0.0.0:9404
           ports:
@@ -119,6 +163,8 @@ spec:
             failureThreshold: 3
           readinessProbe:
             httpGet: {path: /readyz, port: http}
+            # All Kubernetes nodes must route the pod's Service to the new pod before the next controller may stop.
+            initialDelaySeconds: 10
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
@@ -142,3 +188,60 @@ spec:
         resources:
           requests:
             storage: 10Gi
+---
+# Give this claim a storage class that does not fail together with the volumes of the controllers.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: quorate-backup
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests: {storage: 10Gi}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: quorate-backup
+spec:
+  schedule: "17 * * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 1
+      activeDeadlineSeconds: 600
+      template:
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 1000
+            runAsGroup: 1000
+            fsGroup: 1000
+            seccompProfile: {type: RuntimeDefault}
+          containers:
+            - name: backup
+              image: registry.example.com/quorate:VERSION
+              # The copies keep one backup for each day of the week.
+              command:
+                - sh
+                - -ec
+                - |
+                  quorate backup --bootstrap-controller "$CONTROLLERS" --output /backups/metadata.backup
+                  quorate recover --rehearse --from /backups/metadata.backup
+                  cp /backups/metadata.backup "/backups/metadata-$(date +%a).backup"
+              env:
+                - {name: CONTROLLERS, value: "quorate-0:9093,quorate-1:9093,quorate-2:9093"}
+              resources:
+                requests: {cpu: 100m, memory: 256Mi}
+                limits: {memory: 1Gi}
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: {drop: [ALL]}
+              volumeMounts:
+                - {name: backups, mountPath: /backups}
+          volumes:
+            - name: backups
+              persistentVolumeClaim: {claimName: quorate-backup}

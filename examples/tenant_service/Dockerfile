@@ -8,11 +8,14 @@ WORKDIR /source
 COPY . .
 RUN cargo build --locked --release --manifest-path examples/tenant_service/Cargo.toml --target-dir target
 
+# Health checks, backups and recoveries need the `quorate` binary.
+RUN cargo build --locked --release --package quorate-cli --bin quorate
+
 FROM docker.io/library/debian:bookworm-slim
 
 # The client of S3 needs the public certificate authorities.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
-COPY --from=build /source/target/release/tenant-service /usr/local/bin/tenant-service
+COPY --from=build /source/target/release/tenant-service /source/target/release/quorate /usr/local/bin/
 RUN install --directory --owner 1000 --group 1000 --mode 0750 /var/lib/tenant-service
 USER 1000:1000
 EXPOSE 8080

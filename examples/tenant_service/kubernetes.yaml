@@ -8,9 +8,22 @@ metadata:
 data:
   # Each cluster needs its own id; `quorate random-uuid` prints one.
   CLUSTER_ID: Hn4xW0bUSdeY7pKf3sGv9A
-  CONTROLLERS: tenants-controller-1.tenants-controller:9093,tenants-controller-2.tenants-controller:9093,tenants-controller-3.tenants-controller:9093
+  CONTROLLERS: tenants-controller-1:9093,tenants-controller-2:9093,tenants-controller-3:9093
   STORAGE: s3://BUCKET/tenants
   TLS_DIRECTORY: /etc/tls
+---
+# The file for --command-config, with which `quorate` uses the certificate of its pod.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: tenants-client
+data:
+  client.properties: |
+    security.protocol=SSL
+    ssl.truststore.type=PEM
+    ssl.truststore.location=/etc/tls/ca.pem
+    ssl.keystore.type=PEM
+    ssl.keystore.location=/etc/tls/key.pem
 ---
 apiVersion: v1
 kind: Service
@@ -18,11 +31,41 @@ metadata:
   name: tenants-controller
 spec:
   clusterIP: None
-  # A controller is ready only when there is a leader, and the election needs the addresses.
+  # The monitoring must also find the pods that are not ready.
   publishNotReadyAddresses: true
   selector: {app: tenants-controller}
   ports:
     - {name: controller, port: 9093}
+---
+# Each controller has a Service of its own, whose address stays the same when the pod is replaced. With the address of
+# the pod, DNS caches would hide a restarted controller from its peers, although the controller is ready.
+# A controller is ready only when there is a leader, so the election needs the pods that are not ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: tenants-controller-1
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: tenants-controller-1}
+  ports: [{name: controller, port: 9093}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: tenants-controller-2
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: tenants-controller-2}
+  ports: [{name: controller, port: 9093}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: tenants-controller-3
+spec:
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: tenants-controller-3}
+  ports: [{name: controller, port: 9093}]
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -61,14 +104,25 @@ spec:
       containers:
         - name: controller
           image: registry.example.com/tenant-service:VERSION
-          args: [controller, --directory=/var/lib/tenant-service/controller, "--listen=0.0.0.0:9093", "--http=0.0.0.0:9404"]
+          args: [controller, --directory=$(KAFKA_LOG_DIR), "--listen=0.0.0.0:9093", "--http=0.0.0.0:9404"]
           envFrom:
             - configMapRef: {name: tenants}
+            # This ConfigMap exists only while the guide bootstraps the cluster.
+            - configMapRef: {name: tenants-bootstrap, optional: true}
+            # The commands create, delete and adopt run in these pods. The controller itself does not use the bucket.
+            - secretRef: {name: tenants-s3}
           env:
             - name: CONTROLLER_ID
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            # These variables describe the controller to `quorate recover`.
+            - {name: KAFKA_NODE_ID, value: $(CONTROLLER_ID)}
+            - {name: KAFKA_PROCESS_ROLES, value: controller}
+            - {name: KAFKA_CONTROLLER_LISTENER_NAMES, value: CONTROLLER}
+            - {name: KAFKA_LISTENERS, value: "CONTROLLER://tenants-controller-$(CONTROLLER_ID):9093"}
+            - {name: KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS, value: $(CONTROLLERS)}
+            - {name: KAFKA_LOG_DIR, value: /var/lib/tenant-service/controller}
           ports:
             - {name: controller, containerPort: 9093}
             - {name: http, containerPort: 9404}
@@ -81,6 +135,8 @@ spec:
             timeoutSeconds: 5
           readinessProbe:
             httpGet: {path: /readyz, port: http}
+            # All Kubernetes nodes must route the pod's Service to the new pod before the next controller may stop.
+            initialDelaySeconds: 10
             periodSeconds: 2
             timeoutSeconds: 2
           resources:
@@ -93,7 +149,10 @@ spec:
           volumeMounts:
             - {name: tls, mountPath: /etc/tls, readOnly: true}
             - {name: data, mountPath: /var/lib/tenant-service}
+            - {name: client, mountPath: /etc/quorate}
       volumes:
+        - name: client
+          configMap: {name: tenants-client}
         - name: tls
           secret: {secretName: tenants-controller-tls, defaultMode: 0440}
   volumeClaimTemplates:
@@ -150,8 +209,8 @@ spec:
       containers:
         - name: worker
           image: registry.example.com/tenant-service:VERSION
-          # Measure how many of your shards fit into the memory limit below.
-          args: [worker, "--listen=0.0.0.0:7000", --leave-seconds=25, --max-shards=100]
+          # The memory limit below must cover twice the write buffer, and 1 GiB more.
+          args: [worker, "--listen=0.0.0.0:7000", --leave-seconds=25, --max-shards=100, --write-buffer-mib=512]
           envFrom:
             - configMapRef: {name: tenants}
             - secretRef: {name: tenants-s3}
@@ -294,3 +353,68 @@ spec:
   selector: {app: tenants-router}
   ports:
     - {name: http, port: 80, targetPort: http}
+---
+# Give this claim a storage class that does not fail together with the volumes of the controllers.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: tenants-controller-backup
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests: {storage: 10Gi}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: tenants-controller-backup
+spec:
+  schedule: "17 * * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 1
+      activeDeadlineSeconds: 600
+      template:
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 1000
+            runAsGroup: 1000
+            fsGroup: 1000
+            seccompProfile: {type: RuntimeDefault}
+          containers:
+            - name: backup
+              image: registry.example.com/tenant-service:VERSION
+              # The copies keep one backup for each day of the week.
+              command:
+                - sh
+                - -ec
+                - |
+                  quorate backup --bootstrap-controller "$CONTROLLERS" --command-config /etc/quorate/client.properties \
+                    --output /backups/metadata.backup
+                  quorate recover --rehearse --from /backups/metadata.backup
+                  cp /backups/metadata.backup "/backups/metadata-$(date +%a).backup"
+              envFrom:
+                - configMapRef: {name: tenants}
+              resources:
+                requests: {cpu: 100m, memory: 256Mi}
+                limits: {memory: 1Gi}
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: {drop: [ALL]}
+              volumeMounts:
+                - {name: backups, mountPath: /backups}
+                - {name: client, mountPath: /etc/quorate}
+                - {name: tls, mountPath: /etc/tls, readOnly: true}
+          volumes:
+            - name: backups
+              persistentVolumeClaim: {claimName: tenants-controller-backup}
+            - name: client
+              configMap: {name: tenants-client}
+            # A backup needs the same permission as a router: to read the metadata.
+            - name: tls
+              secret: {secretName: tenants-router-tls, defaultMode: 0440}

@@ -154,6 +154,7 @@ class TestContext:
 
     def __init__(self, kafka, options, clients, workspace):
         self.kafka = kafka
+        self.options = options
         self.kind = options.controllers
         self.example = options.cluster
         self.quorate = options.quorate.resolve()

@@ -51,7 +51,7 @@ def compose_container(name, service):
 
 
 def pod_container(stateful_set, index):
-    """A pod of the StatefulSet."""
+    """A pod of the StatefulSet, with the name of its own Service. Without its ConfigMaps, it may bootstrap a cluster."""
     spec = stateful_set["spec"]
     [container] = spec["template"]["spec"]["containers"]
     fields = {"metadata.namespace": NAMESPACE, "metadata.labels['apps.kubernetes.io/pod-index']": str(index)}
@@ -63,7 +63,7 @@ def pod_container(stateful_set, index):
         variables[entry["name"]] = re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], value)
 
     entry_point, arguments, environment = read_image()
-    host = f"{stateful_set['metadata']['name']}-{index}.{spec['serviceName']}.{NAMESPACE}.svc"
+    host = f"{stateful_set['metadata']['name']}-{index}.{NAMESPACE}.svc"
     argv = entry_point + container.get("args", arguments)
     return Container(host, argv, environment | variables, container["volumeMounts"][0]["mountPath"])
 

@@ -35,6 +35,10 @@ def parse(argv):
     parser.add_argument("--files", type=int, default=1000, metavar="N", help="number of properties files in `files`")
     parser.add_argument("--minutes", type=float, default=1, metavar="M", help="duration of `torture` and `linearizability`, and of each load of `attack`")
     parser.add_argument("--seed", help="repeats the requests of `verdicts` and `batches`, the files of `files`, or the faults of `torture` and `linearizability`")
+    parser.add_argument("--context", metavar="NAME", help="the kubectl context on which the Kubernetes suites may create namespaces")
+    parser.add_argument("--images", default="registry.example.com/{}:1", metavar="PATTERN", help="their images; {} stands for quorate or tenant-service")
+    parser.add_argument("--storage", metavar="URL", help="s3://BUCKET for `kubernetes-tenants`")
+    parser.add_argument("--s3-env", type=pathlib.Path, metavar="FILE", help="the variables AWS_* with which its pods reach that bucket")
     parser.add_argument("--keep", action="store_true", help="keep the servers' files and logs")
     return parser.parse_args(argv)
 

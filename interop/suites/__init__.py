@@ -9,6 +9,8 @@ from .crashed_brokers import CrashedBrokersSuite
 from .crashes import CrashesSuite
 from .files import FilesSuite
 from .diverged_logs import DivergedLogsSuite
+from .kubernetes import KubernetesSuite
+from .kubernetes_tenants import KubernetesTenantsSuite
 from .linearizability import LinearizabilitySuite
 from .malformed import MalformedSuite
 from .mixed import MixedSuite
@@ -31,5 +33,6 @@ SUITES = [
     BrokerSuite, MixedSuite, DivergedLogsSuite, RecoverySuite, ClientsSuite, MalformedSuite, FloodSuite,
     ToolsSuite, OperatorsSuite, CrashesSuite, CrashedBrokersSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
-    AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite, SiteFilesSuite,
+    AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite, SiteFilesSuite, KubernetesSuite,
+    KubernetesTenantsSuite,
 ]  # fmt: skip
