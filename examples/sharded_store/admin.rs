@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use quorate::manager::ManagerClient;
 use quorate::metadata::MetadataImage;
 
-use super::catalog::{Catalog, Files, Request, files_of};
+use super::catalog::{Catalog, Files, Request, STORAGE, StorageIdentity, files_of};
 use super::storage::{
     Description, Directory, ID_FILE, Log, Storage, read_first, to_line, tombstone_of,
 };
@@ -27,8 +27,52 @@ pub(super) async fn bind_storage(
     }
 
     let id = read_first(storage, ID_FILE).await?.context("the id of the storage has vanished")?;
-    let bound = catalog.call(&Request::BindStorage { id }).await;
+    let path = fs::canonicalize(&storage.0)?;
+    let bound = catalog.call(&Request::BindStorage(StorageIdentity { id, path })).await;
     bound.with_context(|| format!("cannot use {}", storage.0.display()))
+}
+
+/// Fails if the directory has a store of this name that the controllers lack. A new store would hide its data, and a
+/// deletion would leave its data behind.
+pub(super) async fn check_name(image: &MetadataImage, name: &str) -> anyhow::Result<()> {
+    let Some(storage) = bound_directory(image)? else { return Ok(()) };
+
+    let mut unknown = read_descriptions(&storage).await?;
+    if let Some(topic) = image.topics().by_name(name) {
+        unknown.remove(&files_of(image, topic)?.prefix);
+    }
+    for store in unknown.values().filter(|store| store.name == name) {
+        let is_gone = is_deleted(&storage, &store.prefix, store.shards).await?;
+        ensure!(is_gone, "the controllers do not know the stored {name}; run `adopt` first");
+    }
+    Ok(())
+}
+
+pub(super) async fn delete(
+    catalog: &ManagerClient<Catalog>,
+    image: &MetadataImage,
+    name: &str,
+    force: bool,
+) -> anyhow::Result<()> {
+    check_name(image, name).await?;
+
+    // The name is looked up once, so that all attempts are for the same store.
+    let Some(topic) = image.topics().by_name(name) else { return Ok(()) };
+    catalog.call(&Request::Delete { topic: topic.id(), force }).await?;
+
+    // The workers may never get to write the tombstones, and `adopt` must not undo the deletion.
+    if let Some(storage) = bound_directory(image)? {
+        let prefix = files_of(image, topic)?.prefix;
+        for index in 0..topic.partition_count() {
+            storage.append(&tombstone_of(&format!("{prefix}-{index}")), Vec::new()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The directory of the workers, unless none has started yet.
+fn bound_directory(image: &MetadataImage) -> anyhow::Result<Option<Directory>> {
+    Ok(STORAGE.get(image, &())?.map(|storage| Directory(storage.path)))
 }
 
 /// Repeats the deletions and creations that the controllers have lost in a restore.

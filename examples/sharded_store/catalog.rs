@@ -1,5 +1,7 @@
 //! The control plane: the manager, which runs in the controllers.
 
+use std::path::PathBuf;
+
 use quorate::manager::{ApiError, ErrorCode, Manager, Table, TopicSpec, Tx};
 use quorate::metadata::{MetadataImage, Topic};
 use quorate::types::TopicId;
@@ -8,8 +10,15 @@ use serde::{Deserialize, Serialize};
 /// The files of each store, by the store's name.
 const FILES: Table<String, Files> = Table::new("files");
 
-/// The id of the storage that has all files of this cluster.
-pub(super) const STORAGE_ID: Table<(), String> = Table::new("storage-id");
+/// The storage that has all files of this cluster.
+pub(super) const STORAGE: Table<(), StorageIdentity> = Table::new("storage");
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct StorageIdentity {
+    pub(super) id: String,
+    /// It tells the directory from a copy, whose data may be outdated.
+    pub(super) path: PathBuf,
+}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Files {
@@ -41,9 +50,7 @@ pub(crate) enum Request {
         files: Files,
     },
     /// The first such request decides which storage the cluster uses.
-    BindStorage {
-        id: String,
-    },
+    BindStorage(StorageIdentity),
 }
 
 pub(crate) struct Catalog;
@@ -66,7 +73,7 @@ impl Manager for Catalog {
             Request::Delete { topic, force: false } => tx.delete_topic(topic),
             Request::Delete { topic, force: true } => tx.force_delete_topic(topic),
             Request::Adopt { name, shards, files } => adopt_store(tx, &name, shards, &files),
-            Request::BindStorage { id } => bind_storage(tx, &id),
+            Request::BindStorage(storage) => bind_storage(tx, &storage),
         }
     }
 }
@@ -95,14 +102,14 @@ fn adopt_store(tx: &mut Tx<'_>, name: &str, shards: i32, files: &Files) -> Resul
     tx.put_for_topic(FILES, id, name, files)
 }
 
-fn bind_storage(tx: &mut Tx<'_>, id: &String) -> Result<(), ApiError> {
-    match tx.get(STORAGE_ID, &())? {
-        Some(bound) if bound != *id => {
+fn bind_storage(tx: &mut Tx<'_>, storage: &StorageIdentity) -> Result<(), ApiError> {
+    match tx.get(STORAGE, &())? {
+        Some(bound) if bound != *storage => {
             let message =
-                format!("the cluster uses the storage {bound}, not {id}; check the directory");
+                format!("the cluster uses {bound:?}, not {storage:?}; check the directory");
             Err(ApiError::new(ErrorCode::InvalidRequest, message))
         }
-        _ => tx.put(STORAGE_ID, &(), id),
+        _ => tx.put(STORAGE, &(), storage),
     }
 }
 

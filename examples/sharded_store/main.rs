@@ -33,7 +33,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 pub(crate) use self::catalog::{Catalog, Request};
-use self::catalog::{Files, STORAGE_ID, files_of};
+use self::catalog::{Files, STORAGE, files_of};
 use self::storage::{
     Description, Entry, ID_FILE, Log, description_of, read_first, to_line, tombstone_of,
 };
@@ -166,8 +166,8 @@ impl<S: Storage> Store<S> {
         log: &mut Log,
     ) -> Result<bool, ShardError> {
         let storage = &*self.storage;
-        if let Some(id) = STORAGE_ID.get(shard.image(), &())?
-            && read_first(storage, ID_FILE).await? != Some(id)
+        if let Some(bound) = STORAGE.get(shard.image(), &())?
+            && read_first(storage, ID_FILE).await? != Some(bound.id)
         {
             return Err("the directory is not that of this cluster; check its mount".into());
         }
@@ -186,7 +186,9 @@ impl<S: Storage> Store<S> {
             log.catch_up(storage, file).await?;
         }
         if !log.has_fence {
-            return Err(format!("the data in {file} is missing; restore that file").into());
+            return Err(
+                format!("the data in {file} is missing; stop all workers, and restore it").into()
+            );
         }
         Ok(false)
     }
@@ -485,16 +487,15 @@ async fn main() -> anyhow::Result<()> {
             run_worker(spec, &address, storage, options).await?;
         }
 
-        Command::Create { name, shards } => catalog.call(&Request::Create { name, shards }).await?,
+        Command::Create { name, shards } => {
+            admin::check_name(&follow().await?.image(), &name).await?;
+            catalog.call(&Request::Create { name, shards }).await?;
+        }
         Command::Move { name, shard, address } => {
             catalog.call(&Request::Move { name, shard, address }).await?
         }
         Command::Delete { name, force } => {
-            // The name is looked up once, so that all attempts are for the same store.
-            let topic = follow().await?.image().topics().by_name(&name).map(|topic| topic.id());
-            if let Some(topic) = topic {
-                catalog.call(&Request::Delete { topic, force }).await?;
-            }
+            admin::delete(&catalog, &follow().await?.image(), &name, force).await?;
         }
         Command::Adopt { shared_directory } => {
             admin::adopt(&catalog, &Directory(shared_directory), &follow().await?.image()).await?;

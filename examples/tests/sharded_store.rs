@@ -466,7 +466,18 @@ fn a_mistyped_directory_or_a_lost_file_is_not_taken_for_a_new_shard() {
     let file = files.iter().find(|file| file.extension().is_none()).unwrap();
     fs::remove_file(file).unwrap();
 
-    for (directory, cause) in [("typo", "check the directory"), ("shared", "is missing")] {
+    let mut copy = Command::new("cp");
+    assert!(
+        copy.args(["-R", "shared", "copy"])
+            .current_dir(&site.directory)
+            .status()
+            .unwrap()
+            .success()
+    );
+
+    for (directory, cause) in
+        [("copy", "check the directory"), ("typo", "check the directory"), ("shared", "is missing")]
+    {
         let worker = site.start(&["worker", &site.address(4), directory]);
         wait_until(cause, || {
             assert_eq!(worker.count_lines("opened"), 0, "{directory}");
@@ -505,6 +516,10 @@ fn controllers_that_lack_a_store_adopt_it_above_its_fences_unless_it_was_deleted
     }
 
     let _new = start("new");
+    wait_until("the worker has started", || TcpStream::connect(site.address(3)).is_ok());
+    for args in [&["create", "users", "1"][..], &["delete", "users"]] {
+        assert!(!site.command(args).output().unwrap().status.success(), "{args:?}");
+    }
     assert_eq!(site.run(&["adopt", "shared"]), "adopted users");
     assert_eq!(site.run(&["adopt", "shared"]), "");
     assert_eq!(site.run(&["get", "users", "alice"]), "VALUE 42");

@@ -84,6 +84,7 @@ class TenantClient(Writer):
         self.tenant = tenant
         self.value_bytes = value_bytes
         self.wrong_reads = []
+        self.needs_adoption = False
 
     def request(self, method, key, body=None):
         return http_request(self.router, method, f"/tenants/{self.tenant}/keys/{key}", body)
@@ -105,7 +106,8 @@ class TenantClient(Writer):
         is_correct = (status, body) == (200, self.value_of(key))
         if not is_correct:
             self.failures.append(("GET", status, body[:80]))
-            if status == 200 or b"no such key" in body:
+            is_not_adopted_yet = self.needs_adoption and b"no such tenant" in body
+            if status in (200, 404) and not is_not_adopted_yet:
                 self.wrong_reads.append(key)
         return is_correct
 

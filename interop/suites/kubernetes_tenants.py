@@ -153,6 +153,7 @@ class KubernetesTenantsSuite:
         for name in ("again", "late"):
             self.administer(f"create {name} --shards 2")
             newer.append(self.start_client(name))
+            newer[-1].needs_adoption = True
 
         self.controllers.lose_volumes(self.controllers.pods)
         self.controllers.check_waiting_for_restore()

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use crate::cluster::Cluster;
 use crate::database::Location;
 use crate::storage::Storage;
-use crate::tenants::{Request, Settings, TENANTS, Tenant, Tenants};
+use crate::tenants::{Request, STORAGE_ID, Settings, TENANTS, Tenant, Tenants};
 
 const METADATA_TIMEOUT: Duration = Duration::from_secs(30);
 const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,6 +44,19 @@ pub struct Admin {
 
 impl Admin {
     pub async fn connect(options: &Options) -> anyhow::Result<Admin> {
+        let admin = Admin::connect_unchecked(options).await?;
+        admin.storage.check_at_start(&admin.image).await?;
+        Ok(admin)
+    }
+
+    /// Binds controllers that have never had a tenant to the storage of lost controllers.
+    pub async fn take_over(options: &Options) -> anyhow::Result<()> {
+        let admin = Admin::connect_unchecked(options).await?;
+        let id = admin.storage.read_id().await?;
+        Ok(admin.manager.call(&Request::BindStorage { id }).await?)
+    }
+
+    async fn connect_unchecked(options: &Options) -> anyhow::Result<Admin> {
         let metadata = timeout(METADATA_TIMEOUT, options.cluster.read_metadata()).await;
         let (cluster_id, image) = metadata
             .context("the controllers have sent no metadata; `quorate health` says why")??;
@@ -51,7 +64,7 @@ impl Admin {
         let manager = ManagerClient::new(&options.cluster.controllers)?
             .with_client_security(options.cluster.security()?)
             .with_cluster_id(&cluster_id);
-        let storage = Storage::open(&options.storage, cluster_id, &image).await?;
+        let storage = Storage::open(&options.storage, cluster_id)?;
         Ok(Admin { manager, storage, image })
     }
 
@@ -70,10 +83,13 @@ impl Admin {
             return self.storage.write_tenant(name, &tenant).await;
         }
 
+        let id = STORAGE_ID.get(&self.image, &())?.unwrap_or_else(Uuid::new_v4);
+        self.manager.call(&Request::BindStorage { id }).await?;
+        self.storage.write_identity(id).await?;
+
         // The databases exist before the tenant does. So a worker never has to guess whether a
         // missing database is new or lost.
         let tenant = Tenant { data_id: Uuid::new_v4(), settings };
-        self.storage.write_identity().await?;
         stream::iter(0..settings.shards)
             .map(|index| self.create_database(tenant.data_id, index))
             .buffer_unordered(CONCURRENT_CREATIONS)
@@ -104,6 +120,17 @@ impl Admin {
         self.storage.write_tombstone(tenant.data_id).await
     }
 
+    /// Deletes a tenant that only the storage has. The workers remove its data in their next cleanup.
+    pub async fn delete_stored(&self, name: &str, data_id: Uuid) -> anyhow::Result<()> {
+        let is_known = TENANTS.get(&self.image, name)?.is_some_and(|it| it.data_id == data_id);
+        ensure!(!is_known, "the controllers know this tenant; delete it without --data-id");
+
+        let stored = self.storage.read_tenants(Some(name)).await?;
+        let exists = stored.iter().any(|(_, tenant)| tenant.data_id == data_id);
+        ensure!(exists, "the storage has no tenant {name} with the data id {data_id}");
+        self.storage.write_tombstone(data_id).await
+    }
+
     /// Looks up a name. Fails if the storage has a tenant of that name that the controllers lack:
     /// a new tenant would hide its data, and a deletion would leave its data behind.
     async fn find(&self, name: &str) -> anyhow::Result<Option<(TopicId, Tenant)>> {
@@ -112,7 +139,9 @@ impl Admin {
             ensure!(
                 Some(stored) == known,
                 "the storage has a tenant {name} that the controllers do not know, probably because \
-                 they were restored from a backup; run `tenant-service adopt` first"
+                 they were restored from a backup; run `tenant-service adopt` first. If that tenant was \
+                 deleted, run `tenant-service delete {name} --data-id {}` instead",
+                stored.data_id
             );
         }
 
@@ -122,7 +151,7 @@ impl Admin {
 
     /// Repeats the deletions and creations that the controllers have lost in a restore.
     pub async fn adopt(&self) -> anyhow::Result<()> {
-        self.storage.check_identity().await?;
+        self.storage.check(&self.image).await?;
 
         for topic in self.image.topics().iter() {
             let name: &str = topic.name();

@@ -88,7 +88,7 @@ impl Location {
                 bail!("the tenant is deleted; after a restore, run `tenant-service adopt`")
             }
             Fence::Missing => {
-                bail!("{} is missing from the storage; restore its objects", self.path)
+                bail!("{} is missing from the storage; stop all workers, and restore it", self.path)
             }
         }
     }
@@ -99,7 +99,12 @@ impl Location {
     async fn claim(&self, epoch: u64) -> anyhow::Result<Db> {
         let settings = Settings {
             // The module `compaction` executes what the compactor schedules.
-            compactor_options: Some(CompactorOptions { worker: None, ..Default::default() }),
+            compactor_options: Some(CompactorOptions {
+                worker: None,
+                // The compactor also polls while its compaction waits for a permit.
+                commit_compacted_interval: Duration::from_secs(5),
+                ..Default::default()
+            }),
             // Without a filter, a read would fetch a large value from each small file.
             min_filter_keys: 1,
             // A worker has many databases, and does not rely on this poll to notice a successor.
@@ -275,10 +280,10 @@ mod tests {
 
     use super::*;
 
-    async fn location() -> (Location, TempDir) {
+    fn location() -> (Location, TempDir) {
         let directory = TempDir::new().unwrap();
         let path = directory.path().to_str().unwrap();
-        let storage = Storage::open(path, "cluster".into(), &Default::default()).await.unwrap();
+        let storage = Storage::open(path, "cluster".into()).unwrap();
         (Location::new(storage, Uuid::new_v4(), 0), directory)
     }
 
@@ -294,7 +299,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_former_owner_does_not_flush_deleted_data() {
-        let (location, _directory) = location().await;
+        let (location, _directory) = location();
         let database = Database::open(location.clone(), 1, 1 << 20).await.unwrap();
         put(&database, "key", 10).await;
         location.delete().await.unwrap();
@@ -305,7 +310,7 @@ mod tests {
 
     #[tokio::test]
     async fn compactions_let_writes_continue_beyond_the_limit_of_uncompacted_files() {
-        let (location, _directory) = location().await;
+        let (location, _directory) = location();
         let database = Database::open(location, 1, 1).await.unwrap();
         let writes = async {
             for _ in 0..Settings::default().l0_max_ssts + 2 {
@@ -317,14 +322,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_dropped_database_closes() {
-        let (location, _directory) = location().await;
+        let (location, _directory) = location();
         let mut status = Database::open(location, 1, 1 << 20).await.unwrap().db.subscribe();
         status.wait_for(|status| status.close_reason.is_some()).await.unwrap();
     }
 
     #[tokio::test]
     async fn a_full_buffer_is_flushed_before_the_next_write() {
-        let (location, _directory) = location().await;
+        let (location, _directory) = location();
         let database = Database::open(location, 1, 25_000).await.unwrap();
         for (key, file_count) in [("a", 0), ("b", 0), ("c", 1), ("d", 1), ("e", 2)] {
             put(&database, key, 10_000).await;
@@ -334,7 +339,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_worker_that_wakes_inside_open_does_not_fence_the_owner() {
-        let (location, _directory) = location().await;
+        let (location, _directory) = location();
         location.create().await.unwrap();
         let frozen_epoch = location.read_next_epoch().await.unwrap();
         let owner = location.claim(2).await.unwrap();
@@ -346,7 +351,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_successor_shows_in_the_epoch_and_fences_writes() {
-        let (location, _directory) = location().await;
+        let (location, _directory) = location();
         let old = location.claim(1).await.unwrap();
         let _new = location.claim(2).await.unwrap();
 
@@ -357,7 +362,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_database_that_reappears_after_its_deletion_confirms_nobody() {
-        let (location, _directory) = location().await;
+        let (location, _directory) = location();
         location.claim(1).await.unwrap().close().await.unwrap();
         location.delete().await.unwrap();
         assert_eq!(count_objects(&location).await, 0);

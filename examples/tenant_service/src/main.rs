@@ -77,11 +77,20 @@ enum Command {
         /// Ends a deletion that is stuck, by giving up on the shards that keep failing
         #[arg(long)]
         force: bool,
+        /// Deletes a stored tenant that the controllers do not know
+        #[arg(long, conflicts_with = "force")]
+        data_id: Option<uuid::Uuid>,
         #[command(flatten)]
         options: admin::Options,
     },
     /// After a restore, adopts the stored tenants that the backup lacks, and repeats later deletions
-    Adopt(admin::Options),
+    Adopt {
+        /// Also accepts the storage of other controllers. If their cluster still runs, this breaks it
+        #[arg(long)]
+        take_over: bool,
+        #[command(flatten)]
+        options: admin::Options,
+    },
     /// Creates the ACLs for the certificates CN=worker and CN=router
     CreateAcls(Cluster),
 }
@@ -106,10 +115,18 @@ async fn main() -> anyhow::Result<()> {
         Command::Create { name, settings, options } => {
             Admin::connect(&options).await?.create(&name, settings).await
         }
-        Command::Delete { name, force, options } => {
+        Command::Delete { name, data_id: Some(data_id), options, .. } => {
+            Admin::connect(&options).await?.delete_stored(&name, data_id).await
+        }
+        Command::Delete { name, force, data_id: None, options } => {
             Admin::connect(&options).await?.delete(&name, force).await
         }
-        Command::Adopt(options) => Admin::connect(&options).await?.adopt().await,
+        Command::Adopt { take_over, options } => {
+            if take_over {
+                Admin::take_over(&options).await?;
+            }
+            Admin::connect(&options).await?.adopt().await
+        }
         Command::CreateAcls(cluster) => cluster.create_acls().await,
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::admission::{Admission, discard, max_value_bytes};
 use crate::cluster::Cluster;
-use crate::tenants::is_valid_key;
+use crate::tenants::{TENANTS, is_valid_key};
 use crate::{Shutdown, probe, serve};
 
 /// How long a request is retried. It outlasts the session of a dead worker, and the opening of its shards.
@@ -146,18 +146,27 @@ impl Forwarder {
         deadline: Instant,
     ) -> Response {
         // This function can never change: it decides which database has a key.
-        let hash = crc32c::crc32c(request.key.as_bytes()).into();
+        let hash = crc32c::crc32c(request.key.as_bytes());
+
+        // A client of Kafka's can add partitions to the topic, but the keys stay where they are.
+        let choose_shard = |partitions: i32| {
+            let tenant = TENANTS.get(&self.routes.image(), &request.tenant).ok().flatten();
+            let shards = tenant.map_or(partitions, |tenant| tenant.settings.shards);
+            (hash % shards as u32) as i32
+        };
 
         while Instant::now() < deadline {
-            let route = match timeout_at(deadline, self.routes.owner_of_hash(&request.tenant, hash))
-                .await
-            {
-                Ok(Ok(route)) => route,
-                Ok(Err(RouteError::UnknownTopic { .. })) => {
-                    return (StatusCode::NOT_FOUND, "there is no such tenant\n").into_response();
-                }
-                Ok(Err(_)) | Err(_) => break,
-            };
+            let route =
+                match timeout_at(deadline, self.routes.owner_with(&request.tenant, choose_shard))
+                    .await
+                {
+                    Ok(Ok(route)) => route,
+                    Ok(Err(RouteError::UnknownTopic { .. })) => {
+                        return (StatusCode::NOT_FOUND, "there is no such tenant\n")
+                            .into_response();
+                    }
+                    Ok(Err(_)) | Err(_) => break,
+                };
 
             // A request that has waited for one tenant must not reach the next tenant of that name.
             let routed_topic = route.shard().topic_id;

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use url::Url;
 use uuid::Uuid;
 
-use crate::tenants::{TENANTS, Tenant};
+use crate::tenants::{STORAGE_ID, TENANTS, Tenant};
 
 const IDENTITY_PATH: &str = "identity.json";
 
@@ -39,8 +39,9 @@ const MAX_RETRIES: usize = 3;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Identity {
+    storage_id: Uuid,
     cluster_id: String,
     /// It tells the storage from a copy, whose data may be outdated.
     location: String,
@@ -49,40 +50,39 @@ struct Identity {
 #[derive(Clone)]
 pub struct Storage {
     pub store: Arc<dyn ObjectStore>,
-    identity: Identity,
+    cluster_id: String,
+    location: String,
 }
 
 impl Storage {
     /// Opens `s3://BUCKET/PREFIX`, or a directory. S3 is configured by the variables `AWS_*`.
-    pub async fn open(
-        location: &str,
-        cluster_id: String,
-        image: &MetadataImage,
-    ) -> anyhow::Result<Storage> {
+    pub fn open(location: &str, cluster_id: String) -> anyhow::Result<Storage> {
         let (store, location) = open_store(location)?;
-        let storage = Storage { store, identity: Identity { cluster_id, location } };
+        Ok(Storage { store, cluster_id, location })
+    }
 
+    /// Checks the identity and the permissions before a worker or a command begins.
+    pub async fn check_at_start(&self, image: &MetadataImage) -> anyhow::Result<()> {
         // The identity is written together with the first tenant.
         let has_tenants = TENANTS.iter(image).next().is_some();
         let checks = async {
-            if has_tenants || storage.exists(&IDENTITY_PATH.into()).await? {
-                storage.check_identity().await?;
+            if has_tenants || self.exists(&IDENTITY_PATH.into()).await? {
+                self.check_identity(STORAGE_ID.get(image, &())?).await?;
             }
-            check_conditional_writes(&storage.store).await?;
+            check_conditional_writes(&self.store).await?;
 
             // S3 has a separate permission for listing.
-            storage.store.list_with_delimiter(None).await?;
+            self.store.list_with_delimiter(None).await?;
             anyhow::Ok(())
         };
-        checks.await.with_context(|| storage.error_context())?;
-        Ok(storage)
+        checks.await.with_context(|| self.error_context())
     }
 
     /// Fails soon, and with the cause, if the storage is the wrong one or refuses writes. SlateDB
     /// would retry until the call times out.
-    pub async fn check(&self) -> anyhow::Result<()> {
+    pub async fn check(&self, image: &MetadataImage) -> anyhow::Result<()> {
         let checks = async {
-            self.check_identity().await?;
+            self.check_identity(STORAGE_ID.get(image, &())?).await?;
             check_conditional_writes(&self.store).await
         };
         let checked = timeout(CHECK_TIMEOUT, checks).await;
@@ -92,11 +92,21 @@ impl Storage {
     }
 
     fn error_context(&self) -> String {
-        format!("cannot use the storage {}", self.identity.location)
+        format!("cannot use the storage {}", self.location)
     }
 
-    pub async fn check_identity(&self) -> anyhow::Result<()> {
-        let Identity { cluster_id, location } = &self.identity;
+    async fn check_identity(&self, bound_id: Option<Uuid>) -> anyhow::Result<()> {
+        ensure!(
+            Some(self.read_id().await?) == bound_id,
+            "it belongs to other controllers with the same cluster id; check STORAGE. Only if those \
+             controllers are lost for good, run `tenant-service adopt --take-over`"
+        );
+        Ok(())
+    }
+
+    /// Fails if the storage has no identity, has another cluster id, or is a copy.
+    pub async fn read_id(&self) -> anyhow::Result<Uuid> {
+        let Storage { cluster_id, location, .. } = self;
         let Some(stored) = self.read::<Identity>(&IDENTITY_PATH.into()).await? else {
             bail!(
                 "{location} has no {IDENTITY_PATH}, so it has no tenants of the cluster {cluster_id}; \
@@ -115,13 +125,18 @@ impl Storage {
              were stopped, change the location in {IDENTITY_PATH}",
             stored.location
         );
-        Ok(())
+        Ok(stored.storage_id)
     }
 
     /// Binds a new storage to the cluster.
-    pub async fn write_identity(&self) -> anyhow::Result<()> {
-        self.write_once(&IDENTITY_PATH.into(), &self.identity).await?;
-        self.check_identity().await
+    pub async fn write_identity(&self, storage_id: Uuid) -> anyhow::Result<()> {
+        let identity = Identity {
+            storage_id,
+            cluster_id: self.cluster_id.clone(),
+            location: self.location.clone(),
+        };
+        self.write_once(&IDENTITY_PATH.into(), &identity).await?;
+        self.check_identity(Some(storage_id)).await
     }
 
     pub async fn write_tenant(&self, name: &str, tenant: &Tenant) -> anyhow::Result<()> {

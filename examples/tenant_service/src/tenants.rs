@@ -8,6 +8,9 @@ use uuid::Uuid;
 /// The tenants, by name.
 pub const TENANTS: Table<String, Tenant> = Table::new("tenants");
 
+/// The random id of the storage. Two clusters from the same manifest differ in nothing else.
+pub const STORAGE_ID: Table<(), Uuid> = Table::new("storage-id");
+
 /// The largest value of any tenant.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 
@@ -47,6 +50,10 @@ impl Settings {
 
 #[derive(Serialize, Deserialize)]
 pub enum Request {
+    /// The first such request decides which storage the cluster uses.
+    BindStorage {
+        id: Uuid,
+    },
     Create {
         name: String,
         tenant: Tenant,
@@ -60,18 +67,27 @@ pub enum Request {
 
 pub struct Tenants;
 
-/// Requests are delivered at least once, so both succeed if their work is done already.
+/// Requests are delivered at least once, so they succeed if their work is done already.
 impl Manager for Tenants {
     type Request = Request;
     type Response = ();
 
     fn handle(&self, tx: &mut Tx<'_>, request: Request) -> Result<(), ApiError> {
         match request {
+            Request::BindStorage { id } => bind_storage(tx, id),
             Request::Create { name, tenant } => create(tx, &name, &tenant),
             Request::Delete { topic, force: false } => tx.delete_topic(topic),
             Request::Delete { topic, force: true } => tx.force_delete_topic(topic),
         }
     }
+}
+
+fn bind_storage(tx: &mut Tx<'_>, id: Uuid) -> Result<(), ApiError> {
+    if tx.get(STORAGE_ID, &())?.is_some_and(|bound| bound != id) {
+        let message = "the cluster uses another storage; check STORAGE, and try again";
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    }
+    tx.put(STORAGE_ID, &(), &id)
 }
 
 fn create(tx: &mut Tx<'_>, name: &str, tenant: &Tenant) -> Result<(), ApiError> {

@@ -41,6 +41,9 @@ pub const LEAVE_SECONDS: u64 = 25;
 pub const MAX_SHARDS: usize = 100;
 pub const WRITE_BUFFER_MIB: usize = 512;
 
+/// Each `open` replays a buffer. If a restarted worker opened all its shards at once, all could time out.
+const CONCURRENT_CALLS: usize = 16;
+
 /// How long a request may wait for memory. The router must get the refusal before it gives up.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -99,6 +102,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         .with_address(address.to_string())
         .with_client_security(options.cluster.security()?)
         .with_max_shards(options.max_shards)
+        .with_concurrent_calls_max(CONCURRENT_CALLS)
         .with_leave_timeout(Duration::from_secs(options.leave_seconds));
     if let Some(id) = &options.cluster.cluster_id {
         spec = spec.with_cluster_id(id);
@@ -108,7 +112,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     let start = async {
         // A worker with the wrong storage exits before it registers, so it never gets a shard.
         let (cluster_id, image) = options.cluster.read_metadata().await?;
-        let storage = Storage::open(&options.storage, cluster_id, &image).await?;
+        let storage = Storage::open(&options.storage, cluster_id)?;
+        storage.check_at_start(&image).await?;
 
         let admission = Admission::new();
         let databases = Databases { storage, admission, buffer_bytes_per_shard, can_hand_over };
@@ -168,13 +173,13 @@ impl ShardOwner for Databases {
     type Shard = Shard;
 
     /// A worker whose storage hangs looks idle. This keeps the balancer from moving shards to it.
-    async fn prepare(&self, _: &ShardInfo) -> Result<(), ShardError> {
-        Ok(self.storage.check().await?)
+    async fn prepare(&self, shard: &ShardInfo) -> Result<(), ShardError> {
+        Ok(self.storage.check(shard.image()).await?)
     }
 
     async fn open(&self, shard: &ShardInfo, grant: Grant) -> Result<Shard, ShardError> {
         // A deletion needs this check too: in the wrong storage it would succeed, and delete nothing.
-        self.storage.check().await?;
+        self.storage.check(shard.image()).await?;
 
         let is_being_deleted = shard.image().is_being_deleted(shard.topic_id());
         let tenant = match TENANTS.get(shard.image(), shard.topic())? {

@@ -279,3 +279,28 @@ async fn empty_controllers_create_a_cluster_only_on_request() {
     let _first = Process::spawn(command(1).env("BOOTSTRAP", "true"));
     assert!(site.run("admin", "create demo --shards 1"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_controllers_with_the_same_cluster_id_take_the_storage_over_only_on_request() {
+    let site = site();
+    let lost = start(&site, "value").await;
+    assert!(site.run("admin", "create unwanted --shards 1"));
+    drop(lost);
+    assert!(shell(&site, "rm -r controller && mv shards/tenants/unwanted ."));
+
+    let _controller = site.controller();
+    for arguments in ["adopt", "create other", "delete demo", "worker"] {
+        assert!(!site.run("admin", arguments), "{arguments}");
+    }
+    assert!(site.run("admin", "adopt --take-over"));
+    let _worker = site.worker();
+    assert_eq!(site.router().get("key").await.as_deref(), Some("value"));
+
+    // A tenant that only the storage has can be deleted without serving it again.
+    let mut objects = fs::read_dir(site.directory.path().join("unwanted")).unwrap();
+    let data_id = objects.next().unwrap().unwrap().file_name();
+    assert!(shell(&site, "mv unwanted shards/tenants"));
+    assert!(!site.run("admin", "create unwanted"));
+    assert!(site.run("admin", &format!("delete unwanted --data-id {}", data_id.display())));
+    assert!(site.run("admin", "create unwanted"));
+}
