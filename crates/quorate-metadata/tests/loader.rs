@@ -8,7 +8,7 @@ use quorate_metadata::{
 };
 use quorate_protocol::records::*;
 use quorate_protocol::snapshot::{SnapshotHeader, SnapshotWriter};
-use quorate_types::{Epoch, Offset, OffsetAndEpoch, TopicId, Uuid, WallTime};
+use quorate_types::{Epoch, Offset, OffsetAndEpoch, Uuid, WallTime};
 
 fn batch(base: i64, records: Vec<MetadataRecord>) -> DecodedBatch<VersionedRecord> {
     let records = records.into_iter().map(versioned).collect();
