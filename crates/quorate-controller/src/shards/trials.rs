@@ -44,12 +44,10 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             return Ok(true);
         }
 
-        // After a suspension, only a trial shows whether the cause was in this worker.
-        let has_failures = state.workers.get(&worker).is_some_and(|it| it.health.has_failures());
-        let is_due = (is_requested || has_failures)
-            && image
-                .worker_ejection(worker)
-                .is_none_or(|it| it.cause == EjectionCause::FailedShards);
+        let is_due = match image.worker_ejection(worker) {
+            None => is_requested,
+            Some(ejection) => ejection.cause == EjectionCause::FailedShards,
+        };
         if !is_due || !state.accepts_move(image, worker) {
             return Ok(false);
         }

@@ -231,11 +231,6 @@ impl WorkerHealth {
         }
     }
 
-    /// Whether shards have failed on it since it last became trusted.
-    pub(crate) fn has_failures(&self) -> bool {
-        self.failure_count > 0
-    }
-
     /// Whether it has shards to open, and has opened none for long.
     pub(crate) fn is_stalled(&self) -> bool {
         self.progress == Progress::Stalled
