@@ -10,6 +10,7 @@ use quorate_protocol::extensions::ShardReport;
 use quorate_types::NodeId;
 
 use super::candidates::NoOwner;
+use super::health::WAIT_MAX;
 use super::health::suspect::CrashHistory;
 use super::workers::{WorkerLocation, WorkerState};
 use super::{ShardLeaderState, WorkerRank, phase_of};
@@ -166,9 +167,14 @@ fn record_control<C: ControllerContext>(proposal: &mut Proposal<'_, C>, worker: 
     let state = &mut proposal.managers_mut().shards;
     let started_at = state.worker_mut(worker).activity.session_start();
 
-    // A process that this controller has not seen starting may be of any age.
+    // A worker may restart at another address. Then only the time tells it from a new one.
     let losses = location.and_then(|location| state.session_losses.get_mut(&location));
-    let is_restart = losses.is_some_and(|losses| losses.on_control());
+    let is_restart = match losses {
+        Some(losses) => losses.on_control(),
+        None => state.crashes.time_since_crash(started_at) < WAIT_MAX,
+    };
+
+    // A process that this controller has not seen starting may be of any age.
     if !is_restart && started_at > state.active_since {
         state.crashes.on_new_worker(started_at);
     }
