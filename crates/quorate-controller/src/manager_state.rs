@@ -39,9 +39,10 @@ impl ManagerState {
         }
     }
 
-    /// What this controller has seen of a worker. Its ejection is not part of that, because it is in the image.
+    /// How far an operator can rely on a worker to take shards over. A worker whose last attempt has
+    /// failed counts as suspended until it opens a shard. An ejection is in the image instead.
     pub fn worker_rank(&self, id: NodeId) -> WorkerRank {
-        self.shards.worker_rank(id)
+        self.shards.proven_rank(id)
     }
 
     /// Whether a balancer may move a shard to the worker now: it is trusted, or is probing and has no trial yet.

@@ -53,7 +53,7 @@ pub(super) struct Backlog {
 pub(super) struct Assignments<'a> {
     pub(super) candidates: &'a mut OwnerCandidates,
     pub(super) turn: Turn,
-    /// Whether the suspects that are not isolated count as ordinary shards.
+    /// Whether the crashes have stopped, so that suspects can count as ordinary shards.
     pub(super) allows_groups: bool,
     pub(super) backlog: Backlog,
 }
@@ -122,10 +122,9 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             return Ok(None);
         }
 
-        let needs_test = match history.suspicion() {
-            Suspicion::Suspect => !pass.allows_groups,
-            _ => history.is_suspect(),
-        };
+        let is_in_group =
+            pass.allows_groups && proposal.managers().shards.crashes.admits_to_group(history);
+        let needs_test = history.is_suspect() && !is_in_group;
         match pass.turn {
             Turn::SecondTests if history.suspicion() == Suspicion::FailedOnControl => {
                 Ok(self.start_test(proposal, pass, id, |it| it.is_empty() && it.tier.is_sound()))

@@ -29,7 +29,7 @@ pub(super) fn current_candidates<C: ControllerContext>(
     let mut candidates = OwnerCandidates::new(image, |id| {
         let is_silent = managers.shards.overdue_workers.contains(&id)
             || managers.isr_removals.is_leaving_isrs(id);
-        (!is_silent).then(|| managers.worker_rank(id))
+        (!is_silent).then(|| managers.shards.worker_rank(id))
     });
 
     for (id, standing) in candidates.standings_mut() {

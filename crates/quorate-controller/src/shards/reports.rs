@@ -88,8 +88,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                 Ok(())
             }
 
-            // The failure of a close does not delay the successor, which has to cope with a crash as well.
-            ShardReport::FAILED => {
+            ShardReport::FAILED if matches!(phase, ShardPhase::Preparing { .. }) => {
                 count_failure(proposal, id, phase, owner, &report.reason);
                 self.pass_shard_on(proposal, candidates, id, phase)
             }
@@ -99,7 +98,14 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                 self.pass_over_target(proposal, candidates, id, phase)
             }
 
-            ShardReport::CLOSED | ShardReport::DELETED => {
+            // A failed close does not delay the successor, which has to cope with a crash as well.
+            ShardReport::CLOSED | ShardReport::DELETED | ShardReport::FAILED => {
+                // No trial tests a close, so an ejection for it would end and begin again for ever.
+                if report.kind == ShardReport::FAILED {
+                    let now = proposal.now();
+                    proposal.managers_mut().shards.worker_mut(owner).health.on_failure(false, now);
+                }
+
                 let active = ActiveBrokers::from_proposal(proposal);
                 match phase.target().filter(|target| active.get(*target).is_some()) {
                     None => self.pass_shard_on(proposal, candidates, id, phase),

@@ -89,6 +89,10 @@ impl ShardLeaderState {
         self.workers.get(&id).map_or(WorkerRank::Probing, |worker| worker.health.rank())
     }
 
+    pub(crate) fn proven_rank(&self, id: NodeId) -> WorkerRank {
+        self.workers.get(&id).map_or(WorkerRank::Probing, |worker| worker.health.proven_rank())
+    }
+
     /// Whether a shard that has an owner may move to the worker, apart from an ejection. A probing
     /// worker accepts one such shard at a time, its *trial*.
     pub(crate) fn accepts_move(&self, image: &MetadataImage, id: NodeId) -> bool {

@@ -45,6 +45,9 @@ const DELETION_TIME_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct ShardTimers {
     /// The time runs on from one phase to the next, or a shard that passes from worker to worker would never be late.
     unserved: BTreeMap<PartitionId, MonoTime>,
+    /// The overdue shards that have just opened: since when they were unserved, and when they opened.
+    /// An owner that loses such a shard at once has not ended the outage.
+    reopened: BTreeMap<PartitionId, (MonoTime, MonoTime)>,
     preparing: BTreeMap<PartitionId, MonoTime>,
     deletions: BTreeMap<TopicId, MonoTime>,
 }
@@ -59,6 +62,11 @@ impl ShardTimers {
         let since = |topic| (topic, self.deletions.get(&topic).copied().unwrap_or(now));
         self.deletions = image.topics_being_deleted().map(since).collect();
 
+        let is_recent = |(_, at): &(MonoTime, MonoTime)| now.since(*at) < UNSERVED_TIME_MAX;
+        while let Some(outdated) = self.reopened.first_entry().filter(|it| !is_recent(it.get())) {
+            outdated.remove();
+        }
+
         for change in delta.partitions() {
             let topic = image.topics().by_id(change.key.topic);
             let shard = change.after.filter(|_| topic.is_some_and(|it| it.is_single_owner()));
@@ -66,12 +74,17 @@ impl ShardTimers {
 
             if phase.is_some_and(|it| it.serving_owner().is_none() && it != ShardPhase::Deleted) {
                 let owner = change.before.as_ref().and_then(|it| it.leader);
-                let earlier = || owner.and_then(|owner| time_without_lease(delta.before(), owner));
-                self.unserved
-                    .entry(change.key)
-                    .or_insert_with(|| now - earlier().unwrap_or_default());
-            } else {
-                self.unserved.remove(&change.key);
+                let earlier = owner.and_then(|owner| time_without_lease(delta.before(), owner));
+                let is_planned = matches!(phase, Some(ShardPhase::Closing { .. }));
+                let since = match self.reopened.remove(&change.key).filter(is_recent) {
+                    Some((since, _)) if !is_planned => since,
+                    _ => now - earlier.unwrap_or_default(),
+                };
+                self.unserved.entry(change.key).or_insert(since);
+            } else if let Some(since) = self.unserved.remove(&change.key)
+                && now.since(since) >= UNSERVED_TIME_MAX
+            {
+                self.reopened.insert(change.key, (since, now));
             }
 
             if matches!(phase, Some(ShardPhase::Preparing { .. })) {
@@ -367,7 +380,9 @@ fn missing_successor(
 
     let state = match successor.rank {
         WorkerRank::Trusted | WorkerRank::Probing => return None,
-        WorkerRank::Suspended => "has just failed, or takes long to open a shard",
+        WorkerRank::Suspended => {
+            "has failed its last attempt, or takes long to open a shard; `quorate shards move` tries it again"
+        },
         WorkerRank::Ejected => "is ejected",
     };
     Some(format!("the best other worker is {}, which {state}", successor.worker))

@@ -78,8 +78,10 @@ impl ShardHealth {
         if self.failed_on.contains(&worker) { Vec::new() } else { failures }
     }
 
-    /// The shard no longer avoids the workers on which it has failed.
+    /// The shard no longer avoids the workers on which it has failed. The backoff starts again,
+    /// because the shard may have to try each of those workers once more.
     pub(crate) fn forget_workers(&mut self) {
+        self.failure_count = 0;
         self.failed_on.clear();
         self.unconfirmed.clear();
     }

@@ -321,3 +321,48 @@ fn a_quarantine_ends_when_the_conditions_change() {
     assert!(!ends_after(second, &|it| it.on_new_worker(at(28))));
     assert!(ends_after(second, &|it| it.on_new_worker(at(29))));
 }
+
+#[test]
+fn only_an_opened_shard_shows_that_a_worker_is_repaired() {
+    use Step::*;
+    use WorkerRank::{Probing, Suspended, Trusted};
+
+    let table: &[(&[Step], WorkerRank)] = &[
+        (&[], Probing),
+        (&[Settle, Fail, Wait(99)], Suspended),
+        (&[Settle, Fail, Open], Trusted),
+        (&[FailTrial, Wait(99)], Suspended),
+        (&[FailTrial, Wait(99), Open], Probing),
+    ];
+    for (steps, rank) in table {
+        assert_eq!(worker_after(steps).proven_rank(), *rank, "{steps:?}");
+    }
+}
+
+#[test]
+fn a_shard_that_forgets_its_failures_tries_the_workers_again_without_a_long_backoff() {
+    let mut shard = ShardHealth::default();
+    let rng = &mut Rng::new(1);
+    for _ in 0..20 {
+        shard.on_failure(NodeId(1), true, "", at(0), rng);
+    }
+    assert!(!shard.is_due(at(7)));
+
+    shard.forget_workers();
+    shard.on_failure(NodeId(2), true, "", at(10), rng);
+    assert!(shard.is_due(at(10)));
+    assert_eq!(shard.failed_on(), [NodeId(2)]);
+}
+
+#[test]
+fn isolated_shards_open_together_again_only_after_a_new_worker_has_come() {
+    let (isolated, _) = history_after(&[(Control, 9); 3], Running(3));
+    let (tested, _) = history_after(&[(Control, 1); 3], Running(3));
+    for row in [(isolated, 6, false), (isolated, 8, true), (tested, 8, false)] {
+        let (history, started, expected) = row;
+        let mut timeline = CrashTimeline::new(at(0));
+        timeline.on_crash(at(7), at(10));
+        timeline.on_new_worker(at(started));
+        assert_eq!(timeline.admits_to_group(history), expected, "{row:?}");
+    }
+}

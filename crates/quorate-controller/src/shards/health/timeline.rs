@@ -3,14 +3,14 @@
 //! | Observation | Consequence |
 //! |---|---|
 //! | no worker has crashed for [`WAIT_MAX`] | the suspects open as a group |
-//! | a shard settles that had failed a test | quarantines end early |
+//! | a shard settles that had failed a test | quarantines end early, and isolated shards join the group |
 //! | a process becomes a control that is no restart after such a crash | the same |
 
 use std::time::Duration;
 
 use quorate_types::MonoTime;
 
-use super::suspect::CrashHistory;
+use super::suspect::{CrashHistory, Suspicion};
 use super::{FAILURE_MEMORY, SETTLE_TIME, WAIT_MAX};
 
 /// A repeated quarantine ignores the changes during this fraction of its length: 19 s, 38 s, and so on.
@@ -19,8 +19,8 @@ const COOLDOWN_DIVISOR: u32 = 64;
 /// The crashes of the whole cluster in which shards were involved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CrashTimeline {
-    /// When the first worker of the latest series has died.
-    first_death: Option<MonoTime>,
+    /// When the first and the last worker of the latest series have died.
+    deaths: Option<(MonoTime, MonoTime)>,
     /// When the last crash was noticed.
     last_crash: MonoTime,
     /// Evidence from before this time is outdated.
@@ -30,14 +30,14 @@ pub(crate) struct CrashTimeline {
 impl CrashTimeline {
     /// The crashes that earlier controllers have seen may have lasted until `now`.
     pub(crate) fn new(now: MonoTime) -> CrashTimeline {
-        CrashTimeline { first_death: None, last_crash: now, last_change: None }
+        CrashTimeline { deaths: None, last_crash: now, last_change: None }
     }
 
     /// `died_at` is the worker's last heartbeat.
     pub(crate) fn on_crash(&mut self, died_at: MonoTime, now: MonoTime) {
-        if self.first_death.is_none() || now.since(self.last_crash) > FAILURE_MEMORY {
-            self.first_death = Some(died_at);
-        }
+        let series = self.deaths.filter(|_| now.since(self.last_crash) <= FAILURE_MEMORY);
+        let (first, last) = series.unwrap_or((died_at, died_at));
+        self.deaths = Some((first, last.max(died_at)));
         self.last_crash = now;
     }
 
@@ -54,7 +54,7 @@ impl CrashTimeline {
     }
 
     pub(crate) fn first_death(&self) -> Option<MonoTime> {
-        self.first_death
+        self.deaths.map(|(first, _)| first)
     }
 
     pub(crate) fn time_since_crash(&self, now: MonoTime) -> Duration {
@@ -65,6 +65,13 @@ impl CrashTimeline {
     /// the time counts for which the oldest control has been running.
     pub(crate) fn is_calm(&self, control_age: Duration, now: MonoTime) -> bool {
         self.time_since_crash(now).min(control_age) >= WAIT_MAX
+    }
+
+    /// Whether a shard opens with the others when the crashes have stopped. A group that has crashed
+    /// before gets another attempt only under new conditions, for example with more workers.
+    pub(crate) fn admits_to_group(&self, history: CrashHistory) -> bool {
+        let has_changed = self.last_change > self.deaths.map(|(_, last)| last);
+        history.suspicion() <= Suspicion::Suspect || (has_changed && history.failed_tests() == 0)
     }
 
     /// Whether a quarantine that has `remaining` time left ends now. `is_flaky` says that the worker

@@ -72,6 +72,8 @@ pub(crate) struct WorkerHealth {
     progress: Progress,
     failure_count: u32,
     last_failure: Option<MonoTime>,
+    /// Whether it has opened no shard since its last failure.
+    has_failed_last: bool,
     /// The failure for which it is ejected.
     confirmed_failure: Option<String>,
     lease: Lease,
@@ -85,6 +87,7 @@ impl Default for WorkerHealth {
             progress: Progress::Idle,
             failure_count: 0,
             last_failure: None,
+            has_failed_last: false,
             confirmed_failure: None,
             lease: Lease::Unknown,
             lacks_lease_since: None,
@@ -127,6 +130,7 @@ impl WorkerHealth {
             *opened += usize::from(is_open);
         }
         if is_open {
+            self.has_failed_last = false;
             self.progress = Progress::Waiting { since: now };
         }
     }
@@ -148,6 +152,7 @@ impl WorkerHealth {
         let added = if is_trial { FAILURES_MAX } else { 1 };
         self.failure_count = self.failure_count.saturating_add(added);
         self.last_failure = Some(now);
+        self.has_failed_last = true;
 
         // The shards that it has kept do not extend a suspension, or it might never get a trial.
         if self.failure_count >= FAILURES_MAX && !matches!(self.breaker, Breaker::Suspended { .. })
@@ -229,6 +234,12 @@ impl WorkerHealth {
             Breaker::Trusted => WorkerRank::Trusted,
             Breaker::Suspended { .. } => WorkerRank::Suspended,
         }
+    }
+
+    /// Its rank for a promise that it can take shards over. The end of a suspension only allows
+    /// another attempt, and does not show that the worker is repaired.
+    pub(crate) fn proven_rank(&self) -> WorkerRank {
+        if self.has_failed_last { WorkerRank::Suspended } else { self.rank() }
     }
 
     /// Whether it has shards to open, and has opened none for long.
