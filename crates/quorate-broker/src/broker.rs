@@ -1,7 +1,7 @@
 //! A broker: all parts of this crate together.
 //!
 //! It does no I/O: the driver passes inputs to it, executes its outputs, and runs the jobs of its
-//! storage. All outputs of an input must be taken before the next input.
+//! storage. Outputs are queued in order, so the driver can take them after several inputs.
 //!
 //! A new image is published in this order:
 //! 1. to the cache, which clients read. A client that finds a leader too early gets
