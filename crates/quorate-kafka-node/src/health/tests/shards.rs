@@ -282,3 +282,17 @@ fn a_worker_may_stop_only_if_the_others_have_room_for_all_its_shards() {
         assert!(objection.is_none_or(|text| text.contains("capacity is missing")));
     }
 }
+
+#[test]
+fn an_outage_goes_on_if_the_new_owner_loses_the_shard_at_once() {
+    for (open_seconds, problem_count) in [(1, 1), (8, 0)] {
+        let mut cluster = ShardState::new();
+        cluster.enter(ShardPhase::Opening { owner: B });
+        assert_eq!(cluster.problems_after(40).len(), 1);
+        cluster.enter(ShardPhase::Open { owner: B });
+        assert_eq!(cluster.problems_after(open_seconds), []);
+
+        cluster.enter(ShardPhase::Opening { owner: A });
+        assert_eq!(cluster.problems_after(1).len(), problem_count);
+    }
+}
