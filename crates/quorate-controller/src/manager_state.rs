@@ -7,7 +7,7 @@ use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
-use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
+use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig, is_revocation};
 use crate::rejection_log::RejectionLog;
 use crate::replication::IsrRemovals;
 use crate::shards::{ReportedLoads, ShardLeaderState, WorkerRank};
@@ -84,6 +84,7 @@ impl ManagerState {
                 self.sessions.on_broker_fenced(NodeId(record.broker_id), now);
                 self.isr_removals.on_broker_fenced(NodeId(record.broker_id));
             }
+            record if is_revocation(record) => self.sessions.record_general_revocation(),
             _ => {}
         }
     }

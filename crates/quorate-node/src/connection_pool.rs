@@ -5,6 +5,8 @@
 //! Each ends exactly once: with a response, with a timeout, which also closes the connection, or with a
 //! disconnect.
 //!
+//! A timeout measures silence: a response that arrives at 16 KiB/s or more is never given up.
+//!
 //! A login that expires is renewed on the same connection, between two requests.
 //!
 //! When a peer closes an established connection, the node reconnects at once even if it has no request. If
@@ -24,6 +26,7 @@ use quorate_types::{MonoTime, VersionRange};
 
 use crate::io::{Address, ConnId, NodeInput, NodeOutput};
 use crate::metrics::ChannelMetrics;
+use crate::response_timer::ResponseTimer;
 
 /// A connection is replaced after the peer has rejected all requests for this long.
 const REJECTION_TIME_MAX: Duration = Duration::from_secs(3);
@@ -53,6 +56,15 @@ pub enum PoolEvent {
         /// Whether the request was written to a connection. If so, the peer may have acted on it despite an error.
         is_sent: bool,
     },
+    /// A response is arriving, and is not complete yet.
+    Receiving {
+        /// The peer.
+        address: Address,
+        /// The bytes so far.
+        bytes: usize,
+        /// The time since the first of them.
+        elapsed: Duration,
+    },
     /// A login failed. Reported once per reason.
     LoginFailed {
         /// The peer.
@@ -72,7 +84,7 @@ pub enum PoolEvent {
 struct QueuedRequest {
     id: u64,
     request: Request,
-    expires: MonoTime,
+    timer: ResponseTimer,
 }
 
 /// A sent request.
@@ -80,7 +92,7 @@ struct QueuedRequest {
 struct SentRequest {
     /// `None` for ApiVersions and the login.
     id: Option<u64>,
-    expires: MonoTime,
+    timer: ResponseTimer,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -109,6 +121,8 @@ struct PeerConnection {
     rejections: Option<(MonoTime, MonoTime)>,
     queued: VecDeque<QueuedRequest>,
     sent: VecDeque<SentRequest>,
+    /// When the first part of the next response arrived, and its bytes so far.
+    partial_response: Option<(MonoTime, usize)>,
 }
 
 impl PeerConnection {
@@ -122,6 +136,7 @@ impl PeerConnection {
             rejections: None,
             queued: VecDeque::new(),
             sent: VecDeque::new(),
+            partial_response: None,
         }
     }
 
@@ -198,7 +213,7 @@ impl ConnectionPool {
         self.credentials = Some((credentials, nonces));
     }
 
-    /// Sends a request that ends within `timeout`.
+    /// Sends a request that ends within `timeout`, unless a response is arriving by then.
     pub fn send_request(
         &mut self,
         now: MonoTime,
@@ -216,7 +231,11 @@ impl ConnectionPool {
             PeerConnection::new(protocol.with_cluster_id(self.cluster_id.clone()))
         });
 
-        connection.queued.push_back(QueuedRequest { id, request, expires: now + timeout });
+        connection.queued.push_back(QueuedRequest {
+            id,
+            request,
+            timer: ResponseTimer::new(now, timeout),
+        });
         self.connect_or_send(now, to);
     }
 
@@ -299,6 +318,15 @@ impl ConnectionPool {
                 }
             }
             NodeInput::Frame { frame, .. } => self.on_frame(now, &address, &frame),
+            NodeInput::Receiving { bytes, .. } => {
+                // Later responses wait behind this one.
+                connection.sent.iter_mut().for_each(|sent| sent.timer.on_received(now, bytes));
+
+                let (since, total) = connection.partial_response.get_or_insert((now, 0));
+                *total = total.saturating_add(bytes);
+                let elapsed = now.since(*since);
+                self.events.push_back(PoolEvent::Receiving { address, bytes: *total, elapsed });
+            }
             NodeInput::Closed { .. } => self.on_closed(now, &address),
             _ => {}
         }
@@ -329,6 +357,7 @@ impl ConnectionPool {
         };
 
         self.metrics.record_response(frame);
+        connection.partial_response = None;
 
         // The peer is alive.
         connection.may_be_down = false;
@@ -376,7 +405,7 @@ impl ConnectionPool {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
         };
-        if connection.sent.front().is_none_or(|sent| sent.expires > now) {
+        if connection.sent.front().is_none_or(|sent| sent.timer.deadline() > now) {
             return;
         }
 
@@ -395,7 +424,7 @@ impl ConnectionPool {
         };
 
         let (expired, queued): (VecDeque<_>, _) =
-            connection.queued.drain(..).partition(|request| request.expires <= now);
+            connection.queued.drain(..).partition(|request| request.timer.deadline() <= now);
         connection.queued = queued;
         for QueuedRequest { id, .. } in expired {
             let result = Err(OutboundError::TimedOut);
@@ -406,11 +435,9 @@ impl ConnectionPool {
     /// Lets all present requests time out at `latest`, unless they end before.
     pub fn shorten_timeouts(&mut self, latest: MonoTime) {
         for connection in self.connections.values_mut() {
-            let queued = connection.queued.iter_mut().map(|request| &mut request.expires);
-            let sent = connection.sent.iter_mut().map(|request| &mut request.expires);
-            for expires in queued.chain(sent) {
-                *expires = latest.min(*expires);
-            }
+            let queued = connection.queued.iter_mut().map(|request| &mut request.timer);
+            let sent = connection.sent.iter_mut().map(|request| &mut request.timer);
+            queued.chain(sent).for_each(|timer| timer.end_by(latest));
         }
     }
 
@@ -459,9 +486,10 @@ impl ConnectionPool {
         match received {
             Ok(ProtocolEvent::Continue(frame)) => {
                 connection.state = ConnectionState::Handshaking { conn };
-                connection
-                    .sent
-                    .push_back(SentRequest { id: None, expires: now + self.handshake_timeout });
+                connection.sent.push_back(SentRequest {
+                    id: None,
+                    timer: ResponseTimer::new(now, self.handshake_timeout),
+                });
                 self.metrics.record_request(&frame);
                 self.outputs.push(NodeOutput::Send { conn, frame });
             }
@@ -511,12 +539,11 @@ impl ConnectionPool {
                 self.continue_handshake(now, address, login);
             }
             ConnectionState::Ready { conn } if !is_renewal_due => {
-                while let Some(QueuedRequest { id, request, expires }) =
-                    connection.queued.pop_front()
+                while let Some(QueuedRequest { id, request, timer }) = connection.queued.pop_front()
                 {
                     match connection.protocol.send(&request) {
                         Ok(frame) => {
-                            connection.sent.push_back(SentRequest { id: Some(id), expires });
+                            connection.sent.push_back(SentRequest { id: Some(id), timer });
                             self.metrics.record_request(&frame);
                             self.outputs.push(NodeOutput::Send { conn, frame });
                         }
@@ -565,6 +592,7 @@ impl ConnectionPool {
         }
         connection.state = ConnectionState::Disconnected { until: now + self.backoff };
         connection.renew_login_at = None;
+        connection.partial_response = None;
         connection.rejections = None;
 
         let sent = connection.sent.drain(..).filter_map(|sent| Some((sent.id?, true)));
@@ -583,8 +611,8 @@ impl PeerConnection {
     }
 
     fn deadline(&self) -> Option<MonoTime> {
-        let queued = self.queued.iter().map(|request| request.expires).min();
-        let sent = self.sent.front().map(|sent| sent.expires);
+        let queued = self.queued.iter().map(|request| request.timer.deadline()).min();
+        let sent = self.sent.front().map(|sent| sent.timer.deadline());
         let next_action = match self.state {
             ConnectionState::Disconnected { until } if self.is_connection_needed() => Some(until),
             ConnectionState::Ready { .. } if self.sent.is_empty() => self.renew_login_at,

@@ -88,6 +88,14 @@ pub enum NodeInput {
         /// The content without the length prefix.
         frame: Bytes,
     },
+    /// A part of a frame has arrived on an outbound connection. A driver reports that several times a
+    /// second, so that the node can tell a slow response from a missing one.
+    Receiving {
+        /// The connection.
+        conn: ConnId,
+        /// The bytes since the last report or frame.
+        bytes: usize,
+    },
     /// A connection was closed.
     Closed {
         /// The connection.
@@ -124,6 +132,7 @@ impl NodeInput {
             | NodeInput::Connected { conn }
             | NodeInput::ConnectFailed { conn, .. }
             | NodeInput::Frame { conn, .. }
+            | NodeInput::Receiving { conn, .. }
             | NodeInput::Closed { conn, .. } => Some(*conn),
             NodeInput::Probed { .. }
             | NodeInput::Resolved { .. }

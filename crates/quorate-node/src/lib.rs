@@ -88,6 +88,7 @@ mod quorum_log;
 pub mod recovery;
 pub mod replica;
 pub mod responder;
+mod response_timer;
 pub mod sasl_logins;
 mod snapshot_files;
 mod snapshot_trigger;

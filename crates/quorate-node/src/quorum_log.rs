@@ -388,7 +388,12 @@ mod tests {
             };
             let request = FetchRequest { topics: vec![topic], ..Default::default() };
 
-            let info = RequestInfo { token: 1, version: 17, listener: "CONTROLLER".to_owned() };
+            let info = RequestInfo {
+                token: 1,
+                conn: crate::io::ConnId::Accepted(1),
+                version: 17,
+                listener: "CONTROLLER".to_owned(),
+            };
             self.quorum.handle_request(self.now, info, Request::Fetch(request));
             self.take_disk_jobs()
         }

@@ -96,6 +96,7 @@ impl PoolTest {
                     Err(error) => format!("{id} {error:?}"),
                 },
                 PoolEvent::LoginFailed { address, reason } => format!("{address}: {reason}"),
+                PoolEvent::Receiving { .. } => continue,
                 PoolEvent::PeerDown { address } => format!("{address} is down"),
             });
         }
@@ -387,4 +388,22 @@ fn a_connection_is_closed_when_the_peer_has_rejected_everything_for_seconds() {
     assert!(
         matches!(record_after(2, true)[..], [NodeOutput::Close { conn: closed }] if closed == conn)
     );
+}
+
+#[test]
+fn a_slow_response_times_out_only_after_silence_or_below_the_minimum_rate() {
+    // The KiB that arrive in each second, and the second in which the request times out.
+    let table: [(&[usize], usize); 3] = [(&[16; 60], 61), (&[8; 60], 3), (&[0, 9000], 3)];
+    for (arrivals, expected) in table {
+        let (mut test, conn) = PoolTest::with_connection(&VERSIONS);
+        let mut seconds = 0;
+        while test.events().is_empty() {
+            if let Some(kib) = arrivals.get(seconds) {
+                test.pool.handle(test.now, NodeInput::Receiving { conn, bytes: kib << 10 });
+            }
+            test.advance_time(Duration::from_secs(1));
+            seconds += 1;
+        }
+        assert_eq!(seconds, expected, "{arrivals:?}");
+    }
 }

@@ -35,7 +35,8 @@ pub struct Config {
     /// random, between this time and twice this time.
     pub election_timeout: Duration,
     /// How long a follower waits for a successful fetch before it gives up on the leader. The
-    /// leader resigns if no majority has fetched for 1.5 times this time.
+    /// leader resigns if no majority has fetched for 1.5 times this time, or for 2.5 times this
+    /// time if the voters respond and may be receiving a large response.
     pub fetch_timeout: Duration,
     /// The timeout of a request.
     pub request_timeout: Duration,
@@ -48,6 +49,15 @@ pub struct Config {
     /// Staggers the elections after [`PeerDown`](crate::RaftInput::PeerDown), to avoid a split
     /// vote. A follower waits this long for each voter with a smaller id.
     pub failover_election_delay: Duration,
+    /// Whether a voter ends its pre-vote, once in an epoch, when it grants one to a voter with a
+    /// smaller id. That avoids split votes on links with a high latency.
+    pub breaks_election_ties: bool,
+    /// The longest time for which the leader delays the news of a commit to the voters, so that the
+    /// next records can go into the same response. The delay is a quarter of the commit's latency.
+    pub max_commit_announcement_delay: Duration,
+    /// Whether a [read](crate::RaftInput::Read) may be for a follower, which then waits for the high
+    /// watermark. If so, a read ends the delay of that news.
+    pub has_follower_reads: bool,
     /// Speeds up the search for a new leader on nodes that are not controllers. While its leader
     /// does not respond, such a node asks all controllers at this interval, which also caps its
     /// backoff. With `None`, the node waits for its fetch timeout and then asks one controller at a
@@ -89,6 +99,9 @@ impl Config {
             max_election_backoff: Duration::from_millis(1000),
             fetch_max_wait: Duration::from_millis(500),
             failover_election_delay: Duration::from_millis(50),
+            breaks_election_ties: true,
+            max_commit_announcement_delay: Duration::from_millis(20),
+            has_follower_reads: true,
             leader_search_interval: None,
             observer_session_timeout: Duration::from_secs(300),
             max_unpaced_replicas: 16,

@@ -89,6 +89,28 @@ impl<P> Raft<P> {
 
         let response = VoteResponse { error, leadership: self.leadership(), granted };
         self.respond(from, Response::Vote(response));
+
+        if granted && vote.pre_vote {
+            self.break_tie_with(candidate);
+        }
+    }
+
+    /// Ends this node's own pre-vote in favour of a `rival` with a smaller id.
+    ///
+    /// Followers lose their leader at the same time. If their pre-votes cross on the network, both
+    /// succeed and split the vote. A fixed stagger prevents that only if it exceeds the latency.
+    fn break_tie_with(&mut self, rival: NodeId) {
+        let is_tie = self.role() == Role::Prospective && rival < self.config.local.id;
+
+        // A rival that can send but not receive would otherwise prevent every election.
+        let epoch = Some(self.election.epoch);
+        if !is_tie || !self.config.breaks_election_ties || self.yielded_epoch == epoch {
+            return;
+        }
+
+        self.yielded_epoch = epoch;
+        self.abandon_pre_vote(format_args!("node {rival} campaigns too, and has the smaller id"));
+        self.role_deadline = self.now + self.config.election_timeout / 2;
     }
 
     /// Adopts the epoch of the request if it is larger, and saves the vote if it is granted.
@@ -432,7 +454,7 @@ impl<P> Raft<P> {
     /// When the timeout of the current role passes, if it has one.
     pub(crate) fn role_timeout(&self) -> Option<MonoTime> {
         match &self.role {
-            RoleState::Leader(_) => self.resignation_timeout(),
+            RoleState::Leader(leader_state) => self.resignation_timeout(leader_state.grace_end),
             _ if self.is_suspended() => None,
             // During a shutdown it sends EndQuorumEpoch until there is a new epoch or it stops.
             RoleState::Resigned(_) if self.shutdown_deadline.is_some() => None,
@@ -441,7 +463,7 @@ impl<P> Raft<P> {
     }
 
     /// When the leader resigns, unless a majority fetches and its disk works until then.
-    fn resignation_timeout(&self) -> Option<MonoTime> {
+    fn resignation_timeout(&self, grace_end: MonoTime) -> Option<MonoTime> {
         if self.shutdown_deadline.is_some() {
             return Some(self.now);
         }
@@ -455,7 +477,7 @@ impl<P> Raft<P> {
         // clients waiting (Ongaro's thesis, 6.2), and its remaining followers would deny their
         // votes to a successor. The same holds if its disk hangs, because commits wait for that
         // disk.
-        let check_quorum_at = self.role_deadline;
+        let check_quorum_at = self.role_deadline.max(grace_end);
         let Some(pending_since) = self.disk.oldest_pending_since() else {
             return Some(check_quorum_at);
         };

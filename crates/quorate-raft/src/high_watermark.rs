@@ -62,8 +62,18 @@ impl<P> Raft<P> {
 
         // The followers get the new high watermark first, because the commit of its own removal
         // makes this leader resign.
-        self.complete_all_fetches();
+        self.announce_commit();
         self.on_committed(end);
+    }
+
+    /// On the leader, the end of the records that a majority has stored even without this node. If
+    /// that is beyond [`durable_end`](Self::durable_end), commits wait only for the leader's disk.
+    pub fn replicated_end(&self) -> Option<Offset> {
+        let RoleState::Leader(leader_state) = &self.role else {
+            return None;
+        };
+        let ends = self.voters().replica_keys().map(|voter| leader_state.progress_of(voter).end);
+        reached_by_majority(ends.collect())?
     }
 
     /// Reports a high watermark if it is larger than the last one. A new leader can know a smaller

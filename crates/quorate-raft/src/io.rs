@@ -98,6 +98,12 @@ pub enum RaftInput<P> {
         /// The response.
         result: Result<rpc::PeerResponse<P>, RpcError>,
     },
+    /// A part of a peer's response has arrived. This input is optional: report it at intervals if a
+    /// response can take longer than the fetch timeout, and extend that request's timeout too.
+    Receiving {
+        /// The peer.
+        node: NodeId,
+    },
     /// The process of a peer is gone: its connection was closed *and* a new one was refused.
     PeerDown {
         /// The peer.

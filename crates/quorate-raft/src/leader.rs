@@ -18,6 +18,9 @@ use crate::role::RoleState;
 use crate::rpc::{FetchRequest, FetchResponse, FetchResult, Request, Response};
 use crate::{Raft, RaftAppendError, RaftBatch, RequestId};
 
+/// No client sends its next request sooner, so a shorter delay would only cost a timer.
+const ANNOUNCEMENT_DELAY_MIN: Duration = Duration::from_micros(500);
+
 impl<P> Raft<P> {
     /// Appends your records to the leader's log. Afterwards, drain the outputs with
     /// [`poll`](Self::poll).
@@ -60,6 +63,10 @@ impl<P> Raft<P> {
             self.append_to_memory(batch);
         }
         self.append_to_disk(batches);
+        if let RoleState::Leader(leader_state) = &mut self.role {
+            leader_state.appended_at = Some(self.now);
+            leader_state.announce_commit_at = None;
+        }
 
         // The followers get the records while this disk still syncs them. That is safe, because the
         // leader counts only its durable records for a commit (Ongaro's thesis, 10.2.1). If it
@@ -117,7 +124,8 @@ impl<P> Raft<P> {
 
         let response = self.build_fetch_response(leader_state, &fetch);
         let is_paced = !is_voter && self.has_many_replicas(leader_state);
-        match fetch_wait(&fetch, &response, is_paced) {
+        let is_commit_delayed = is_voter && leader_state.announce_commit_at.is_some();
+        match fetch_wait(&fetch, &response, is_paced, is_commit_delayed) {
             Some(wait) => {
                 let expiry = self.fetch_expiry(&fetch, is_paced);
                 self.pending_fetches.add(expiry, from, fetch, wait);
@@ -285,12 +293,45 @@ impl<P> Raft<P> {
         self.send_fetch_responses(completed);
     }
 
-    /// Responds to all pending fetches, because the high watermark has moved. Paced ones follow in
+    /// Responds to the pending fetches, because the high watermark has moved. Paced ones follow in
     /// their turn.
-    pub(crate) fn complete_all_fetches(&mut self) {
-        let completed = self.pending_fetches.take_unpaced_if(|_| true);
+    ///
+    /// A voter has only one fetch pending. If the news used it up, the next append would wait a round
+    /// trip for a new fetch. That append often follows at once, so the voters are told a little later.
+    pub(crate) fn announce_commit(&mut self) {
+        let RoleState::Leader(leader_state) = &mut self.role else {
+            return;
+        };
+        let voters = self.voter_set_history.voters();
+
+        let latency = leader_state.appended_at.map_or(Duration::ZERO, |at| self.now.since(at));
+        let delay = (latency / 4).min(self.config.max_commit_announcement_delay);
+        let is_delayed = delay >= ANNOUNCEMENT_DELAY_MIN
+            && (leader_state.reads.is_empty() || !self.config.has_follower_reads)
+            && leader_state.transfer.is_none()
+            && leader_state.voter_change.is_none();
+        leader_state.announce_commit_at = is_delayed.then_some(self.now + delay);
+
+        let is_voter = |fetch: &FetchRequest| fetch.replica.is_some_and(|key| voters.contains(key));
+        let completed =
+            self.pending_fetches.take_unpaced_if(|fetch| !is_delayed || !is_voter(fetch));
         self.send_fetch_responses(completed);
         self.pending_fetches.on_commit();
+    }
+
+    /// Tells the voters of a commit that no records have followed in time.
+    fn announce_delayed_commit(&mut self) {
+        let RoleState::Leader(leader_state) = &mut self.role else {
+            return;
+        };
+        match leader_state.announce_commit_at {
+            None => {}
+            Some(at) if self.now < at => self.schedule_tick(at),
+            Some(_) => {
+                leader_state.announce_commit_at = None;
+                self.complete_fetches_of(&self.voters().clone());
+            }
+        }
     }
 
     /// Responds at once to the pending fetches of these voters, also to paced ones.
@@ -302,6 +343,8 @@ impl<P> Raft<P> {
 
     /// Responds to the pending fetches whose maximum wait has passed, or whose turn has come.
     pub(crate) fn complete_due_fetches(&mut self) {
+        self.announce_delayed_commit();
+
         let is_committing = self.high_watermark < Some(self.log.end());
         let due = self.pending_fetches.take_due(self.now, is_committing);
         self.send_fetch_responses(due);
@@ -336,7 +379,12 @@ impl<P> Raft<P> {
 }
 
 /// What a fetch waits for, or `None` if it gets this response at once.
-fn fetch_wait(fetch: &FetchRequest, response: &FetchResponse, is_paced: bool) -> Option<FetchWait> {
+fn fetch_wait(
+    fetch: &FetchRequest,
+    response: &FetchResponse,
+    is_paced: bool,
+    is_commit_delayed: bool,
+) -> Option<FetchWait> {
     let has_records = match response.body {
         FetchResult::Nothing => false,
         FetchResult::Records(_) => true,
@@ -349,7 +397,7 @@ fn fetch_wait(fetch: &FetchRequest, response: &FetchResponse, is_paced: bool) ->
     // A new high watermark is worth a response without records: the fetcher applies nothing
     // before it knows of the commit.
     let committed = Offset(Offset::to_wire(response.high_watermark));
-    let has_new_high_watermark = fetch.high_watermark < committed;
+    let has_new_high_watermark = fetch.high_watermark < committed && !is_commit_delayed;
     if !is_paced {
         return if has_records || has_new_high_watermark { None } else { Some(FetchWait::News) };
     }

@@ -38,6 +38,14 @@ pub(crate) struct LeaderState {
     progress: BTreeMap<ReplicaKey, ReplicaProgress>,
     /// The voters that have been in contact since the check-quorum timer was restarted.
     voters_in_contact: BTreeSet<NodeId>,
+    /// When each voter has last accepted BeginQuorumEpoch, and until when that postpones the
+    /// resignation; see `slow_links.rs`.
+    pub(crate) accepted_at: BTreeMap<NodeId, MonoTime>,
+    pub(crate) grace_end: MonoTime,
+    /// When the state machine has last appended records.
+    pub(crate) appended_at: Option<MonoTime>,
+    /// When the voters are told of the last commit, if that news waits for further records.
+    pub(crate) announce_commit_at: Option<MonoTime>,
     observers_pruned_at: MonoTime,
     /// When BeginQuorumEpoch is due for each voter.
     begin_quorum_epoch_due: BTreeMap<NodeId, MonoTime>,
@@ -58,6 +66,10 @@ impl LeaderState {
             high_watermark: None,
             progress: BTreeMap::new(),
             voters_in_contact: BTreeSet::new(),
+            accepted_at: BTreeMap::new(),
+            grace_end: MonoTime::ZERO,
+            appended_at: None,
+            announce_commit_at: None,
             observers_pruned_at: MonoTime::ZERO,
             begin_quorum_epoch_due: BTreeMap::new(),
             reported_voters: BTreeMap::new(),

@@ -95,6 +95,9 @@
 //!   election immediately instead of waiting for the fetch timeout.
 //! - [`rpc::Request::TransferLeader`] makes the leader resign in favour of a voter that has replicated the leader's
 //!   whole log.
+//! - A response that arrives slowly ([`RaftInput::Receiving`]) postpones elections for a limited time.
+//! - Of two voters that send pre-votes at the same time, the one with the larger id gives way.
+//! - The voters learn of a commit a moment later, so that the next records can travel with that news.
 //! - If a fetch response contains a damaged batch, the valid batches before that batch are still used.
 //! - Contradictory messages are ignored, whereas Kafka exits. A missing `quorum-state` file is an error.
 //! - A voter whose removal is not yet committed still stands for election, because it may be the only voter that can
@@ -226,6 +229,7 @@ mod request_manager;
 mod responses;
 mod role;
 pub mod rpc;
+mod slow_links;
 mod snapshot;
 mod voter_change_errors;
 mod voter_set_history;

@@ -35,6 +35,10 @@ impl PendingReads {
         self.last_requested
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.last_requested == self.confirmed
+    }
+
     /// Whether a read waits for this voter.
     pub(crate) fn is_waiting_for(&self, voter: NodeId) -> bool {
         let accepted = self.accepted.get(&voter).copied().unwrap_or_default();
@@ -43,7 +47,7 @@ impl PendingReads {
 
     /// The last read that a majority has confirmed, if it is new.
     fn take_confirmed(&mut self, local: ReplicaKey, voters: &VoterSet) -> Option<ReadId> {
-        if self.last_requested == self.confirmed {
+        if self.is_empty() {
             return None;
         }
 
@@ -70,6 +74,12 @@ impl<P> Raft<P> {
     pub(crate) fn on_read(&mut self, id: ReadId) {
         if let RoleState::Leader(leader_state) = &mut self.role {
             leader_state.reads.last_requested = leader_state.reads.last_requested.max(id);
+
+            if let Some(at) = &mut leader_state.announce_commit_at
+                && self.config.has_follower_reads
+            {
+                *at = self.now;
+            }
         }
     }
 

@@ -120,7 +120,10 @@ impl<P> Raft<P> {
                 explain!(self, "refused BeginQuorumEpoch: it is for the replica {voter}");
                 ErrorCode::InvalidVoterKey
             }
-            (Ok(()), _) => ErrorCode::None,
+            (Ok(()), _) => {
+                self.on_leader_announced();
+                ErrorCode::None
+            }
         };
 
         let leadership = self.leadership();

@@ -19,7 +19,7 @@ use crate::leader_search::LeaderSearch;
 use crate::log::Log;
 use crate::pending_fetches::PendingFetches;
 use crate::request_manager::{Peer, PeerReadiness, RequestKind, RequestManager};
-use crate::role::{Role, RoleState};
+use crate::role::{PartialSnapshot, Role, RoleState};
 use crate::rpc::{LeaderAndEpoch, Request, Response};
 use crate::voter_set_history::VoterSetHistory;
 use crate::{
@@ -60,8 +60,12 @@ pub struct Raft<P> {
     pub(crate) high_watermark: Option<Offset>,
     /// The epoch whose leader is known to be gone or to have resigned.
     pub(crate) gone_leader_epoch: Option<Epoch>,
+    /// The epoch in which this node has ended its campaign to break a tie.
+    pub(crate) yielded_epoch: Option<Epoch>,
     /// The snapshot that is about to replace the log.
     pub(crate) installing: Option<OffsetAndEpoch>,
+    /// The snapshot that a Prospective voter was fetching, and from which leader.
+    pub(crate) paused_snapshot: Option<(ElectionState, PartialSnapshot)>,
     /// The deadline of the shutdown.
     pub(crate) shutdown_deadline: Option<MonoTime>,
     stopped: bool,
@@ -118,7 +122,9 @@ impl<P> Raft<P> {
             pending_fetches: PendingFetches::default(),
             high_watermark: None,
             gone_leader_epoch: None,
+            yielded_epoch: None,
             installing: None,
+            paused_snapshot: None,
             shutdown_deadline: None,
             stopped: false,
             failed: false,
@@ -158,6 +164,7 @@ impl<P> Raft<P> {
             _ if self.failed => {}
             RaftInput::Tick => {}
             RaftInput::Response { call, result } => self.on_response(call, result),
+            RaftInput::Receiving { node } => self.on_receiving(node),
             RaftInput::PeerDown { node } => self.on_peer_down(node),
             RaftInput::Durable { upto } => self.on_durable(upto),
             RaftInput::DiskFailed { seq } => self.fail_permanently(FatalError::Disk { seq }),

@@ -92,6 +92,7 @@ impl<P> Raft<P> {
             (RequestKind::BeginQuorumEpoch { read }, PeerResponse::BeginQuorumEpoch(_)) => {
                 if let Peer::Node(voter) = pending.peer {
                     self.on_begin_quorum_epoch_response(voter, read);
+                    self.postpone_resignation(voter);
                 }
             }
             (RequestKind::EndQuorumEpoch, PeerResponse::EndQuorumEpoch(_)) => {

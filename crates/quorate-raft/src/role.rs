@@ -43,7 +43,7 @@
 //! Two rows pass through Unattached: a Prospective voter that times out without a leader, and a
 //! Resigned one, which enters the next epoch. Both keep their expired deadline, so they campaign at
 //! once. A leader also resigns when its removal from the voter set is committed, and when it
-//! transfers the leadership.
+//! transfers the leadership. A Prospective voter also ends its campaign to break a tie.
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
@@ -108,6 +108,9 @@ pub(crate) struct FollowerState {
     pub(crate) lease_until: MonoTime,
     /// The largest high watermark that this leader has sent while this log was a prefix of its log.
     pub(crate) leader_hw: Option<Offset>,
+    /// When a part of a response and when BeginQuorumEpoch have last arrived; see `slow_links.rs`.
+    pub(crate) received_bytes_at: MonoTime,
+    pub(crate) announced_at: MonoTime,
     /// When a voter update is due next.
     pub(crate) update_voter_at: MonoTime,
     /// Whether the leader has received the update (kraft.version 0).
@@ -430,13 +433,18 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Replaces the role. Its pending requests, partial snapshot, voter change and transfer end.
+    /// Replaces the role. Its pending requests, voter change and transfer end.
     fn set_role(&mut self, role: RoleState, deadline: MonoTime, reason: impl Display) {
         explain!(self, "{} -> {}: {reason}", self.role(), role.role());
         self.requests.on_role_change();
         self.role_deadline = deadline;
 
-        match std::mem::replace(&mut self.role, role) {
+        let previous = std::mem::replace(&mut self.role, role);
+        self.resume_or_drop_paused_snapshot();
+        match previous {
+            RoleState::Follower(follower) if self.role() == Role::Prospective => {
+                self.paused_snapshot = follower.partial_snapshot.map(|it| (self.election, it));
+            }
             RoleState::Follower(follower) => self.drop_partial_snapshot(follower.partial_snapshot),
             RoleState::Leader(leader_state) => {
                 self.fail_voter_change(leader_state.voter_change);
@@ -452,6 +460,8 @@ impl<P> Raft<P> {
         RoleState::Follower(FollowerState {
             lease_until: MonoTime::ZERO,
             leader_hw: None,
+            received_bytes_at: MonoTime::ZERO,
+            announced_at: MonoTime::ZERO,
             update_voter_at: self.now + self.config.fetch_timeout,
             is_voter_updated: false,
             partial_snapshot: None,

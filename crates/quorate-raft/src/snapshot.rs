@@ -7,7 +7,7 @@
 //! 3. The complete snapshot replaces the log on disk.
 //! 4. The state in memory is reset to it.
 //!
-//! A change of role before step 3 deletes the partial file: the snapshots of two leaders can differ
+//! A change of leader before step 3 deletes the partial file: the snapshots of two leaders can differ
 //! in their bytes. Between steps 3 and 4 the node neither fetches nor campaigns.
 
 use quorate_types::{Epoch, ErrorCode, KRaftVersion, Offset, OffsetAndEpoch, VoterSet};
@@ -188,6 +188,20 @@ impl<P> Raft<P> {
         // A snapshot contains only committed records (Raft, 7).
         self.push_output(RaftOutput::LoadSnapshot { snapshot: id });
         self.raise_high_watermark(id.offset);
+    }
+
+    /// The role has changed. One stall of a long transfer starts a pre-vote, which leads back to the
+    /// same leader. On a link with such stalls, a transfer that started again might never end.
+    pub(crate) fn resume_or_drop_paused_snapshot(&mut self) {
+        let Some((election, partial)) = self.paused_snapshot.take() else {
+            return;
+        };
+        match &mut self.role {
+            RoleState::Follower(follower) if election == self.election => {
+                follower.partial_snapshot = Some(partial)
+            }
+            _ => self.drop_partial_snapshot(Some(partial)),
+        }
     }
 
     /// Deletes the partial file of a snapshot.

@@ -231,6 +231,7 @@ impl<S: StateMachine> ServiceMember<S> {
         self.report_if_other_cluster(now, request_cluster_id(&request));
 
         let info = RequestInfo {
+            conn: to.conn(),
             version: to.api_version(),
             token: self.add_pending_request(to),
             listener: self.replica.quorum.config().listener.clone(),

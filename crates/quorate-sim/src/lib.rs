@@ -46,6 +46,7 @@ mod invariants;
 pub mod kafka;
 mod machine;
 mod model_checker;
+mod narrow_link;
 mod net;
 mod queue;
 mod reference_log;

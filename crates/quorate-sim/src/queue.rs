@@ -52,6 +52,11 @@ pub enum QueuedEvent {
         /// The result.
         input: NodeInput,
     },
+    /// A link with a limited bandwidth is free for its next segment.
+    Transmit {
+        /// The machine that sends.
+        machine: NodeId,
+    },
     /// An interruption ends.
     EndInterruption {
         /// The machine.
@@ -73,6 +78,8 @@ pub enum QueuedEvent {
 pub enum NetworkEvent {
     /// The connection was accepted.
     Connected,
+    /// So many bytes of a frame that is not complete yet.
+    Segment(usize),
     /// A frame.
     Frame(Bytes),
     /// The other side has closed the connection.

@@ -21,6 +21,7 @@ use crate::history::{RunHistory, hash_bytes};
 use crate::interruption::{Interruption, StepNeeds};
 use crate::invariants::Invariants;
 use crate::machine::{DIRECTORY, Machine, MachineRole, PowerState};
+use crate::narrow_link::NarrowLink;
 use crate::net::{ConnectionId, ConnectionSide, Delivery, SimNetwork, Socket};
 use crate::queue::{EventQueue, NetworkEvent, QueuedEvent};
 use crate::trace;
@@ -74,6 +75,8 @@ pub struct Simulation<C: SimulatedCluster> {
     /// Statistics of the events.
     pub counts: EventCounts,
     pub(crate) queue: EventQueue,
+    /// The machines whose bandwidth is limited.
+    pub(crate) narrow_links: BTreeMap<NodeId, NarrowLink>,
     /// Two machines that are reached by each other's host name.
     pub(crate) swapped_hosts: Option<(NodeId, NodeId)>,
     /// Until when connections to and from each machine are refused. Entries stay after that time.
@@ -96,6 +99,7 @@ impl<C: SimulatedCluster> Simulation<C> {
             interruption: None,
             counts: EventCounts::default(),
             queue: EventQueue::default(),
+            narrow_links: BTreeMap::new(),
             swapped_hosts: None,
             refusing_until: BTreeMap::new(),
             sends_at: MonoTime::ZERO,
@@ -189,6 +193,7 @@ impl<C: SimulatedCluster> Simulation<C> {
             QueuedEvent::Connect { from: machine, .. }
             | QueuedEvent::Probe { from: machine, .. }
             | QueuedEvent::Input { machine, .. }
+            | QueuedEvent::Transmit { machine }
             | QueuedEvent::EndInterruption { machine } => StepNeeds::Process(machine),
         })
     }
@@ -262,6 +267,10 @@ impl<C: SimulatedCluster> Simulation<C> {
             QueuedEvent::DiskRoundEnd { machine, pid, thread } => {
                 self.on_disk_round_end(machine, pid, thread)
             }
+            QueuedEvent::Transmit { machine } => {
+                self.transmit_segment(machine);
+                Ok(())
+            }
             QueuedEvent::EndInterruption { machine } => self.end_interruption(machine),
         }
     }
@@ -276,6 +285,10 @@ impl<C: SimulatedCluster> Simulation<C> {
             Delivery::At(Socket { machine, pid, conn }, event) => match event {
                 NetworkEvent::Connected => {
                     self.send_input(machine, pid, NodeInput::Connected { conn })
+                }
+                NetworkEvent::Segment(_) if side == ConnectionSide::Acceptor => Ok(()),
+                NetworkEvent::Segment(bytes) => {
+                    self.send_input(machine, pid, NodeInput::Receiving { conn, bytes })
                 }
                 NetworkEvent::Frame(frame) => {
                     if let Some(from) = self.net.machine(connection, side.other()) {
@@ -310,16 +323,6 @@ impl<C: SimulatedCluster> Simulation<C> {
             }
             Delivery::NotDelivered => Ok(()),
         }
-    }
-
-    pub(crate) fn send(
-        &mut self,
-        connection: ConnectionId,
-        to: ConnectionSide,
-        event: NetworkEvent,
-    ) {
-        let at = self.now.max(self.sends_at);
-        self.net.send(at, &mut self.rng, &mut self.queue, connection, to, event);
     }
 
     pub(crate) fn schedule_input(

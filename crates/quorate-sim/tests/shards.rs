@@ -103,6 +103,20 @@ fn slow_an_outage_does_not_outlast_its_common_cause() {
     }
 }
 
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_work_completes_over_narrow_links_and_beside_slow_disks() {
+    let mut options = RunOptions::default();
+    options.steps = 0;
+    options.has_slowness_phase = true;
+
+    // One seed for each fault.
+    for seed in 0..7 {
+        let report = run(seed, options, Counters::default());
+        assert!(report.violation.is_none(), "{report}");
+    }
+}
+
 /// After some requests in the liveness phase, the first shard of each topic breaks on all workers.
 #[derive(Clone, Default)]
 struct BreakingShards(Arc<AtomicU64>);

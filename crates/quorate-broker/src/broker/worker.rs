@@ -59,6 +59,14 @@ impl Broker {
         self.shards.as_ref().is_some_and(LocalShards::has_passed_trial)
     }
 
+    /// Tells a worker whether records of the metadata log are on their way to it. While they are, the
+    /// controller renews the lease although the worker lags, for up to three session timeouts.
+    pub fn set_catching_up(&mut self, is_catching_up: bool) {
+        if let Some(shards) = &mut self.shards {
+            shards.is_catching_up = is_catching_up;
+        }
+    }
+
     /// The next call of a worker's owner. Take all of them after the outputs, and run them concurrently.
     pub fn poll_shard_call(&mut self, now: MonoTime) -> Option<ShardCall> {
         self.shards.as_mut()?.poll_call(now)

@@ -471,7 +471,15 @@ impl BrokerLifecycleManager {
 
     /// Handles passed deadlines.
     fn check_deadlines(&mut self, now: MonoTime) {
-        if self.in_flight.take_if_expired(now).is_some() {
+        if let Some(expired) = self.in_flight.take_if_expired(now) {
+            // Each attempt waits for a commit of its own, so on slow disks all would be late. A worker
+            // sets another timeout when it knows its session.
+            if matches!(expired, PendingRequest::Registration { .. })
+                && self.config.worker.is_some()
+            {
+                self.request_timeout = (2 * self.request_timeout).min(4 * REQUEST_TIMEOUT);
+            }
+
             // A short interval has already passed, and more waiting could cost the session.
             if self.config.heartbeat_interval < REQUEST_TIMEOUT {
                 self.schedule.schedule_at(now);

@@ -50,6 +50,8 @@ pub(crate) struct LocalShards {
     lease: Lease,
     /// It never becomes false again, because a new active controller does not know past trials.
     has_passed_trial: bool,
+    /// Whether records are on their way to this worker.
+    pub(crate) is_catching_up: bool,
     shards: BTreeMap<PartitionId, LocalShard>,
     prepares: CallQueue,
     retries: CallQueue,
@@ -79,6 +81,7 @@ impl LocalShards {
             config,
             epoch: None,
             has_passed_trial: false,
+            is_catching_up: false,
             image: MetadataImage::default(),
             image_end: Offset::ZERO,
             shards: BTreeMap::new(),
@@ -176,8 +179,15 @@ impl LocalShards {
         let lacks_lease = !self.lease.is_valid();
         let skips_trials = self.has_reached(LeaveStage::SkippingTrials);
         let awaits_trial = !self.has_passed_trial;
-        ShardReports { reports, lacks_lease, skips_trials, awaits_trial, ..Default::default() }
-            .add_to(&mut request.unknown_tags);
+        ShardReports {
+            reports,
+            lacks_lease,
+            skips_trials,
+            awaits_trial,
+            is_catching_up: self.is_catching_up,
+            ..Default::default()
+        }
+        .add_to(&mut request.unknown_tags);
         self.loads.add_to_heartbeat(request);
     }
 

@@ -15,6 +15,8 @@
 //!   can cancel it. So a worker can have lost shards without ever being fenced, and must learn that first.
 //! - **A worker must have applied that end before its session is extended again.** One that does not follow the log would
 //!   never learn that it has to open or close a shard.
+//! - **A worker that is catching up is excused from both for a limited time** (`heartbeat/log_progress.rs`). Its renewal
+//!   still names every record that has taken something from it.
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::BrokerRegistration;
@@ -45,7 +47,14 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let epoch = worker.epoch;
         let reports = ShardReports::find_in(&request.unknown_tags);
         let reports = reports.filter(|it| it.reports.len() <= ShardReports::REPORTS_MAX);
-        let Some(ShardReports { reports, lacks_lease, skips_trials, awaits_trial, .. }) = reports
+        let Some(ShardReports {
+            reports,
+            lacks_lease,
+            skips_trials,
+            awaits_trial,
+            is_catching_up,
+            ..
+        }) = reports
         else {
             let message = "the worker's shard reports are missing, malformed or too many";
             let error = ApiError::new(ErrorCode::InvalidRequest, message);
@@ -53,15 +62,27 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         };
 
         let applied = Offset::from_wire(request.current_metadata_offset);
-        let is_caught_up = !has_forfeited_session(proposal, worker, lacks_lease)
-            && has_applied_registration(worker, request)
-            && proposal.managers().sessions.has_applied_last_renewal(id, applied);
+        let is_eligible = !has_forfeited_session(proposal, worker, lacks_lease)
+            && has_applied_registration(worker, request);
+
+        let now = proposal.now();
+        let managers = proposal.managers();
+        let is_caught_up = is_eligible && managers.sessions.has_applied_last_renewal(id, applied);
+
+        // Without a lease it serves nothing, and a longer session would only delay its successors.
+        let may_lag = is_eligible
+            && is_catching_up
+            && !lacks_lease
+            && managers.sessions.is_lag_tolerable(id, now)
+            && !managers.isr_removals.is_leaving_isrs(id);
 
         // A fenced worker has no shards, and may take long to load the log.
         if is_caught_up || worker.fenced {
             proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
-            let now = proposal.now();
             proposal.managers_mut().shards.on_session_extended(id, now);
+        } else if may_lag {
+            // For the shard manager it stays overdue, so it receives no further shards.
+            proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
         }
 
         if request.want_fence && !worker.fenced {
@@ -94,10 +115,10 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         }
         response.is_fenced = proposal.image().broker(id).is_none_or(|worker| worker.fenced);
 
-        if is_caught_up && !response.is_fenced {
+        if (is_caught_up || may_lag) && !response.is_fenced {
             let has_passed_trial = self.shards.continue_trial(proposal, id, awaits_trial)?;
             let log_end = proposal.next_offset();
-            proposal.managers_mut().sessions.record_renewal(id, log_end);
+            let log_end = proposal.managers_mut().sessions.record_renewal(id, log_end, now);
             LeaseRenewal { log_end: log_end.0, has_passed_trial, ..Default::default() }
                 .add_to(&mut response.unknown_tags);
         }

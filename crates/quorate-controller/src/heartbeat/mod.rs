@@ -57,10 +57,12 @@
 //! ```
 
 mod broker_control_state;
+mod log_progress;
 mod sessions;
 
 pub use broker_control_state::BrokerControlState;
 pub(crate) use broker_control_state::has_applied_registration;
+pub(crate) use log_progress::is_revocation;
 pub use sessions::{
     BrokerHeartbeatManager, BrokerHeartbeatState, BrokerSessionConfig, FenceReason,
 };

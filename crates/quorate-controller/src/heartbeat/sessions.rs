@@ -12,6 +12,7 @@ use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 use super::broker_control_state::{
     BrokerControlState, HeartbeatRequestState, has_applied_registration, next_broker_state,
 };
+use super::log_progress::LogProgress;
 
 /// The timing of brokers' sessions. The default is Kafka's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,8 +94,8 @@ pub struct BrokerHeartbeatState {
     pub fence_reason: Option<FenceReason>,
     /// The length of its session. That of a worker is in its registration.
     timeout: Duration,
-    /// The end of the log that the last renewal of a worker's lease has named.
-    renewal_end: Option<Offset>,
+    /// Of a worker whose lease this controller has renewed.
+    log_progress: Option<LogProgress>,
     /// The longest time between two of its recent heartbeats.
     recent_silence: Duration,
     /// Whether it has closed its connections since its last heartbeat.
@@ -136,7 +137,7 @@ impl BrokerHeartbeatState {
             controlled_shutdown_offset: None,
             fence_reason: None,
             timeout,
-            renewal_end: None,
+            log_progress: None,
             recent_silence: Duration::ZERO,
             is_disconnected: false,
             crash: None,
@@ -151,6 +152,8 @@ pub struct BrokerHeartbeatManager {
     /// The time of the last check for expired sessions.
     last_expiry_check: MonoTime,
     brokers: BTreeMap<NodeId, BrokerHeartbeatState>,
+    /// Whether a record since the last renewal may have taken something from any worker.
+    has_general_revocation: bool,
 }
 
 impl BrokerHeartbeatManager {
@@ -170,7 +173,12 @@ impl BrokerHeartbeatManager {
             brokers.insert(broker.id, state);
         }
 
-        BrokerHeartbeatManager { config, last_expiry_check: now, brokers }
+        BrokerHeartbeatManager {
+            has_general_revocation: false,
+            config,
+            last_expiry_check: now,
+            brokers,
+        }
     }
 
     /// The timing of the sessions.
@@ -269,26 +277,58 @@ impl BrokerHeartbeatManager {
         }
     }
 
-    /// Records that a worker's lease was renewed, and that it has to apply the log up to `log_end`.
-    pub(crate) fn record_renewal(&mut self, id: NodeId, log_end: Offset) {
-        if let Some(state) = self.brokers.get_mut(&id) {
-            state.renewal_end = Some(log_end);
+    /// Records that a worker's lease is renewed. Returns the offset up to which it must apply the log first.
+    pub(crate) fn record_renewal(&mut self, id: NodeId, log_end: Offset, now: MonoTime) -> Offset {
+        if std::mem::take(&mut self.has_general_revocation) {
+            let workers = self.brokers.values_mut().filter_map(|it| it.log_progress.as_mut());
+            workers.for_each(LogProgress::on_revocation);
+        }
+
+        let Some(state) = self.brokers.get_mut(&id) else {
+            return log_end;
+        };
+        let progress = state.log_progress.get_or_insert(LogProgress::new(log_end, now));
+        progress.renew(state.applied_offset, log_end, now)
+    }
+
+    /// The current operation may take something from this worker, so its later renewals must wait for it.
+    pub(crate) fn record_revocation(&mut self, id: NodeId) {
+        if let Some(progress) = self.brokers.get_mut(&id).and_then(|it| it.log_progress.as_mut()) {
+            progress.on_revocation();
         }
     }
 
-    /// Whether a worker whose last applied offset is `applied` has reached the end that its last renewal has named.
+    /// The same for all workers. It is noted at the next renewal, because one operation can have
+    /// thousands of such records.
+    pub(crate) fn record_general_revocation(&mut self) {
+        self.has_general_revocation = true;
+    }
+
+    /// Whether a worker whose last applied offset is `applied` keeps up with the log.
     pub(crate) fn has_applied_last_renewal(&self, id: NodeId, applied: Option<Offset>) -> bool {
-        let end = self.get(id).and_then(|state| state.renewal_end);
-        end.is_none_or(|end| applied.is_some_and(|applied| applied >= end - 1))
+        let progress = self.get(id).and_then(|state| state.log_progress);
+        progress.is_none_or(|progress| progress.has_reached_target(applied))
+    }
+
+    /// Whether a worker that does not keep up may still have its session extended.
+    pub(crate) fn is_lag_tolerable(&self, id: NodeId, now: MonoTime) -> bool {
+        self.get(id).is_some_and(|state| {
+            state.log_progress.is_some_and(|it| it.is_lag_tolerable(state.timeout, now))
+        })
     }
 
     /// Whether a broker is likely to be fenced soon: half of its session timeout has passed without a heartbeat, it has
-    /// disconnected, or it may have crashed. A broker without a session is also overdue.
+    /// disconnected, or it may have crashed. A broker without a session is also overdue, and so is a
+    /// worker that has lagged behind the log for that long.
     pub fn is_overdue(&self, id: NodeId, now: MonoTime) -> bool {
         let is_on_time = |state: &BrokerHeartbeatState| {
             !state.is_disconnected
                 && state.crash.is_none()
                 && state.last_heartbeat.is_some_and(|at| now.since(at) <= state.timeout / 2)
+                && state.log_progress.is_none_or(|it| {
+                    it.has_reached_target(state.applied_offset)
+                        || it.target_age(now) <= state.timeout / 2
+                })
         };
         !self.get(id).is_some_and(is_on_time)
     }

@@ -140,6 +140,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         worker: NodeId,
         from: SelectionPosition,
     ) -> Result<Option<SelectionPosition>, EarlyReturn> {
+        proposal.managers_mut().sessions.record_revocation(worker);
         record_session_loss(proposal, worker)?;
         let mut candidates = current_candidates(proposal);
         let others = other_workers(proposal, worker, candidates.len());

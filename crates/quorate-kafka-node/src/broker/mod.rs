@@ -344,6 +344,7 @@ impl Node for BrokerNode {
 
     fn drive(&mut self, now: Now) {
         self.observer.tick(now);
+        self.broker.set_catching_up(self.quorum().is_catching_up(now.mono));
         if self.broker.deadline().is_some_and(|deadline| deadline <= now.mono) {
             self.broker.handle(now.mono, BrokerInput::Tick);
         }

@@ -8,7 +8,7 @@ use quorate_node::events::NodeEvent;
 use quorate_node::io::NodeOutput;
 use quorate_node::quorum::node_of_raft_client;
 use quorate_node::replica::Replica;
-use quorate_protocol::messages::{ApiKey, FetchRequest, Request};
+use quorate_protocol::messages::{ApiKey, Request};
 use quorate_types::{MonoTime, NodeId};
 
 use super::clients::AdmittedRequest;
@@ -42,35 +42,15 @@ impl CrashDetector {
                 }
             }
             Request::Fetch(fetch) if !self.is_watched_connection(conn) => {
-                if let Some(broker) = self.fetching_broker(fetch, context, view, events) {
+                // A replica id has been authorized with the request.
+                let is_watched = |id| self.is_watched_broker(id);
+                let worker = || fetching_worker(context, view, events, is_watched);
+                if let Some(broker) = fetching_replica(fetch).or_else(worker) {
                     self.on_fetch(broker, conn);
                 }
             }
             _ => {}
         }
-    }
-
-    /// The broker for which a fetch speaks, if its sender may do that.
-    fn fetching_broker(
-        &self,
-        fetch: &FetchRequest,
-        context: &RequestContext,
-        view: ControllerView<'_>,
-        events: &mut EventQueue,
-    ) -> Option<NodeId> {
-        // A replica id has been authorized with the request.
-        if let Some(id) = fetching_replica(fetch) {
-            return Some(id);
-        }
-
-        // A worker names itself only in its client id, which an observer could claim too.
-        let id = node_of_raft_client(context.client_id.as_deref()?);
-        let id = id.filter(|id| self.is_watched_broker(*id))?;
-        let is_allowed = events.catch_panic(ApiKey::Fetch, |_| {
-            let authorizer = view.authorizer_for(context);
-            authorizer.allows_cluster(AclOperation::CLUSTER_ACTION) || authorizer.allows_worker(id)
-        });
-        is_allowed.unwrap_or(false).then_some(id)
     }
 
     /// Sends the probes that are due, and has the engine fence a crashed broker in this round.
@@ -148,4 +128,20 @@ impl CrashDetector {
             }
         }
     }
+}
+
+/// The worker for which a fetch speaks, if `is_wanted` accepts it. A worker names itself only in its
+/// client id, which an observer could claim too, so the sender needs that worker's permission.
+pub(super) fn fetching_worker(
+    context: &RequestContext,
+    view: ControllerView<'_>,
+    events: &mut EventQueue,
+    is_wanted: impl FnOnce(NodeId) -> bool,
+) -> Option<NodeId> {
+    let id = node_of_raft_client(context.client_id.as_deref()?).filter(|id| is_wanted(*id))?;
+    let is_allowed = events.catch_panic(ApiKey::Fetch, |_| {
+        let authorizer = view.authorizer_for(context);
+        authorizer.allows_cluster(AclOperation::CLUSTER_ACTION) || authorizer.allows_worker(id)
+    });
+    is_allowed.unwrap_or(false).then_some(id)
 }

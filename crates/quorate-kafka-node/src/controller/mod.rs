@@ -18,6 +18,7 @@ mod metrics;
 mod node_permissions;
 mod pending_requests;
 mod published_state;
+mod reachability;
 mod recovered_brokers;
 mod registration;
 pub(crate) mod request_limits;
@@ -55,6 +56,7 @@ use self::kraft_version::KRaftVersionUpgrades;
 use self::metrics::{controller_metrics, node_metrics};
 use self::pending_requests::PendingRequests;
 use self::published_state::{ControllerView, PublishedState};
+use self::reachability::WorkerReachability;
 pub use self::registration::ControllerRegistrationConfig;
 use self::registration::ControllerRegistrationManager;
 use self::retired_controllers::RetiredControllers;
@@ -93,6 +95,7 @@ pub struct ControllerNode {
     health_checks: HealthChecks,
     split_brain: SplitBrainDetector,
     crash_detector: CrashDetector,
+    reachability: WorkerReachability,
     retired: RetiredControllers,
 
     /// What peers with an empty directory are told, and the name of the listener on which they ask.
@@ -133,7 +136,8 @@ impl ControllerNode {
 
         let mut nonces = Nonces::new(config.security.nonce_key);
         let credentials = config.security.outbound_credentials;
-        let quorum = config.quorum;
+        let mut quorum = config.quorum;
+        quorum.raft.has_follower_reads = false;
         let controller = config.controller;
         let engine = config.engine;
 
@@ -166,6 +170,7 @@ impl ControllerNode {
             health_checks: HealthChecks::default(),
             split_brain,
             crash_detector,
+            reachability: WorkerReachability::new(now.mono),
             retired: RetiredControllers::default(),
             status: None,
             is_stopping: false,
@@ -266,6 +271,7 @@ impl ControllerNode {
 
                     self.registration.on_leader_changed(now.mono);
                     self.crash_detector.on_leader_changed();
+                    self.reachability = WorkerReachability::new(now.mono);
                     self.events.counts.new_active_controllers += u64::from(leader.is_some());
                     self.events.push(NodeEvent::QuorumLeader { epoch, leader });
                 }
@@ -529,6 +535,10 @@ impl Node for ControllerNode {
         self.clients.respond_to_failed_logins(now.mono);
         while self.replica.continue_round(now) {
             self.process_replica_events(now);
+        }
+
+        if let Some(report) = self.reachability.take_report(now.mono, &self.published.image) {
+            self.replica.quorum.add_to_next_fetch(&report);
         }
 
         self.take_balancer_outputs();

@@ -50,6 +50,10 @@ impl ControllerNode {
         if let Request::FetchSnapshot(fetch) = &admitted.request {
             self.retired.on_fetch_snapshot(now.mono, NodeId(fetch.replica_id), view.image);
         }
+        let handover = self.reachability.on_request(now.mono, &admitted, view, &mut self.events);
+        if let Some((successor, reason)) = handover {
+            self.replica.quorum.hand_over(now, successor, &reason);
+        }
         self.dispatch_request(now, admitted);
     }
 
@@ -172,7 +176,7 @@ impl ControllerNode {
     ) {
         report_fetcher_registration(&mut self.replica.quorum, &self.published.image, &request);
         let token = self.pending.next_id();
-        let info = RequestInfo { token, version: to.api_version(), listener };
+        let info = RequestInfo { token, conn: to.conn(), version: to.api_version(), listener };
         self.pending.quorum_requests.insert(token, to);
         self.replica.quorum.handle_request(now, info, request);
     }

@@ -382,7 +382,7 @@ fn missing_successor(
         WorkerRank::Trusted | WorkerRank::Probing => return None,
         WorkerRank::Suspended => {
             "has failed its last attempt, or takes long to open a shard; `quorate shards move` tries it again"
-        },
+        }
         WorkerRank::Ejected => "is ejected",
     };
     Some(format!("the best other worker is {}, which {state}", successor.worker))

@@ -14,12 +14,13 @@ use quorate_protocol::extensions::{
 use quorate_protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
+use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use quorate_protocol::messages::elect_leaders::TopicPartitions;
 use quorate_protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
-    ElectLeadersRequest, ElectLeadersResponse,
+    CreatePartitionsRequest, CreatePartitionsResponse, ElectLeadersRequest, ElectLeadersResponse,
 };
 use quorate_protocol::records::Feature;
 use quorate_types::{ErrorCode, NodeId, Rng, Uuid};
@@ -312,6 +313,71 @@ fn a_worker_that_does_not_follow_the_log_gets_no_renewal_and_loses_its_shards() 
     }
     assert_eq!(renewals, [true], "the only renewal names what the worker lacks");
     assert_eq!(cluster.phase(0), opening(2));
+}
+
+/// Sends a heartbeat of worker 1, which is catching up from `applied_end`. Returns whether the renewal
+/// counts at once, or `None` if there is no renewal.
+fn renew_while_catching_up(cluster: &mut Shards, applied_end: i64) -> Option<bool> {
+    let mut request = cluster.0.heartbeat_request(1);
+    request.current_metadata_offset = applied_end - 1;
+    ShardReports { is_catching_up: true, ..Default::default() }.add_to(&mut request.unknown_tags);
+    let response = cluster.0.send_heartbeat(request);
+    LeaseRenewal::find_in(&response.unknown_tags).map(|it| it.log_end <= applied_end)
+}
+
+/// Worker 1 lacks a new topic. Returns the end of what it has applied.
+fn cluster_with_lagging_worker() -> (Shards, i64) {
+    let mut cluster = Shards::new(1, 2);
+    cluster.run(STEP, &[1, 2]);
+    let applied_end = cluster.0.node.end().0;
+    cluster.create("other", 1, 1);
+    assert_eq!(renew_while_catching_up(&mut cluster, applied_end), Some(false));
+    (cluster, applied_end)
+}
+
+#[test]
+fn a_worker_that_is_catching_up_keeps_its_lease_for_three_sessions() {
+    let (mut cluster, applied_end) = cluster_with_lagging_worker();
+    for second in 1..=40 {
+        cluster.run(Duration::from_secs(1), &[2]);
+        let renewal = renew_while_catching_up(&mut cluster, applied_end);
+        assert_eq!(renewal, (second <= 27).then_some(true), "after {second} s");
+    }
+    assert_eq!(cluster.phase(0), opening(2));
+}
+
+#[test]
+fn a_worker_that_is_catching_up_must_first_apply_what_takes_something_from_it() {
+    let grow = |cluster: &mut Shards| {
+        let name = "t".to_owned();
+        let topic =
+            CreatePartitionsTopic { name, count: 2, assignments: None, ..Default::default() };
+        let request = CreatePartitionsRequest { topics: vec![topic], ..Default::default() };
+        let _: CreatePartitionsResponse = cluster.0.send_request(request);
+    };
+    let fail_over = |cluster: &mut Shards| cluster.0.node.fail_over();
+
+    for revoke in [Shards::delete, grow, fail_over] {
+        let (mut cluster, applied_end) = cluster_with_lagging_worker();
+        assert_eq!(renew_while_catching_up(&mut cluster, applied_end), Some(true));
+        revoke(&mut cluster);
+        for _ in 0..2 {
+            assert_eq!(renew_while_catching_up(&mut cluster, applied_end), Some(false));
+        }
+    }
+}
+
+#[test]
+fn a_worker_that_returns_while_it_is_catching_up_does_not_revive_its_lost_grants() {
+    let mut cluster = Shards::new(1, 2);
+    cluster.run(SESSION, &[1, 2]);
+    let applied_end = cluster.0.node.end().0;
+    cluster.run(SESSION * 3 / 2, &[2]);
+    assert_eq!(cluster.phase(0), opening(2));
+
+    for _ in 0..3 {
+        assert_eq!(renew_while_catching_up(&mut cluster, applied_end), Some(false));
+    }
 }
 
 #[test]

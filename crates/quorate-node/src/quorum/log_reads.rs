@@ -77,7 +77,7 @@ impl Quorum {
 
         match read {
             Some(PendingRead::Fetch { request, response }) => {
-                self.complete_fetch(now.mono, request, &response, &batches);
+                self.complete_fetch(request, &response, &batches);
             }
             Some(PendingRead::Committed { from }) => {
                 self.read_ahead = Some(ReadAhead { from, batches: batches.into() });

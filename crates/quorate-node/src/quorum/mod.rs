@@ -4,7 +4,7 @@
 //!   [`BatchCache`].
 //! - All outputs of Raft are processed before its next input.
 //! - Responses to voters are sent before those to observers, because commits wait for the voters.
-//! - Large responses to observers take turns, so that they need little memory (`response_budget.rs`).
+//! - Large responses to observers take turns, so that they fit the memory and the link (`response_budget.rs`).
 //! - Committed batches are read from the cache, or from disk if the reader is too far behind
 //!   (`log_reads.rs`).
 //! - No fetch is sent to a leader before its log is known not to have diverged (`divergence_check.rs`).
@@ -15,6 +15,7 @@ mod disk_reads;
 mod disk_replacement;
 mod divergence;
 mod divergence_check;
+mod handover;
 mod log_reads;
 mod metrics;
 mod outbound_requests;
@@ -27,6 +28,8 @@ mod request_messages;
 mod requests;
 mod response_budget;
 mod responses;
+mod send_window;
+mod slow_link;
 mod snapshot_verifier;
 mod snapshots;
 
@@ -35,6 +38,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::batch::{self, BatchView, MAX_BATCH_BYTES};
+use quorate_protocol::codec::UnknownTags;
 use quorate_protocol::messages::Response;
 use quorate_raft::{
     Config, DiskOp, DiskSeq, FatalError, IdentityConflict, OutboundId, PersistentState,
@@ -48,12 +52,14 @@ use self::disk_reads::{DiskReads, PendingRead, ReadAhead};
 pub use self::disk_replacement::read_disk_replacement;
 pub use self::divergence::Divergence;
 use self::divergence_check::DivergenceChecks;
+use self::handover::{Cooldown, DiskComparison};
 pub use self::peer_connections::{node_of_raft_client, raft_client_id};
 use self::peer_contacts::PeerContacts;
 use self::peer_errors::PeerErrors;
 use self::readiness::{CatchUp, LeaderResponse};
 use self::recovered_log::RecoveryChecks;
 use self::response_budget::ResponseBudget;
+use self::slow_link::LinkMonitor;
 use self::snapshot_verifier::SnapshotVerifier;
 use self::snapshots::SnapshotLoad;
 use crate::batch_cache::{BatchCache, EncodedBatch};
@@ -156,6 +162,12 @@ pub struct Quorum {
     node_ids: BTreeMap<Address, NodeId>,
     peer_errors: PeerErrors,
     peer_contacts: PeerContacts,
+    next_ping_at: MonoTime,
+    /// The extensions for the next fetch of Raft.
+    next_fetch_tags: UnknownTags,
+    link_monitor: LinkMonitor,
+    disk_comparison: DiskComparison,
+    handover_cooldown: Cooldown,
     leader_response: Option<LeaderResponse>,
     /// The time of the last response of any leader. Unlike `leader_response`, it outlasts the search for a new one.
     leader_responded_at: Option<MonoTime>,
@@ -217,6 +229,11 @@ impl Quorum {
             node_ids: BTreeMap::new(),
             peer_errors: PeerErrors::default(),
             peer_contacts: PeerContacts::default(),
+            next_ping_at: now.mono,
+            next_fetch_tags: UnknownTags::default(),
+            link_monitor: LinkMonitor::default(),
+            disk_comparison: DiskComparison::default(),
+            handover_cooldown: Cooldown::default(),
             leader_response: None,
             leader_responded_at: None,
             catch_up: CatchUp::default(),
@@ -244,6 +261,7 @@ impl Quorum {
     pub fn tick(&mut self, now: Now) {
         self.clean_snapshots(now);
         self.continue_startup(now);
+        self.ping_other_followers(now.mono);
         self.pool.tick(now.mono);
         self.process_pool_events(now);
 
@@ -252,6 +270,8 @@ impl Quorum {
         }
 
         self.send_due_responses(now.mono);
+        self.resign_if_disk_is_slow(now);
+        self.expire_slow_link(now.mono);
         self.update_readiness(now.mono);
         self.check_peer_contacts(now.mono);
     }
@@ -336,6 +356,7 @@ impl Quorum {
         }
 
         self.raft.append(now.mono, epoch, base, encoded)?;
+        self.disk_comparison.on_append(now.mono, next);
         self.process_raft_outputs(now);
         Ok(())
     }
@@ -421,7 +442,7 @@ impl Quorum {
             DiskDone::ReadSnapshot { token, result } => {
                 match self.disk_reads.finish_read(token) {
                     Some(PendingRead::Snapshot { request, response }) => {
-                        self.complete_fetch_snapshot(now.mono, request, *response, result);
+                        self.complete_fetch_snapshot(request, *response, result);
                     }
                     Some(PendingRead::Load { id }) => self.on_snapshot_chunk_read(now, id, result),
                     _ => {}
@@ -484,6 +505,11 @@ impl Quorum {
                         self.divergence_checks.forget_verified_leader();
                         self.on_leader_contact();
                     }
+                    if leader.is_some() {
+                        self.handover_cooldown.on_leader(now.mono, epoch);
+                    }
+                    self.disk_comparison = DiskComparison::default();
+                    self.next_fetch_tags = UnknownTags::default();
                     self.end_waiting_responses(now.mono);
                     self.events.push_back(QuorumEvent::Leader { epoch, leader, epoch_start });
                 }

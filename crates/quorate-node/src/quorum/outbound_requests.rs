@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::batch::{BatchView, valid_prefix};
+use quorate_protocol::extensions::Extension;
 use quorate_protocol::messages::{FetchResponse, FetchSnapshotResponse, Request, Response};
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
 use quorate_raft::{Destination, OutboundId, RaftBatch, RaftInput, RpcError};
@@ -80,15 +81,23 @@ impl Quorum {
         self.send_after_checks(now, PeerRequest { id: request, to, body, timeout });
     }
 
+    /// Sends an extension to the current leader with the next fetch, once. It can be lost.
+    pub fn add_to_next_fetch(&mut self, extension: &impl Extension) {
+        self.next_fetch_tags = Default::default();
+        extension.add_to(&mut self.next_fetch_tags);
+    }
+
     /// Sends a request at once.
     pub(super) fn send_to_peer(&mut self, now: Now, request: PeerRequest) {
         let PeerRequest { id, to, body, timeout } = request;
         let is_check = DivergenceChecks::is_check_request(id);
         let mut message = self.request_to_wire(&body);
 
-        // A check looks at one batch only, and a response has at least one.
-        if is_check && let Request::Fetch(fetch) = &mut message {
-            fetch.max_bytes = 1;
+        match &mut message {
+            // A check looks at one batch only, and a response has at least one.
+            Request::Fetch(fetch) if is_check => fetch.max_bytes = 1,
+            Request::Fetch(fetch) => fetch.unknown_tags = std::mem::take(&mut self.next_fetch_tags),
+            _ => {}
         }
         self.pool.send_request(now.mono, &to, id.0, message, timeout);
 

@@ -2,7 +2,7 @@
 
 use quorate_raft::{self as raft, OutboundId};
 use quorate_sasl::{Credentials, Nonces};
-use quorate_types::NodeId;
+use quorate_types::{MonoTime, NodeId};
 
 use super::{Quorum, QuorumEvent};
 use crate::connection_pool::PoolEvent;
@@ -28,6 +28,12 @@ impl Quorum {
                 PoolEvent::Response { id, result, is_sent } => {
                     self.on_response(now, OutboundId(id), result, is_sent);
                 }
+                PoolEvent::Receiving { address, bytes, elapsed } => {
+                    self.on_partial_response(now.mono, &address, bytes, elapsed);
+                    if let Some(node) = self.node_ids.get(&address) {
+                        self.step_raft(now, raft::RaftInput::Receiving { node: *node });
+                    }
+                }
                 PoolEvent::LoginFailed { address, reason } => {
                     let text = format!("cannot log in to {address}: {reason}");
                     self.events.push_back(QuorumEvent::Warning(text));
@@ -38,6 +44,27 @@ impl Quorum {
                     }
                 }
             }
+        }
+    }
+
+    /// Keeps the connections between the followers open. Otherwise a failover would wait for two
+    /// handshakes: one before the votes, and one before the first fetch.
+    ///
+    /// The requests show that a connection still works, and their responses are ignored.
+    pub(super) fn ping_other_followers(&mut self, now: MonoTime) {
+        let is_following = self.raft.role() == raft::Role::Follower && self.raft.has_live_leader();
+        if now < self.next_ping_at || !is_following || !self.raft.is_voter() {
+            return;
+        }
+        self.next_ping_at = now + self.config.raft.fetch_timeout;
+
+        let is_other =
+            |id: &NodeId| *id != self.config.raft.local.id && Some(*id) != self.raft.leader();
+        let followers = self.raft.voters().ids().filter(is_other);
+        for address in Vec::from_iter(followers.filter_map(|id| self.voter_address(id))) {
+            let id = self.divergence_checks.next_id();
+            let ping = self.request_to_wire(&raft::rpc::Request::ApiVersions);
+            self.pool.send_request(now, &address, id.0, ping, self.config.raft.request_timeout);
         }
     }
 

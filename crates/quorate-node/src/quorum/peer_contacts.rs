@@ -142,7 +142,9 @@ impl Quorum {
         let has_live_leader = self.live_high_watermark(now).is_some();
         self.update_watched_voters(now, has_live_leader);
         self.report_lost_voters(now);
-        self.report_missing_leader(now, has_live_leader);
+
+        // A slow link is reported as such. It makes requests fail although all voters run.
+        self.report_missing_leader(now, has_live_leader || self.slow_link().is_some());
     }
 
     /// Applies the table of the [module](self).

@@ -71,6 +71,9 @@ impl Quorum {
     /// Whether this node has a live leader, has caught up with it, and is not joining the voters.
     pub fn readiness(&self, now: MonoTime) -> Readiness {
         match self.live_high_watermark(now) {
+            None if self.raft.role() == Role::Follower && self.is_receiving(now) => {
+                Readiness::CatchingUp
+            }
             None => Readiness::NoLeader,
             Some(_) if !self.catch_up.is_caught_up => Readiness::CatchingUp,
             Some(_) if self.raft.is_joining() => Readiness::Joining,

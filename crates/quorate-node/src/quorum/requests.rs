@@ -25,7 +25,7 @@ use super::disk_replacement::replacement_from_wire;
 use super::recovered_log::fetcher_directory;
 use super::responses::fetch_snapshot_response_to_wire;
 use super::{Quorum, QuorumEvent};
-use crate::io::Now;
+use crate::io::{ConnId, Now};
 
 /// The partition of a request, if it has exactly that of the metadata log.
 macro_rules! metadata_partition {
@@ -49,6 +49,8 @@ macro_rules! error_response {
 pub struct RequestInfo {
     /// Identifies the request in [`QuorumEvent::Response`].
     pub token: u64,
+    /// The connection that received it.
+    pub conn: ConnId,
     /// The API version.
     pub version: i16,
     /// The name of the listener that received it.
@@ -65,6 +67,8 @@ pub(super) struct PendingRequest {
     is_observer_fetch: bool,
     /// The sender of a Fetch or a FetchSnapshot, if it has an id.
     pub(super) replica: Option<ReplicaKey>,
+    /// The connection of a Fetch or a FetchSnapshot whose response can wait for its turn.
+    pub(super) reader: Option<ConnId>,
     /// Until when its response may wait for room in the budget.
     pub(super) expiry: MonoTime,
     /// The limit for the records of a Fetch. A larger batch is sent alone.
@@ -81,7 +85,7 @@ impl Quorum {
     /// # Panics
     /// If the API is not one of the quorum's.
     pub fn handle_request(&mut self, now: Now, info: RequestInfo, request: Request) {
-        let RequestInfo { token, version, listener } = info;
+        let RequestInfo { token, conn, version, listener } = info;
         let mut max_bytes = self.config.raft.max_fetch_bytes as usize;
         let mut max_wait = self.config.raft.fetch_max_wait;
         if let Request::Fetch(fetch) = &request {
@@ -129,8 +133,11 @@ impl Quorum {
                 };
                 let is_observer_fetch = matches!(body, rpc::Request::Fetch(_))
                     && replica.is_none_or(|replica| !self.raft.voters().contains(replica));
-                if let Some(replica) = replica {
-                    self.response_budget.record_request(replica.id);
+                let is_fetch =
+                    matches!(body, rpc::Request::Fetch(_) | rpc::Request::FetchSnapshot(_));
+                let reader = (is_fetch && !max_wait.is_zero()).then_some(conn);
+                if let Some(reader) = reader {
+                    self.response_budget.record_request(now.mono, reader, replica.is_some());
                 }
 
                 let expiry = now.mono + max_wait;
@@ -139,6 +146,7 @@ impl Quorum {
                     listener,
                     is_observer_fetch,
                     replica,
+                    reader,
                     expiry,
                     max_bytes,
                 };

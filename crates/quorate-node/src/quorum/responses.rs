@@ -8,9 +8,7 @@ use quorate_protocol::messages::{
 };
 use quorate_raft::RequestId;
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
-use quorate_types::{
-    Endpoint, ErrorCode, METADATA_TOPIC, MonoTime, NodeId, Offset, OffsetAndEpoch, Uuid,
-};
+use quorate_types::{Endpoint, ErrorCode, METADATA_TOPIC, NodeId, Offset, OffsetAndEpoch, Uuid};
 
 use super::conversions::{
     concat_batches, default_error_message, directory_to_wire, endpoints_to_wire, pick_endpoint,
@@ -153,14 +151,9 @@ impl Quorum {
     }
 
     /// Adds the batches from the cache or from disk, and responds.
-    pub(super) fn send_fetch_response(
-        &mut self,
-        now: MonoTime,
-        to: RequestId,
-        response: rpc::FetchResponse,
-    ) {
+    pub(super) fn send_fetch_response(&mut self, to: RequestId, response: rpc::FetchResponse) {
         let FetchResult::Records(range) = &response.body else {
-            return self.complete_fetch(now, to, &response, &[]);
+            return self.complete_fetch(to, &response, &[]);
         };
         let Some(request) = self.pending_requests.get(&to) else {
             return;
@@ -173,7 +166,7 @@ impl Quorum {
                 let epoch = response.leadership.epoch;
                 let records: Vec<_> =
                     batches.into_iter().take_while(|batch| batch.epoch <= epoch).collect();
-                self.complete_fetch(now, to, &response, &records);
+                self.complete_fetch(to, &response, &records);
             }
             None => {
                 let range = range.clone();
@@ -186,13 +179,12 @@ impl Quorum {
     /// Responds to a fetch with these batches.
     pub(super) fn complete_fetch(
         &mut self,
-        now: MonoTime,
         to: RequestId,
         response: &rpc::FetchResponse,
         records: &[EncodedBatch],
     ) {
         if let Some(request) = self.pending_requests.remove(&to) {
-            self.count_response(now, &request, records.iter().map(|batch| batch.bytes.len()).sum());
+            self.count_response(&request, records.iter().map(|batch| batch.bytes.len()).sum());
             let response = fetch_response_to_wire(response, records, &request.listener);
             self.queue_response(to.0, Response::Fetch(response));
         }
@@ -201,7 +193,6 @@ impl Quorum {
     /// Adds the chunk from disk, and responds.
     pub(super) fn send_fetch_snapshot_response(
         &mut self,
-        now: MonoTime,
         to: RequestId,
         response: rpc::FetchSnapshotResponse,
     ) {
@@ -209,7 +200,7 @@ impl Quorum {
             return;
         }
         if !response.error.is_none() {
-            return self.complete_fetch_snapshot(now, to, response, Ok(Bytes::new()));
+            return self.complete_fetch_snapshot(to, response, Ok(Bytes::new()));
         }
 
         let id = response.id;
@@ -228,7 +219,6 @@ impl Quorum {
     /// Responds to a FetchSnapshot request with this chunk.
     pub(super) fn complete_fetch_snapshot(
         &mut self,
-        now: MonoTime,
         to: RequestId,
         raft_response: rpc::FetchSnapshotResponse,
         chunk: Result<Bytes, DiskJobError>,
@@ -243,7 +233,7 @@ impl Quorum {
             // Fetch, which names the current one.
             Err(_) => (ErrorCode::SnapshotNotFound, Bytes::new()),
         };
-        self.count_response(now, &request, chunk.len());
+        self.count_response(&request, chunk.len());
 
         let mut response =
             fetch_snapshot_response_to_wire(&raft_response.leadership, error, &request.listener);

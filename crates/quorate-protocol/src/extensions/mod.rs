@@ -19,6 +19,7 @@
 //! | 10011 | the request BrokerHeartbeat | [`ShardLoads`] |
 //! | 10012 | the request BrokerRegistration | [`BrokerLabels`] |
 //! | 10013 | ApiVersions | [`ClusterIdentity`] |
+//! | 10014 | the request Fetch | [`SearchingWorkers`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside Kafka's, because
 //! the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -53,8 +54,8 @@ pub use quorum::{
 };
 pub use service::{AttemptTimeout, ForwardedResponse, ServiceReadResponse, ServiceRequestData};
 pub use shards::{
-    LastOwnerData, LeaseRenewal, ShardFailureData, ShardReport, ShardReports, SingleOwnerTopic,
-    WorkerEjectionData, WorkerLabel, WorkerRegistration,
+    LastOwnerData, LeaseRenewal, SearchingWorkers, ShardFailureData, ShardReport, ShardReports,
+    SingleOwnerTopic, WorkerEjectionData, WorkerLabel, WorkerRegistration,
 };
 pub use snapshot::{
     EpochStartData, OffsetAndEpochData, RecoveryPointData, ReplacedLogData, SnapshotEpochs,

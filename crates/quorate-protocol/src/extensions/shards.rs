@@ -69,6 +69,9 @@ pub struct ShardReports {
     /// Whether no controller has told the worker yet that it has passed its trial.
     #[field(tag = 0)]
     pub awaits_trial: bool,
+    /// Whether the worker is receiving records, or waits for its turn to receive them.
+    #[field(tag = 1)]
+    pub is_catching_up: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
@@ -130,7 +133,8 @@ impl ShardReport {
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct LeaseRenewal {
-    /// The end of the controller's log, with uncommitted records. The renewal counts when the worker has applied them.
+    /// An offset after all records that take something from the worker, committed or not. The renewal counts when the
+    /// worker has applied the log up to there.
     pub log_end: i64,
     /// Whether the worker has shown that it can serve, or there is no shard to show it with.
     #[field(tag = 0)]
@@ -142,6 +146,21 @@ pub struct LeaseRenewal {
 impl Extension for LeaseRenewal {
     const TAG: u32 = 10_010;
     const BYTES_MAX: usize = 1024;
+}
+
+/// The workers that keep asking a standby for the leader. The standby sends it with its Fetch.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct SearchingWorkers {
+    /// Their ids.
+    pub worker_ids: Vec<i32>,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for SearchingWorkers {
+    const TAG: u32 = 10_014;
+    const BYTES_MAX: usize = 256 * 1024;
 }
 
 /// Why a shard is not open. It is the value of an entry in the table `quorate:shard-failures`.

@@ -18,6 +18,7 @@ mod responses;
 mod scripts;
 mod serialization;
 mod simulation;
+mod slow_links;
 mod snapshots;
 mod test_node;
 mod trace;

@@ -46,6 +46,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// count against that limit before flow control can delay them.
 const READ_AHEAD_MEMORY_DIVISOR: usize = 4096;
 
+/// The minimum interval between two reports of an incomplete response. Each wakes the event loop.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The minimum interval between equal warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -302,8 +305,21 @@ impl Connection {
         let mut buffer = BytesMut::new();
         let read_ahead_bytes_max = self.context.limits.max_memory_bytes / READ_AHEAD_MEMORY_DIVISOR;
         let mut received = 0;
+        let mut unreported_bytes = 0;
+        let mut reported_at = MonoTime::ZERO;
         loop {
             self.pass_frames_to_node(&mut buffer).await?;
+
+            unreported_bytes = buffer.len().min(unreported_bytes + received);
+            if unreported_bytes > 0 && matches!(self.id, ConnId::Outbound(_)) {
+                let now = self.context.clock.mono();
+                if now.since(reported_at) >= PROGRESS_INTERVAL {
+                    reported_at = now;
+                    let bytes = std::mem::take(&mut unreported_bytes);
+                    self.context.inbox.send_input(NodeInput::Receiving { conn: self.id, bytes });
+                }
+            }
+
             if let Some(flow) = &self.flow {
                 flow.permit().wait_for_room(buffer.len()).await;
             }

@@ -41,6 +41,9 @@ pub struct RunOptions {
     /// With shards: whether a fault with a common cause hits all workers after the other faults, such
     /// as a bad release; off by default. It takes about a minute of virtual time.
     pub has_common_cause_phase: bool,
+    /// With shards: whether the run ends with links or disks that stay slow; off by default. The whole
+    /// run then has three controllers with the default timeouts.
+    pub has_slowness_phase: bool,
     /// With shards: whether the workers have a lease; on by default. Without one, a run with a pause or a partition fails.
     pub has_lease: bool,
     /// With shards: how long each call of the owner may take; one second by default. Sessions last for one to three seconds.
@@ -62,6 +65,7 @@ impl Default for RunOptions {
             broker_count: None,
             has_liveness_phase: false,
             has_common_cause_phase: false,
+            has_slowness_phase: false,
             has_lease: true,
             call_timeout: Duration::from_secs(1),
             reuses_topic_names: false,

@@ -80,6 +80,7 @@ impl<S> RunReport<S> {
             options.has_operator_errors.then(|| "--operator-errors".to_owned()),
             options.has_liveness_phase.then(|| "--liveness".to_owned()),
             options.has_common_cause_phase.then(|| "--common-cause".to_owned()),
+            options.has_slowness_phase.then(|| "--slowness".to_owned()),
             options.broker_count.map(|count| format!("--brokers {count}")),
             options.interruption.map(|interruption| format!("--interrupt {interruption}")),
             Some("--trace".to_owned()),

@@ -19,8 +19,8 @@ const MIB: usize = 1 << 20;
 const MAX_WAIT: Duration = Duration::from_millis(500);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// The budget, and the reads from disk that were started within it.
-const IN_FLIGHT_BYTES_MAX: usize = 20 * MIB;
+/// The largest window, and the response that fills it.
+const IN_FLIGHT_BYTES_MAX: usize = 9 * MIB;
 
 const OBSERVER_COUNT: usize = 100;
 
@@ -212,9 +212,9 @@ fn slow_observers_get_responses_within_their_maximum_wait_and_records_in_turn() 
     let mut cluster = LaggingObservers::new(8 * MIB);
     cluster.fetch_large_change(0..OBSERVER_COUNT);
 
-    // They never catch up, and always fetch in the same order. Six turns have room for all.
+    // They never catch up, and always fetch in the same order. Each turn has room for at least three.
     let mut served = BTreeSet::new();
-    for _ in 0..6 {
+    for _ in 0..OBSERVER_COUNT.div_ceil(3) {
         let mut responses = cluster.receive_fetches();
         cluster.controller.advance(MAX_WAIT);
         responses.extend(cluster.receive_fetches());
@@ -227,15 +227,17 @@ fn slow_observers_get_responses_within_their_maximum_wait_and_records_in_turn() 
 }
 
 #[test]
-fn small_responses_and_those_to_tools_do_not_wait() {
+fn only_small_responses_and_fetches_that_allow_no_wait_skip_the_queue() {
     let mut cluster = LaggingObservers::new(8 * MIB);
-    cluster.fetch_large_change(2..OBSERVER_COUNT);
+    cluster.fetch_large_change(3..OBSERVER_COUNT);
     cluster.receive_fetches();
 
     cluster.fetch(0, cluster.log_end());
     cluster.set_quotas("small", 1);
     let mut without_id = cluster.fetch_request(1, cluster.large_change_start);
     without_id.replica_state.replica_id = -1;
+    cluster.controller.input_request(cluster.observers[2], 17, without_id.clone());
+    without_id.max_wait_ms = 0;
     cluster.controller.input_request(cluster.observers[1], 17, without_id);
     cluster.controller.run_until_idle();
 
@@ -252,8 +254,8 @@ fn a_response_that_has_waited_has_the_current_high_watermark() {
 
     cluster.set_quotas("small", 1);
     cluster.fetch(0, cluster.log_end());
-    let [(_, partition)] = &cluster.receive_fetches()[..] else {
-        panic!("one response has made room for one");
+    let [(_, partition), ..] = &cluster.receive_fetches()[..] else {
+        panic!("one response has made room for another");
     };
     assert_eq!(partition.high_watermark, cluster.log_end().0);
 }
@@ -310,7 +312,7 @@ fn a_chunk_of_a_snapshot_that_finds_no_room_in_time_is_small() {
     cluster.controller.advance(MILLISECOND);
     let rest = cluster.receive_chunks();
     assert_eq!(first.len() + rest.len(), OBSERVER_COUNT);
-    assert_eq!(rest.iter().min(), Some(&(16 << 10)));
+    assert_eq!(rest.iter().min(), Some(&(1 << 10)));
 }
 
 #[test]
@@ -328,7 +330,7 @@ fn cached_records_do_not_wait_for_a_slow_disk() {
     cluster.controller.run_round();
     assert!(matches!(&cluster.receive_fetches()[..], [(0, it)] if batch_count(it) > 0));
 
-    cluster.controller.run_until_idle();
+    cluster.controller.advance(MAX_WAIT);
     assert_eq!(cluster.receive_chunks().len(), 10);
 }
 

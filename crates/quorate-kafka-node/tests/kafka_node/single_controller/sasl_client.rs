@@ -110,6 +110,7 @@ impl PoolTest {
             events.push(match event {
                 PoolEvent::Response { id, result, .. } => format!("{id} {}", result.is_ok()),
                 PoolEvent::LoginFailed { reason, .. } => reason,
+                PoolEvent::Receiving { .. } => "receiving".into(),
                 PoolEvent::PeerDown { .. } => "down".into(),
             });
         }

@@ -46,6 +46,9 @@ pub struct RunArgs {
     /// Add a fault that hits all workers, such as a bad release. All shards must be served soon after it.
     #[arg(long, requires = "shards")]
     common_cause: bool,
+    /// End with links or disks that stay slow. Work must complete, without sending much twice.
+    #[arg(long, requires = "shards", conflicts_with_all = ["liveness", "common_cause"])]
+    slowness: bool,
     /// Repeat each history with one more fault at each event before the faults end: a killed process, a
     /// power failure, a delay. Only failures are printed.
     #[arg(long)]
@@ -90,6 +93,7 @@ pub fn run_seeds(args: &RunArgs) -> ExitCode {
     options.has_operator_errors = args.operator_errors;
     options.has_liveness_phase = args.liveness;
     options.has_common_cause_phase = args.common_cause;
+    options.has_slowness_phase = args.slowness;
 
     let start = Instant::now();
     let (end, until) = match args.seconds {

@@ -373,6 +373,7 @@ impl Node for Client {
                 }
                 PoolEvent::Response { .. }
                 | PoolEvent::PeerDown { .. }
+                | PoolEvent::Receiving { .. }
                 | PoolEvent::LoginFailed { .. } => {}
             }
         }

@@ -27,6 +27,9 @@
 //! With [`has_common_cause_phase`](super::RunOptions::has_common_cause_phase) one fault hits all
 //! workers, such as a bad release. Every shard must be served soon after that fault has ended.
 //!
+//! With [`has_slowness_phase`](super::RunOptions::has_slowness_phase) links or disks of the controllers
+//! become slow for good. Transfers must complete, and the shards must stay served.
+//!
 //! # Your code
 //!
 //! Each worker has a tokio runtime whose clock is virtual, so `tokio::spawn`, `tokio::time` and `tokio::sync` work. A pause
@@ -44,6 +47,7 @@ mod invariants;
 mod liveness;
 mod operator;
 mod run;
+mod slowness;
 mod storage_faults;
 mod upgrade;
 mod worker;

@@ -16,7 +16,7 @@ use super::invariants::SharedInvariants;
 use super::operator::{Operator, TOPIC, all_shards, create_request, retry_request};
 use super::storage_faults::SharedFaults;
 use super::workload::start_workload;
-use super::{Availability, ShardWorkload, WorkerProcess, common_cause, liveness};
+use super::{Availability, ShardWorkload, WorkerProcess, common_cause, liveness, slowness};
 use crate::history::hash_bytes;
 use crate::kafka::cluster::node_address;
 use crate::kafka::driver::{Run, Workload, random_clock_rate};
@@ -78,6 +78,9 @@ pub fn run(seed: u64, options: RunOptions, workload: impl ShardWorkload) -> RunR
     let mut rng = Rng::new(seed);
     let mut spec = ClusterSpec { plugins: workload.plugins(), ..random_spec(&mut rng, options) };
     spec.has_forged_requests &= run.has_all_faults();
+    if options.has_slowness_phase {
+        slowness::use_default_settings(&mut spec, &mut rng);
+    }
 
     run.drive(ShardSimulation {
         workload: Arc::new(workload),
@@ -183,7 +186,7 @@ impl<W: ShardWorkload> Workload for ShardSimulation<W> {
         Ok(())
     }
 
-    fn finish(&mut self, _: Run) -> CheckResult {
+    fn finish(&mut self, run: Run) -> CheckResult {
         self.complete_upgrade()?;
 
         // A worker that never learns of its shards must lose them.
@@ -195,7 +198,7 @@ impl<W: ShardWorkload> Workload for ShardSimulation<W> {
         self.next_request_at = None;
         self.wait_until_shards_are_open("every shard is open after the faults")?;
 
-        if self.options.has_disaster {
+        if self.options.has_disaster && !self.options.has_slowness_phase {
             self.lose_and_recover_quorum()?;
             self.wait_until_shards_are_open("every shard is open after a recovery")?;
         }
@@ -204,6 +207,9 @@ impl<W: ShardWorkload> Workload for ShardSimulation<W> {
         }
         if self.options.has_liveness_phase {
             liveness::run(self)?;
+        }
+        if self.options.has_slowness_phase {
+            slowness::run(self, run.seed)?;
         }
         Ok(())
     }

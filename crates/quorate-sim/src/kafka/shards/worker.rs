@@ -24,7 +24,7 @@ use quorate_protocol::extensions::{Extension, ShardReports};
 use quorate_protocol::messages::{ApiKey, Request, Response, decode_request};
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogConfig, MetadataLog};
-use quorate_types::{IncarnationId, MonoTime, NodeId, ReplicaKey, Rng};
+use quorate_types::{IncarnationId, MonoTime, NodeId, Offset, ReplicaKey, Rng};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
 
@@ -138,6 +138,10 @@ impl WorkerProcess {
             loses_heartbeats: false,
             kept_heartbeats: VecDeque::new(),
         })
+    }
+
+    pub(super) fn log_end(&self) -> Offset {
+        self.node.quorum().raft().log_end()
     }
 
     /// Sets the time that its grants see.

@@ -1,0 +1,84 @@
+//! How far a worker must have applied the log to keep its session and its lease.
+//!
+//! Normally each renewal names the end of the log, and the worker has applied that *target* by its
+//! next heartbeat. Behind a narrow link, one large topic makes all workers miss their targets. Fencing
+//! them would only write more log. So a worker that is still catching up gets renewals that name just
+//! the records which may have taken something from it.
+
+use std::time::Duration;
+
+use quorate_metadata::shards::deleted_topic_record;
+use quorate_protocol::records::MetadataRecord;
+use quorate_types::{MonoTime, Offset, TopicId};
+
+/// A worker that lags by more session timeouts than this holds up its shards' moves for too long.
+const LAG_SESSIONS_MAX: u32 = 3;
+
+/// The progress of one worker since its first renewal by this controller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LogProgress {
+    /// The end of the log when the worker last reached its target, and that time.
+    target: Offset,
+    target_time: MonoTime,
+    /// When the log ended at the previous target.
+    reached_time: MonoTime,
+    /// An offset after the last revocation; `None` if there has been another one since.
+    revocation_end: Option<Offset>,
+}
+
+impl LogProgress {
+    /// What earlier controllers have revoked is unknown, so the whole log counts.
+    pub(super) fn new(log_end: Offset, now: MonoTime) -> LogProgress {
+        LogProgress { target: log_end, target_time: now, reached_time: now, revocation_end: None }
+    }
+
+    /// A record may take something from the worker.
+    pub(super) fn on_revocation(&mut self) {
+        self.revocation_end = None;
+    }
+
+    /// The offset for a renewal of a worker whose last applied offset is `applied`.
+    pub(super) fn renew(
+        &mut self,
+        applied: Option<Offset>,
+        log_end: Offset,
+        now: MonoTime,
+    ) -> Offset {
+        let revocation_end = *self.revocation_end.get_or_insert(log_end);
+        if !self.has_reached_target(applied) {
+            return revocation_end;
+        }
+
+        self.reached_time = std::mem::replace(&mut self.target_time, now);
+        self.target = log_end;
+        log_end
+    }
+
+    pub(super) fn has_reached_target(&self, applied: Option<Offset>) -> bool {
+        applied.is_some_and(|applied| applied >= self.target - 1)
+    }
+
+    /// How long the worker has had its target.
+    pub(super) fn target_age(&self, now: MonoTime) -> Duration {
+        now.since(self.target_time)
+    }
+
+    pub(super) fn is_lag_tolerable(&self, session_timeout: Duration, now: MonoTime) -> bool {
+        now.since(self.reached_time) <= session_timeout.saturating_mul(LAG_SESSIONS_MAX)
+    }
+}
+
+/// Whether a record can end or change the grants of workers that have not asked for that: the deletion
+/// of a topic, or a new level.
+///
+/// Partition records do so only when a worker is fenced or a topic grows. Those operations report
+/// their revocations themselves.
+pub(crate) fn is_revocation(record: &MetadataRecord) -> bool {
+    match record {
+        MetadataRecord::TableEntry(entry) => {
+            entry.table == deleted_topic_record(TopicId(entry.topic_id)).table
+        }
+        MetadataRecord::RemoveTopic(_) | MetadataRecord::FeatureLevel(_) => true,
+        _ => false,
+    }
+}
