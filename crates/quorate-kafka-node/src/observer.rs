@@ -295,12 +295,13 @@ impl Node for ObserverNode {
     }
 
     fn deadline(&self) -> Option<MonoTime> {
-        self.quorum.deadline().into_iter().chain([self.storage_monitor.deadline()]).min()
+        let storage = self.storage_monitor.deadline(&self.quorum);
+        self.quorum.deadline().into_iter().chain([storage]).min()
     }
 
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<KafkaMetrics> {
         let mut node = self.quorum.metrics(now, event_loop);
-        self.storage_monitor.add_to_metrics(&mut node);
+        self.storage_monitor.add_to_metrics(&mut node, &self.quorum);
         let kraft_version = self.quorum.raft().kraft_version();
         Some(KafkaMetrics::new(node, &self.published_image, kraft_version))
     }

@@ -16,7 +16,7 @@
 //!   and tracks the addresses of the peers.
 //! - [`batch_cache::BatchCache`] keeps the newest batches in memory.
 //! - [`disk::DiskWorker`] executes the [`DiskJob`](disk::DiskJob)s of a node on its files.
-//! - [`storage_monitor::StorageMonitor`] detects a disk that hangs or fills up, and files that are lost.
+//! - [`storage_monitor::StorageMonitor`] detects a disk that is slow, hangs or fills up, and files that are lost.
 //! - [`snapshots`] schedules the snapshots that a node writes.
 //! - [`connection_pool::ConnectionPool`] manages the outgoing connections to other nodes.
 //! - [`accepted_connections::AcceptedConnections`] manages the incoming connections, and keeps their responses in
@@ -95,3 +95,4 @@ mod snapshot_trigger;
 pub mod snapshots;
 pub mod startup;
 pub mod storage_monitor;
+mod sync_timer;

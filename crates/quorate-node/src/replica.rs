@@ -280,7 +280,7 @@ impl<C: Codec> Replica<C> {
     /// The current metrics of the node, except those of its requests.
     pub fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> NodeMetrics {
         let mut metrics = self.quorum.metrics(now, event_loop);
-        self.storage_monitor.add_to_metrics(&mut metrics);
+        self.storage_monitor.add_to_metrics(&mut metrics, &self.quorum);
         metrics
     }
 
@@ -332,7 +332,7 @@ impl<C: Codec> Replica<C> {
         if self.has_more_committed {
             return Some(MonoTime::ZERO);
         }
-        let storage = Some(self.storage_monitor.deadline());
+        let storage = Some(self.storage_monitor.deadline(&self.quorum));
         [self.quorum.deadline(), self.engine.deadline(), storage].into_iter().flatten().min()
     }
 

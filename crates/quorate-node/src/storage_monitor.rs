@@ -7,10 +7,11 @@
 //! |---|---|
 //! | the thread of the log hangs, or the last segment is not in place | is not ready, acknowledges nothing, and gives up its leadership |
 //! | the background thread hangs, another file is lost or corrupt, or snapshots keep failing | is not ready |
-//! | the disk is nearly full | stays ready, because it works |
+//! | the disk is nearly full, or slow (`sync_timer.rs`) | stays ready, because it works |
 //!
 //! Each finding is logged when it begins and when it ends.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use quorate_raft::Role;
@@ -40,6 +41,7 @@ pub struct StorageMonitor {
     snapshot_error: Option<DiskJobError>,
     reported_fault: Option<String>,
     has_reported_nearly_full: bool,
+    has_reported_slow_disk: bool,
 }
 
 /// The job that a disk thread has to return.
@@ -80,6 +82,7 @@ impl StorageMonitor {
             snapshot_error: None,
             reported_fault: None,
             has_reported_nearly_full: false,
+            has_reported_slow_disk: false,
         }
     }
 
@@ -88,7 +91,14 @@ impl StorageMonitor {
         match input {
             NodeInput::Disk(DiskDone::FilesChecked(check)) => {
                 self.log_thread = ThreadCheck::default();
+                quorum.sync_timer.on_files_checked(now.mono, check.are_writes_suspended);
                 self.last_file_check = Some(check);
+
+                // A check that directly follows a late one finds no new write, so it probes the disk. On a slow disk,
+                // those extra syncs would delay the next fetch beyond the fetch timeout.
+                if quorum.sync_timer.is_disk_slow() {
+                    self.next_check_at = now.mono + CHECK_INTERVAL;
+                }
             }
             NodeInput::Disk(DiskDone::Verified { result }) => {
                 self.background_thread = ThreadCheck::default();
@@ -97,7 +107,8 @@ impl StorageMonitor {
             }
             NodeInput::Disk(done) => {
                 match done {
-                    DiskDone::Durable { .. } | DiskDone::Installed { .. } => {
+                    DiskDone::Durable { upto } | DiskDone::Installed { upto, .. } => {
+                        quorum.sync_timer.on_durable(now.mono, upto);
                         self.log_thread.on_progress();
                     }
                     _ => self.background_thread.on_progress(),
@@ -111,6 +122,7 @@ impl StorageMonitor {
 
     /// Submits the checks that are due. Jobs and warnings become outputs and events of the quorum.
     pub fn tick(&mut self, now: Now, quorum: &mut Quorum) {
+        quorum.sync_timer.tick(now.mono);
         if now.mono < self.next_check_at {
             return;
         }
@@ -118,6 +130,7 @@ impl StorageMonitor {
 
         if self.log_thread.on_interval() {
             quorum.submit_disk_job(DiskJob::CheckFiles);
+            quorum.sync_timer.on_check_submitted(now.mono);
         }
         if self.background_thread.on_interval() {
             let raft = quorum.raft();
@@ -135,13 +148,13 @@ impl StorageMonitor {
     }
 
     /// When [`tick`](StorageMonitor::tick) is due.
-    pub fn deadline(&self) -> MonoTime {
-        self.next_check_at
+    pub fn deadline(&self, quorum: &Quorum) -> MonoTime {
+        quorum.sync_timer.deadline().map_or(self.next_check_at, |at| at.min(self.next_check_at))
     }
 
     /// Adds the state of the storage to the metrics of the quorum. A fault is the first reason for not being ready,
     /// because it causes the others.
-    pub fn add_to_metrics(&self, metrics: &mut NodeMetrics) {
+    pub fn add_to_metrics(&self, metrics: &mut NodeMetrics, quorum: &Quorum) {
         let check = self.last_file_check.as_ref();
         let fault = self.fault();
         if let Some((fault, _)) = &fault {
@@ -151,6 +164,8 @@ impl StorageMonitor {
             fault,
             available_bytes: check.and_then(|check| check.available_bytes),
             is_nearly_full: check.is_some_and(|check| check.is_nearly_full),
+            slow_disk: self.describe_slow_disk(quorum),
+            sync_duration: quorum.sync_timer.write_durations(),
         };
     }
 
@@ -159,11 +174,20 @@ impl StorageMonitor {
         self.log_thread.is_hanging() || check.is_some_and(|check| check.are_writes_suspended)
     }
 
+    fn directory(&self) -> Cow<'_, str> {
+        self.last_file_check.as_ref().map_or("the log".into(), |it| it.directory.to_string_lossy())
+    }
+
+    fn describe_slow_disk(&self, quorum: &Quorum) -> Option<String> {
+        let seconds = quorum.sync_timer.slow_sync_duration()?.as_secs_f64();
+        Some(format!("writing and syncing in {} takes {seconds:.1} s", self.directory()))
+    }
+
     /// The worst fault, and its description.
     fn fault(&self) -> Option<(StorageFault, String)> {
         let check = self.last_file_check.as_ref();
         let hanging = |operation| {
-            let directory = check.map_or("the log".into(), |it| it.directory.to_string_lossy());
+            let directory = self.directory();
             let seconds = (CHECK_INTERVAL * HANGING_INTERVALS).as_secs();
             let text =
                 format!("{operation} in {directory} has not returned for more than {seconds} s");
@@ -197,6 +221,15 @@ impl StorageMonitor {
         if fault != self.reported_fault {
             quorum.warn(fault.clone().unwrap_or("the storage of this node works again".into()));
             self.reported_fault = fault;
+        }
+
+        if quorum.sync_timer.is_disk_slow() != self.has_reported_slow_disk {
+            self.has_reported_slow_disk = quorum.sync_timer.is_disk_slow();
+            let text = match self.describe_slow_disk(quorum) {
+                Some(description) => format!("the disk of this node is slow: {description}"),
+                None => "the disk of this node is no longer slow".to_owned(),
+            };
+            quorum.warn(text);
         }
 
         let Some(check) = &self.last_file_check else {

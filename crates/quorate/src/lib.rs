@@ -215,8 +215,8 @@ pub mod metrics {
     };
     #[doc(inline)]
     pub use quorate_node::metrics::{
-        ChannelMetrics, EventLoopMetrics, Latency, NodeMetrics, QuorumMetrics, Readiness,
-        RequestMetrics, SnapshotMetrics, StorageFault, StorageMetrics, VoterMetrics,
+        ChannelMetrics, EventLoopMetrics, Histogram, Latency, NodeMetrics, QuorumMetrics,
+        Readiness, RequestMetrics, SnapshotMetrics, StorageFault, StorageMetrics, VoterMetrics,
     };
     #[doc(inline)]
     pub use quorate_runtime::MetricsReader;

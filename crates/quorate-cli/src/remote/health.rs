@@ -16,10 +16,10 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Report the cluster's problems, or check whether a node can be stopped safely.
 ///
 /// Queries every controller, and so also works without a leader. Reports split brain, voters that are silent or have
-/// lost their directory, disks that hang or are nearly full, lost files, unreachable addresses, fenced brokers,
-/// partitions that are offline or below their minimum ISR, shards that are not served, ejected workers, and
-/// certificates that expire or are rejected. The exit code is 0 only if there is no problem. With ACLs, the principal
-/// needs Describe on the cluster.
+/// lost their directory, disks that hang or are nearly full, slow disks and links, lost files, unreachable addresses,
+/// fenced brokers, partitions that are offline or below their minimum ISR, shards that are not served, ejected workers,
+/// and certificates that expire or are rejected. The exit code is 0 only if there is no problem. With ACLs, the
+/// principal needs Describe on the cluster.
 #[derive(Debug, Args)]
 pub struct Health {
     #[command(flatten)]

@@ -32,7 +32,7 @@ use crate::health::{
     EXAMPLES_MAX, HealthReport, HealthRequest, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
     PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problem,
     broker_problems, certificate_problems, default_min_isr, format_count, quorum_problems,
-    split_brain_problem, storage_problems, version_notes,
+    slow_controller_problems, split_brain_problem, storage_problems, version_notes,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -350,6 +350,7 @@ impl CheckedNode<'_> {
             node_metrics(now, self.replica, self.split_brain, EventLoopMetrics::default());
         let has_leader = quorum.leader.is_some();
         let mut own_problems = storage_problems(node, &storage);
+        own_problems.extend(slow_controller_problems(node, &quorum, &storage));
         own_problems.extend(split_brain_problem(node, self.split_brain.other_leaders()));
 
         let warning_ms = u64::try_from(request.certificate_warning_ms).unwrap_or(0);

@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | [`quorum_problems`] | no leader, silent and lagging voters | the voters |
 //! | [`storage_problems`] | a disk that hangs or is nearly full, lost files | none |
+//! | [`slow_controller_problems`], [`attribute_to_slow_controllers`] | a slow disk or link, and its effects on workers | none |
 //! | [`add_controller_problems`] | what controllers say about themselves, and where they disagree | the controllers |
 //! | [`broker_problems`] | brokers that are fenced or shut down, workers that are ejected | the brokers |
 //! | [`balancer_problem`], [`balancer_notes`] | plans that fail; the pause, moves, drains, and what is left undone | the marked brokers |
@@ -18,6 +19,7 @@ mod messages;
 mod partitions;
 mod problem;
 mod shards;
+mod slow_controllers;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -43,6 +45,7 @@ use self::problem::format_duration;
 pub use self::problem::{Problem, ProblemKind};
 pub(crate) use self::shards::ShardTimers;
 pub use self::shards::{OverdueShards, ShardHealth};
+pub use self::slow_controllers::{attribute_to_slow_controllers, slow_controller_problems};
 pub use self::versions::version_notes;
 
 /// A certificate is a problem this long before it expires.
@@ -53,6 +56,8 @@ pub const EXAMPLES_MAX: usize = 20;
 
 /// The cause and the remedy for a controller whose requests get `CLUSTER_AUTHORIZATION_FAILED`. It has no names.
 pub const UNAUTHORIZED_HINT: &str = "its peers reject its principal; add the principal to super.users, or grant it ClusterAction on the cluster";
+
+const FENCED_CAUSES: &str = "it has stopped, is starting, or does not reach the active controller";
 
 /// A voter that lacks more records than this lags. One that keeps up lacks a few rounds of the engine at most.
 const VOTER_LAG_MAX: u64 = 50_000;
@@ -94,16 +99,15 @@ pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
     let mut problems = Vec::new();
     for broker in inactive.by_ref().take(EXAMPLES_MAX) {
         let id = broker.id;
-        let causes = "it has stopped, is starting, or does not reach the active controller";
         let (kind, summary) = if let Some(worker) = &broker.worker {
             let remedy = if worker.is_ephemeral {
                 "Unless it returns, it is unregistered after a minute".to_owned()
             } else {
                 format!("If it is gone for good, run `quorate brokers unregister {id}`")
             };
-            (ProblemKind::FencedBroker, format!("Worker {id} is fenced: {causes}. {remedy}"))
+            (ProblemKind::FencedBroker, format!("Worker {id} is fenced: {FENCED_CAUSES}. {remedy}"))
         } else if broker.fenced {
-            (ProblemKind::FencedBroker, format!("Broker {id} is fenced: {causes}"))
+            (ProblemKind::FencedBroker, format!("Broker {id} is fenced: {FENCED_CAUSES}"))
         } else {
             (ProblemKind::StoppingBroker, format!("Broker {id} is in controlled shutdown"))
         };

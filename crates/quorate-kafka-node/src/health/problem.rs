@@ -46,6 +46,10 @@ problem_kinds! {
     FailedStorage = "failedStorage",
     /// The disk of a controller is nearly full.
     NearlyFullDisk = "nearlyFullDisk",
+    /// The syncs of a controller keep taking more than half a second.
+    SlowDisk = "slowDisk",
+    /// A network link between a controller and another node is slow.
+    SlowLink = "slowLink",
     /// Too few live voters would remain.
     NoMajority = "noMajority",
     /// Its peers do not hear from a voter.

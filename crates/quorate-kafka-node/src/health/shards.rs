@@ -40,6 +40,14 @@ const PREPARE_TIME_MAX: Duration = Duration::from_secs(60);
 /// A deletion can open a shard before it closes it.
 const DELETION_TIME_MAX: Duration = Duration::from_secs(30);
 
+// `slow_controllers.rs` replaces this advice while commits are slow.
+pub(super) const UNOWNED_ADVICE: &str = "start or restore one that meets the placement rules";
+pub(super) const UNSERVED_ADVICE: &str =
+    "read the log of the worker that is named, and kill it if it hangs";
+pub(super) const CRASH_LOOP_ADVICE: &str =
+    "Find out why it crashes; it gets shards again when it has run for a minute";
+pub(super) const NO_LEASE_ADVICE: &str = "Check its connection to the active controller";
+
 /// Since when shards have been unserved or preparing, and topics in deletion.
 #[derive(Debug, Default)]
 pub(crate) struct ShardTimers {
@@ -147,13 +155,12 @@ impl ShardHealth {
 
     /// A problem for each list that has shards.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let unowned =
-            "not served, for lack of a worker; start or restore one that meets the placement rules";
+        let unowned = format!("not served, for lack of a worker; {UNOWNED_ADVICE}");
         let stuck = "been preparing for too long; read the log of the target worker";
         let undeleted = "up the deletion of a topic, which needs an active worker that can open and close every shard";
 
         let mut problems =
-            Vec::from_iter(problem(ProblemKind::UnownedShards, &self.unowned, ARE, unowned));
+            Vec::from_iter(problem(ProblemKind::UnownedShards, &self.unowned, ARE, &unowned));
         problems.extend(self.problems_of_owned_shards());
         problems.extend(problem(
             ProblemKind::StuckShards,
@@ -183,12 +190,11 @@ impl ShardHealth {
         let failing = "not served, because the last attempt has failed; the controller keeps trying. Fix the cause; \
                        the worker's log also shows the error";
         let quarantined = "not served, and quarantined for killing workers; remove the cause, and run `quorate shards retry`";
-        let unserved =
-            "not served; read the log of the worker that is named, and kill it if it hangs";
+        let unserved = format!("not served; {UNSERVED_ADVICE}");
         [
             problem(ProblemKind::FailingShards, &self.failing, ARE, failing),
             problem(ProblemKind::QuarantinedShards, &self.quarantined, ARE, quarantined),
-            problem(ProblemKind::UnservedShards, &self.unserved, ARE, unserved),
+            problem(ProblemKind::UnservedShards, &self.unserved, ARE, &unserved),
         ]
         .into_iter()
         .flatten()
@@ -217,10 +223,8 @@ pub(super) fn ejection_problems(image: &MetadataImage) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (id, ejection) in ejected.by_ref().take(EXAMPLES_MAX) {
         let remedy = match ejection.cause {
-            EjectionCause::CrashLoop => {
-                "Find out why it crashes; it gets shards again when it has run for a minute"
-            }
-            EjectionCause::NoLease => "Check its connection to the active controller",
+            EjectionCause::CrashLoop => CRASH_LOOP_ADVICE,
+            EjectionCause::NoLease => NO_LEASE_ADVICE,
             _ => "Repair or replace it; it gets one trial shard a minute",
         };
         let summary = format!("Worker {id} is ejected, because {}. {remedy}", ejection.cause);

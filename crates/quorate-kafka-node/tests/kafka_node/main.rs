@@ -29,6 +29,7 @@ mod request_limits;
 mod shutdown;
 mod silent_controllers;
 mod single_controller;
+mod slow_disks;
 mod snapshots;
 mod split_brain;
 mod startup;

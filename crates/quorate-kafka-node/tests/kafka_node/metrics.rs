@@ -75,7 +75,7 @@ fn one_controller_is_active_and_all_report_the_same_topics() {
     let create = cluster.metrics(active).node.requests;
     let create = create.iter().find(|requests| requests.api == ApiKey::CreateTopics).unwrap();
     assert_eq!(create.count, 1);
-    let took_ms = create.total_time.as_millis();
+    let took_ms = create.duration.sum().as_millis();
     assert!((1..100).contains(&took_ms), "at least the time of a sync: {took_ms} ms");
 }
 
@@ -92,6 +92,7 @@ fn the_quorum_metrics_show_the_leader_and_its_followers() {
     assert_eq!(leader.is_changing_voters, Some(false));
     assert!(leader.commit_latency.average_ms.is_some_and(|ms| ms > 0.0));
     assert!(leader.election_latency.max_ms.is_some_and(|ms| ms > 0.0));
+    assert!(leader.commit_duration.sum() > Duration::ZERO);
     assert!(leader.appended_per_second > 0.0);
     assert_eq!(leader.fetched_per_second, 0.0);
     for id in (1..=3).map(controller).filter(|id| *id != active) {
@@ -222,18 +223,21 @@ fn every_metric_of_a_leader_is_written_once_with_its_header() {
     controller.stuck_shard_count = Some(0);
     controller.brokers[0].ejection = Some(quorate_metadata::shards::EjectionCause::CrashLoop);
     metrics.node.storage.available_bytes = Some(1);
+    metrics.node.quorum.slow_link = Some("responses arrive at 310 KB/s".into());
     let text = prometheus_text(&metrics);
     for family in all_metrics() {
         let head = format!("# TYPE {} {}\n", family.name, family.kind);
         assert_eq!(text.matches(&head).count(), 1, "{head}");
         let first = match family.kind {
             MetricKind::Summary => format!("\n{}_sum", family.name),
+            MetricKind::Histogram => format!("\n{}_bucket", family.name),
             _ => format!("\n{}", family.name),
         };
         assert!(text.contains(&first), "{} has no value", family.name);
     }
     assert!(text.contains("_finalizedlevel{featureName=\"metadataVersion\"}"), "{text}");
     assert!(text.contains("_finalizedlevel{featureName=\"kraftVersion\"} 1\n"), "{text}");
+    assert!(text.contains("\nquorate_link_slow 1\n"), "{text}");
     assert!(text.contains("_brokerregistrationstate{broker=\"11\"} 30\n"), "{text}");
     assert!(text.contains("_requests_total{request=\"CreateTopics\",version=\""), "{text}");
 }

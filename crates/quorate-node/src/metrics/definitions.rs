@@ -16,7 +16,7 @@ use crate::certificates::{CertificateStatus, LoadedCertificate};
 pub struct MetricDefinition<M> {
     /// Kafka's MBean, with its attribute if there are several; a dash if Kafka has no such metric.
     pub mbean: &'static str,
-    /// The name in Prometheus; a summary adds `_count` and `_sum`.
+    /// The name in Prometheus; a summary adds `_count` and `_sum`, and a histogram also `_bucket`.
     pub name: &'static str,
     /// The type of the metric.
     pub kind: MetricKind,
@@ -72,7 +72,7 @@ pub fn write_metrics<M>(
     }
 }
 
-use MetricKind::{Counter, Gauge, Summary};
+use MetricKind::{Counter, Gauge, Histogram, Summary};
 use MetricValue::{Label, Number, OptionalNumber, Samples};
 
 /// The metrics of all nodes, one per line.
@@ -112,6 +112,11 @@ pub const NODE_METRICS: &[MetricDefinition<NodeMetrics>] = &[
     MetricDefinition::new("–", "quorate_storage_failed", Gauge, "1 if this node's disk hangs or files of its metadata log are lost or corrupt, 0 otherwise.", Number(|m| f64::from(m.storage.fault.is_some()))),
     MetricDefinition::new("–", "quorate_storage_nearly_full", Gauge, "1 if this node's disk is nearly full, 0 otherwise.", Number(|m| f64::from(m.storage.is_nearly_full))),
     MetricDefinition::new("–", "quorate_storage_available_bytes", Gauge, "The free space that is available to this node's log directory, in bytes.", OptionalNumber(|m| m.storage.available_bytes.map(|bytes| bytes as f64))),
+    MetricDefinition::new("–", "quorate_storage_slow", Gauge, "1 if this node's disk is slow, which means that its syncs keep taking more than half a second, 0 otherwise.", Number(|m| f64::from(m.storage.slow_disk.is_some()))),
+    MetricDefinition::new("–", "quorate_link_slow", Gauge, "1 if this node has detected a slow network link to another node, 0 otherwise.", Number(|m| f64::from(m.quorum.slow_link.is_some()))),
+    MetricDefinition::new("–", "quorate_sync_duration_seconds", Histogram, "A histogram of the time to write to the metadata log and sync it, in seconds, as the event loop observes it. Writes that share a sync count once. A broker does not wait for syncs, and reports only the time to write.", Samples(|m, text| text.write_histogram(&[], &m.storage.sync_duration))),
+    MetricDefinition::new("–", "quorate_commit_duration_seconds", Histogram, "A histogram of the time from an append on the leader to its commit, in seconds. Unlike Kafka's commit latency, the time is not divided by the number of records.", Samples(|m, text| text.write_histogram(&[], &m.quorum.commit_duration))),
+    MetricDefinition::new("–", "quorate_request_duration_seconds", Histogram, "A histogram of the time from receiving a request to responding to it, in seconds, with the API in the label request. The time of a Fetch request includes its wait for new records.", Samples(write_request_durations)),
     MetricDefinition::new("–", "quorate_voter_lag_records", Gauge, "The number of records that each voter is behind the leader. Only the leader exports this metric, and only for voters that have fetched in the current epoch.", Samples(write_voter_lags)),
     MetricDefinition::new("–", "quorate_voter_last_contact_seconds", Gauge, "The time since this node last had contact with a voter, in seconds. The leader reports on all voters, and a follower reports on the leader.", Samples(write_voter_contacts)),
     MetricDefinition::new("–", "quorate_voter_silent", Gauge, "1 if this node has had no contact with a voter for 2.5 fetch timeouts (5 s by default), 0 otherwise. The leader reports on all voters, and a follower reports on the leader.", Samples(write_silent_voters)),
@@ -207,8 +212,14 @@ fn write_request_counts(metrics: &NodeMetrics, text: &mut PrometheusText) {
 fn write_request_times(metrics: &NodeMetrics, text: &mut PrometheusText) {
     for requests in &metrics.requests {
         let name = requests.api.name();
-        text.write_sample("_sum", &[("request", &name)], duration_to_ms(requests.total_time));
+        text.write_sample("_sum", &[("request", &name)], duration_to_ms(requests.duration.sum()));
         text.write_sample("_count", &[("request", &name)], requests.count as f64);
+    }
+}
+
+fn write_request_durations(metrics: &NodeMetrics, text: &mut PrometheusText) {
+    for requests in &metrics.requests {
+        text.write_histogram(&[("request", &requests.api.name())], &requests.duration);
     }
 }
 

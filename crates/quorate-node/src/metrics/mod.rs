@@ -18,6 +18,7 @@
 //! ```
 
 mod definitions;
+mod histogram;
 mod prometheus;
 mod quorum;
 mod requests;
@@ -32,6 +33,7 @@ pub use self::definitions::{
     CERTIFICATE_METRICS, MetricDefinition, MetricValue, NODE_METRICS, count_to_f64, duration_to_ms,
     node_id_to_f64, offset_to_f64, write_metrics,
 };
+pub use self::histogram::Histogram;
 pub use self::prometheus::{MetricKind, PrometheusText};
 pub(crate) use self::quorum::QuorumCounts;
 pub(crate) use self::requests::RequestCounts;
@@ -90,6 +92,10 @@ pub struct StorageMetrics {
     pub available_bytes: Option<u64>,
     /// Whether they may not suffice for the next snapshot and some more records.
     pub is_nearly_full: bool,
+    /// If the disk has been slow for several seconds, a clause that says how slow. A slow disk is not a fault.
+    pub slow_disk: Option<String>,
+    /// The time to write to the log and sync it. A node that is never a voter does not wait for the sync.
+    pub sync_duration: Histogram,
 }
 
 /// What is wrong with a node's storage. It is displayed as the predicate of a sentence.
@@ -146,6 +152,8 @@ pub struct QuorumMetrics {
     pub is_unauthorized: bool,
     /// The requests that this node sends to voters.
     pub channel: ChannelMetrics,
+    /// If a link to a peer is slow, a clause such as "responses from 10.0.0.1:9093 arrive at 310 KB/s".
+    pub slow_link: Option<String>,
     /// The number of observers, if it leads.
     pub observer_count: Option<usize>,
     /// Whether a voter change is in progress, if it leads.
@@ -154,6 +162,8 @@ pub struct QuorumMetrics {
     pub ignores_static_voters: bool,
     /// The time from the append of a batch to its commit, divided by the number of records in the batch.
     pub commit_latency: Latency,
+    /// The time from each append of this node as the leader to its commit.
+    pub commit_duration: Histogram,
     /// The time from the start of a campaign until there is a leader.
     pub election_latency: Latency,
     /// Records fetched from a leader.

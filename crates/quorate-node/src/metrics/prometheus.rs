@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Display, Write};
 
+use super::Histogram;
+
 /// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
@@ -11,6 +13,8 @@ pub enum MetricKind {
     Counter,
     /// The count and the sum of observed values.
     Summary,
+    /// The count and the sum of observed values, and their counts by bucket.
+    Histogram,
 }
 
 impl Display for MetricKind {
@@ -19,6 +23,7 @@ impl Display for MetricKind {
             MetricKind::Gauge => "gauge",
             MetricKind::Counter => "counter",
             MetricKind::Summary => "summary",
+            MetricKind::Histogram => "histogram",
         })
     }
 }
@@ -69,6 +74,20 @@ impl PrometheusText {
         let close = if labels.is_empty() { "" } else { "}" };
         let _ = writeln!(self.text, "{close} {value}");
     }
+
+    /// Adds the buckets, the sum and the count of a histogram to the current metric, in seconds.
+    pub fn write_histogram(&mut self, labels: &[(&str, &dyn Display)], histogram: &Histogram) {
+        let mut write_bucket = |bound: &dyn Display, count: u64| {
+            self.write_sample("_bucket", &[labels, &[("le", bound)]].concat(), count as f64);
+        };
+        for (bound, count) in histogram.buckets() {
+            write_bucket(&bound.as_secs_f64(), count);
+        }
+        write_bucket(&"+Inf", histogram.count());
+
+        self.write_sample("_sum", labels, histogram.sum().as_secs_f64());
+        self.write_sample("_count", labels, histogram.count() as f64);
+    }
 }
 
 impl From<PrometheusText> for String {
@@ -96,7 +115,34 @@ impl Display for EscapedLabel<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    #[test]
+    fn buckets_are_cumulative_and_include_their_bound() {
+        let mut histogram = Histogram::default();
+        for ms in [0, 500, 750, 100_000] {
+            histogram.record(Duration::from_millis(ms));
+        }
+        let mut text = PrometheusText::default();
+        text.begin_metric("time", MetricKind::Histogram, "Time.");
+        text.write_histogram(&[("a", &7)], &histogram);
+
+        let text = String::from(text);
+        for line in [
+            "# TYPE time histogram",
+            r#"time_bucket{a="7",le="0.00025"} 1"#,
+            r#"time_bucket{a="7",le="0.25"} 1"#,
+            r#"time_bucket{a="7",le="0.5"} 2"#,
+            r#"time_bucket{a="7",le="60"} 3"#,
+            r#"time_bucket{a="7",le="+Inf"} 4"#,
+            r#"time_sum{a="7"} 101.25"#,
+            r#"time_count{a="7"} 4"#,
+        ] {
+            assert!(text.lines().any(|it| it == line), "{line} is not in\n{text}");
+        }
+    }
 
     #[test]
     fn labels_are_escaped_and_empty_metrics_omitted() {

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use quorate_raft::Role;
 use quorate_types::{MonoTime, Offset};
 
-use super::WindowedStat;
 use super::definitions::duration_to_ms;
+use super::{Histogram, WindowedStat};
 
 /// Appended records that are not known to be committed.
 #[derive(Debug)]
@@ -22,6 +22,7 @@ pub(crate) struct QuorumCounts {
     pub(crate) appended_records: WindowedStat,
     pub(crate) fetched_records: WindowedStat,
     pub(crate) commit_ms: WindowedStat,
+    pub(crate) commit_duration: Histogram,
     pub(crate) election_ms: WindowedStat,
     pub(crate) snapshots_loaded: u64,
     /// The size and time of the last written snapshot, or 0 and the start.
@@ -38,6 +39,7 @@ impl QuorumCounts {
             appended_records: WindowedStat::new(now),
             fetched_records: WindowedStat::new(now),
             commit_ms: WindowedStat::new(now),
+            commit_duration: Histogram::default(),
             election_ms: WindowedStat::new(now),
             snapshots_loaded: 0,
             last_snapshot: (0, now),
@@ -70,7 +72,9 @@ impl QuorumCounts {
     /// records.
     pub(crate) fn record_commit(&mut self, now: MonoTime, end: Offset) {
         while let Some(first) = self.uncommitted.front().filter(|first| first.end <= end) {
-            let each = duration_to_ms(now.since(first.appended_at)) / first.records.max(1) as f64;
+            let duration = now.since(first.appended_at);
+            self.commit_duration.record(duration);
+            let each = duration_to_ms(duration) / first.records.max(1) as f64;
             self.commit_ms.record_value(now, each);
             self.uncommitted.pop_front();
         }
@@ -125,6 +129,7 @@ mod tests {
         counts.record_commit(at_millis(5000), Offset(6));
         assert_eq!(counts.commit_ms.max(at_millis(10)), Some(10.0));
         assert_eq!(counts.appended_records.per_second(at_millis(10)), 6.0 / 30.0);
+        assert_eq!(counts.commit_duration.sum(), Duration::from_millis(10 + 8));
     }
 
     #[test]

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use quorate_protocol::messages::ApiKey;
 
+use super::Histogram;
+
 /// More versions than any API has; higher ones are counted with the last.
 const VERSIONS_MAX: usize = 24;
 
@@ -17,14 +19,14 @@ pub struct RequestMetrics {
     pub by_version: Vec<(i16, u64)>,
     /// The total number of requests.
     pub count: u64,
-    /// The total time from the receipt of a request to its response.
-    pub total_time: Duration,
+    /// The time from the receipt of a request to its response.
+    pub duration: Histogram,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct ApiCount {
     by_version: [u64; VERSIONS_MAX],
-    total_time: Duration,
+    duration: Histogram,
 }
 
 /// Counts completed requests without allocations.
@@ -46,7 +48,7 @@ impl RequestCounts {
             let count = &mut self.by_api[index];
             let version = usize::try_from(version).unwrap_or(0).min(VERSIONS_MAX - 1);
             count.by_version[version] += 1;
-            count.total_time += duration;
+            count.duration.record(duration);
         }
     }
 
@@ -58,12 +60,7 @@ impl RequestCounts {
                 (0..).zip(counts.by_version).filter(|(_, count)| *count > 0).collect();
             let count = by_version.iter().map(|(_, count)| count).sum();
             if count > 0 {
-                metrics.push(RequestMetrics {
-                    api,
-                    by_version,
-                    count,
-                    total_time: counts.total_time,
-                });
+                metrics.push(RequestMetrics { api, by_version, count, duration: counts.duration });
             }
         }
         metrics
@@ -83,11 +80,16 @@ mod tests {
         counts.record_request(ApiKey::CreateTopics, 7, ms(0));
         counts.record_request(ApiKey::Other(-3), 0, ms(9));
         counts.record_request(ApiKey::Other(9000), 0, ms(9));
+
+        let mut duration = Histogram::default();
+        for time in [3, 4, 0] {
+            duration.record(ms(time));
+        }
         let create = RequestMetrics {
             api: ApiKey::CreateTopics,
             by_version: vec![(5, 1), (7, 2)],
             count: 3,
-            total_time: ms(7),
+            duration,
         };
         assert_eq!(counts.to_metrics(), [create]);
     }

@@ -69,6 +69,7 @@ use crate::events::NodeEvent;
 use crate::io::{Address, NodeFailure, NodeOutput, Now};
 use crate::metrics::QuorumCounts;
 use crate::snapshots::{SnapshotConfig, SnapshotScheduler};
+use crate::sync_timer::SyncTimer;
 
 /// The settings of a [`Quorum`].
 #[derive(Debug, Clone)]
@@ -191,6 +192,8 @@ pub struct Quorum {
     deferred_events: VecDeque<QuorumEvent>,
     snapshot_scheduler: SnapshotScheduler,
     counts: QuorumCounts,
+    /// The quorum reports its writes to this timer, and the `StorageMonitor` drives it.
+    pub(crate) sync_timer: SyncTimer,
     events: VecDeque<QuorumEvent>,
     outputs: Vec<NodeOutput>,
 }
@@ -222,6 +225,7 @@ impl Quorum {
             divergence_checks: DivergenceChecks::default(),
             recovery_checks: RecoveryChecks::default(),
             counts: QuorumCounts::new(raft.role(), now.mono),
+            sync_timer: SyncTimer::default(),
             raft,
             snapshot_scheduler: snapshots,
             config,
@@ -591,6 +595,7 @@ impl Quorum {
             DiskOp::DropSnapshot { id } => disk::DiskWrite::DropSnapshot { id },
         };
 
+        self.sync_timer.on_write_submitted(now.mono, seq);
         self.outputs.push(NodeOutput::Disk(DiskJob::Write { seq, op }));
     }
 

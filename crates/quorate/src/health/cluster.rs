@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_kafka_node::health::{
     HealthRequest, Problem, ProblemKind, UNAUTHORIZED_HINT, add_controller_problems,
-    quorum_problems,
+    attribute_to_slow_controllers, quorum_problems,
 };
 use quorate_types::NodeId;
 
@@ -47,12 +47,16 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> ClusterHe
     let Some(report) = health.check_metadata(survey, request).await else {
         return health;
     };
+    let leader = survey.leader().and_then(SurveyedController::id);
+    let voters = survey.voters().into_keys().collect();
+    attribute_to_slow_controllers(&mut health.problems, leader, &voters);
+
     let id = report.node_id;
     let metadata = &report.metadata;
     let counts =
         format!("brokers: {}, partitions: {}", metadata.broker_count, metadata.partition_count);
-    health.notes.push(match survey.leader().and_then(SurveyedController::id) {
-        Some(leader) => format!("Leader: {leader}, voters: {}, {counts}.", survey.voters().len()),
+    health.notes.push(match leader {
+        Some(leader) => format!("Leader: {leader}, voters: {}, {counts}.", voters.len()),
         None => format!(
             "Brokers and partitions are as controller {id} last knew them; they may have changed ({counts})."
         ),
@@ -154,7 +158,7 @@ impl ClusterHealth {
         }
     }
 
-    /// Adds the problems of the controllers' storage, and their disagreements about the leader.
+    /// Adds the problems of the controllers' storage and links, and their disagreements about the leader.
     pub(super) fn check_own_problems(&mut self, survey: &Survey) {
         let reports: Vec<_> =
             survey.controllers().filter_map(SurveyedController::leadership_report).collect();

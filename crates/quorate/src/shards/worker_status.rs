@@ -9,9 +9,11 @@ use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult, ShardOwner,
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_metadata::MetadataImage;
 use quorate_metadata::shards::{EjectionCause, ShardPhase};
-use quorate_node::metrics::MetricKind::{Counter, Gauge, Summary};
+use quorate_node::metrics::MetricKind::{self, Counter, Gauge};
 use quorate_node::metrics::MetricValue::{Number, OptionalNumber, Samples};
-use quorate_node::metrics::{MetricDefinition, PrometheusText, count_to_f64, write_metrics};
+use quorate_node::metrics::{
+    Histogram, MetricDefinition, PrometheusText, count_to_f64, write_metrics,
+};
 use quorate_runtime::MetricsReader;
 use quorate_types::NodeId;
 use tokio::sync::watch;
@@ -114,8 +116,8 @@ pub struct CallStats {
     pub ended: u64,
     /// The calls that have returned an error, panicked or timed out. A `prepare` whose move was cancelled counts too.
     pub failed: u64,
-    /// The total duration of the calls that have ended. That of `close` includes the wait for the shard's last request.
-    pub duration: Duration,
+    /// The durations of the calls that have ended. That of `close` includes the wait for the shard's last request.
+    pub duration: Histogram,
 }
 
 /// Runs the calls of an owner, each in a span, and counts them.
@@ -149,7 +151,7 @@ impl CallRecorder {
         stats.running -= 1;
         stats.ended += 1;
         stats.failed += u64::from(result.has_failed());
-        stats.duration = stats.duration.saturating_add(duration);
+        stats.duration.record(duration);
         result
     }
 }
@@ -209,9 +211,9 @@ const WORKER_METRICS: &[MetricDefinition<WorkerStatus>] = &[
     MetricDefinition::new("–", "quorate_worker_lease_remaining_seconds", Gauge, "How long the lease is still valid; 0 if it has expired.", OptionalNumber(|s| s.lease_remaining.map(|rest| rest.as_secs_f64()))),
     MetricDefinition::new("–", "quorate_worker_controller_contact_age_seconds", Gauge, "Time since the active controller has last responded.", OptionalNumber(|s| s.since_controller_contact.map(|age| age.as_secs_f64()))),
     MetricDefinition::new("–", "quorate_worker_shards", Gauge, "Shards of the worker, by phase.", Samples(write_shards)),
-    MetricDefinition::new("–", "quorate_worker_calls_running", Gauge, "Running calls of the owner, by method.", Samples(|s, text| write_calls(s, text, "", |it| it.running as f64))),
-    MetricDefinition::new("–", "quorate_worker_call_failures_total", Counter, "Calls that have failed, panicked, timed out or were cancelled, by method.", Samples(|s, text| write_calls(s, text, "", |it| it.failed as f64))),
-    MetricDefinition::new("–", "quorate_worker_call_duration_seconds", Summary, "Duration of the calls that have ended, by method.", Samples(write_call_durations)),
+    MetricDefinition::new("–", "quorate_worker_calls_running", Gauge, "Running calls of the owner, by method.", Samples(|s, text| write_calls(s, text, |it| it.running as f64))),
+    MetricDefinition::new("–", "quorate_worker_call_failures_total", Counter, "Calls that have failed, panicked, timed out or were cancelled, by method.", Samples(|s, text| write_calls(s, text, |it| it.failed as f64))),
+    MetricDefinition::new("–", "quorate_worker_call_duration_seconds", MetricKind::Histogram, "Duration of the calls that have ended, by method.", Samples(write_call_durations)),
 ];
 
 fn write_shards(status: &WorkerStatus, text: &mut PrometheusText) {
@@ -224,17 +226,13 @@ fn write_shards(status: &WorkerStatus, text: &mut PrometheusText) {
 }
 
 fn write_call_durations(status: &WorkerStatus, text: &mut PrometheusText) {
-    write_calls(status, text, "_count", |stats| stats.ended as f64);
-    write_calls(status, text, "_sum", |stats| stats.duration.as_secs_f64());
+    for (method, stats) in &status.calls {
+        text.write_histogram(&[("method", method)], &stats.duration);
+    }
 }
 
-fn write_calls(
-    status: &WorkerStatus,
-    text: &mut PrometheusText,
-    suffix: &str,
-    value: fn(&CallStats) -> f64,
-) {
+fn write_calls(status: &WorkerStatus, text: &mut PrometheusText, value: fn(&CallStats) -> f64) {
     for (method, stats) in &status.calls {
-        text.write_sample(suffix, &[("method", method)], value(stats));
+        text.write_sample("", &[("method", method)], value(stats));
     }
 }

@@ -80,13 +80,14 @@ async fn the_status_follows_a_shard_from_a_failed_open_to_the_end_of_its_worker(
     let open = wait_for(status, |it| it.shards.open == 1 && it.is_ready()).await;
     let calls = open.calls["open"];
     assert_eq!((calls.running, calls.ended, calls.failed), (0, 2, 1));
-    assert!(calls.duration >= delay, "{open:?}");
+    assert!(calls.duration.sum() >= delay, "{open:?}");
 
     let text = open.to_prometheus();
     for line in [
         "quorate_worker_shards{phase=\"open\"} 1",
         "quorate_worker_call_failures_total{method=\"open\"} 1",
         "quorate_worker_call_failures_total{method=\"close\"} 0",
+        "quorate_worker_call_duration_seconds_bucket{method=\"open\",le=\"+Inf\"} 2",
         "quorate_worker_call_duration_seconds_count{method=\"open\"} 2",
     ] {
         assert!(text.lines().any(|it| it == line), "{line} is not in {text}");

@@ -6,6 +6,7 @@ use quorate_metadata::shards::{
     recovery_lease_wait_record, shard_failure_record, worker_ejection_record,
 };
 use quorate_metadata::{Delta, Features, PartitionId};
+use quorate_node::metrics::NodeMetrics;
 use quorate_protocol::extensions::{Extension, SingleOwnerTopic, WorkerRegistration};
 use quorate_protocol::records::FeatureLevelRecord;
 use quorate_types::{BrokerEpoch, MonoTime, TopicId};
@@ -294,5 +295,52 @@ fn an_outage_goes_on_if_the_new_owner_loses_the_shard_at_once() {
 
         cluster.enter(ShardPhase::Opening { owner: A });
         assert_eq!(cluster.problems_after(1).len(), problem_count);
+    }
+}
+
+#[test]
+fn expired_leases_are_attributed_to_a_slow_controller_only_if_commits_wait_for_it() {
+    let mut cluster = ShardState::new();
+    cluster.eject(A, EjectionCause::NoLease);
+    cluster.register_worker(B, true);
+    let mut symptoms =
+        PartitionHealth::scan(&cluster.image.0, 2, OverdueShards::default()).problems();
+    symptoms.extend(broker_problems(&cluster.image.0));
+
+    let of_controller = |kind, id| {
+        let mut metrics = NodeMetrics::default();
+        match kind {
+            SlowDisk => metrics.storage.slow_disk = Some("slow".into()),
+            SlowLink => metrics.quorum.slow_link = Some("slow".into()),
+            _ => return vec![Problem::new(kind, Some(NodeId(id)), "")],
+        }
+        slow_controller_problems(NodeId(id), &metrics.quorum, &metrics.storage)
+    };
+
+    // Controller 1 leads, and controller 9 is an observer.
+    for (findings, cause) in [
+        (vec![(SlowDisk, 1)], Some("disk of controller 1")),
+        (vec![(SlowLink, 2), (SlowLink, 3)], Some("link of controller 2")),
+        (vec![(SilentVoter, 2), (SlowDisk, 3)], Some("disk of controller 3")),
+        (vec![(SlowDisk, 2), (SlowLink, 2)], None),
+        (vec![(SlowDisk, 2), (SlowDisk, 9)], None),
+    ] {
+        let mut problems = symptoms.clone();
+        problems.extend(findings.iter().flat_map(|(kind, id)| of_controller(*kind, *id)));
+        attribute_to_slow_controllers(
+            &mut problems,
+            Some(NodeId(1)),
+            &[1, 2, 3].map(NodeId).into(),
+        );
+        problems.truncate(symptoms.len());
+
+        let Some(cause) = cause else {
+            assert_eq!(problems, symptoms, "{findings:?}");
+            continue;
+        };
+        let ejected = format!("Worker 4 is ejected, because {}", EjectionCause::NoLease);
+        let expected = ["1 shard is not served", "Worker 5 is fenced", &ejected]
+            .map(|it| format!("{it}. The likely cause is the slow {cause}; fix that first"));
+        assert_eq!(Vec::from_iter(problems.into_iter().map(|it| it.summary)), expected);
     }
 }

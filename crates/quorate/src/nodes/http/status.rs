@@ -4,8 +4,9 @@
 use quorate_kafka::balancer::BalancerStatus;
 use quorate_kafka_node::health::{
     CERTIFICATE_WARNING_PERIOD, PartitionExample, PartitionHealth, PartitionList, Problem,
-    ProblemKind, UNAUTHORIZED_HINT, balancer_notes, balancer_problem, broker_problems,
-    certificate_problems, quorum_problems, storage_problems, version_notes,
+    ProblemKind, UNAUTHORIZED_HINT, attribute_to_slow_controllers, balancer_notes,
+    balancer_problem, broker_problems, certificate_problems, quorum_problems,
+    slow_controller_problems, storage_problems, version_notes,
 };
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_node::certificates::CertificateStatus;
@@ -90,6 +91,7 @@ impl Status<'_> {
         };
 
         problems.extend(storage_problems(self.node, self.storage));
+        problems.extend(slow_controller_problems(self.node, self.quorum, self.storage));
         if self.quorum.readiness == Readiness::SplitBrain {
             let summary = "Split brain: another quorum with this cluster id has a leader too; `quorate health` names it";
             problems.push(Problem::new(ProblemKind::SplitBrain, Some(self.node), summary));
@@ -111,6 +113,9 @@ impl Status<'_> {
 
         let period = CERTIFICATE_WARNING_PERIOD;
         problems.extend(certificate_problems(self.node, &self.certificates, self.now, period));
+
+        let voters = self.quorum.voters.iter().map(|voter| voter.id).collect();
+        attribute_to_slow_controllers(&mut problems, self.quorum.leader, &voters);
         problems.sort_by_key(|problem| !problem.kind.is_critical());
         problems
     }
