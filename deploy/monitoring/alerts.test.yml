@@ -283,3 +283,72 @@ tests:
           - exp_labels: {job: w, instance: a, severity: warning}
             exp_annotations: {summary: "The router at a does not reach the controllers, and keeps its last routes."}
       - {eval_time: 180s, alertname: QuorateRouterCutOff, exp_alerts: []}
+
+  - name: a disk and a link are slow from 60 s to 180 s
+    interval: 5s
+    input_series:
+      - {series: 'quorate_storage_slow{job="quorate", instance="a"}', values: 0x11 1x23 0x2}
+      - {series: 'quorate_link_slow{job="quorate", instance="a"}', values: 0x11 1x23 0x2}
+    alert_rule_test:
+      - eval_time: 75s
+        alertname: QuorateDiskSlow
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations: {summary: The disk of the controller at a is slow.}
+      - {eval_time: 180s, alertname: QuorateDiskSlow, exp_alerts: []}
+      - eval_time: 75s
+        alertname: QuorateLinkSlow
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations: {summary: A network link of the controller at a is slow.}
+      - {eval_time: 180s, alertname: QuorateLinkSlow, exp_alerts: []}
+
+  - name: a fifth of the operations are slow for ten minutes; b stalls once, and fetches and prepares may take long
+    interval: 5s
+    input_series:
+      - {series: 'quorate_sync_duration_seconds_bucket{job="quorate", instance="a", le="0.1"}', values: 0+8x120 970+10x39}
+      - {series: 'quorate_sync_duration_seconds_bucket{job="quorate", instance="a", le="0.25"}', values: 0+10x160}
+      - {series: 'quorate_sync_duration_seconds_bucket{job="quorate", instance="a", le="+Inf"}', values: 0+10x160}
+      - {series: 'quorate_sync_duration_seconds_bucket{job="quorate", instance="b", le="0.1"}', values: 0x160}
+      - {series: 'quorate_sync_duration_seconds_bucket{job="quorate", instance="b", le="0.25"}', values: 0x59 9x100}
+      - {series: 'quorate_sync_duration_seconds_bucket{job="quorate", instance="b", le="+Inf"}', values: 0x59 9x100}
+      - {series: 'quorate_commit_duration_seconds_bucket{job="quorate", instance="a", le="0.5"}', values: 0+8x120 970+10x39}
+      - {series: 'quorate_commit_duration_seconds_bucket{job="quorate", instance="a", le="1"}', values: 0+10x160}
+      - {series: 'quorate_commit_duration_seconds_bucket{job="quorate", instance="a", le="+Inf"}', values: 0+10x160}
+      - {series: 'quorate_request_duration_seconds_bucket{job="quorate", instance="a", request="BrokerHeartbeat", le="1"}', values: 0+8x120 970+10x39}
+      - {series: 'quorate_request_duration_seconds_bucket{job="quorate", instance="a", request="BrokerHeartbeat", le="2.5"}', values: 0+10x160}
+      - {series: 'quorate_request_duration_seconds_bucket{job="quorate", instance="a", request="BrokerHeartbeat", le="+Inf"}', values: 0+10x160}
+      - {series: 'quorate_request_duration_seconds_bucket{job="quorate", instance="a", request="Fetch", le="1"}', values: 0+8x120 970+10x39}
+      - {series: 'quorate_request_duration_seconds_bucket{job="quorate", instance="a", request="Fetch", le="2.5"}', values: 0+10x160}
+      - {series: 'quorate_request_duration_seconds_bucket{job="quorate", instance="a", request="Fetch", le="+Inf"}', values: 0+10x160}
+      - {series: 'quorate_worker_call_duration_seconds_bucket{job="w", instance="a", method="open", le="10"}', values: 0+8x120 970+10x39}
+      - {series: 'quorate_worker_call_duration_seconds_bucket{job="w", instance="a", method="open", le="30"}', values: 0+10x160}
+      - {series: 'quorate_worker_call_duration_seconds_bucket{job="w", instance="a", method="open", le="+Inf"}', values: 0+10x160}
+      - {series: 'quorate_worker_call_duration_seconds_bucket{job="w", instance="a", method="prepare", le="10"}', values: 0+8x120 970+10x39}
+      - {series: 'quorate_worker_call_duration_seconds_bucket{job="w", instance="a", method="prepare", le="30"}', values: 0+10x160}
+      - {series: 'quorate_worker_call_duration_seconds_bucket{job="w", instance="a", method="prepare", le="+Inf"}', values: 0+10x160}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: QuorateSyncLatencyHigh
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations: {summary: A tenth of the syncs of the controller at a take more than 100 ms.}
+      - {eval_time: 12m, alertname: QuorateSyncLatencyHigh, exp_alerts: []}
+      - eval_time: 6m
+        alertname: QuorateCommitLatencyHigh
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations: {summary: A tenth of the commits of the controller at a take more than 500 ms.}
+      - {eval_time: 12m, alertname: QuorateCommitLatencyHigh, exp_alerts: []}
+      - eval_time: 6m
+        alertname: QuorateHeartbeatLatencyHigh
+        exp_alerts:
+          - exp_labels: {job: quorate, request: BrokerHeartbeat, instance: a, severity: warning}
+            exp_annotations: {summary: A tenth of the heartbeats wait more than 1 s for the controller at a.}
+      - {eval_time: 12m, alertname: QuorateHeartbeatLatencyHigh, exp_alerts: []}
+      - eval_time: 6m
+        alertname: QuorateWorkerCallsSlow
+        exp_alerts:
+          - exp_labels: {job: w, method: open, instance: a, severity: warning}
+            exp_annotations: {summary: A tenth of the shards take more than 10 s to open on the worker at a.}
+      - {eval_time: 12m, alertname: QuorateWorkerCallsSlow, exp_alerts: []}

@@ -50,6 +50,22 @@ groups:
         annotations:
           summary: The disk of the controller at {{ $labels.instance }} is nearly full.
 
+      - alert: QuorateDiskSlow
+        expr: quorate_storage_slow{job="quorate"} == 1
+        for: 15s
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk of the controller at {{ $labels.instance }} is slow.
+
+      - alert: QuorateLinkSlow
+        expr: quorate_link_slow{job="quorate"} == 1
+        for: 15s
+        labels:
+          severity: warning
+        annotations:
+          summary: A network link of the controller at {{ $labels.instance }} is slow.
+
       - alert: QuorateControllerDown
         expr: up{job="quorate"} == 0
         for: 10s
@@ -194,6 +210,34 @@ groups:
         annotations:
           summary: A request or a task has failed on the controller at {{ $labels.instance }} because of a bug.
 
+      # The window of each latency is shorter than `for`, so a single stall does not fire.
+      - alert: QuorateSyncLatencyHigh
+        expr: |
+          histogram_quantile(0.9, rate(quorate_sync_duration_seconds_bucket{job="quorate"}[2m])) > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A tenth of the syncs of the controller at {{ $labels.instance }} take more than 100 ms.
+
+      - alert: QuorateCommitLatencyHigh
+        expr: |
+          histogram_quantile(0.9, rate(quorate_commit_duration_seconds_bucket{job="quorate"}[2m])) > 0.5
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A tenth of the commits of the controller at {{ $labels.instance }} take more than 500 ms.
+
+      - alert: QuorateHeartbeatLatencyHigh
+        expr: |
+          histogram_quantile(0.9, rate(quorate_request_duration_seconds_bucket{job="quorate", request="BrokerHeartbeat"}[2m])) > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A tenth of the heartbeats wait more than 1 s for the controller at {{ $labels.instance }}.
+
       # The metric keeps its maximum for up to a minute, so a single stall does not fire.
       - alert: QuorateEventLoopSlow
         expr: quorate_event_loop_poll_interval_max_seconds{job="quorate"} > 0.5
@@ -228,6 +272,15 @@ groups:
           severity: warning
         annotations:
           summary: Shards fail to {{ $labels.method }} on the worker at {{ $labels.instance }}.
+
+      - alert: QuorateWorkerCallsSlow
+        expr: |
+          histogram_quantile(0.9, rate(quorate_worker_call_duration_seconds_bucket{method=~"open|close"}[2m])) > 10
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A tenth of the shards take more than 10 s to {{ $labels.method }} on the worker at {{ $labels.instance }}.
 
       - alert: QuorateRouterCutOff
         expr: quorate_router_controller_contact_age_seconds > 15

@@ -22,6 +22,8 @@ TIMEOUT_S = 60  # for everything else
 BROKERS = [4, 5, 6]
 TENANT_SERVICE = ROOT / "examples" / "tenant_service" / "target" / "debug" / "tenant-service"
 METRIC_NAME = re.compile(r"\b(?:quorate|kafka|process)_\w+")
+# The worker of this suite owns no shard, so its histogram of calls is empty.
+HISTOGRAMS = [f"quorate_{name}_duration_seconds" for name in ("sync", "commit", "request")]
 # The series of Strimzi's KRaft dashboard, without those of the JVM and of Kubernetes.
 STRIMZI_SERIES = [
     *(f"kafka_server_raftmetrics_{name}" for name in ("append_records_rate", "fetch_records_rate", "commit_latency_avg")),
@@ -183,6 +185,12 @@ class MonitoringSuite:
         missing = lambda: [query for query in [*queries, *in_alerts, *STRIMZI_SERIES] if not self.prometheus.query(query)]
         wait_for_value(missing, lambda found: not found, TIMEOUT_S, "series for all queries")
         return f"{len(queries)} queries, {len(in_alerts)} metrics of alerts, {len(STRIMZI_SERIES)} series"
+
+    @step("Prometheus computes a median from each histogram of the controllers", needs=["start"])
+    def histograms(self):
+        # The quantile of an empty or malformed histogram is NaN, which the comparison drops.
+        missing = lambda: [name for name in HISTOGRAMS if not self.prometheus.query(f"histogram_quantile(0.5, {name}_bucket) > 0")]
+        wait_for_value(missing, lambda found: not found, TIMEOUT_S, "median of all histograms")
 
     @step("no alert fires, and neither quorate health nor a page names a problem", needs=["start"])
     def healthy(self):
