@@ -94,6 +94,7 @@ mod cluster_snapshot;
 mod config;
 mod connection_protocol;
 mod leader_epochs;
+mod lookup_problem;
 mod metadata;
 mod metadata_errors;
 mod tracked_topics;
@@ -105,6 +106,7 @@ pub use cluster_snapshot::{
 };
 pub use config::ClientMetadataConfig;
 pub use connection_protocol::{ConnectionProtocol, ProtocolError, ProtocolEvent};
+pub use lookup_problem::LookupProblem;
 pub use metadata::{
     ClientMetadata, KnownLeader, LeaderIdAndEpoch, MetadataRequestId, OutboundMetadataRequest,
     UpdateVersion,
@@ -116,7 +118,8 @@ pub use quorate_types::Address;
 #[cfg(feature = "transport")]
 pub use transport::{
     Client, ClientError, ClusterConnector, Connection, ConnectionConfig, HedgedAttempts,
-    PartitionLeader, RetryPolicy, blocking, check_one_cluster, connect_tcp, hedging_delay,
+    PartitionLeader, Resolver, RetryPolicy, blocking, check_one_cluster, connect_tcp,
+    hedging_delay,
 };
 
 /// Runs the code in the README as a doctest.

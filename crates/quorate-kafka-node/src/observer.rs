@@ -276,7 +276,7 @@ impl Node for ObserverNode {
     fn handle(&mut self, now: Now, input: NodeInput) {
         match input {
             NodeInput::Shutdown => self.quorum.shut_down(now, SHUTDOWN_TIMEOUT),
-            // An observer has no listener, and looks up no host names.
+            // An observer has no listener.
             input => self.storage_monitor.handle(now, input, &mut self.quorum),
         }
     }

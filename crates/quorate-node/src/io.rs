@@ -5,10 +5,11 @@
 //! that order, except for those that [can wait](DiskJob::can_wait) and those in the
 //! [background](DiskJob::is_background), which have an order of their own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use quorate_client::LookupProblem;
 use quorate_protocol::messages::ApiKey;
 pub use quorate_types::{Address, InvalidAddress, OffsetAndEpoch};
 use quorate_types::{Epoch, MonoTime, WallTime};
@@ -109,6 +110,11 @@ pub enum NodeInput {
         /// The names that have an address.
         hosts: BTreeSet<String>,
     },
+    /// The problems of the [monitored hosts](NodeOutput::MonitorHosts) have changed.
+    LookupProblems {
+        /// All host names whose lookups are slow or fail.
+        problems: BTreeMap<String, LookupProblem>,
+    },
     /// A disk job has finished.
     Disk(DiskDone),
     /// Shut down: transfer the leadership, respond to pending requests if possible, then return
@@ -127,6 +133,7 @@ impl NodeInput {
             | NodeInput::Closed { conn, .. } => Some(*conn),
             NodeInput::Probed { .. }
             | NodeInput::Resolved { .. }
+            | NodeInput::LookupProblems { .. }
             | NodeInput::Disk(_)
             | NodeInput::Shutdown => None,
         }
@@ -181,6 +188,12 @@ pub enum NodeOutput {
         /// The id of the lookup.
         lookup: u64,
         /// The host names.
+        hosts: BTreeSet<String>,
+    },
+    /// Look up these hosts at intervals, so that a later connection need not wait for a name server, and report
+    /// [`NodeInput::LookupProblems`]. A driver without name servers ignores this output.
+    MonitorHosts {
+        /// The host names, which replace those of earlier outputs.
         hosts: BTreeSet<String>,
     },
     /// Send a frame. The driver adds the length prefix.

@@ -6,24 +6,26 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_client::ConnectionConfig;
-use quorate_client::connect_tcp;
+use quorate_client::{ConnectionConfig, Resolver, connect_tcp};
 use quorate_node::io::{Address, ConnId, NodeInput, ProbeResult};
 use quorate_sasl::Credentials;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+use tokio::task::AbortHandle;
 
 use crate::connection::{ConnectionContext, ConnectionStream, set_nodelay};
+use crate::host_monitor::{monitor_hosts, warn_of_lookup};
 use crate::tls::{ClientTls, is_tls_error};
 #[cfg(feature = "tls")]
 use crate::tls::{KeyStore, TlsError, TlsOptions, trust_from_pem};
 
-/// The maximum number of simultaneous lookups of host names. Each occupies a thread until the
+/// The maximum number of simultaneous lookups of host names that clients have sent. Each occupies a thread until the
 /// system's resolver returns, which may be long after the timeout.
 const DNS_LOOKUPS_MAX: usize = 8;
 
-/// The timeout for the lookups of one request. Host names without a result count as unknown.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for the lookups of one request. Host names without a result count as unknown. A silent name server
+/// delays each lookup by 5 s.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a probe waits for one IP address. Linux repeats a lost SYN after a second.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -91,36 +93,50 @@ pub(crate) struct Connector {
     context: ConnectionContext,
     tls: Option<ClientTls>,
     dns_lookups: Arc<Semaphore>,
+    host_monitor: Option<AbortHandle>,
 }
 
 impl Connector {
     pub(crate) fn new(context: ConnectionContext, tls: Option<ClientTls>) -> Connector {
-        Connector { context, tls, dns_lookups: Arc::new(Semaphore::new(DNS_LOOKUPS_MAX)) }
+        Connector {
+            context,
+            tls,
+            dns_lookups: Arc::new(Semaphore::new(DNS_LOOKUPS_MAX)),
+            host_monitor: None,
+        }
     }
 
     /// Connects in the background and reports the outcome to the node.
     pub(crate) fn connect(&self, conn: ConnId, to: Address) {
         let this = self.clone();
         self.spawn_until_stopped(async move {
-            let connecting = this.connect_stream(&to);
-            let timeout = this.context.limits.connect_timeout;
-            let refused = match tokio::time::timeout(timeout, connecting).await {
-                Ok(Ok(stream)) => {
+            let refused = match this.resolve_and_connect(&to).await {
+                Ok(stream) => {
                     let connected = NodeInput::Connected { conn };
                     return this.context.open_connection(conn, stream, connected, None);
                 }
-                Ok(Err(error)) => {
+                Err(error) => {
                     if is_tls_error(&error) {
                         let what = format!("TLS with {to} failed");
                         this.context.warn_at_intervals(what, &error);
                     }
                     error.kind() == io::ErrorKind::ConnectionRefused
                 }
-                Err(_elapsed) => false,
             };
             let failed = NodeInput::ConnectFailed { conn, refused };
             this.context.inbox.send_input(failed);
         });
+    }
+
+    async fn resolve_and_connect(&self, to: &Address) -> io::Result<ConnectionStream> {
+        // The lookup may take longer than the connect timeout.
+        let resolved = Resolver::global().resolve(&to.host).await;
+        if let Some(problem) = Resolver::global().problem(&to.host) {
+            warn_of_lookup(&self.context, &to.host, problem);
+        }
+        resolved?;
+
+        tokio::time::timeout(self.context.limits.connect_timeout, self.connect_stream(to)).await?
     }
 
     async fn connect_stream(&self, to: &Address) -> io::Result<ConnectionStream> {
@@ -130,6 +146,19 @@ impl Connector {
             Some(tls) => ConnectionStream::Encrypted(tls.connect(&to.host, stream).await?),
             None => ConnectionStream::Plain(stream),
         })
+    }
+
+    /// Monitors these hosts in the background, in place of the earlier ones.
+    pub(crate) fn monitor_hosts(&mut self, mut hosts: BTreeSet<String>) {
+        if let Some(earlier) = self.host_monitor.take() {
+            earlier.abort();
+        }
+
+        hosts.retain(|host| host.parse::<IpAddr>().is_err());
+        if !hosts.is_empty() {
+            let monitor = monitor_hosts(self.context.clone(), hosts);
+            self.host_monitor = Some(self.spawn_until_stopped(monitor));
+        }
     }
 
     /// Probes a listener in the background and reports the result to the node.
@@ -161,7 +190,8 @@ impl Connector {
         });
     }
 
-    /// The IP addresses of a host; none if the lookup fails.
+    /// The current IP addresses of a host; none if the lookup fails. A probe that an outdated address refuses would
+    /// fence a live broker.
     async fn resolve(&self, host: String) -> Vec<IpAddr> {
         // An IP address must not wait behind slow lookups.
         if let Ok(address) = host.parse() {
@@ -173,17 +203,20 @@ impl Connector {
 
         // A task of its own keeps the permit for as long as the lookup occupies its thread.
         let lookup = tokio::spawn(async move {
-            let found = lookup_host((host, 0)).await;
+            let found = Resolver::global().resolve_current(&host).await;
             drop(permit);
-            found.into_iter().flatten().map(|address| address.ip()).collect()
+            found
         });
         lookup.await.unwrap_or_default()
     }
 
     /// Runs a task until the node stops.
-    fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         let stopping = self.context.shutdown.stop_token.clone();
-        self.context.runtime.spawn(async move { stopping.run_until_cancelled(task).await });
+        self.context
+            .runtime
+            .spawn(async move { stopping.run_until_cancelled(task).await })
+            .abort_handle()
     }
 }
 

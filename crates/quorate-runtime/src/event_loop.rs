@@ -207,6 +207,7 @@ impl<N: Node> EventLoop<N> {
             match output {
                 NodeOutput::Connect { conn, to } => self.connector.connect(conn, to),
                 NodeOutput::Probe { probe, to } => self.connector.probe(probe, to),
+                NodeOutput::MonitorHosts { hosts } => self.connector.monitor_hosts(hosts),
                 NodeOutput::Resolve { lookup, hosts } => {
                     self.connector.find_resolvable_hosts(lookup, hosts)
                 }

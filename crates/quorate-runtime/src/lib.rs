@@ -108,6 +108,7 @@ mod event_loop;
 mod fair_queue;
 mod frame_buffer;
 mod framed_stream;
+mod host_monitor;
 #[cfg(feature = "http")]
 pub mod http;
 mod inbox;

@@ -29,7 +29,7 @@ pub struct Limits {
     /// then counts at least like the recent responses, so a connection with large ones has fewer in flight. With `None`
     /// only the sizes of the requests count.
     pub initial_response_bytes: Option<usize>,
-    /// How long connecting to another node may take, including TLS.
+    /// How long connecting to another node may take, including TLS. The lookup of its host name does not count.
     pub connect_timeout: Duration,
     /// How long the TLS handshake of an accepted connection may take.
     pub tls_handshake_timeout: Duration,

@@ -545,7 +545,6 @@ impl<S: StateMachine> Node for ServiceMember<S> {
             input if self.forwarder.pool.accepts_input(&input) => {
                 self.forwarder.pool.handle(now.mono, input)
             }
-            // A node looks up no host names.
             input => self.replica.handle(now, input),
         }
     }

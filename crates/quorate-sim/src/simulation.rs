@@ -478,6 +478,8 @@ impl<C: SimulatedCluster> Simulation<C> {
                 self.queue.schedule_at(self.sends_at + after, event);
             }
 
+            // Simulated connections need no lookup.
+            NodeOutput::MonitorHosts { .. } => {}
             // Host names in `.invalid` never have an address (RFC 2606), nor do those with a space. All
             // others have one here.
             NodeOutput::Resolve { lookup, mut hosts } => {

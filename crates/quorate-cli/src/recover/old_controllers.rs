@@ -8,10 +8,9 @@
 //! | a connection is accepted, and there is no such response | possibly running: frozen, or with other security settings |
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate::client::{ClientError, Connection, ConnectionConfig, connect_tcp};
+use quorate::client::{ClientError, Connection, ConnectionConfig, Resolver, connect_tcp};
 use quorate::protocol::messages::{ApiKey, FetchRequest};
 use quorate::types::{Address, Epoch, ErrorCode, OffsetAndEpoch};
 use tokio::time::timeout;
@@ -64,8 +63,6 @@ pub fn check_stopped(
         output::print_progress(format_args!("  {address}: {finding}"));
     }
 
-    // A lookup of a host name cannot be cancelled.
-    runtime.shutdown_timeout(Duration::ZERO);
     if !obstacles.is_empty() {
         bail!("{}. Nothing was written. Stop all old controllers first", obstacles.join("; "));
     }
@@ -77,6 +74,10 @@ pub fn check_stopped(
 }
 
 async fn probe(address: Address, cluster_id: String, config: ConnectionConfig) -> Probe {
+    // A slow name server must not make a running controller look stopped.
+    if let Err(error) = Resolver::global().resolve(&address.host).await {
+        return Probe::Unreachable(error.to_string());
+    }
     match timeout(config.connect_timeout, connect_tcp(&address)).await {
         Ok(Ok(_)) => {}
         Ok(Err(error)) => return Probe::Unreachable(error.to_string()),

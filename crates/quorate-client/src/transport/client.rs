@@ -11,7 +11,7 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::active_controller::KnownControllers;
-use super::connection::connect_timeout_error;
+use super::connection::{connect_timeout_error, wait_for_address};
 use super::server_search::{FailedServers, ServerSearch};
 use super::{ClientError, ClusterConnector, Connection, ConnectionConfig, RetryPolicy};
 use crate::{
@@ -499,6 +499,11 @@ impl ClientInner {
             }
             shared.clone()
         };
+
+        if !shared.initialized() {
+            self.connector.prefetch_addresses();
+            wait_for_address(server, &self.config).await?;
+        }
 
         // The timeout includes the wait for the attempts of other callers.
         let time_limit = self.config.connect_timeout;

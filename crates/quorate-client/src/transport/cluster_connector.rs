@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::{ClientError, Connection, ConnectionConfig};
+use super::{ClientError, Connection, ConnectionConfig, Resolver};
 use crate::connection_protocol::FLEXIBLE_API_VERSIONS_VERSION;
 
 /// How long a silent server is waited for, beyond the time that the first server has needed.
@@ -86,6 +86,7 @@ impl ClusterConnector {
         server: &Address,
         time_limit: Duration,
     ) -> Result<Connection, ClientError> {
+        self.prefetch_addresses();
         let started_at = Instant::now();
         let connection = Connection::open_and_identify(server, &self.config()).await?;
 
@@ -95,6 +96,16 @@ impl ClusterConnector {
             check_cluster_id(server, expected, found)?;
         }
         Ok(connection)
+    }
+
+    /// Looks up all bootstrap servers at once. Otherwise slow lookups would hide the others from step 2, and would
+    /// delay the first failover.
+    pub(super) fn prefetch_addresses(&self) {
+        if self.config.socket_address.is_none() {
+            for server in &self.bootstrap_servers {
+                Resolver::global().prefetch(&server.host, Duration::MAX);
+            }
+        }
     }
 
     /// The expected id. If there is none yet, it is the one `found` at `server`, unless other servers contradict that.

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::cluster_connector::{check_cluster_id, request_cluster_id};
 use super::stream::{self, AsyncReadWrite, read_frame, write_frames};
-use super::{ClientError, ConnectionConfig};
+use super::{ClientError, ConnectionConfig, Resolver};
 use crate::{ConnectionProtocol, ProtocolError, ProtocolEvent};
 
 /// Queued requests are written together until they have this many bytes.
@@ -363,9 +363,23 @@ async fn within_connect_timeout(
     config: &ConnectionConfig,
     open: impl Future<Output = Result<Connection, ClientError>>,
 ) -> Result<Connection, ClientError> {
+    wait_for_address(server, config).await?;
+
     // The future is large, and a part of that of every request.
     let opened = timeout(config.connect_timeout, Box::pin(open)).await;
     opened.unwrap_or_else(|_| Err(connect_timeout_error(server, config.connect_timeout)))
+}
+
+/// Waits until an IP address of the server is known. Call it before a connect timeout starts.
+pub(super) async fn wait_for_address(
+    server: &Address,
+    config: &ConnectionConfig,
+) -> Result<(), ClientError> {
+    if config.socket_address.is_none() {
+        let resolved = Resolver::global().resolve(&server.host).await;
+        resolved.map_err(|source| connect_error(server, source))?;
+    }
+    Ok(())
 }
 
 fn connect_error(server: &Address, source: io::Error) -> ClientError {

@@ -9,6 +9,7 @@ mod error;
 mod hedging;
 mod leader_confirmation;
 mod probe;
+mod resolver;
 mod retry;
 mod server_search;
 mod stream;
@@ -24,6 +25,7 @@ pub use self::cluster_connector::{ClusterConnector, check_one_cluster};
 pub use self::connection::Connection;
 pub use self::error::ClientError;
 pub use self::hedging::{HedgedAttempts, hedging_delay};
+pub use self::resolver::Resolver;
 pub use self::retry::RetryPolicy;
 pub use self::tcp::connect_tcp;
 
@@ -46,7 +48,8 @@ pub struct ConnectionConfig {
     /// Where to connect instead of the address of the server, whose host name TLS still verifies. This suits a single
     /// server in the same process, or behind a tunnel.
     pub socket_address: Option<SocketAddr>,
-    /// `socket.connection.setup.timeout.ms`: how long connecting may take, with TLS and SASL.
+    /// `socket.connection.setup.timeout.ms`: how long connecting may take, with TLS and SASL. The
+    /// [lookup of the host name](Resolver::resolve) does not count.
     pub connect_timeout: Duration,
     /// `request.timeout.ms`: how long to wait for a response. [`Duration::MAX`] means no limit.
     pub request_timeout: Duration,

@@ -1,13 +1,15 @@
 //! Connects to a host that may have several addresses, of which some do not work.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use quorate_types::Address;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+use super::Resolver;
 
 /// The head start of an attempt before the next one begins (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -15,13 +17,39 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// Opens a TCP connection to the first address of a host that accepts it, with IPv4 or IPv6.
 ///
 /// An address that does not respond delays the next one by 250 ms, so it does not use up the caller's timeout. This
-/// function has no timeout of its own.
+/// function has no timeout of its own. To keep a slow lookup out of your timeout, call [`Resolver::resolve`] first.
 ///
 /// # Errors
 /// If the host has no address, or all have failed. The error is `ConnectionRefused` if any address has refused.
 pub async fn connect_tcp(server: &Address) -> io::Result<TcpStream> {
-    let addresses = lookup_host((server.host.as_str(), server.port)).await?;
-    connect_any(alternate_families(addresses.collect()), TcpStream::connect).await
+    connect_to_host(Resolver::global(), server, TcpStream::connect).await
+}
+
+async fn connect_to_host<T, F>(
+    resolver: &Resolver,
+    server: &Address,
+    connect: impl Fn(SocketAddr) -> F,
+) -> io::Result<T>
+where
+    T: Send + 'static,
+    F: Future<Output = io::Result<T>> + Send + 'static,
+{
+    let connect_to = |addresses: &[IpAddr]| {
+        let addresses = addresses.iter().map(|ip| SocketAddr::new(*ip, server.port));
+        connect_any(alternate_families(addresses.collect()), &connect)
+    };
+
+    // The old address of a host that has moved is often silent, and must not use up the caller's timeout.
+    let known = resolver.resolve(&server.host).await?;
+    let moved = async {
+        let current = resolver.resolve_current(&server.host).await;
+        current.iter().any(|ip| !known.contains(ip)).then_some(current)
+    };
+    let current = tokio::select! {
+        result = connect_to(&known) => return result,
+        Some(current) = moved => current,
+    };
+    connect_to(&current).await
 }
 
 /// Keeps the order within IPv4 and IPv6, but takes turns: often all addresses of one family fail together.
@@ -72,6 +100,7 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::resolver::tests::{addresses, scripted_resolver};
 
     const SILENT: u16 = 1;
     const REFUSES: u16 = 2;
@@ -104,6 +133,25 @@ mod tests {
         assert_eq!(connect_to(&[REFUSES, UNREACHABLE]).await, refused);
         assert_eq!(connect_to(&[UNREACHABLE, REFUSES]).await, refused);
         assert_eq!(connect_to(&[]).await, Err(io::ErrorKind::NotFound));
+    }
+
+    #[tokio::test]
+    async fn a_silent_old_address_is_given_up_when_the_lookup_finds_a_new_one() {
+        let (resolver, results) = scripted_resolver().await;
+        let connect = |address: SocketAddr| {
+            results.send(Ok(addresses(2))).unwrap();
+            async move {
+                if addresses(1).contains(&address.ip()) {
+                    std::future::pending::<()>().await;
+                }
+                Ok(vec![address.ip()])
+            }
+        };
+
+        let server = Address::new("host", 1);
+        let connected =
+            timeout(Duration::from_secs(30), connect_to_host(&resolver, &server, connect));
+        assert_eq!(connected.await.unwrap().unwrap(), addresses(2));
     }
 
     #[test]

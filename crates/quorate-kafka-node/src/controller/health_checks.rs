@@ -31,8 +31,8 @@ use crate::codec::KafkaCodec;
 use crate::health::{
     EXAMPLES_MAX, HealthReport, HealthRequest, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
     PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problem,
-    broker_problems, certificate_problems, default_min_isr, format_count, quorum_problems,
-    split_brain_problem, storage_problems, version_notes,
+    broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
+    quorum_problems, split_brain_problem, storage_problems, version_notes,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -351,6 +351,7 @@ impl CheckedNode<'_> {
         let has_leader = quorum.leader.is_some();
         let mut own_problems = storage_problems(node, &storage);
         own_problems.extend(split_brain_problem(node, self.split_brain.other_leaders()));
+        own_problems.extend(lookup_problem(node, &self.replica.quorum.lookup_problems()));
 
         let warning_ms = u64::try_from(request.certificate_warning_ms).unwrap_or(0);
         let certificate_problems =

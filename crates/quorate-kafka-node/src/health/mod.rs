@@ -22,11 +22,12 @@ mod shards;
 mod tests;
 mod versions;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_metadata::MetadataImage;
 use quorate_node::certificates::{CertificateStatus, CertificateStore};
+use quorate_node::io::LookupProblem;
 use quorate_node::metrics::VoterMetrics;
 pub use quorate_protocol::extensions::{
     HealthReport, HealthRequest, MetadataReport, ProblemData, VoterAddress,
@@ -81,6 +82,28 @@ pub fn quorum_problems(has_leader: bool, voters: &[VoterMetrics]) -> Vec<Problem
         }
     }
     problems
+}
+
+/// The problem of a controller whose lookups of these hosts are slow or fail.
+pub(crate) fn lookup_problem(
+    node: NodeId,
+    hosts: &BTreeMap<String, LookupProblem>,
+) -> Option<Problem> {
+    if hosts.is_empty() {
+        return None;
+    }
+
+    let is_slow = hosts.values().all(|problem| *problem == LookupProblem::Slow);
+    let summary = if is_slow {
+        format!("Controller {node} has a slow name server")
+    } else {
+        format!("Controller {node} cannot look up all voters")
+    };
+    let details = Vec::from_iter(hosts.iter().map(|(host, problem)| problem.describe(host)));
+    Some(Problem {
+        detail: Some(details.join("; ")),
+        ..Problem::new(ProblemKind::DnsLookup, Some(node), summary)
+    })
 }
 
 /// The registered brokers that cannot lead partitions, and the ejected workers. At most [`EXAMPLES_MAX`] of each are named.

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_node::events::NodeEvent;
+use quorate_node::io::LookupProblem;
 use quorate_node::metrics::{Readiness, VoterMetrics};
 use quorate_storage::vfs::MemVfs;
 use quorate_types::{DirectoryId, NodeId, Uuid};
 
 use crate::fixtures::*;
+use crate::health::quorum_health;
 
 fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
@@ -171,6 +173,41 @@ fn a_recovery_is_advised_only_when_a_majority_does_not_respond() {
     cluster.run_for(seconds(30));
     let found = warnings(&cluster);
     assert!(found.len() == 2 && found[1].contains("`quorate recover`"), "{found:?}");
+}
+
+#[test]
+fn a_recovery_is_not_advised_while_the_name_servers_are_slow_or_down() {
+    for (problem, is_advised) in [
+        (LookupProblem::Slow, false),
+        (LookupProblem::Failed, false),
+        (LookupProblem::UnknownHost, true),
+    ] {
+        let (mut cluster, leader, [other, node]) = settled_cluster();
+        cluster.report_lookup_problem(node, &[leader, other], problem);
+        cluster.kill(leader);
+        cluster.kill(other);
+        cluster.run_for(seconds(30));
+
+        let mut events = cluster.events(node).iter().map(ToString::to_string);
+        let warning = events.rfind(|it| it.contains("reaches no leader")).unwrap();
+        assert!(warning.contains(&problem.describe(&address(leader).host)), "{warning}");
+        assert_eq!(warning.contains("`quorate recover`"), is_advised, "{warning}");
+    }
+}
+
+#[test]
+fn health_names_a_slow_lookup_until_it_is_fast_again() {
+    let (mut cluster, leader, [node, _]) = settled_cluster();
+    cluster.report_lookup_problem(node, &[leader], LookupProblem::Slow);
+    let problems = quorum_health(&mut cluster, &[leader, node]);
+    let detail = LookupProblem::Slow.describe(&address(leader).host);
+    assert_eq!(
+        Vec::from_iter(problems.iter().map(ToString::to_string)),
+        [format!("Controller {node} has a slow name server: {detail}.")]
+    );
+
+    cluster.report_lookup_problem(node, &[], LookupProblem::Slow);
+    assert_eq!(quorum_health(&mut cluster, &[leader, node]), []);
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod outbound_requests;
 mod peer_connections;
 mod peer_contacts;
 mod peer_errors;
+mod peer_hosts;
 mod readiness;
 mod recovered_log;
 mod request_messages;
@@ -51,6 +52,7 @@ use self::divergence_check::DivergenceChecks;
 pub use self::peer_connections::{node_of_raft_client, raft_client_id};
 use self::peer_contacts::PeerContacts;
 use self::peer_errors::PeerErrors;
+use self::peer_hosts::PeerHosts;
 use self::readiness::{CatchUp, LeaderResponse};
 use self::recovered_log::RecoveryChecks;
 use self::response_budget::ResponseBudget;
@@ -156,6 +158,7 @@ pub struct Quorum {
     node_ids: BTreeMap<Address, NodeId>,
     peer_errors: PeerErrors,
     peer_contacts: PeerContacts,
+    peer_hosts: PeerHosts,
     leader_response: Option<LeaderResponse>,
     /// The time of the last response of any leader. Unlike `leader_response`, it outlasts the search for a new one.
     leader_responded_at: Option<MonoTime>,
@@ -217,6 +220,7 @@ impl Quorum {
             node_ids: BTreeMap::new(),
             peer_errors: PeerErrors::default(),
             peer_contacts: PeerContacts::default(),
+            peer_hosts: PeerHosts::default(),
             leader_response: None,
             leader_responded_at: None,
             catch_up: CatchUp::default(),
@@ -254,6 +258,7 @@ impl Quorum {
         self.send_due_responses(now.mono);
         self.update_readiness(now.mono);
         self.check_peer_contacts(now.mono);
+        self.update_peer_hosts(now.mono);
     }
 
     /// When [`tick`](Quorum::tick) is due.

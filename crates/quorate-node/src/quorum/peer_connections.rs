@@ -64,10 +64,14 @@ impl Quorum {
         self.pool.set_credentials(credentials, nonces);
     }
 
-    /// Handles the result of a disk job, or an input of a connection to a peer. Others are ignored.
+    /// Handles the result of a disk job or of lookups, or an input of a connection to a peer. Others are ignored.
     pub fn handle(&mut self, now: Now, input: NodeInput) {
         if let NodeInput::Disk(done) = input {
             return self.on_disk_done(now, done);
+        }
+        if let NodeInput::LookupProblems { problems } = input {
+            self.peer_hosts.problems = problems;
+            return;
         }
 
         self.pool.handle(now.mono, input);

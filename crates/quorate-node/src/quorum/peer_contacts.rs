@@ -230,7 +230,8 @@ impl Quorum {
             .failed_addresses
             .keys()
             .partition(|it| contacts.stalled_addresses.contains_key(it));
-        let missing = unreachable.len() + usize::from(has_new_disk);
+        let lost = unreachable.iter().filter(|it| !self.peer_hosts.has_name_server_problem(it));
+        let missing = lost.count() + usize::from(has_new_disk);
         let may_need_recovery = missing > 0 && missing * 2 >= voters.ids().count();
         if contacts.has_advised_recovery || (contacts.has_warned_of_no_leader && !may_need_recovery)
         {
@@ -245,6 +246,11 @@ impl Quorum {
         let mut text = "this node reaches no leader".to_owned();
         if !unreachable.is_empty() {
             text += &format!(", and nothing responds at {}", list(&unreachable));
+        }
+        for (host, problem) in &self.peer_hosts.problems {
+            if unreachable.iter().any(|address| address.host == *host) {
+                text += &format!("; {}", problem.describe(host));
+            }
         }
         if !stalled.is_empty() {
             text += &format!(

@@ -9,6 +9,7 @@ mod flow_control;
 mod writer;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
@@ -199,7 +200,7 @@ impl ConnectionContext {
     }
 
     /// Reports an error that may be repeated: the first time at once, then at most once per interval.
-    pub(crate) fn warn_at_intervals(&self, what: String, error: &io::Error) {
+    pub(crate) fn warn_at_intervals(&self, what: String, error: &impl Display) {
         let now = self.clock.mono();
         let mut warnings = self.last_warning_times.lock();
         let last = warnings.get(&what);

@@ -122,6 +122,11 @@ impl HealthCheck {
             None => cluster::check(&survey, &request).await,
         };
 
+        let lookups = Vec::from_iter(survey.lookup_problems());
+        if !lookups.is_empty() {
+            health.notes.push(format!("On the machine of this check, {}.", lookups.join("; ")));
+        }
+
         health.problems.sort_by_key(|problem| !problem.kind.is_critical());
         health.cluster_id = survey.cluster_id().map(str::to_owned);
         health.leader = survey.leader().and_then(SurveyedController::id);

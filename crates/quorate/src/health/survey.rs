@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_client::{ClientError, Connection, ConnectionConfig, check_one_cluster};
+use quorate_client::{ClientError, Connection, ConnectionConfig, Resolver, check_one_cluster};
 use quorate_kafka_node::error_text;
 use quorate_kafka_node::health::{HealthReport, HealthRequest, VoterAddress};
 use quorate_kafka_node::quorum_info::QuorumInfo;
@@ -122,6 +122,11 @@ impl SurveyedController {
         config: &ConnectionConfig,
         request: &HealthRequest,
     ) -> Result<SurveyedController, SurveyError> {
+        // A slow name server must not make a controller look dead.
+        let server: Address = address.parse().map_err(ClientError::from)?;
+        let resolved = Resolver::global().resolve(&server.host).await;
+        resolved.map_err(|error| SurveyError::Connect(error.to_string()))?;
+
         let timeout = RESPONSE_TIMEOUT.min(config.request_timeout);
         let asking = async {
             let connection = Connection::open(&address, config).await?;
@@ -370,6 +375,12 @@ impl Survey {
         failed.map(|(address, _)| address).filter(move |address| {
             !self.named.contains(address) && voters.values().flatten().all(|it| it != *address)
         })
+    }
+
+    /// The problems of this process with the lookups of the controllers that have responded.
+    pub fn lookup_problems(&self) -> BTreeSet<String> {
+        let hosts = self.controllers().map(|it| &it.connection.server().host);
+        hosts.filter_map(|host| Some(Resolver::global().problem(host)?.describe(host))).collect()
     }
 
     /// The named addresses without a response.

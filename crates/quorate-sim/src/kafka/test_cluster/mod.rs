@@ -41,9 +41,9 @@ use std::time::Duration;
 
 use quorate_kafka::features::default_feature_levels;
 use quorate_metadata::{MetadataImage, MetadataVersion};
-use quorate_node::io::Address;
 #[doc(inline)]
 pub use quorate_node::io::ConnId;
+use quorate_node::io::{Address, LookupProblem, NodeInput};
 use quorate_node::recovery::RecoveryPlan;
 use quorate_protocol::messages::ApiKey;
 use quorate_storage::vfs::{Crash, MemVfs};
@@ -271,6 +271,17 @@ impl TestCluster {
 
 /// Faults. Those of single files are injected through [`TestCluster::disk`].
 impl TestCluster {
+    /// Reports to a node that its DNS lookups of these machines have a problem, and no others. Connections still work.
+    pub fn report_lookup_problem(&mut self, id: NodeId, peers: &[NodeId], problem: LookupProblem) {
+        let problems = peers.iter().map(|peer| (address(*peer).host, problem)).collect();
+        let pid = self.simulation.machines[&id].pid;
+        expect_no_violation(self.simulation.send_input(
+            id,
+            pid,
+            NodeInput::LookupProblems { problems },
+        ));
+    }
+
     /// Kills the node of a machine. Its connections are closed, and its files stay as they are.
     pub fn kill(&mut self, id: NodeId) {
         // A disk that hangs does not finish its round, which the simulation would otherwise decide at random.
