@@ -9,7 +9,7 @@ use quorate_client::blocking::Connection;
 use quorate_client::{ClientError, ConnectionConfig, ProtocolError};
 use quorate_protocol::messages::api_versions::ApiVersion;
 use quorate_protocol::messages::{
-    ApiKey, ApiVersionsResponse, DescribeClusterRequest, encode_response,
+    ApiKey, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse, encode_response,
 };
 use tokio::time::timeout;
 
@@ -189,4 +189,35 @@ fn the_timeout_of_a_request_closes_the_connection_also_if_its_caller_has_given_u
         timeout(Duration::from_secs(20), wait_until_closed).await.unwrap().unwrap();
         assert!(!connection.is_usable());
     });
+}
+
+/// Requests a response of 30 KB. The server sends a chunk every 50 ms, and stops after `chunk_count` chunks.
+#[allow(clippy::disallowed_methods)]
+fn request_in_chunks(chunk_bytes: usize, chunk_count: usize) -> Result<(), ClientError> {
+    let address = start_server_with_handshake(move |mut stream| {
+        let response =
+            DescribeClusterResponse { cluster_id: "x".repeat(30_000), ..Default::default() };
+        let frame = encode_response(ApiKey::DescribeCluster, 0, 2, &response).unwrap();
+        stream.write_all(&u32::try_from(frame.len()).unwrap().to_be_bytes()).unwrap();
+        for chunk in frame.chunks(chunk_bytes).take(chunk_count) {
+            if stream.write_all(chunk).is_err() {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        wait_for_close(&stream);
+    });
+    connect(&address)?.send(&DescribeClusterRequest::default()).map(drop)
+}
+
+#[test]
+fn a_response_that_makes_progress_may_take_longer_than_the_timeout() {
+    request_in_chunks(2000, usize::MAX).unwrap();
+}
+
+#[test]
+fn a_response_that_trickles_or_stops_times_out() {
+    for result in [request_in_chunks(200, usize::MAX), request_in_chunks(2000, 14)] {
+        assert!(matches!(result, Err(ClientError::TimedOut { .. })), "{result:?}");
+    }
 }

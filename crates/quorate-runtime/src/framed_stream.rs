@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_client::TransferProgress;
 use quorate_node::io::api_of_request;
 use quorate_protocol::messages::ApiKey;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -77,6 +78,7 @@ pub struct FramedStream {
     /// The reservation of the request that is being handled.
     request: Option<OwnedSemaphorePermit>,
     can_replicate: bool,
+    progress: TransferProgress,
 }
 
 impl FramedStream {
@@ -106,6 +108,7 @@ impl FramedStream {
             counted_bytes: 0,
             request: None,
             can_replicate: false,
+            progress: TransferProgress::default(),
         })
     }
 
@@ -118,6 +121,11 @@ impl FramedStream {
     /// The subject of the client's trusted certificate after the principal mapping, if it has presented one.
     pub fn certificate_subject(&self) -> Option<&str> {
         self.certificate_subject.as_deref()
+    }
+
+    /// The progress of large frames in both directions.
+    pub fn progress(&self) -> &TransferProgress {
+        &self.progress
     }
 
     /// The next frame without its prefix, or `None` if the peer has closed the connection. It is cancel safe.
@@ -146,6 +154,7 @@ impl FramedStream {
             if received == 0 {
                 return Ok(None);
             }
+            self.progress.record(received, self.buffer.len());
             self.account.record_activity();
             self.count_buffer();
         }
@@ -181,9 +190,11 @@ impl FramedStream {
 
         let mut unsent = Buf::chain(&prefix[..], frame);
         while unsent.has_remaining() {
-            if unless_closed(&self.account, self.stream.write_buf(&mut unsent)).await? == 0 {
+            let written = unless_closed(&self.account, self.stream.write_buf(&mut unsent)).await?;
+            if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
+            self.progress.record(written, bytes);
             self.account.record_activity();
         }
         unless_closed(&self.account, self.stream.flush()).await?;

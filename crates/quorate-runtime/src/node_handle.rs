@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use parking_lot::Mutex;
+use quorate_client::TransferProgress;
 use quorate_node::disk::DiskWorker;
 use quorate_node::io::{MessageHandler, Node, NodeFailure, NodeInput};
 use quorate_node::metrics::NodeMetrics;
@@ -340,6 +341,11 @@ impl<M> NodeHandle<M> {
     /// Reads the node's metrics.
     pub fn metrics(&self) -> &MetricsReader<M> {
         &self.metrics
+    }
+
+    /// The progress of large responses to this node, such as the chunks of a snapshot.
+    pub fn response_progress(&self) -> &TransferProgress {
+        &self.socket_server.context.response_progress
     }
 
     /// The certificates that the node has loaded.

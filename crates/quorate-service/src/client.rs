@@ -2,7 +2,7 @@
 //!
 //! A request starts at the node that has responded last. If that refuses it, or is silent for a share of the
 //! timeout, the request is also sent to the next one, and so on. Earlier attempts stay open, so a short timeout does
-//! not cut off nodes that are only slow.
+//! not cut off nodes that are only slow. While a large request or response makes progress, the client only waits.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use quorate_client::{ClientError, ConnectionConfig, HedgedAttempts, hedging_dela
 use quorate_runtime::ClientSecurity;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::client_connections::ClientConnections;
+use crate::client_connections::{ClientConnections, ConnectionInUse, SharedConnection};
 use crate::client_request::{
     ClientRequest, RequestAttempts, decode_read_response, forward_timeout, is_forwarded,
 };
@@ -161,6 +161,9 @@ impl<S: StateMachine> Client<S> {
 
     /// Retries requests for this long: 30 s by default, and at most, because the service remembers a request
     /// for a minute. A request tries every node within this time, also if some do not respond.
+    ///
+    /// A large request or response may take longer while it moves at 16 KiB/s or more, unless the request was sent
+    /// twice or has an [id of yours](Self::submit_with_id).
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Client<S> {
         let timeout = timeout.min(REQUEST_TIMEOUT_MAX);
@@ -266,15 +269,27 @@ impl<S: StateMachine> Client<S> {
             let mut nodes = (0..node_count).map(|skip| (next_node + skip) % node_count);
             if let Some(node) = nodes.find(is_free) {
                 let time_limit = attempts.lock().attempt_timeout();
-                let attempt = OpenAttempt { node, began: now, time_limit };
-                open_attempts.push(attempt, self.send_attempt(node, attempts));
+                let connection = self.connections.connection(node);
+                let attempt =
+                    OpenAttempt { node, began: now, time_limit, connection: connection.shared() };
+                open_attempts.push(attempt, self.send_attempt(node, connection, attempts));
                 next_node = node + 1;
             }
 
             // One timer serves all time limits, because timers are a large part of the cost of a request.
             let expiries = open_attempts.keys().map(OpenAttempt::expires_at);
-            let wait_end = expiries.fold(deadline.min(now + next_node_delay), Instant::min);
-            let ended = timeout_at(wait_end, open_attempts.next_ended()).await;
+            let mut wait_end = expiries.fold(deadline.min(now + next_node_delay), Instant::min);
+            let ended = loop {
+                let ended = timeout_at(wait_end, open_attempts.next_ended()).await;
+                if ended.is_err()
+                    && let Some(later) =
+                        self.postponed_until(open_attempts.keys(), attempts, deadline)
+                {
+                    wait_end = later;
+                } else {
+                    break ended;
+                }
+            };
             let failed = match ended {
                 Ok((attempt, Some(response))) => {
                     first.on_response(attempt.node);
@@ -290,7 +305,9 @@ impl<S: StateMachine> Client<S> {
             }
 
             // The time of an attempt is over in this client, or in the node that has forwarded it.
-            let expired = open_attempts.cancel_if(|attempt| attempt.expires_at() <= now);
+            let expired = open_attempts.cancel_if(|it| {
+                it.expires_at() <= now && it.postponed_until(self.timeout).is_none()
+            });
             for attempt in expired.into_iter().chain(failed) {
                 if now - attempt.began >= forward_timeout(attempt.time_limit) {
                     attempts.lock().on_attempt_timeout();
@@ -299,9 +316,29 @@ impl<S: StateMachine> Client<S> {
         }
     }
 
+    /// The time until which the client waits for a transfer. Another attempt would compete with it for the link.
+    fn postponed_until<'a>(
+        &self,
+        open_attempts: impl Iterator<Item = &'a OpenAttempt>,
+        attempts: &Mutex<RequestAttempts>,
+        deadline: Instant,
+    ) -> Option<Instant> {
+        let until = open_attempts.filter_map(|it| it.postponed_until(self.timeout)).max()?;
+
+        // A retry must arrive while the service remembers the request, or the request could take effect twice.
+        if attempts.lock().is_retry() {
+            return (Instant::now() < deadline).then_some(until.min(deadline));
+        }
+        Some(until)
+    }
+
     /// Sends the request to one node. An attempt that fails ends after the backoff.
-    async fn send_attempt(&self, node: usize, attempts: &Mutex<RequestAttempts>) -> AttemptResult {
-        let connection = self.connections.connection(node);
+    async fn send_attempt(
+        &self,
+        node: usize,
+        connection: ConnectionInUse<'_>,
+        attempts: &Mutex<RequestAttempts>,
+    ) -> AttemptResult {
         let send = async {
             let connection = match connection.open(self.timeout).await {
                 Ok(connection) => connection,
@@ -350,11 +387,19 @@ struct OpenAttempt {
     node: usize,
     began: Instant,
     time_limit: Duration,
+    connection: SharedConnection,
 }
 
 impl OpenAttempt {
     fn expires_at(&self) -> Instant {
         self.began + self.time_limit
+    }
+
+    /// The time until which a transfer on its connection keeps the attempt open.
+    fn postponed_until(&self, request_timeout: Duration) -> Option<Instant> {
+        // An earlier transfer says nothing about a node that has been silent for this whole attempt.
+        let silence_max = self.time_limit.min(request_timeout).min(self.began.elapsed());
+        self.connection.get()?.progress().postponed_until(silence_max)
     }
 }
 

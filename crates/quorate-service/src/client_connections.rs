@@ -25,7 +25,7 @@ use crate::client_request::{ClientRequest, is_forwarded, request_envelope};
 const FORWARDED_REQUESTS_PER_SEARCH: usize = 1000;
 
 /// A connection that the first of its users opens.
-type SharedConnection = Arc<OnceCell<Connection>>;
+pub(crate) type SharedConnection = Arc<OnceCell<Connection>>;
 
 /// What the clones of a client share.
 pub(crate) struct ClientConnections {
@@ -148,6 +148,11 @@ impl ConnectionInUse<'_> {
 
         // The future that connects is large. Without a box, every request would allocate and move room for it.
         self.connection.get_or_try_init(|| Box::pin(connect())).await
+    }
+
+    /// The connection, which may not be open yet.
+    pub(crate) fn shared(&self) -> SharedConnection {
+        Arc::clone(&self.connection)
     }
 
     pub(crate) fn keep(mut self) {

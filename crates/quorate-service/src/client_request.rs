@@ -145,6 +145,15 @@ impl RequestAttempts {
         self.possibly_effective_count > 0
     }
 
+    /// Whether the request may have reached the service more than once.
+    pub(crate) fn is_retry(&self) -> bool {
+        matches!(
+            self.request,
+            ClientRequest::Submit { is_retry: true, .. }
+                | ClientRequest::RemoveVoter { is_retry: true, .. }
+        )
+    }
+
     /// The time after which the next attempt is given up.
     pub(crate) fn attempt_timeout(&self) -> Duration {
         self.attempt_timeout

@@ -11,6 +11,7 @@ use quorate_runtime::tls::ServerTls;
 use quorate_runtime::{ClientSecurity, ListenerSocket, NodeError, NodeHandle};
 use quorate_types::{NodeId, Offset, OffsetAndEpoch};
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
 use crate::backup::{self, BackupError};
 use crate::client::{Client, RequestError};
@@ -19,8 +20,11 @@ use crate::leadership::Leadership;
 use crate::listeners;
 use crate::state_machine::{FullVersion, StateMachine};
 
-/// How long a read waits until this node has the records that it must contain.
+/// How long a read waits until this node has the records that it must contain, unless they are still arriving.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The limit of that wait. A node that is stuck still receives the responses to the requests that it forwards.
+const READ_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// A committed state of a service, and its position in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -136,9 +140,11 @@ impl<S: StateMachine> RunningService<S> {
         let mut states = self.committed_state.clone();
         let caught_up =
             states.wait_for(|committed| committed.has_caught_up && committed.end.offset.0 >= end);
-        let outcome = tokio::time::timeout(READ_TIMEOUT, caught_up).await;
+        let waiting =
+            self.node.response_progress().timeout(Instant::now(), READ_TIMEOUT, caught_up);
+        let outcome = timeout(READ_TIME_MAX, waiting).await;
         match outcome {
-            Ok(Ok(committed)) => Ok(read(&committed)),
+            Ok(Ok(Ok(committed))) => Ok(read(&committed)),
             _ => Err(RequestError::NodeBehind),
         }
     }

@@ -12,6 +12,8 @@ use quorate_service::prelude::*;
 use quorate_service::{EncodingError, ServiceRequestId, backup_from_directory, restore};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::common::peers;
@@ -171,6 +173,39 @@ async fn many_large_responses_do_not_close_the_connection() {
         }
         tasks.join_all().await;
     }
+}
+
+/// Forwards one connection, with responses at about 300 KB/s.
+async fn forward_slowly(listener: TcpListener, server: String) -> std::io::Result<()> {
+    let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
+    let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+
+    let mut buffer = vec![0; 16 * 1024];
+    while let count @ 1.. = from_server.read(&mut buffer).await? {
+        to_client.write_all(&buffer[..count]).await?;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_on_a_slow_link_outlasts_the_timeout_unless_the_request_may_be_a_retry() {
+    let directory = TempDir::new().unwrap();
+    let peers = peers(1..=1);
+    let spec = ServiceSpec::new(Text, NodeId(1), directory.path(), &peers);
+    let node = spec.with_start_mode(StartMode::Standalone).start().await.unwrap();
+    node.read().await.unwrap();
+
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = Client::<Text>::new(&proxy.local_addr().unwrap().to_string())
+        .with_timeout(Duration::from_secs(2));
+    tokio::spawn(forward_slowly(proxy, peers.to_string().split_once('@').unwrap().1.to_owned()));
+
+    let response = client.submit(Request::Respond(MIB)).await;
+    assert_eq!(response.map(|text| text.len()), Ok(MIB));
+    let response = client.submit_with_id(ServiceRequestId::random(), Request::Respond(MIB)).await;
+    assert_eq!(response.map(|text| text.len()), Err(RequestError::OutcomeUnknown));
 }
 
 fn has_large_snapshot(directory: &Path) -> bool {

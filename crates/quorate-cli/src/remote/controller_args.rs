@@ -132,12 +132,14 @@ fn follow_metadata(
     let timed_out =
         |_| anyhow!("no metadata from {servers} within {seconds} s; `quorate health` says why");
     block_on(async {
-        let deadline = Instant::now() + timeout;
-        let mut observer = timeout_at(deadline, spec.start()).await.map_err(timed_out)??;
+        let started_at = Instant::now();
+        let mut observer =
+            timeout_at(started_at + timeout, spec.start()).await.map_err(timed_out)??;
         cluster.on_found(observer.cluster_id());
 
         let result = async {
-            let first = timeout_at(deadline, observer.next()).await.map_err(timed_out)?;
+            let first = observer.progress().timeout(started_at, timeout, observer.next()).await;
+            let first = first.map_err(timed_out)?;
             let mut image = first.context("the observer has stopped")??.image().clone();
             while !is_done(&image)? {
                 let next = Instant::now() + FOLLOW_INTERVAL;

@@ -162,7 +162,7 @@ impl ClientInner {
             }
         }
 
-        let opened = unless_frozen(address, &self.config, self.connect_to(address)).await;
+        let opened = unless_frozen(address, &self.config, None, self.connect_to(address)).await;
         opened.unwrap_or_else(|| Err(connect_timeout_error(address, PROBE_TIMEOUT)))
     }
 
@@ -173,7 +173,9 @@ impl ClientInner {
     ) -> Result<Response, ClientError> {
         let exchange = async {
             let sending = server.send_any(request, self.config.request_timeout);
-            match unless_frozen(server.server(), &self.config, sending).await {
+            match unless_frozen(server.server(), &self.config, Some(server.progress()), sending)
+                .await
+            {
                 Some(result) => result.map(|(_version, response)| response),
                 None => {
                     server.close();

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::active_controller::KnownControllers;
 use super::connection::{connect_timeout_error, wait_for_address};
+use super::progress::timeout_unless_postponed;
 use super::server_search::{FailedServers, ServerSearch};
 use super::{ClientError, ClusterConnector, Connection, ConnectionConfig, RetryPolicy};
 use crate::{
@@ -297,7 +298,8 @@ impl Client {
 
     /// Like [`send_to_controller`](Self::send_to_controller), for an idempotent request. It is retried
     /// while there is no response, or one that `is_transient`, for at most `request_timeout` in all. If the last
-    /// attempt has a transient response, that is returned.
+    /// attempt has a transient response, that is returned. A transfer that [makes progress](super::TransferProgress)
+    /// may end after that time.
     ///
     /// # Errors
     /// At once after a [permanent](ClientError::is_permanent) error, such as a failed login. Otherwise
@@ -318,9 +320,13 @@ impl Client {
             *last.lock() = Some(result);
             None
         };
-        if let Ok(Some(result)) =
-            timeout(limit, CONTROLLER_RETRIES.run(attempt, Option::is_none)).await
-        {
+
+        // Progress prolongs only the running attempt. Otherwise large refusals could be retried forever.
+        let started_at = Instant::now();
+        let should_retry = |result: &Option<_>| result.is_none() && started_at.elapsed() < limit;
+        let attempts = Box::pin(CONTROLLER_RETRIES.run(attempt, should_retry));
+        let postponed_until = || self.shared.postponed_until(limit);
+        if let Ok(Some(result)) = timeout_unless_postponed(limit, postponed_until, attempts).await {
             return result;
         }
 
@@ -399,15 +405,16 @@ impl ClientInner {
 
             let pending = PendingUpdate { shared: self, id: next.id };
             let attempt = async {
-                let server = self.connect_to_any().await?;
+                let connected = timeout(deadline.since(now), self.connect_to_any()).await;
+                let server = connected.unwrap_or(Err(ClientError::NoMetadata))?;
+
                 // If it does not respond, there is time to try another one.
                 let timeout = deadline.since(self.now()) / 2;
                 let response = server.send_with_timeout(&next.request, timeout);
                 self.track_response(server.server(), response).await
             };
-            let response = timeout(deadline.since(now), attempt).await;
 
-            match response.unwrap_or(Err(ClientError::NoMetadata)) {
+            match attempt.await {
                 Ok((version, response)) => {
                     self.metadata().on_response(self.now(), next.id, version, &response);
                 }
@@ -474,6 +481,12 @@ impl ClientInner {
         let connections = self.connections.lock();
         let connection = connections.get(server)?.get()?;
         connection.is_usable().then(|| connection.clone())
+    }
+
+    /// The time until which the transfers of this client postpone a timeout of length `limit`.
+    fn postponed_until(&self, limit: Duration) -> Option<Instant> {
+        let connections = self.connections.lock();
+        connections.values().filter_map(|it| it.get()?.progress().postponed_until(limit)).max()
     }
 
     /// Lets later requests open a new connection, unless this one has responded since that time. The requests on it

@@ -15,11 +15,11 @@ use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::cluster_connector::{check_cluster_id, request_cluster_id};
 use super::stream::{self, AsyncReadWrite, read_frame, write_frames};
-use super::{ClientError, ConnectionConfig, Resolver};
+use super::{ClientError, ConnectionConfig, Resolver, TransferProgress};
 use crate::{ConnectionProtocol, ProtocolError, ProtocolEvent};
 
 /// Queued requests are written together until they have this many bytes.
@@ -28,8 +28,8 @@ const WRITE_BYTES: usize = 64 * 1024;
 /// The result of a request: the response with its version.
 type ResponseResult = Result<(i16, Response), ProtocolError>;
 
-/// A response that no caller waits for any more, and the time at which its request times out.
-type AbandonedResponse = (oneshot::Receiver<ResponseResult>, Instant);
+/// A response that no caller waits for any more, with the start and the timeout of its request.
+type AbandonedResponse = (oneshot::Receiver<ResponseResult>, Instant, Duration);
 
 /// A connection to one broker or controller.
 ///
@@ -48,6 +48,7 @@ pub struct Connection {
     login_expires_at: Option<Instant>,
     /// When the last frame arrived.
     last_response_at: Arc<Mutex<Instant>>,
+    progress: TransferProgress,
     task: AbortHandle,
     /// Set at once when the task is aborted, which takes a moment.
     is_closed: AtomicBool,
@@ -115,10 +116,11 @@ impl Connection {
             .with_cluster_id(config.cluster_id.clone());
 
         let mut stream = stream::connect(server, config).await.map_err(failed)?;
+        let progress = TransferProgress::default();
         let mut next = protocol.on_connected().map_err(invalid)?;
         let renew_after = loop {
-            write_frames(&mut stream, &[next]).await.map_err(failed)?;
-            let frame = read_frame(&mut stream).await.map_err(failed)?;
+            write_frames(&mut stream, &[next], &progress).await.map_err(failed)?;
+            let frame = read_frame(&mut stream, &progress).await.map_err(failed)?;
             match protocol.handle_frame(&frame).map_err(invalid)? {
                 ProtocolEvent::Continue(frame) => next = frame,
                 ProtocolEvent::Ready { renew_after } => break renew_after,
@@ -130,8 +132,14 @@ impl Connection {
         let (requests, queue) = mpsc::unbounded_channel();
         let (abandoned_responses, abandoned) = mpsc::unbounded_channel();
         let last_response_at = Arc::new(Mutex::new(Instant::now()));
-        let run =
-            run_connection(stream, queue, abandoned, protocol.clone(), last_response_at.clone());
+        let run = run_connection(
+            stream,
+            queue,
+            abandoned,
+            protocol.clone(),
+            last_response_at.clone(),
+            progress.clone(),
+        );
         let task = tokio::spawn(run);
         Ok(Connection {
             server: server.clone(),
@@ -142,6 +150,7 @@ impl Connection {
             abandoned_responses,
             login_expires_at: renew_after.map(|after| Instant::now() + after),
             last_response_at,
+            progress,
             task: task.abort_handle(),
             is_closed: AtomicBool::new(false),
         })
@@ -162,6 +171,11 @@ impl Connection {
     /// The versions of an API that the server supports; `None` if it does not support the API.
     pub fn versions(&self, api: ApiKey) -> Option<VersionRange> {
         self.protocol.lock().versions(api)
+    }
+
+    /// The progress of large requests and responses, for a timeout of your own.
+    pub fn progress(&self) -> &TransferProgress {
+        &self.progress
     }
 
     /// Whether the connection is open and its SASL session does not expire soon.
@@ -198,9 +212,10 @@ impl Connection {
             .map_err(|_| ClientError::from_protocol_error(&self.server, ProtocolError::Unrequested))
     }
 
-    /// Whether anything has arrived after that time.
+    /// Whether anything has arrived after that time, or a transfer has made progress.
     pub(super) fn has_responded_since(&self, time: Instant) -> bool {
         *self.last_response_at.lock() > time
+            || self.progress.postponed_until(time.elapsed()).is_some()
     }
 
     /// Closes the connection. Its pending requests fail.
@@ -243,13 +258,10 @@ impl Connection {
         response: oneshot::Receiver<ResponseResult>,
         request_timeout: Duration,
     ) -> Result<Result<ResponseResult, RecvError>, Elapsed> {
-        let Some(deadline) = Instant::now().checked_add(request_timeout) else {
-            return Ok(response.await);
-        };
-
+        let sent_at = Instant::now();
         let mut guard = AbandonOnDrop { connection: self, pending: None };
-        let (response, _) = guard.pending.insert((response, deadline));
-        let result = timeout_at(deadline, response).await;
+        let (response, ..) = guard.pending.insert((response, sent_at, request_timeout));
+        let result = self.progress.timeout(sent_at, request_timeout, response).await;
         guard.pending = None;
         result
     }
@@ -296,6 +308,7 @@ async fn run_connection(
     mut abandoned: mpsc::UnboundedReceiver<AbandonedResponse>,
     protocol: Arc<Mutex<ConnectionProtocol>>,
     last_response_at: Arc<Mutex<Instant>>,
+    progress: TransferProgress,
 ) {
     let (reader, mut writer) = tokio::io::split(stream);
     let mut reader = BufReader::new(reader);
@@ -316,7 +329,7 @@ async fn run_connection(
                 let _ = sent.send(to);
                 next = if bytes < WRITE_BYTES { queue.try_recv().ok() } else { None };
             }
-            if write_frames(&mut writer, &frames).await.is_err() {
+            if write_frames(&mut writer, &frames, &progress).await.is_err() {
                 return;
             }
         }
@@ -324,7 +337,7 @@ async fn run_connection(
 
     let read = async {
         // It also reads without a pending request, to notice that the server has closed the connection.
-        while let Ok(frame) = read_frame(&mut reader).await {
+        while let Ok(frame) = read_frame(&mut reader, &progress).await {
             *last_response_at.lock() = Instant::now();
             let received = protocol.lock().handle_frame(&frame);
             let reply = received.and_then(|received| match received {
@@ -344,8 +357,8 @@ async fn run_connection(
     };
 
     let expire = async {
-        while let Some((response, deadline)) = abandoned.recv().await {
-            if timeout_at(deadline, response).await.is_err() {
+        while let Some((response, sent_at, limit)) = abandoned.recv().await {
+            if progress.timeout(sent_at, limit, response).await.is_err() {
                 return;
             }
         }

@@ -9,6 +9,7 @@ mod error;
 mod hedging;
 mod leader_confirmation;
 mod probe;
+mod progress;
 mod resolver;
 mod retry;
 mod server_search;
@@ -25,6 +26,7 @@ pub use self::cluster_connector::{ClusterConnector, check_one_cluster};
 pub use self::connection::Connection;
 pub use self::error::ClientError;
 pub use self::hedging::{HedgedAttempts, hedging_delay};
+pub use self::progress::TransferProgress;
 pub use self::resolver::Resolver;
 pub use self::retry::RetryPolicy;
 pub use self::tcp::connect_tcp;
@@ -51,7 +53,8 @@ pub struct ConnectionConfig {
     /// `socket.connection.setup.timeout.ms`: how long connecting may take, with TLS and SASL. The
     /// [lookup of the host name](Resolver::resolve) does not count.
     pub connect_timeout: Duration,
-    /// `request.timeout.ms`: how long to wait for a response. [`Duration::MAX`] means no limit.
+    /// `request.timeout.ms`: how long to wait for a response. [`Duration::MAX`] means no limit. A large request or
+    /// response may take longer while it [makes progress](TransferProgress).
     pub request_timeout: Duration,
 }
 

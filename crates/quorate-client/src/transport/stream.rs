@@ -1,13 +1,15 @@
 //! The frames of a TCP or TLS stream.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
 
 use bytes::Bytes;
 use quorate_types::Address;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{ConnectionConfig, connect_tcp};
+use super::{ConnectionConfig, TransferProgress, connect_tcp};
 
 /// Larger responses are rejected.
 const RESPONSE_BYTES_MAX: u32 = 256 * 1024 * 1024;
@@ -31,6 +33,11 @@ pub(super) async fn connect(
     };
     stream.set_nodelay(true)?;
 
+    // The system would accept megabytes at once, and hide their progress. This limit excludes the bytes in flight, so
+    // it does not slow down a long link. The connection also works without it.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(32 * 1024);
+
     #[cfg(feature = "tls")]
     if let Some(tls) = &config.tls {
         let name = rustls::pki_types::ServerName::try_from(server.host.clone());
@@ -48,6 +55,7 @@ pub(super) async fn connect(
 pub(super) async fn write_frames(
     stream: &mut (impl AsyncWrite + Unpin),
     frames: &[Bytes],
+    progress: &TransferProgress,
 ) -> io::Result<()> {
     // One write, so as few packets as possible.
     let mut message = Vec::with_capacity(frames.iter().map(|frame| 4 + frame.len()).sum());
@@ -56,12 +64,34 @@ pub(super) async fn write_frames(
         message.extend_from_slice(&length.to_be_bytes());
         message.extend_from_slice(frame);
     }
-    stream.write_all(&message).await?;
+
+    let mut unsent = &message[..];
+    let mut has_waited = false;
+    while !unsent.is_empty() {
+        let write = poll_fn(|context| {
+            let poll = Pin::new(&mut *stream).poll_write(context, unsent);
+            has_waited |= poll.is_pending();
+            poll
+        });
+        let written = write.await?;
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        unsent = &unsent[written..];
+
+        // A socket with room also accepts bytes for a dead server. A full socket accepts only what has left it.
+        if has_waited {
+            progress.record(written, message.len());
+        }
+    }
     stream.flush().await
 }
 
 /// Reads the next frame.
-pub(super) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Bytes> {
+pub(super) async fn read_frame(
+    stream: &mut (impl AsyncRead + Unpin),
+    progress: &TransferProgress,
+) -> io::Result<Bytes> {
     let length = stream.read_u32().await.map_err(explain_eof)?;
     if length > RESPONSE_BYTES_MAX {
         let reason = "the server does not use Kafka's protocol, or it uses TLS";
@@ -71,13 +101,14 @@ pub(super) async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> io::Res
     // The buffer grows with the received bytes, not with the announced length.
     let mut frame = Vec::with_capacity(length.min(INITIAL_FRAME_BYTES_MAX) as usize);
     let mut rest = stream.take(length.into());
-    rest.read_to_end(&mut frame).await?;
-
-    if frame.len() == length as usize {
-        Ok(frame.into())
-    } else {
-        Err(explain_eof(io::ErrorKind::UnexpectedEof.into()))
+    while rest.limit() > 0 {
+        let received = rest.read_buf(&mut frame).await?;
+        if received == 0 {
+            return Err(explain_eof(io::ErrorKind::UnexpectedEof.into()));
+        }
+        progress.record(received, length as usize);
     }
+    Ok(frame.into())
 }
 
 fn explain_eof(error: io::Error) -> io::Error {

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use parking_lot::Mutex;
+use quorate_client::TransferProgress;
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 use quorate_node::io::{ConnId, NodeInput};
 use quorate_types::MonoTime;
@@ -65,6 +66,8 @@ pub(crate) struct ConnectionContext {
     /// Permits for unanswered requests of all accepted connections. The first request of each connection
     /// needs none.
     pub(crate) shared_request_permits: Arc<Semaphore>,
+    /// The progress of the responses on all outbound connections.
+    pub(crate) response_progress: TransferProgress,
     /// The id of the next accepted connection.
     pub(crate) next_connection_id: Arc<AtomicU64>,
     /// The time of the last report of each warning.
@@ -155,6 +158,7 @@ impl ConnectionContext {
             quotas: ConnectionQuotas::new(clock, &limits),
             request_memory: RequestMemory::new(limits.max_memory_bytes),
             shared_request_permits: Arc::new(Semaphore::new(limits.max_unanswered_requests)),
+            response_progress: TransferProgress::default(),
             next_connection_id: Arc::default(),
             last_warning_times: Arc::default(),
             limits: Arc::new(limits),
@@ -318,6 +322,8 @@ impl Connection {
             }
             if let Some(flow) = &self.flow {
                 flow.record_received_bytes(received);
+            } else {
+                self.context.response_progress.record(received, buffer.len());
             }
         }
     }

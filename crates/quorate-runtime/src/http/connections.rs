@@ -9,11 +9,13 @@ use std::time::Duration;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorate_client::TransferProgress;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
+use super::progress_stream::ProgressStream;
 use super::{Content, responses};
 
 /// The maximum number of connections of an [`HttpServer`](super::HttpServer). Each needs a file descriptor.
@@ -30,7 +32,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long a client may take to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The maximum lifetime of a connection.
+/// The maximum lifetime of a connection, unless its response still makes progress.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum size of a request's header. Browsers send the cookies of all ports of a host.
@@ -91,6 +93,9 @@ async fn serve_connection(stream: TcpStream, content: Arc<Content>, has_request:
             Ok::<_, Infallible>(responses::respond(&content, &head.method, head.uri.path()).await)
         }
     });
+
+    let progress = TransferProgress::default();
+    let stream = ProgressStream::new(stream, progress.clone());
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(REQUEST_TIMEOUT)
@@ -99,7 +104,7 @@ async fn serve_connection(stream: TcpStream, content: Arc<Content>, has_request:
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
 
-    match timeout(CONNECTION_TIMEOUT, connection).await {
+    match progress.timeout(Instant::now(), CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => debug!("an HTTP connection ended: {error}"),
         Err(_) => debug!("an HTTP connection took too long"),

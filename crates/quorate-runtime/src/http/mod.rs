@@ -36,6 +36,7 @@
 //! ```
 
 mod connections;
+mod progress_stream;
 mod responses;
 mod sampler;
 mod shared_body;

@@ -83,6 +83,7 @@ impl AdminClient {
     }
 
     /// Sets how long a request may take with all its retries; 30 seconds by default. A call sends up to three requests.
+    /// A large transfer may take longer while it [makes progress](quorate_client::TransferProgress).
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> AdminClient {
         AdminClient { inner: self.inner.reconfigure(|it| it.timeout = Some(timeout)) }
@@ -149,22 +150,23 @@ impl AdminClient {
             spec = spec.with_cluster_id(cluster_id);
         }
 
-        // An observer waits without a limit for controllers that are down or have no leader.
-        let timeout = self.inner.timeout;
-        match tokio::time::timeout(timeout, first_image(spec)).await {
-            Ok(image) => Ok(image?),
-            Err(_) => Err(AdminError::MetadataTimedOut { timeout }),
-        }
+        first_image(spec, self.inner.timeout).await
     }
 }
 
-async fn first_image(spec: ObserverSpec) -> Result<MetadataImage, ObserverError> {
-    let mut observer = spec.start().await?;
-    let first = observer.next().await.transpose().map_err(StartError::from)?;
-    observer.shutdown().await.map_err(StartError::from)?;
+async fn first_image(spec: ObserverSpec, timeout: Duration) -> Result<MetadataImage, AdminError> {
+    let timed_out = |_| AdminError::MetadataTimedOut { timeout };
+    let failed = |error| ObserverError::from(StartError::from(error));
 
-    let first = first.ok_or_else(|| StartError::other("the observer has stopped"))?;
-    Ok(first.image().clone())
+    // An observer waits without a limit for controllers that are down or have no leader.
+    let started_at = tokio::time::Instant::now();
+    let mut observer = tokio::time::timeout(timeout, spec.start()).await.map_err(timed_out)??;
+    let first = observer.progress().timeout(started_at, timeout, observer.next()).await;
+    let first = first.map_err(timed_out)?.transpose().map_err(failed)?;
+    observer.shutdown().await.map_err(failed)?;
+
+    let stopped = || ObserverError::from(StartError::other("the observer has stopped"));
+    Ok(first.ok_or_else(stopped)?.image().clone())
 }
 
 /// Turns the error code of a response into a result.

@@ -14,6 +14,7 @@ use quorate_node::bootstrap::{Answer, StatusRequest};
 use quorate_protocol::messages::{ApiKey, DescribeClusterRequest, DescribeQuorumRequest};
 use quorate_types::{Address, ErrorCode, NodeId, Uuid};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
 
 /// The time for a controller to accept the connection and respond. Dead ones must not delay the result for long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -128,8 +129,13 @@ impl SurveyedController {
         resolved.map_err(|error| SurveyError::Connect(error.to_string()))?;
 
         let timeout = RESPONSE_TIMEOUT.min(config.request_timeout);
+        let timed_out = |_| SurveyError::TimedOut(timeout);
+        let started_at = Instant::now();
+        let opening = timeout_at(started_at + timeout, Connection::open(&address, config));
+        let connection = opening.await.map_err(timed_out)??;
+
+        let progress = connection.progress().clone();
         let asking = async {
-            let connection = Connection::open(&address, config).await?;
             if connection.versions(ApiKey::Metadata).is_some() {
                 return Err(SurveyError::Broker);
             }
@@ -150,7 +156,7 @@ impl SurveyedController {
             controller.find_voters().await?;
             Ok(controller)
         };
-        tokio::time::timeout(timeout, asking).await.unwrap_or(Err(SurveyError::TimedOut(timeout)))
+        progress.timeout(started_at, timeout, asking).await.map_err(timed_out)?
     }
 
     async fn find_voters(&mut self) -> Result<(), SurveyError> {

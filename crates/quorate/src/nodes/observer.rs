@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_client::{Client, ClientError, Connection, ConnectionConfig, RetryPolicy};
+use quorate_client::{
+    Client, ClientError, Connection, ConnectionConfig, RetryPolicy, TransferProgress,
+};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_kafka_node::observer::ObserverNode;
@@ -201,7 +203,8 @@ impl ObserverSpec {
             NodeHandle::start("observer", node, worker, sockets, &config, Box::new(on_event));
         let node = node.map_err(StartError::from)?;
         let metrics = node.metrics().clone();
-        Ok(RunningObserver { cluster_id, updates, committed, metrics, node: Some(node) })
+        let progress = node.response_progress().clone();
+        Ok(RunningObserver { cluster_id, updates, committed, metrics, progress, node: Some(node) })
     }
 
     /// Asks without a time limit while the controllers are down or starting. The warnings name the `waiter`.
@@ -447,6 +450,7 @@ pub struct RunningObserver {
     updates: mpsc::Receiver<MetadataUpdate>,
     pub(crate) committed: Arc<CommittedMetadata>,
     pub(crate) metrics: MetricsReader<KafkaMetrics>,
+    progress: TransferProgress,
     /// `None` once it has failed.
     node: Option<NodeHandle<KafkaMetrics>>,
 }
@@ -455,6 +459,12 @@ impl RunningObserver {
     /// The id of the cluster that it follows.
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
+    }
+
+    /// The progress of the observer's downloads. Use it to limit the wait for the [next](Self::next) update without
+    /// discarding a large snapshot on a slow link.
+    pub fn progress(&self) -> TransferProgress {
+        self.progress.clone()
     }
 
     /// Waits for the next update.

@@ -13,6 +13,7 @@ mod fetch;
 mod foreign_clusters;
 mod forged_requests;
 mod frames;
+mod large_transfers;
 mod leaders;
 mod lifecycle;
 mod manager;

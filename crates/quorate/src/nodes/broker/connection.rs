@@ -7,12 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_client::TransferProgress;
 use quorate_kafka_node::broker::routing::ClientRequest;
 use quorate_node::events::ConnectionErrorKind;
 use quorate_node::log_rate_limit::EventKind;
 use quorate_protocol::messages::Response;
 use quorate_runtime::FramedStream;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::handle::SharedBroker;
@@ -92,7 +94,9 @@ impl ClientConnection {
         let Some(ConnectionState::Open(mut stream, session)) = self.state.take() else {
             return;
         };
-        let writing = with_timeout(self.broker.limits.idle_timeout, stream.write_frame(frame));
+        let progress = stream.progress().clone();
+        let writing =
+            with_timeout(self.broker.limits.idle_timeout, &progress, stream.write_frame(frame));
         match self.stop_token.run_until_cancelled(writing).await {
             Some(Ok(())) => self.state = Some(ConnectionState::Open(stream, session)),
             Some(Err(error)) => self.log_error(&error.into()),
@@ -122,18 +126,21 @@ impl ClientConnection {
         };
 
         let timeout = self.broker.limits.idle_timeout;
+        let progress = stream.progress().clone();
         loop {
             let reading = stream.read_frame(session.frame_bytes_max());
-            let Some(frame) = with_timeout(timeout, reading).await? else {
+            let Some(frame) = with_timeout(timeout, &progress, reading).await? else {
                 return Ok(None);
             };
             match session.route(frame).await? {
                 Routed::Yours(request) => {
                     return Ok(Some((request, ConnectionState::Open(stream, session))));
                 }
-                Routed::Answered(frame) => with_timeout(timeout, stream.write_frame(frame)).await?,
+                Routed::Answered(frame) => {
+                    with_timeout(timeout, &progress, stream.write_frame(frame)).await?
+                }
                 Routed::Rejected(frame) => {
-                    with_timeout(timeout, stream.write_frame(frame)).await?;
+                    with_timeout(timeout, &progress, stream.write_frame(frame)).await?;
                     return Ok(None);
                 }
             }
@@ -146,7 +153,7 @@ impl ClientConnection {
         let memory = self.broker.memory.clone();
         let accepting = FramedStream::accept(socket, tls, security.sasl.is_some(), memory);
         let stream =
-            with_timeout(Some(self.broker.limits.tls_handshake_timeout), accepting).await?;
+            tokio::time::timeout(self.broker.limits.tls_handshake_timeout, accepting).await??;
 
         let subject = stream.certificate_subject().map(str::to_owned);
         let session = Session::new(self.broker.clone(), &endpoint.name, self.peer.ip(), subject);
@@ -194,10 +201,11 @@ async fn log_in(stream: &mut FramedStream, session: &mut Session) -> Result<bool
 
 async fn with_timeout<T>(
     timeout: Option<Duration>,
+    progress: &TransferProgress,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     match timeout {
-        Some(timeout) => tokio::time::timeout(timeout, work).await?,
+        Some(timeout) => progress.timeout(Instant::now(), timeout, work).await?,
         None => work.await,
     }
 }
