@@ -22,6 +22,7 @@ mod outbound_requests;
 mod peer_connections;
 mod peer_contacts;
 mod peer_errors;
+mod peer_hosts;
 mod readiness;
 mod recovered_log;
 mod request_messages;
@@ -56,6 +57,7 @@ use self::handover::{Cooldown, DiskComparison};
 pub use self::peer_connections::{node_of_raft_client, raft_client_id};
 use self::peer_contacts::PeerContacts;
 use self::peer_errors::PeerErrors;
+use self::peer_hosts::PeerHosts;
 use self::readiness::{CatchUp, LeaderResponse};
 use self::recovered_log::RecoveryChecks;
 use self::response_budget::ResponseBudget;
@@ -169,6 +171,7 @@ pub struct Quorum {
     link_monitor: LinkMonitor,
     disk_comparison: DiskComparison,
     handover_cooldown: Cooldown,
+    peer_hosts: PeerHosts,
     leader_response: Option<LeaderResponse>,
     /// The time of the last response of any leader. Unlike `leader_response`, it outlasts the search for a new one.
     leader_responded_at: Option<MonoTime>,
@@ -238,6 +241,7 @@ impl Quorum {
             link_monitor: LinkMonitor::default(),
             disk_comparison: DiskComparison::default(),
             handover_cooldown: Cooldown::default(),
+            peer_hosts: PeerHosts::default(),
             leader_response: None,
             leader_responded_at: None,
             catch_up: CatchUp::default(),
@@ -278,6 +282,7 @@ impl Quorum {
         self.expire_slow_link(now.mono);
         self.update_readiness(now.mono);
         self.check_peer_contacts(now.mono);
+        self.update_peer_hosts(now.mono);
     }
 
     /// When [`tick`](Quorum::tick) is due.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_client::{ClientError, Connection, ConnectionConfig, check_one_cluster};
+use quorate_client::{ClientError, Connection, ConnectionConfig, Resolver, check_one_cluster};
 use quorate_kafka_node::error_text;
 use quorate_kafka_node::health::{HealthReport, HealthRequest, VoterAddress};
 use quorate_kafka_node::quorum_info::QuorumInfo;
@@ -14,6 +14,7 @@ use quorate_node::bootstrap::{Answer, StatusRequest};
 use quorate_protocol::messages::{ApiKey, DescribeClusterRequest, DescribeQuorumRequest};
 use quorate_types::{Address, ErrorCode, NodeId, Uuid};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
 
 /// The time for a controller to accept the connection and respond. Dead ones must not delay the result for long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -122,9 +123,19 @@ impl SurveyedController {
         config: &ConnectionConfig,
         request: &HealthRequest,
     ) -> Result<SurveyedController, SurveyError> {
+        // A slow name server must not make a controller look dead.
+        let server: Address = address.parse().map_err(ClientError::from)?;
+        let resolved = Resolver::global().resolve(&server.host).await;
+        resolved.map_err(|error| SurveyError::Connect(error.to_string()))?;
+
         let timeout = RESPONSE_TIMEOUT.min(config.request_timeout);
+        let timed_out = |_| SurveyError::TimedOut(timeout);
+        let started_at = Instant::now();
+        let opening = timeout_at(started_at + timeout, Connection::open(&address, config));
+        let connection = opening.await.map_err(timed_out)??;
+
+        let progress = connection.progress().clone();
         let asking = async {
-            let connection = Connection::open(&address, config).await?;
             if connection.versions(ApiKey::Metadata).is_some() {
                 return Err(SurveyError::Broker);
             }
@@ -145,7 +156,7 @@ impl SurveyedController {
             controller.find_voters().await?;
             Ok(controller)
         };
-        tokio::time::timeout(timeout, asking).await.unwrap_or(Err(SurveyError::TimedOut(timeout)))
+        progress.timeout(started_at, timeout, asking).await.map_err(timed_out)?
     }
 
     async fn find_voters(&mut self) -> Result<(), SurveyError> {
@@ -370,6 +381,12 @@ impl Survey {
         failed.map(|(address, _)| address).filter(move |address| {
             !self.named.contains(address) && voters.values().flatten().all(|it| it != *address)
         })
+    }
+
+    /// The problems of this process with the lookups of the controllers that have responded.
+    pub fn lookup_problems(&self) -> BTreeSet<String> {
+        let hosts = self.controllers().map(|it| &it.connection.server().host);
+        hosts.filter_map(|host| Some(Resolver::global().problem(host)?.describe(host))).collect()
     }
 
     /// The named addresses without a response.
