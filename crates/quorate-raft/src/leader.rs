@@ -63,10 +63,6 @@ impl<P> Raft<P> {
             self.append_to_memory(batch);
         }
         self.append_to_disk(batches);
-        if let RoleState::Leader(leader_state) = &mut self.role {
-            leader_state.appended_at = Some(self.now);
-            leader_state.announce_commit_at = None;
-        }
 
         // The followers get the records while this disk still syncs them. That is safe, because the
         // leader counts only its durable records for a commit (Ongaro's thesis, 10.2.1). If it
@@ -288,6 +284,11 @@ impl<P> Raft<P> {
 
     /// Responds to the pending fetches that now have new records, unless they are paced.
     pub(crate) fn complete_fetches_with_records(&mut self) {
+        if let RoleState::Leader(leader_state) = &mut self.role {
+            leader_state.appended_at = self.now;
+            leader_state.announce_commit_at = None;
+        }
+
         let end = self.log.end();
         let completed = self.pending_fetches.take_unpaced_if(|fetch| fetch.offset < end);
         self.send_fetch_responses(completed);
@@ -304,12 +305,13 @@ impl<P> Raft<P> {
         };
         let voters = self.voter_set_history.voters();
 
-        let latency = leader_state.appended_at.map_or(Duration::ZERO, |at| self.now.since(at));
+        let latency = self.now.since(leader_state.appended_at);
         let delay = (latency / 4).min(self.config.max_commit_announcement_delay);
         let is_delayed = delay >= ANNOUNCEMENT_DELAY_MIN
             && (leader_state.reads.is_empty() || !self.config.has_follower_reads)
             && leader_state.transfer.is_none()
-            && leader_state.voter_change.is_none();
+            && leader_state.voter_change.is_none()
+            && voters.contains(self.config.local);
         leader_state.announce_commit_at = is_delayed.then_some(self.now + delay);
 
         let is_voter = |fetch: &FetchRequest| fetch.replica.is_some_and(|key| voters.contains(key));

@@ -42,8 +42,8 @@ pub(crate) struct LeaderState {
     /// resignation; see `slow_links.rs`.
     pub(crate) accepted_at: BTreeMap<NodeId, MonoTime>,
     pub(crate) grace_end: MonoTime,
-    /// When the state machine has last appended records.
-    pub(crate) appended_at: Option<MonoTime>,
+    /// When records were last appended.
+    pub(crate) appended_at: MonoTime,
     /// When the voters are told of the last commit, if that news waits for further records.
     pub(crate) announce_commit_at: Option<MonoTime>,
     observers_pruned_at: MonoTime,
@@ -68,7 +68,7 @@ impl LeaderState {
             voters_in_contact: BTreeSet::new(),
             accepted_at: BTreeMap::new(),
             grace_end: MonoTime::ZERO,
-            appended_at: None,
+            appended_at: MonoTime::ZERO,
             announce_commit_at: None,
             observers_pruned_at: MonoTime::ZERO,
             begin_quorum_epoch_due: BTreeMap::new(),
