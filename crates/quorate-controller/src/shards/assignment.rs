@@ -20,8 +20,8 @@ use super::crashes::has_silent_owner;
 use super::failures::{current_failure, end_quarantine, record_no_owner, was_on_flaky_worker};
 use super::health::WAIT_MAX;
 use super::health::suspect::{Controls, CrashHistory, Suspicion, Tester};
-use super::workers::{is_opening, is_preparing};
-use super::{ShardControlManager, ShardEvent, push_shard_event};
+use super::workers::{WorkerLocation, is_opening, is_preparing};
+use super::{ShardControlManager, ShardEvent, WorkerRank, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 
 /// The order in which a pass offers the workers to the unowned shards.
@@ -127,7 +127,17 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         let needs_test = history.is_suspect() && !is_in_group;
         match pass.turn {
             Turn::SecondTests if history.suspicion() == Suspicion::FailedOnControl => {
-                Ok(self.start_test(proposal, pass, id, |it| it.is_empty() && it.tier.is_sound()))
+                // A crash loop would fail the test by itself, unless this shard may be its cause.
+                let image = proposal.image().clone();
+                let location = |id| image.broker(id).map(WorkerLocation::of);
+                let last_tester = failure.worker.and_then(|(id, _)| location(id));
+                let is_fit = |it: Candidate<'_>| {
+                    it.is_empty()
+                        && it.tier.is_sound()
+                        && (it.standing.rank != WorkerRank::Ejected
+                            || location(it.broker.id) == last_tester)
+                };
+                Ok(self.start_test(proposal, pass, id, is_fit))
             }
             Turn::Ordinary if !needs_test => self.choose_or_spill(proposal, pass, id, history),
             Turn::Tests if needs_test => self.find_test(proposal, pass, id, history),
@@ -263,11 +273,9 @@ fn stays_in_quarantine<C: ControllerContext>(
     };
 
     let image = proposal.image();
-    let now = proposal.now();
     let state = &proposal.managers().shards;
-    let remaining_ms = u64::try_from(end.0.saturating_sub(proposal.wall_time().0)).unwrap_or(0);
     let is_flaky = was_on_flaky_worker(proposal, failure);
-    if !state.crashes.ends_quarantine(history, Duration::from_millis(remaining_ms), is_flaky, now) {
+    if !state.crashes.ends_quarantine(history, end, is_flaky, proposal.wall_time()) {
         return true;
     }
 
@@ -297,7 +305,8 @@ fn list_testers<C: ControllerContext>(
                 && !*standing.is_receiving.get_or_insert_with(is_receiving);
             let busy = Tester::BusyControl(state.crashes.time_since_crash(proposal.now()));
             testers.insert(id, if is_quiet { Tester::QuietControl } else { busy });
-        } else if image.topics().broker_counts(id).replicas == 0 && !standing.has_dying_predecessor
+        } else if image.topics().broker_counts(id).replicas == 0
+            && !state.has_dying_predecessor(image, id)
         {
             testers.insert(id, Tester::Empty(activity.session_age()));
         }

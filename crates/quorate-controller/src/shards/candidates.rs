@@ -131,7 +131,6 @@ pub(super) struct Standing {
     pub(super) window: usize,
     /// Whether its predecessors have crashed without the help of a shard.
     pub(super) is_flaky: bool,
-    pub(super) has_dying_predecessor: bool,
     /// Whether its process has settled a shard.
     pub(super) is_control: bool,
     /// Whether it is testing a suspect. Other shards would spoil the evidence.
@@ -211,7 +210,6 @@ impl OwnerCandidates {
                             .unwrap_or(usize::MAX),
                         window: 1,
                         is_flaky: false,
-                        has_dying_predecessor: false,
                         is_control: false,
                         is_testing: false,
                         is_receiving: None,

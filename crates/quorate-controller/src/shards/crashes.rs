@@ -11,7 +11,7 @@ use super::health::crash::Involvement;
 use super::health::crash_loop::LossCause;
 use super::health::suspect::{CrashHistory, Evidence, OtherWorkers, Process};
 use super::health::{SETTLE_TIME, WAIT_MAX};
-use super::workers::{WorkerLocation, is_preparing, review_workers};
+use super::workers::{WorkerLocation, WorkerState, is_preparing, review_workers};
 use crate::context::{ControllerContext, ManagerProposal};
 
 /// Records that an unfenced worker has lost its session. Each step of its fencing calls this, and
@@ -112,7 +112,15 @@ pub(super) fn allows_groups<C: ControllerContext>(proposal: &Proposal<'_, C>) ->
     let controls = running.map(|(_, it)| &it.activity).filter(|it| it.has_settled_shard());
     let control_age = controls.map(|it| it.session_age()).max().unwrap_or_default();
 
+    // A restart shows a crash sooner than missing heartbeats do.
+    let is_restart = |(id, worker): (&NodeId, &WorkerState)| {
+        worker.crash.is_none()
+            && !worker.activity.has_settled_shard()
+            && state.has_dying_predecessor(proposal.image(), *id)
+    };
+
     state.crashes.is_calm(control_age, proposal.now())
+        && !state.workers.iter().any(is_restart)
         && !has_silent_owner(proposal)
         && has_restarts(proposal)
 }

@@ -7,7 +7,7 @@ use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::shards::{ShardFailure, ShardPhase, shard_failure_record};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::extensions::ShardReport;
-use quorate_types::NodeId;
+use quorate_types::{NodeId, WallTime};
 
 use super::candidates::NoOwner;
 use super::health::WAIT_MAX;
@@ -50,6 +50,8 @@ pub(super) fn count_failure<C: ControllerContext>(
     }
     if is_counted {
         health.on_failure(is_only_shard && is_untrusted, now);
+    } else {
+        health.on_shared_failure(now);
     }
 }
 
@@ -125,6 +127,7 @@ pub(super) fn settle_shards<C: ControllerContext>(
     owner: NodeId,
 ) -> Result<(), EarlyReturn> {
     let now = proposal.now();
+    let wall = proposal.wall_time();
     while !proposal.is_budget_spent() {
         let worker = proposal.managers_mut().shards.worker_mut(owner);
         let Some((opened_at, id)) = worker.activity.pop_survived(worker.health.settle_time())
@@ -146,7 +149,7 @@ pub(super) fn settle_shards<C: ControllerContext>(
         let is_news = !was_on_flaky_worker(proposal, &failure);
         let state = &mut proposal.managers_mut().shards;
         if is_news {
-            state.crashes.on_settled(history, now);
+            state.crashes.on_settled(history, now, wall);
         }
 
         let worker = state.worker_mut(owner);
@@ -163,6 +166,8 @@ pub(super) fn settle_shards<C: ControllerContext>(
 
 /// Notes that the first shard of a process has settled.
 fn record_control<C: ControllerContext>(proposal: &mut Proposal<'_, C>, worker: NodeId) {
+    let now = proposal.now();
+    let wall = proposal.wall_time();
     let location = proposal.image().broker(worker).map(WorkerLocation::of);
     let state = &mut proposal.managers_mut().shards;
     let started_at = state.worker_mut(worker).activity.session_start();
@@ -176,7 +181,8 @@ fn record_control<C: ControllerContext>(proposal: &mut Proposal<'_, C>, worker: 
 
     // A process that this controller has not seen starting may be of any age.
     if !is_restart && started_at > state.active_since {
-        state.crashes.on_new_worker(started_at);
+        let age_ms = now.since(started_at).as_millis() as i64;
+        state.crashes.on_new_worker(started_at, WallTime(wall.0.saturating_sub(age_ms)));
     }
 }
 

@@ -42,8 +42,6 @@ pub(super) fn current_candidates<C: ControllerContext>(
 
         // Other shards wait for a test, so one whose `open` hangs no longer counts.
         standing.is_testing = worker.is_testing(image, id) && !worker.health.is_stalled();
-        standing.has_dying_predecessor =
-            !standing.is_control && managers.shards.has_dying_predecessor(image, id);
     }
     candidates
 }

@@ -120,10 +120,16 @@ impl ShardLeaderState {
     /// Whether the worker has restarted, and the session of its previous process has yet to end.
     /// Only that end shows whether the worker is in a crash loop, or is needed for a test.
     pub(super) fn has_dying_predecessor(&self, image: &MetadataImage, id: NodeId) -> bool {
-        let Some(worker) = image.broker(id) else {
+        let Some((worker, state)) = image.broker(id).zip(self.workers.get(&id)) else {
             return false;
         };
-        self.overdue_workers.iter().filter_map(|other| image.broker(*other)).any(|other| {
+
+        let started_at = state.activity.session_start();
+        let silent = self
+            .workers
+            .iter()
+            .filter(|(_, it)| it.crash.is_none() && it.activity.last_heartbeat() < started_at);
+        silent.filter_map(|(other, _)| image.broker(*other)).any(|other| {
             other.is_active()
                 && other.epoch < worker.epoch
                 && WorkerLocation::of(other) == WorkerLocation::of(worker)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_metadata::PartitionId;
 use quorate_metadata::shards::EjectionCause;
-use quorate_types::{MonoTime, NodeId, Rng, TopicId, Uuid};
+use quorate_types::{MonoTime, NodeId, Rng, TopicId, Uuid, WallTime};
 
 use super::crash::{Activity, Involvement};
 use super::crash_loop::{LossCause, SessionLosses};
@@ -21,6 +21,10 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn at(seconds: u32) -> MonoTime {
     MonoTime::ZERO + seconds * SECOND
+}
+
+fn wall(seconds: u32) -> WallTime {
+    WallTime(i64::from(seconds) * 1000)
 }
 
 fn shard(index: i32) -> PartitionId {
@@ -311,15 +315,16 @@ fn a_quarantine_ends_when_the_conditions_change() {
         let mut timeline = CrashTimeline::new(at(0));
         timeline.on_crash(at(7), at(10));
         observe(&mut timeline);
-        timeline.ends_quarantine(history, history.quarantine_length() - 20 * SECOND, false, at(30))
+        let end = wall(10 + history.quarantine_length().as_secs() as u32);
+        timeline.ends_quarantine(history, end, false, wall(30))
     };
-    assert!(ends_after(first, &|it| it.on_settled(first, at(30))));
-    assert!(!ends_after(first, &|it| it.on_settled(first, at(11))));
-    assert!(!ends_after(first, &|it| it.on_settled(untested, at(30))));
-    assert!(ends_after(first, &|it| it.on_new_worker(at(11))));
-    assert!(!ends_after(first, &|it| it.on_new_worker(at(9))));
-    assert!(!ends_after(second, &|it| it.on_new_worker(at(28))));
-    assert!(ends_after(second, &|it| it.on_new_worker(at(29))));
+    assert!(ends_after(first, &|it| it.on_settled(first, at(30), wall(30))));
+    assert!(!ends_after(first, &|it| it.on_settled(first, at(11), wall(11))));
+    assert!(!ends_after(first, &|it| it.on_settled(untested, at(30), wall(30))));
+    assert!(ends_after(first, &|it| it.on_new_worker(at(11), wall(11))));
+    assert!(!ends_after(first, &|it| it.on_new_worker(at(9), wall(9))));
+    assert!(!ends_after(second, &|it| it.on_new_worker(at(28), wall(28))));
+    assert!(ends_after(second, &|it| it.on_new_worker(at(29), wall(29))));
 }
 
 #[test]
@@ -362,7 +367,17 @@ fn isolated_shards_open_together_again_only_after_a_new_worker_has_come() {
         let (history, started, expected) = row;
         let mut timeline = CrashTimeline::new(at(0));
         timeline.on_crash(at(7), at(10));
-        timeline.on_new_worker(at(started));
+        timeline.on_new_worker(at(started), wall(started));
         assert_eq!(timeline.admits_to_group(history), expected, "{row:?}");
+    }
+}
+
+#[test]
+fn a_corrupt_shard_disqualifies_only_a_new_worker_as_a_control() {
+    for (steps, expected) in [(&[][..], false), (&[Step::Settle], true)] {
+        let mut worker = worker_after(steps);
+        worker.on_shared_failure(at(5));
+        assert_eq!(worker.is_control_since(at(6)), expected);
+        assert!(worker.is_control_since(at(35)));
     }
 }

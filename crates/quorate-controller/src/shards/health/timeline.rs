@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use quorate_types::MonoTime;
+use quorate_types::{MonoTime, WallTime};
 
 use super::suspect::{CrashHistory, Suspicion};
 use super::{FAILURE_MEMORY, SETTLE_TIME, WAIT_MAX};
@@ -23,8 +23,9 @@ pub(crate) struct CrashTimeline {
     deaths: Option<(MonoTime, MonoTime)>,
     /// When the last crash was noticed.
     last_crash: MonoTime,
-    /// Evidence from before this time is outdated.
-    last_change: Option<MonoTime>,
+    /// Evidence from before this time is outdated. Quarantines are timed by the wall clock, which
+    /// drifts against the monotonic one, so the time is noted on both.
+    last_change: Option<(MonoTime, WallTime)>,
 }
 
 impl CrashTimeline {
@@ -41,16 +42,16 @@ impl CrashTimeline {
         self.last_crash = now;
     }
 
-    pub(crate) fn on_settled(&mut self, history: CrashHistory, now: MonoTime) {
+    pub(crate) fn on_settled(&mut self, history: CrashHistory, now: MonoTime, wall: WallTime) {
         // While workers keep crashing, the shard has only found a better one.
         if history.failed_tests() > 0 && now.since(self.last_crash) >= SETTLE_TIME {
-            self.last_change = Some(now);
+            self.last_change = Some((now, wall));
         }
     }
 
     /// A process that may bring a new release or more memory has become a control.
-    pub(crate) fn on_new_worker(&mut self, started_at: MonoTime) {
-        self.last_change = self.last_change.max(Some(started_at));
+    pub(crate) fn on_new_worker(&mut self, started_at: MonoTime, wall: WallTime) {
+        self.last_change = self.last_change.max(Some((started_at, wall)));
     }
 
     pub(crate) fn first_death(&self) -> Option<MonoTime> {
@@ -70,26 +71,26 @@ impl CrashTimeline {
     /// Whether a shard opens with the others when the crashes have stopped. A group that has crashed
     /// before gets another attempt only under new conditions, for example with more workers.
     pub(crate) fn admits_to_group(&self, history: CrashHistory) -> bool {
-        let has_changed = self.last_change > self.deaths.map(|(_, last)| last);
+        let has_changed = self.last_change.map(|(at, _)| at) > self.deaths.map(|(_, last)| last);
         history.suspicion() <= Suspicion::Suspect || (has_changed && history.failed_tests() == 0)
     }
 
-    /// Whether a quarantine that has `remaining` time left ends now. `is_flaky` says that the worker
+    /// Whether a quarantine that would last until `end` ends now. `is_flaky` says that the worker
     /// of the last test has since crashed without the shard.
     pub(crate) fn ends_quarantine(
         &self,
         history: CrashHistory,
-        remaining: Duration,
+        end: WallTime,
         is_flaky: bool,
-        now: MonoTime,
+        now: WallTime,
     ) -> bool {
         let length = history.quarantine_length();
-        let age = length.saturating_sub(remaining);
 
         // Without the cooldown, each worker of a rollout would pay for another test.
         let is_first = history.quarantine_count() <= 1;
         let cooldown = if is_first { Duration::ZERO } else { length / COOLDOWN_DIVISOR };
-        let is_outdated = self.last_change.is_some_and(|at| now.since(at) + cooldown < age);
-        remaining.is_zero() || is_outdated || (is_first && is_flaky)
+        let cooldown_end = WallTime(end.0.saturating_sub((length - cooldown).as_millis() as i64));
+        let is_outdated = self.last_change.is_some_and(|(_, at)| at > cooldown_end);
+        now >= end || is_outdated || (is_first && is_flaky)
     }
 }

@@ -72,6 +72,8 @@ pub(crate) struct WorkerHealth {
     progress: Progress,
     failure_count: u32,
     last_failure: Option<MonoTime>,
+    /// When a shard that was failing already has last failed here too, while the worker was not trusted.
+    last_shared_failure: Option<MonoTime>,
     /// Whether it has opened no shard since its last failure.
     has_failed_last: bool,
     /// The failure for which it is ejected.
@@ -87,6 +89,7 @@ impl Default for WorkerHealth {
             progress: Progress::Idle,
             failure_count: 0,
             last_failure: None,
+            last_shared_failure: None,
             has_failed_last: false,
             confirmed_failure: None,
             lease: Lease::Unknown,
@@ -158,6 +161,14 @@ impl WorkerHealth {
         if self.failure_count >= FAILURES_MAX && !matches!(self.breaker, Breaker::Suspended { .. })
         {
             self.breaker = Breaker::Suspended { until: now + self.doubled_if_ejected(SUSPENSION) };
+        }
+    }
+
+    /// A shard that was failing elsewhere has failed here too. That does not count against the worker.
+    /// But a process that starts during an outage sees no other kind of failure, and is no control.
+    pub(crate) fn on_shared_failure(&mut self, now: MonoTime) {
+        if self.breaker != Breaker::Trusted {
+            self.last_shared_failure = Some(now);
         }
     }
 
@@ -278,7 +289,7 @@ impl WorkerHealth {
     /// Whether it is a control for failures that began at `time`. If its own shards have failed at
     /// about that time, its success only shows that the cause has ended.
     pub(crate) fn is_control_since(&self, time: MonoTime) -> bool {
-        self.last_failure.is_none_or(|last| last + SUSPENSION <= time)
+        self.last_failure.max(self.last_shared_failure).is_none_or(|last| last + SUSPENSION <= time)
     }
 
     pub(crate) fn has_lease(&self) -> bool {
