@@ -7,10 +7,10 @@ use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
-use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig, is_revocation};
+use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
 use crate::rejection_log::RejectionLog;
 use crate::replication::IsrRemovals;
-use crate::shards::{ReportedLoads, ShardLeaderState, WorkerRank};
+use crate::shards::{ReportedLoads, ShardLeaderState, WorkerRank, is_revocation};
 
 /// The state of the managers that only the active controller has. It is lost with the leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,9 +7,7 @@
 
 use std::time::Duration;
 
-use quorate_metadata::shards::deleted_topic_record;
-use quorate_protocol::records::MetadataRecord;
-use quorate_types::{MonoTime, Offset, TopicId};
+use quorate_types::{MonoTime, Offset};
 
 /// A worker that lags by more session timeouts than this holds up its shards' moves for too long.
 const LAG_SESSIONS_MAX: u32 = 3;
@@ -65,20 +63,5 @@ impl LogProgress {
 
     pub(super) fn is_lag_tolerable(&self, session_timeout: Duration, now: MonoTime) -> bool {
         now.since(self.reached_time) <= session_timeout.saturating_mul(LAG_SESSIONS_MAX)
-    }
-}
-
-/// Whether a record can end or change the grants of workers that have not asked for that: the deletion
-/// of a topic, or a new level.
-///
-/// Partition records do so only when a worker is fenced or a topic grows. Those operations report
-/// their revocations themselves.
-pub(crate) fn is_revocation(record: &MetadataRecord) -> bool {
-    match record {
-        MetadataRecord::TableEntry(entry) => {
-            entry.table == deleted_topic_record(TopicId(entry.topic_id)).table
-        }
-        MetadataRecord::RemoveTopic(_) | MetadataRecord::FeatureLevel(_) => true,
-        _ => false,
     }
 }

@@ -62,7 +62,6 @@ mod sessions;
 
 pub use broker_control_state::BrokerControlState;
 pub(crate) use broker_control_state::has_applied_registration;
-pub(crate) use log_progress::is_revocation;
 pub use sessions::{
     BrokerHeartbeatManager, BrokerHeartbeatState, BrokerSessionConfig, FenceReason,
 };

@@ -75,8 +75,6 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 let name = &request.name;
                 let configs = BTreeMap::new();
                 if added.is_single_owner {
-                    // The existing shards lose keys to the new ones.
-                    proposal.managers_mut().sessions.record_general_revocation();
                     self.shards().place_new_shards(proposal, name, &configs, spec)?
                 } else {
                     self.place_partitions(proposal, placer, name, &configs, spec)?

@@ -68,7 +68,7 @@ pub use self::loads::ReportedLoads;
 pub(crate) use self::maintenance::{end_recovery_lease_wait, find_overdue_workers};
 use self::phases::{ShardEvent, next_phase};
 pub(crate) use self::topics::{
-    check_single_owner_topic, manual_shards_error, take_single_owner_config,
+    check_single_owner_topic, is_revocation, manual_shards_error, take_single_owner_config,
 };
 pub(crate) use self::workers::has_forfeited_session;
 use self::workers::{WorkerLocation, WorkerState};

@@ -55,6 +55,11 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         new_configs: &BTreeMap<String, String>,
         spec: PlacementSpec,
     ) -> Result<Vec<NewPartition>, ApiError> {
+        // The existing shards lose keys to the new ones.
+        if spec.start_partition > 0 {
+            proposal.managers_mut().sessions.record_general_revocation();
+        }
+
         let mut candidates = current_candidates(proposal);
         let unowned = || (0..spec.partitions).map(|_| NewPartition::shard(None)).collect();
         if candidates.is_empty() {

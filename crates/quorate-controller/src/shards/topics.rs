@@ -1,12 +1,14 @@
-//! Checks the requests that create single-owner topics or add shards to them.
+//! Checks the requests that create single-owner topics or add shards to them, and recognizes the
+//! records that concern all their owners.
 
 use std::collections::BTreeMap;
 
 use quorate_config::java;
-use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
+use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, deleted_topic_record};
 use quorate_metadata::{Features, MetadataImage};
 use quorate_protocol::messages::create_topics::CreatableTopic;
-use quorate_types::ErrorCode;
+use quorate_protocol::records::MetadataRecord;
+use quorate_types::{ErrorCode, TopicId};
 
 use crate::error::ApiError;
 
@@ -44,4 +46,19 @@ pub(crate) fn check_single_owner_topic(
 pub(crate) fn manual_shards_error() -> ApiError {
     let message = "The placer chooses the workers of new shards; move them afterwards.";
     ApiError::new(ErrorCode::InvalidReplicaAssignment, message)
+}
+
+/// Whether a record can end or change the grants of workers that have not asked for that: the deletion
+/// of a topic, or a new level.
+///
+/// Partition records do so only when a worker is fenced or a topic grows. Those operations report
+/// their revocations themselves.
+pub(crate) fn is_revocation(record: &MetadataRecord) -> bool {
+    match record {
+        MetadataRecord::TableEntry(entry) => {
+            entry.table == deleted_topic_record(TopicId(entry.topic_id)).table
+        }
+        MetadataRecord::RemoveTopic(_) | MetadataRecord::FeatureLevel(_) => true,
+        _ => false,
+    }
 }
