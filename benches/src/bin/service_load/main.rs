@@ -8,7 +8,8 @@
 //! and put values of 256 bytes under random keys, each one after the other. The results are the medians of the rounds, and
 //! their lowest and highest figures.
 //!
-//! This program does not link the library of the benchmarks, so that it uses the system's allocator. It needs Linux.
+//! This program does not link the library of the benchmarks, so that it uses the system's allocator. It needs Linux,
+//! and for the comparison etcd and Go.
 #![allow(clippy::disallowed_methods)] // This program waits and measures time.
 
 #[allow(dead_code)]
@@ -107,7 +108,6 @@ enum System {
     Floor,
 }
 
-#[derive(Clone)]
 enum StoreClient {
     Quorate(Client<KeyValue>),
     Etcd(EtcdClient),
@@ -115,15 +115,43 @@ enum StoreClient {
 }
 
 impl StoreClient {
-    async fn put(&self, key: u64) -> anyhow::Result<()> {
-        let key = format!("{key:0KEY_BYTES$}");
-        let value = "v".repeat(VALUE_BYTES);
+    /// A put that fails ends the benchmark.
+    async fn run_load(&self, load: Load, rng: &mut Rng) -> anyhow::Result<LoadResult> {
         match self {
-            StoreClient::Quorate(client) => Ok(client.submit(Put { key, value }).await?),
-            StoreClient::Etcd(client) => client.put(&key, &value).await,
-            StoreClient::Floor(client) => client.put(key, &value).await,
+            StoreClient::Quorate(client) => run_tasks(client, load, rng).await,
+            StoreClient::Etcd(client) => client.run_load(load),
+            StoreClient::Floor(client) => run_tasks(client, load, rng).await,
         }
     }
+}
+
+/// A client that the tasks of this process share.
+trait SharedClient: Clone + Send + 'static {
+    fn send(&self, put: Put) -> impl Future<Output = anyhow::Result<()>> + Send;
+}
+
+impl SharedClient for Client<KeyValue> {
+    async fn send(&self, put: Put) -> anyhow::Result<()> {
+        Ok(self.submit(put).await?)
+    }
+}
+
+impl SharedClient for FloorClient {
+    async fn send(&self, put: Put) -> anyhow::Result<()> {
+        self.put(put.key, &put.value).await
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Load {
+    tasks: usize,
+    keys: u64,
+    duration: Duration,
+}
+
+struct LoadResult {
+    elapsed: Duration,
+    latencies: Vec<Duration>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -149,6 +177,10 @@ async fn main() -> anyhow::Result<()> {
     }
 
     let etcd_version = args.systems.contains(&System::Etcd).then(etcd::version).transpose()?;
+    if etcd_version.is_some() {
+        etcd::build_client()?;
+    }
+
     let mut rounds: BTreeMap<System, Vec<Vec<Measurement>>> = BTreeMap::new();
     for _ in 0..args.rounds.get() {
         for system in &args.systems {
@@ -190,6 +222,8 @@ async fn main() -> anyhow::Result<()> {
 async fn run_round(system: System, args: &Args) -> anyhow::Result<Vec<Measurement>> {
     let directory = tempfile::tempdir_in(args.dir.clone().unwrap_or_else(std::env::temp_dir));
     let directory = directory.context("cannot create a temporary directory")?;
+    let mut rng = Rng::new(1);
+    let warm_up = Load { tasks: 1, keys: args.keys, duration: WARM_UP };
     let start = async {
         let (servers, client) = match system {
             System::Quorate => {
@@ -197,7 +231,7 @@ async fn run_round(system: System, args: &Args) -> anyhow::Result<Vec<Measuremen
                 (servers, StoreClient::Quorate(client))
             }
             System::Etcd => {
-                let (servers, client) = etcd::start(directory.path()).await?;
+                let (servers, client) = etcd::start(directory.path())?;
                 (servers, StoreClient::Etcd(client))
             }
             System::Floor => {
@@ -205,23 +239,22 @@ async fn run_round(system: System, args: &Args) -> anyhow::Result<Vec<Measuremen
                 (servers, StoreClient::Floor(client))
             }
         };
-        client.put(0).await?;
+        client.run_load(warm_up, &mut rng).await?;
         anyhow::Ok((servers, client))
     };
     let started = tokio::time::timeout(START_TIMEOUT, start).await;
     let (servers, client) = started.with_context(|| format!("{system:?} has no leader"))??;
 
-    let mut rng = Rng::new(1);
     let mut measurements = Vec::new();
     for &tasks in &args.tasks {
-        run_load(&client, tasks, args.keys, WARM_UP, &mut rng).await?;
+        client.run_load(Load { tasks, ..warm_up }, &mut rng).await?;
 
-        let start = Instant::now();
         let cpu_before_us = servers.cpu_us()?;
         let duration = Duration::try_from_secs_f64(args.seconds)?;
-        let latencies = run_load(&client, tasks, args.keys, duration, &mut rng).await?;
+        let load = Load { tasks, keys: args.keys, duration };
+        let LoadResult { elapsed, latencies } = client.run_load(load, &mut rng).await?;
         let puts = latencies.len() as f64;
-        let puts_per_s = (puts / start.elapsed().as_secs_f64()).round();
+        let puts_per_s = (puts / elapsed.as_secs_f64()).round();
         let cpu_us_per_put = ((servers.cpu_us()? - cpu_before_us) / puts).round();
 
         let latencies = DurationStats::of(latencies);
@@ -241,24 +274,23 @@ async fn run_round(system: System, args: &Args) -> anyhow::Result<Vec<Measuremen
     Ok(measurements)
 }
 
-/// Returns the latencies of all puts. One that fails ends the benchmark.
-async fn run_load(
-    client: &StoreClient,
-    tasks: usize,
-    keys: u64,
-    duration: Duration,
+async fn run_tasks(
+    client: &impl SharedClient,
+    load: Load,
     rng: &mut Rng,
-) -> anyhow::Result<Vec<Duration>> {
-    let end = Instant::now() + duration;
+) -> anyhow::Result<LoadResult> {
+    let load_start = Instant::now();
+    let end = load_start + load.duration;
     let mut running = JoinSet::new();
-    for _ in 0..tasks {
+    for _ in 0..load.tasks {
         let client = client.clone();
         let mut rng = rng.fork();
         running.spawn(async move {
             let mut latencies = Vec::new();
             let mut start = Instant::now();
             while start < end {
-                client.put(rng.below(keys)).await?;
+                let key = format!("{:0KEY_BYTES$}", rng.below(load.keys));
+                client.send(Put { key, value: "v".repeat(VALUE_BYTES) }).await?;
                 let now = Instant::now();
                 latencies.push(now - start);
                 start = now;
@@ -271,7 +303,7 @@ async fn run_load(
     while let Some(of_task) = running.join_next().await {
         latencies.extend(of_task??);
     }
-    Ok(latencies)
+    Ok(LoadResult { elapsed: load_start.elapsed(), latencies })
 }
 
 /// Each figure with this rank among the rounds, for each number of tasks. The lowest has rank 0.
@@ -306,8 +338,8 @@ impl Servers {
         for id in self.0.iter().map(Child::id).chain([std::process::id()]) {
             let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
             let (_, after_name) = stat.rsplit_once(") ").context("/proc has another format")?;
-            // The user and the system time.
-            for field in after_name.split(' ').skip(11).take(2) {
+            // The user and the system time, and those of the children that have ended, such as etcd's client.
+            for field in after_name.split(' ').skip(11).take(4) {
                 ticks += field.parse::<f64>()?;
             }
         }
