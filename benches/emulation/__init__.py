@@ -1,0 +1,1 @@
+"""The emulated network, the clusters and the events of `benches/links`."""
