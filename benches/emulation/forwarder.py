@@ -7,10 +7,12 @@ Each argument is ADDRESS=DESCRIPTOR. Each line of the standard input describes a
 an empty line. The program exits when its standard input closes.
 """
 
+import contextlib
 import heapq
 import itertools
 import json
 import os
+import pathlib
 import random
 import select
 import socket
@@ -79,7 +81,11 @@ class Forwarder:
 
 
 if __name__ == "__main__":
-    # A real network does not slow down when the hosts are busy.
-    os.nice(-15)
+    # A real network does not slow down when the hosts are busy. With autogroups, Linux ranks sessions before processes.
+    os.setsid()
+    with contextlib.suppress(OSError):
+        os.nice(-15)
+        pathlib.Path("/proc/self/autogroup").write_text("-15")
+
     pairs = (argument.split("=") for argument in sys.argv[1:])
     Forwarder({socket.inet_aton(address): int(descriptor) for address, descriptor in pairs}).run()
