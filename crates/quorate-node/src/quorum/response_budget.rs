@@ -17,6 +17,7 @@
 //! as that of a divergence check.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_raft::rpc::{self, FetchResult};
 use quorate_raft::{RequestId, Role};
@@ -32,6 +33,9 @@ const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// Hundreds of waiting readers each get a chunk of this size twice a second, outside of the window.
 const SHORTENED_CHUNK_BYTES: u32 = 1 << 10;
+
+/// A reader sends its next request within this time after a shortened response.
+const ABSENCE_MAX: Duration = Duration::from_millis(250);
 
 /// The largest number of places that are kept; far more than a cluster has brokers.
 const PLACES_MAX: usize = 10_000;
@@ -75,12 +79,23 @@ struct ResponseQueue {
     waiting: BTreeMap<(MonoTime, RequestId), WaitingResponse>,
     /// In the order of the turns: the end of the wait, and the first offset unless it is a snapshot.
     turns: BTreeMap<(Place, RequestId), (MonoTime, Option<Offset>)>,
+    /// The readers between a shortened response and their next request, and until when nobody overtakes them.
+    absent: BTreeMap<Place, MonoTime>,
 }
 
 impl ResponseQueue {
     fn add(&mut self, expiry: MonoTime, response: WaitingResponse) {
         self.turns.insert((response.place, response.to), (expiry, response.response.start()));
         self.waiting.insert((expiry, response.to), response);
+    }
+
+    fn on_tick(&mut self, now: MonoTime) {
+        while let Some(gone) = self.absent.first_entry().filter(|first| *first.get() <= now) {
+            gone.remove();
+        }
+        if !self.turns.is_empty() {
+            self.window.on_tick(now);
+        }
     }
 
     /// Takes the response whose turn it is, if there is room for it. `is_pending` is false for a
@@ -91,12 +106,7 @@ impl ResponseQueue {
         high_watermark: Option<Offset>,
         is_pending: impl Fn(RequestId) -> bool,
     ) -> Option<WaitingResponse> {
-        if self.turns.is_empty() {
-            return None;
-        }
-
-        self.window.on_tick(now);
-        while self.window.has_room() {
+        while !self.turns.is_empty() && self.window.has_room() {
             let (&(place, to), &(expiry, _)) =
                 self.turns.iter().find(|((place, to), (expiry, start))| {
                     // A reader may have stopped during its first wait. Its next request rules that out.
@@ -105,6 +115,10 @@ impl ResponseQueue {
                         first_request == to && *since < now && *expiry <= now;
                     !has_first_wait_ended && *start < high_watermark
                 })?;
+            if self.absent.first_key_value().is_some_and(|(absent, _)| *absent < place) {
+                return None;
+            }
+
             self.turns.remove(&(place, to));
             let next = self.waiting.remove(&(expiry, to))?;
             if is_pending(to) {
@@ -119,12 +133,14 @@ impl ResponseQueue {
     fn take_expired(&mut self, until: MonoTime) -> Option<WaitingResponse> {
         let expired = self.waiting.first_entry().filter(|first| first.key().0 <= until)?.remove();
         self.turns.remove(&(expired.place, expired.to));
+        self.absent.insert(expired.place, until + ABSENCE_MAX);
         Some(expired)
     }
 
     fn deadline(&self) -> Option<MonoTime> {
         let ((expiry, _), _) = self.waiting.first_key_value()?;
-        Some(self.window.deadline().map_or(*expiry, |at| at.min(*expiry)))
+        let absence_end = self.absent.values().next().copied();
+        [Some(*expiry), self.window.deadline(), absence_end].into_iter().flatten().min()
     }
 }
 
@@ -153,6 +169,13 @@ impl ResponseBudget {
         self.from_cache.take_expired(until).or_else(|| self.from_disk.take_expired(until))
     }
 
+    fn take_place(&mut self, reader: ConnId) -> Option<Place> {
+        let place = self.places.remove(&reader)?;
+        self.from_cache.absent.remove(&place);
+        self.from_disk.absent.remove(&place);
+        Some(place)
+    }
+
     fn keep_place(&mut self, response: &WaitingResponse) {
         // The oldest connections are the most likely to have closed.
         if self.places.len() >= PLACES_MAX {
@@ -176,7 +199,7 @@ impl Quorum {
             return;
         };
 
-        let place = reader.and_then(|reader| self.response_budget.places.remove(&reader));
+        let place = reader.and_then(|reader| self.response_budget.take_place(reader));
         let is_voter = replica.is_some_and(|replica| self.raft.voters().contains(replica));
         let Some(reader) = reader.filter(|_| !is_voter && !self.is_small(&response)) else {
             return self.send_with_bytes(to, response);
@@ -193,6 +216,8 @@ impl Quorum {
 
     /// Sends the waiting responses for which there is room, and those that cannot wait any longer.
     pub(super) fn send_due_responses(&mut self, now: MonoTime) {
+        self.response_budget.from_cache.on_tick(now);
+        self.response_budget.from_disk.on_tick(now);
         while let Some(next) = self.take_next_response(now) {
             self.send_in_turn(next);
         }
@@ -213,7 +238,6 @@ impl Quorum {
 
         // A voter's read must not be queued behind those of all observers.
         if !self.disk_reads.can_start_peer_read() {
-            from_disk.window.on_tick(now);
             return from_cache.take_next(now, committed, is_pending);
         }
         from_cache
@@ -225,6 +249,7 @@ impl Quorum {
     pub(super) fn end_waiting_responses(&mut self, now: MonoTime) {
         let latest_expiry = now + self.config.raft.fetch_max_wait;
         while let Some(waiting) = self.response_budget.take_expired(latest_expiry) {
+            self.response_budget.keep_place(&waiting);
             self.send_shortened(waiting);
         }
     }
