@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import shutil
 import ssl
 import struct
 
@@ -98,6 +99,7 @@ class SiteFilesSuite:
     @step("keytool creates JKS stores, with a signed elliptic-curve key that has its own password")
     def stores(self):
         self.authority = Authority(self.home, "ca")
+        shutil.copy(CERTIFICATES / "pinned.pem", self.home)
         key = "-keystore key.jks -storetype JKS -storepass store-secret -keypass key-secret"
         for command in [
             f"keytool -genkeypair -alias node -keyalg EC -dname CN=Node,OU=ops {key}",
@@ -106,6 +108,8 @@ class SiteFilesSuite:
             f"keytool -importcert -noprompt -alias ca -file ca.pem {key}",
             f"keytool -importcert -alias node -file node.crt {key}",
             "keytool -importcert -noprompt -file ca.pem -keystore trust.jks -storetype JKS -storepass store-secret",
+            "openssl x509 -in pinned.pem -out pinned.crt",
+            "keytool -importcert -noprompt -alias pinned -file pinned.crt -keystore trust.jks -storepass store-secret",
             "cp key.jks two-keys.jks",
             f"keytool -genkeypair -alias other -keyalg EC -dname CN=other {key.replace('key.jks', 'two-keys.jks')}",
         ]:
@@ -137,6 +141,7 @@ class SiteFilesSuite:
     @step("certificates have the same principals and permissions", needs=["start"])
     def certificates(self):
         keys = [None] + [self.authority.issue(f"client-{n}", subject) for n, subject in enumerate(SUBJECTS)]
+        keys += [CERTIFICATES / "pinned.pem", CERTIFICATES / "forged.pem"]
         return self.compare_clients([(listener, key, None) for listener in ("CONTROLLER", "OPEN") for key in keys])
 
     @step("logins have the same principals and permissions", needs=["start"])
@@ -161,11 +166,11 @@ class SiteFilesSuite:
             types = {"ssl.keystore.type": "PEM", "ssl.truststore.type": "PEM"}
             return types | {"ssl.keystore.location": key, "ssl.truststore.location": trust or key}
 
-        pinned = self.home / "pinned.pem"
-        pinned.write_text((CERTIFICATES / "ca.pem").read_text() + (CERTIFICATES / "alice.crt").read_text())
+        without_issuer = self.home / "without-issuer.pem"
+        without_issuer.write_text((CERTIFICATES / "pinned.pem").read_text() + (CERTIFICATES / "alice.crt").read_text())
 
         for remedy, entries in {
-            "trust only that authority": pem(CERTIFICATES / "server.pem", pinned),
+            "trust only that authority": pem(CERTIFICATES / "pinned.pem", without_issuer),
             "-extfile": pem(CERTIFICATES / "version-1.pem"),
             "P-256": pem(CERTIFICATES / "p-521.pem"),
             "CA:FALSE": pem(CERTIFICATES / "rsa-4096.pem"),

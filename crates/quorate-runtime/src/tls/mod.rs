@@ -30,7 +30,7 @@ use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
 pub(crate) use self::connect::is_tls_error;
@@ -39,8 +39,8 @@ use self::own_certificate::{check_server_usage, usable_key};
 use self::reloadable::ReloadableConfig;
 pub use self::subject::certificate_subject;
 use self::subject::describe_certificate;
-use self::trust_anchors::is_leaf;
 pub use self::trust_anchors::is_self_issued;
+use self::trust_anchors::{find_leaf_without_issuer, is_leaf};
 
 /// A private key and its certificates.
 pub struct KeyStore {
@@ -70,32 +70,49 @@ pub struct TrustStore {
     roots: RootCertStore,
     /// rustls keeps only the names and keys of the authorities.
     certificates: Vec<LoadedCertificate>,
+    /// The roots that may sign other certificates.
+    authorities: RootCertStore,
     /// The certificates that are not marked as authorities.
     leaves: Vec<CertificateDer<'static>>,
+    leaf_without_issuer: Option<String>,
 }
 
 impl TrustStore {
-    /// Trusts these certificates.
+    /// Trusts these certificates. As in Java, a certificate without `CA:TRUE` cannot sign others.
     ///
     /// # Errors
     /// If a certificate cannot be read.
     pub fn new(certificates: &[CertificateDer<'_>]) -> Result<TrustStore, TlsError> {
         let mut roots = RootCertStore::empty();
+        let mut authorities = RootCertStore::empty();
+        let mut leaves = Vec::new();
         for certificate in certificates {
             roots.add(certificate.clone()).map_err(TlsError::Trust)?;
+            if is_leaf(certificate) {
+                leaves.push(certificate.clone().into_owned());
+            } else {
+                authorities.add(certificate.clone()).map_err(TlsError::Trust)?;
+            }
         }
+
         let described = certificates
             .iter()
             .filter_map(|it| describe_certificate(it, CertificateStore::Trust, false));
-        let leaves = certificates.iter().filter(|it| is_leaf(it)).map(|it| it.clone().into_owned());
-        Ok(TrustStore { roots, certificates: described.collect(), leaves: leaves.collect() })
+        let leaf_without_issuer = find_leaf_without_issuer(certificates);
+        Ok(TrustStore {
+            roots,
+            certificates: described.collect(),
+            authorities,
+            leaves,
+            leaf_without_issuer,
+        })
     }
 }
 
 /// Two stores are equal if they trust the same names and keys.
 impl PartialEq for TrustStore {
     fn eq(&self, other: &TrustStore) -> bool {
-        self.roots.roots == other.roots.roots
+        self.roots.roots == other.roots.roots && self.authorities.roots == other.authorities.roots
     }
 }
 
@@ -164,10 +181,10 @@ pub enum TlsError {
     /// Certificates have to be verified, but none is trusted.
     #[error("there is no trusted certificate to verify others with")]
     NoTrust,
-    /// A listener verifies clients with the certificate of this subject, which is not marked as an authority.
+    /// A listener trusts the certificate of this subject, which is not an authority, but does not trust its issuer.
     #[error(
-        "the trusted certificate \"{0}\" is not an authority (CA:TRUE), but its key could issue a certificate for any \
-         principal; sign the certificates of nodes and clients with an authority, and trust only that authority"
+        "the trusted certificate \"{0}\" is not an authority (CA:TRUE), and cannot be verified without its issuer; \
+         sign the certificates of nodes and clients with an authority, and trust only that authority"
     )]
     NotAnAuthority(String),
     /// The node's certificate cannot work, whichever authorities its peers trust.
@@ -199,8 +216,8 @@ struct ListenerTls {
     /// rustls does not reveal the chain and the kind of authentication, which explain a failed trial handshake.
     chain: Vec<CertificateDer<'static>>,
     client_auth: ClientAuth,
-    /// The certificates that verify clients, but are not marked as authorities.
-    trusted_leaves: Vec<CertificateDer<'static>>,
+    /// The subject of a trusted certificate that this listener cannot verify.
+    leaf_without_issuer: Option<String>,
     map_principal: Arc<MapPrincipal>,
 }
 
@@ -234,22 +251,11 @@ impl ServerTls {
         options: &TlsOptions,
     ) -> Result<ServerTls, TlsError> {
         let (provider, versions) = options.select_protocols_and_ciphers()?;
-        let with_versions = ServerConfig::builder_with_provider(provider.clone())
+        let verifier = verify::client_verifier(trust, &provider, client_auth)?;
+        let builder = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)
-            .map_err(TlsError::Identity)?;
-        let builder = match client_auth {
-            ClientAuth::None => with_versions.with_no_client_auth(),
-            _ => {
-                let roots = Arc::new(required_roots(trust)?);
-                let mut verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
-                if client_auth == ClientAuth::Requested {
-                    verifier = verifier.allow_unauthenticated();
-                }
-
-                with_versions
-                    .with_client_cert_verifier(verifier.build().map_err(|_| TlsError::NoTrust)?)
-            }
-        };
+            .map_err(TlsError::Identity)?
+            .with_client_cert_verifier(verifier);
 
         check_server_usage(&key.chain)?;
         let mut config = builder
@@ -266,7 +272,7 @@ impl ServerTls {
             config: Arc::new(config),
             chain: key.chain.clone(),
             client_auth,
-            trusted_leaves: trust.map(|it| it.leaves.clone()).unwrap_or_default(),
+            leaf_without_issuer: trust.and_then(|it| it.leaf_without_issuer.clone()),
             map_principal: Arc::new(|subject| Some(subject.to_owned())),
         };
         Ok(ServerTls(ReloadableConfig::new(listener, describe_stores(Some(key), trust))))
@@ -322,8 +328,7 @@ impl ClientTls {
         options: &TlsOptions,
     ) -> Result<ClientTls, TlsError> {
         let (provider, versions) = options.select_protocols_and_ciphers()?;
-        let verifier =
-            verify::server_verifier(required_roots(trust)?, provider.clone(), verify_host_name)?;
+        let verifier = verify::server_verifier(trust, &provider, verify_host_name)?;
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&versions)
             .map_err(TlsError::Identity)?
@@ -349,11 +354,6 @@ impl ClientTls {
     pub fn reload(&self, new: &ClientTls) {
         self.0.replace_config(&new.0);
     }
-}
-
-fn required_roots(trust: Option<&TrustStore>) -> Result<RootCertStore, TlsError> {
-    let roots = trust.map(|trust| &trust.roots).filter(|roots| !roots.is_empty());
-    roots.cloned().ok_or(TlsError::NoTrust)
 }
 
 /// The certificates in the stores of a configuration.

@@ -18,6 +18,8 @@ const ODD_SUBJECT: &[u8] = include_bytes!("../../tests/data/tls/odd.crt");
 const UNTRUSTED: &[u8] = include_bytes!("../../tests/data/tls/stranger.pem");
 const OTHER_HOST: &[u8] = include_bytes!("../../tests/data/tls/elsewhere.pem");
 const WITHOUT_SUBJECT: &[u8] = include_bytes!("../../tests/data/tls/nameless.pem");
+const PINNED: &[u8] = include_bytes!("../../tests/data/tls/pinned.pem");
+const FORGED: &[u8] = include_bytes!("../../tests/data/tls/forged.pem");
 
 fn read_key_store(pem: &[u8]) -> KeyStore {
     KeyStore::from_pem(pem).unwrap()
@@ -78,6 +80,34 @@ fn client_certificates_are_verified_as_configured() {
         if let Ok(named) = named {
             let shown = pem.is_some() && auth != ClientAuth::None;
             assert_eq!(named.as_deref(), alice.filter(|_| shown));
+        }
+    }
+}
+
+#[test]
+fn a_trusted_certificate_that_is_no_authority_cannot_sign_others() {
+    let both = [CA, PINNED].concat();
+    for (trusted, peer, is_accepted) in [
+        (PINNED, PINNED, true),
+        (PINNED, FORGED, false),
+        (&both, PINNED, true),
+        (&both, FORGED, false),
+        (&both, SERVER, true),
+    ] {
+        let as_server =
+            handshake(&server_tls(peer, ClientAuth::None), &client_tls(None, trusted, true));
+        assert_eq!(as_server.is_ok(), is_accepted, "{as_server:?}");
+
+        for auth in [ClientAuth::Requested, ClientAuth::Required] {
+            let trust = read_root_store(trusted);
+            let server =
+                ServerTls::new(&read_key_store(SERVER), Some(&trust), auth, &TlsOptions::default())
+                    .unwrap();
+            let as_client = handshake(&server, &client_tls(Some(peer), CA, true));
+            assert_eq!(as_client.is_ok(), is_accepted, "{as_client:?}");
+
+            let anonymous = handshake(&server, &client_tls(None, CA, true));
+            assert_eq!(anonymous.is_ok(), auth == ClientAuth::Requested);
         }
     }
 }

@@ -1,32 +1,87 @@
-//! Finds trusted certificates that were not meant to be authorities.
+//! Keeps a trusted certificate that is not an authority from signing other certificates.
 //!
 //! rustls keeps only the name and the key of a trusted certificate, and accepts everything that this key has signed.
-//! Java also requires `CA:TRUE` of a signer. So a trust store that lists individual clients is safe with Kafka, but
-//! here it lets each of those clients issue a certificate for any principal.
+//! Java also requires `CA:TRUE` of a signer, so sites list individual clients in their trust stores. Each of those
+//! clients could issue a certificate for any principal, unless rustls sees such a *leaf* only when a peer presents it.
+
+use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
+use rustls::{CertificateError, Error, RootCertStore};
 use x509_cert::der::Decode;
 use x509_cert::ext::pkix::BasicConstraints;
-use x509_cert::{Certificate, Version};
+use x509_cert::{Certificate, TbsCertificate, Version};
 
-use super::{ServerTls, TlsError, certificate_subject};
+use super::{ServerTls, TlsError, TrustStore, certificate_subject};
+
+/// Two of rustls's verifiers, which differ only in the certificates that they trust.
+#[derive(Debug)]
+pub(super) struct Verifiers<V: ?Sized> {
+    /// Trusts the whole store.
+    pub(super) all: Arc<V>,
+    /// `None` if the store has no authority.
+    authorities: Option<Arc<V>>,
+    leaves: Vec<TbsCertificate>,
+}
+
+impl<V: ?Sized> Verifiers<V> {
+    /// `build` returns `None` if it gets no certificate.
+    pub(super) fn new(
+        trust: Option<&TrustStore>,
+        build: impl Fn(Arc<RootCertStore>) -> Option<Arc<V>>,
+    ) -> Result<Verifiers<V>, TlsError> {
+        let trust = trust.ok_or(TlsError::NoTrust)?;
+        Ok(Verifiers {
+            all: build(Arc::new(trust.roots.clone())).ok_or(TlsError::NoTrust)?,
+            authorities: build(Arc::new(trust.authorities.clone())),
+            leaves: trust.leaves.iter().filter_map(parse_fields).collect(),
+        })
+    }
+
+    /// The verifier for the certificate of a peer.
+    pub(super) fn select(&self, peer: &CertificateDer<'_>) -> Result<&V, Error> {
+        if self.leaves.is_empty() || self.is_trusted_leaf(peer) {
+            return Ok(&self.all);
+        }
+        self.authorities.as_deref().ok_or(CertificateError::UnknownIssuer.into())
+    }
+
+    /// As in Java, a renewal with the same subject and key counts too.
+    fn is_trusted_leaf(&self, peer: &CertificateDer<'_>) -> bool {
+        let Some(peer) = parse_fields(peer) else {
+            return false;
+        };
+        self.leaves.iter().any(|leaf| {
+            leaf.subject == peer.subject
+                && leaf.subject_public_key_info == peer.subject_public_key_info
+        })
+    }
+}
 
 impl ServerTls {
-    /// Checks that only authorities can issue the client certificates that this listener accepts.
+    /// Checks that this listener can verify the clients whose certificates it trusts individually.
     ///
     /// # Errors
-    /// [`TlsError::NotAnAuthority`] if the listener trusts the certificate of a node or a client. Its own
-    /// self-signed certificate is exempt, because the holder of that key can act as this node anyway.
+    /// [`TlsError::NotAnAuthority`] if such a certificate is not self-signed, and its issuer is not trusted.
     pub fn check_authorities(&self) -> Result<(), TlsError> {
-        let listener = self.0.current();
-        let own = listener.chain.first().filter(|it| is_self_issued(it));
-        match listener.trusted_leaves.iter().find(|it| Some(*it) != own) {
-            Some(leaf) => {
-                Err(TlsError::NotAnAuthority(certificate_subject(leaf).unwrap_or_default()))
-            }
+        match &self.0.current().leaf_without_issuer {
+            Some(subject) => Err(TlsError::NotAnAuthority(subject.clone())),
             None => Ok(()),
         }
     }
+}
+
+/// The subject of a trusted leaf whose issuer is not trusted. Java accepts such a certificate, and rustls cannot.
+pub(super) fn find_leaf_without_issuer(trusted: &[CertificateDer<'_>]) -> Option<String> {
+    let subjects = Vec::from_iter(trusted.iter().filter_map(parse_fields).map(|it| it.subject));
+    let mut leaves = trusted.iter().filter(|it| is_leaf(it));
+    let leaf =
+        leaves.find(|leaf| parse_fields(leaf).is_some_and(|it| !subjects.contains(&it.issuer)))?;
+    Some(certificate_subject(leaf).unwrap_or_default())
+}
+
+fn parse_fields(certificate: &CertificateDer<'_>) -> Option<TbsCertificate> {
+    Some(Certificate::from_der(certificate).ok()?.tbs_certificate)
 }
 
 /// Whether a certificate names its own subject as its issuer. The signature is not verified.
@@ -37,7 +92,7 @@ pub fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
 
 /// Before version 3, an authority could not be marked, so a self-issued certificate counts as an authority.
 pub(super) fn is_leaf(certificate: &CertificateDer<'_>) -> bool {
-    let Ok(Certificate { tbs_certificate: fields, .. }) = Certificate::from_der(certificate) else {
+    let Some(fields) = parse_fields(certificate) else {
         return false;
     };
     if fields.version != Version::V3 {

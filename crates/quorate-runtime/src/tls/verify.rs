@@ -1,4 +1,4 @@
-//! Verifies the certificates of servers, with or without their host names.
+//! Passes the certificates of peers to rustls's verifiers, with the trusted certificates that may have signed them.
 
 use std::sync::Arc;
 
@@ -6,28 +6,48 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::TlsError;
+use super::trust_anchors::Verifiers;
+use super::{ClientAuth, TlsError, TrustStore};
 
-/// A verifier that trusts these roots. With `verify_host_name`, a certificate must also be valid for the
-/// server's host name.
+/// With `verify_host_name`, a certificate must also be valid for the server's host name.
 pub(super) fn server_verifier(
-    roots: RootCertStore,
-    provider: Arc<CryptoProvider>,
+    trust: Option<&TrustStore>,
+    provider: &Arc<CryptoProvider>,
     verify_host_name: bool,
 ) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
-        .build()
-        .map_err(|_| TlsError::NoTrust)?;
-    Ok(if verify_host_name { verifier } else { Arc::new(NoHostnameVerification(verifier)) })
+    let verifiers = Verifiers::new(trust, |roots| {
+        WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build().ok()
+    })?;
+    Ok(Arc::new(ServerVerifier { verifiers, verify_host_name }))
 }
 
-/// Verifies everything but the host name (`ssl.endpoint.identification.algorithm=`).
-#[derive(Debug)]
-struct NoHostnameVerification(Arc<WebPkiServerVerifier>);
+pub(super) fn client_verifier(
+    trust: Option<&TrustStore>,
+    provider: &Arc<CryptoProvider>,
+    client_auth: ClientAuth,
+) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    if client_auth == ClientAuth::None {
+        return Ok(WebPkiClientVerifier::no_client_auth());
+    }
 
-impl ServerCertVerifier for NoHostnameVerification {
+    let verifiers = Verifiers::new(trust, |roots| {
+        WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build().ok()
+    })?;
+    Ok(Arc::new(ClientVerifier { verifiers, client_auth }))
+}
+
+#[derive(Debug)]
+struct ServerVerifier {
+    verifiers: Verifiers<WebPkiServerVerifier>,
+    /// An empty `ssl.endpoint.identification.algorithm` turns it off.
+    verify_host_name: bool,
+}
+
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -36,13 +56,14 @@ impl ServerCertVerifier for NoHostnameVerification {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let verifier = self.verifiers.select(end_entity)?;
         let verified =
-            self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+            verifier.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         match verified {
             // The name is verified last, so the rest is valid.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) => Ok(ServerCertVerified::assertion()),
+            )) if !self.verify_host_name => Ok(ServerCertVerified::assertion()),
             other => other,
         }
     }
@@ -53,7 +74,7 @@ impl ServerCertVerifier for NoHostnameVerification {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, cert, signature)
+        self.verifiers.all.verify_tls12_signature(message, cert, signature)
     }
 
     fn verify_tls13_signature(
@@ -62,10 +83,57 @@ impl ServerCertVerifier for NoHostnameVerification {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, cert, signature)
+        self.verifiers.all.verify_tls13_signature(message, cert, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.verifiers.all.supported_verify_schemes()
+    }
+}
+
+#[derive(Debug)]
+struct ClientVerifier {
+    verifiers: Verifiers<dyn ClientCertVerifier>,
+    client_auth: ClientAuth,
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.verifiers.select(end_entity)?.verify_client_cert(end_entity, intermediates, now)
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.client_auth == ClientAuth::Required
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.verifiers.all.root_hint_subjects()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.verifiers.all.verify_tls12_signature(message, cert, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.verifiers.all.verify_tls13_signature(message, cert, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.verifiers.all.supported_verify_schemes()
     }
 }

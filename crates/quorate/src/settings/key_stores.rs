@@ -106,7 +106,7 @@ pub fn parse_pem_key_store(
 }
 
 /// Reads trusted certificates from a file. The certificate of a private key in the file is trusted only if it is
-/// self-issued, because rustls would let that key sign for any principal. The rest of its chain is never trusted.
+/// self-issued, because rustls cannot verify it without its issuer. The rest of its chain is never trusted.
 pub fn parse_trust_store(
     kind: KeyStoreKind,
     bytes: &[u8],
@@ -299,6 +299,8 @@ mod tests {
     #[test]
     fn invalid_stores_are_rejected_with_the_reason() {
         use KeyStoreKind::{Jks, Pem, Pkcs12};
+
+        // Key stores.
         for (kind, bytes, password, expected) in [
             (Pem, CA, None, "no private key"),
             (Pem, SERVER_SEC1.as_bytes(), None, "no certificate"),
@@ -322,6 +324,8 @@ mod tests {
             let problem = parse_key_store(kind, bytes, password, password).unwrap_err().to_string();
             assert!(problem.contains(expected), "{expected}\nin\n{problem}");
         }
+
+        // Trust stores.
         for (kind, bytes, expected) in [
             (Pem, SERVER_SEC1.as_bytes(), "no certificate"),
             (Jks, KEYTOOL_JKS, "password is wrong"),

@@ -19,7 +19,7 @@ pub struct SecuritySettings {
     pub outgoing: ClientSecurity,
     /// Problems that do not prevent the use of the configuration.
     pub warnings: Vec<String>,
-    /// A failed TLS handshake of the controller with itself, and trusted certificates that are not authorities. These
+    /// A failed TLS handshake of the controller with itself, and trusted certificates that lack their issuers. These
     /// are also among the warnings. They do not prevent a start, because the peers may use Java or other settings.
     pub certificate_problems: Vec<SettingsError>,
 }
@@ -200,10 +200,11 @@ mod tests {
     }
 
     #[test]
-    fn a_trusted_certificate_that_is_no_authority_is_a_problem_with_client_authentication() {
+    fn a_leaf_that_is_trusted_without_its_issuer_is_a_problem_with_client_authentication() {
         for (key, trusted, client_auth, expected) in [
             ("server.pem", "alice.crt", "required", true),
-            ("server.pem", "client-only.pem", "requested", true),
+            ("server.pem", "alice.crt", "requested", true),
+            ("server.pem", "pinned.pem", "required", false),
             ("server.pem", "server.crt", "required", true),
             ("server.pem", "alice.crt", "none", false),
             ("server.pem", "ca.pem", "required", false),
