@@ -138,7 +138,7 @@ impl ClusterState {
     fn apply_event(&mut self, at: Instant, event: KafkaEvent) -> Option<Change> {
         Some(match event {
             KafkaEvent::BrokerRegistered { broker, .. } => Change::Registered { broker },
-            KafkaEvent::BrokerUnfenced { broker } => {
+            KafkaEvent::BrokerUnfenced { broker, .. } => {
                 self.killed_at.remove(&broker);
                 Change::Unfenced { broker }
             }

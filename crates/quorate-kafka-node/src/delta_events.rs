@@ -60,21 +60,27 @@ pub fn delta_events(delta: &Delta) -> DeltaEvents {
 fn broker_events(delta: &Delta, events: &mut Vec<KafkaEvent>) {
     for change in delta.brokers() {
         let broker = change.key;
+        let is_worker = change.after.or(change.before).is_some_and(|it| it.worker.is_some());
         let Some(after) = change.after else {
-            events.push(KafkaEvent::BrokerRemoved { broker });
+            events.push(KafkaEvent::BrokerRemoved { broker, is_worker });
             continue;
         };
         let before = change.before;
         if before.is_none_or(|before| before.epoch != after.epoch) {
-            events.push(KafkaEvent::BrokerRegistered { broker, epoch: after.epoch });
+            events.push(KafkaEvent::BrokerRegistered { broker, is_worker, epoch: after.epoch });
         }
         let was_fenced = before.is_none_or(|before| before.fenced);
         if was_fenced && !after.fenced {
-            events.push(KafkaEvent::BrokerUnfenced { broker });
+            events.push(KafkaEvent::BrokerUnfenced { broker, is_worker });
         }
         if !was_fenced && after.fenced {
             let shutting_down = after.in_controlled_shutdown;
-            events.push(KafkaEvent::BrokerFenced { broker, shutting_down, reason: None });
+            events.push(KafkaEvent::BrokerFenced {
+                broker,
+                is_worker,
+                shutting_down,
+                reason: None,
+            });
         }
     }
 }

@@ -26,6 +26,8 @@ pub enum KafkaEvent {
     BrokerRegistered {
         /// The broker.
         broker: NodeId,
+        /// Whether it is a worker.
+        is_worker: bool,
         /// Its new epoch.
         epoch: BrokerEpoch,
     },
@@ -33,11 +35,15 @@ pub enum KafkaEvent {
     BrokerUnfenced {
         /// The broker.
         broker: NodeId,
+        /// Whether it is a worker.
+        is_worker: bool,
     },
     /// A broker was fenced: it leads no partitions.
     BrokerFenced {
         /// The broker.
         broker: NodeId,
+        /// Whether it is a worker.
+        is_worker: bool,
         /// Whether it is in a controlled shutdown.
         shutting_down: bool,
         /// Why. The log does not have that, so only the controller that has fenced the broker knows it.
@@ -66,6 +72,8 @@ pub enum KafkaEvent {
     BrokerRemoved {
         /// The broker.
         broker: NodeId,
+        /// Whether it is a worker.
+        is_worker: bool,
     },
     /// A topic was created.
     TopicCreated {
@@ -133,6 +141,10 @@ impl From<NodeEvent> for KafkaEvent {
     }
 }
 
+fn role_name(is_worker: bool) -> &'static str {
+    if is_worker { "worker" } else { "broker" }
+}
+
 fn format_node(id: Option<NodeId>) -> String {
     id.map_or_else(|| "none".into(), |id| id.to_string())
 }
@@ -141,17 +153,21 @@ impl fmt::Display for KafkaEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             KafkaEvent::Node(event) => event.fmt(f),
-            KafkaEvent::BrokerRegistered { broker, epoch } => {
-                write!(f, "broker {broker} registered, broker epoch {epoch}")
+            KafkaEvent::BrokerRegistered { broker, is_worker, epoch } => {
+                let role = role_name(*is_worker);
+                write!(f, "{role} {broker} registered, {role} epoch {epoch}")
             }
-            KafkaEvent::BrokerUnfenced { broker } => write!(f, "broker {broker} unfenced"),
-            KafkaEvent::BrokerFenced { broker, shutting_down: true, .. } => {
-                write!(f, "broker {broker} fenced after its controlled shutdown")
+            KafkaEvent::BrokerUnfenced { broker, is_worker } => {
+                write!(f, "{} {broker} unfenced", role_name(*is_worker))
             }
-            KafkaEvent::BrokerFenced { broker, reason: Some(reason), .. } => {
-                write!(f, "broker {broker} fenced: {reason}")
+            KafkaEvent::BrokerFenced { broker, is_worker, shutting_down, reason } => {
+                write!(f, "{} {broker} fenced", role_name(*is_worker))?;
+                match reason {
+                    _ if *shutting_down => write!(f, " after its controlled shutdown"),
+                    Some(reason) => write!(f, ": {reason}"),
+                    None => Ok(()),
+                }
             }
-            KafkaEvent::BrokerFenced { broker, .. } => write!(f, "broker {broker} fenced"),
             KafkaEvent::WorkerEjected { worker, cause } => {
                 write!(f, "worker {worker} ejected: {cause}")
             }
@@ -161,7 +177,9 @@ impl fmt::Display for KafkaEvent {
             KafkaEvent::WorkerReadmitted { worker } => {
                 write!(f, "worker {worker} is no longer ejected")
             }
-            KafkaEvent::BrokerRemoved { broker } => write!(f, "broker {broker} unregistered"),
+            KafkaEvent::BrokerRemoved { broker, is_worker } => {
+                write!(f, "{} {broker} unregistered", role_name(*is_worker))
+            }
 
             KafkaEvent::TopicCreated { topic, partitions, .. } => {
                 write!(f, "topic {topic} created, {partitions} partitions")

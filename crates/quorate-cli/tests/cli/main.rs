@@ -7,6 +7,7 @@ mod damaged_files;
 mod data_dir;
 #[path = "../../../quorate/tests/nodes/dataless_broker.rs"]
 mod dataless_broker;
+mod deletion_proxy;
 mod dump;
 mod embedded_controller;
 mod environment;

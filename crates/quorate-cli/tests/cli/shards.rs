@@ -17,6 +17,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::RwLock;
 
 use crate::dataless_broker::DatalessBroker;
+use crate::deletion_proxy::DeletionProxy;
 use crate::metrics::{metric_value, request};
 use crate::process::{CommandLine, Process, free_port, run_quorate, wait_until};
 use crate::process_cluster::{CLUSTER_ID, controller_properties};
@@ -71,6 +72,10 @@ impl CommandLine for ShardControllerProcess {
 
 impl ShardControllerProcess {
     fn start() -> ShardControllerProcess {
+        ShardControllerProcess::start_with("")
+    }
+
+    fn start_with(settings: &str) -> ShardControllerProcess {
         let directory = TempDir::new().unwrap();
         let port = free_port();
         let http_port = free_port();
@@ -78,7 +83,7 @@ impl ShardControllerProcess {
         let properties = format!(
             "{}controller.quorum.bootstrap.servers={address}\nquorate.shards.enable=true\nmin.insync.replicas=2\n\
              broker.session.timeout.ms=3000\nbroker.heartbeat.interval.ms=500\n\
-             quorate.metrics.listener=localhost:{http_port}\n",
+             quorate.metrics.listener=localhost:{http_port}\n{settings}",
             controller_properties(1, port)
         );
         fs::write(directory.path().join("c.properties"), properties).unwrap();
@@ -146,6 +151,10 @@ fn a_shard_is_created_listed_and_moved_without_a_problem() {
     assert!(wait_until(|| workers
         .iter()
         .all(|it| cluster.runtime.block_on(it.status()).is_ready())));
+    for event in ["worker 4 registered", "worker 4 unfenced"] {
+        assert!(cluster.controller.wait_for_log(event), "{}", cluster.controller.log());
+    }
+
     assert_eq!(cluster.run("brokers drain 5").0, 0);
     assert_eq!(cluster.run("topics create users -p 1 --single-owner").0, 0);
     let shard = cluster.wait_for_shard("open", 4);
@@ -349,4 +358,30 @@ fn the_binary_backs_up_and_recovers_a_cluster_with_shards() {
     cluster.controller = Process::start(cluster.directory.path(), "c.properties", &[]);
     let _worker = cluster.start_worker(5);
     cluster.wait_for_shard("open", 5);
+}
+
+#[test]
+fn a_deletion_whose_response_is_lost_spares_the_next_topic_of_that_name() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let cluster =
+        ShardControllerProcess::start_with(&format!("advertised.listeners=CONTROLLER://{address}"));
+    let proxy = DeletionProxy::start(listener, cluster.address.clone());
+    let _worker = cluster.start_worker(4);
+    let create = || cluster.run("topics create users -p 1 --single-owner").0 == 0;
+    assert!(create());
+
+    let directory = cluster.directory().to_owned();
+    let deletion = cluster.runtime.spawn_blocking(move || {
+        run_quorate(&directory, &["topics", "delete", "users", "--bootstrap-controller", &address])
+    });
+    assert!(wait_until(|| proxy.attempts.load(Ordering::SeqCst) > 1));
+    assert!(wait_until(create));
+    cluster.wait_for_shard("open", 4);
+    let before = cluster.json("topics describe users");
+
+    proxy.allows_retries.store(true, Ordering::SeqCst);
+    let output = cluster.runtime.block_on(deletion).unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(cluster.json("topics describe users"), before);
 }

@@ -128,7 +128,7 @@ impl CrashDetector {
         events: &mut [KafkaEvent],
     ) {
         for event in events {
-            let KafkaEvent::BrokerFenced { broker: id, shutting_down, reason } = event else {
+            let KafkaEvent::BrokerFenced { broker: id, shutting_down, reason, .. } = event else {
                 continue;
             };
 

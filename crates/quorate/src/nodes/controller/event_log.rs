@@ -186,13 +186,13 @@ fn log_event(event: &KafkaEvent) {
     let wire = NodeId::to_wire;
     match event {
         KafkaEvent::Node(event) => log_node_event(event),
-        KafkaEvent::BrokerRegistered { broker, epoch } => info!(
+        KafkaEvent::BrokerRegistered { broker, epoch, .. } => info!(
             target: BROKERS, event = "broker_registered",
             broker = broker.0,
             epoch = epoch.0,
             "{event}"
         ),
-        KafkaEvent::BrokerUnfenced { broker } => {
+        KafkaEvent::BrokerUnfenced { broker, .. } => {
             info!(target: BROKERS, event = "broker_unfenced", broker = broker.0, "{event}");
         }
         KafkaEvent::BrokerFenced { broker, shutting_down: true, .. } => {
@@ -213,7 +213,7 @@ fn log_event(event: &KafkaEvent) {
         KafkaEvent::WorkerReadmitted { worker } => {
             info!(target: BROKERS, event = "worker_readmitted", broker = worker.0, "{event}");
         }
-        KafkaEvent::BrokerRemoved { broker } => {
+        KafkaEvent::BrokerRemoved { broker, .. } => {
             info!(target: BROKERS, event = "broker_removed", broker = broker.0, "{event}");
         }
 

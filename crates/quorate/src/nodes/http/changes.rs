@@ -103,18 +103,17 @@ impl ChangeLog {
                 }
             }
 
-            KafkaEvent::BrokerRegistered { broker, .. } => {
-                self.add(now, false, format!("broker {broker} registered"));
+            KafkaEvent::BrokerRegistered { broker, is_worker, .. } => {
+                let role = if *is_worker { "worker" } else { "broker" };
+                self.add(now, false, format!("{role} {broker} registered"));
             }
-            KafkaEvent::BrokerUnfenced { broker } => {
-                self.add(now, false, format!("broker {broker} unfenced"));
-            }
-            KafkaEvent::BrokerFenced { broker, shutting_down: true, .. } => {
-                self.add(now, false, format!("broker {broker} shut down"));
+            KafkaEvent::BrokerFenced { broker, is_worker, shutting_down: true, .. } => {
+                let role = if *is_worker { "worker" } else { "broker" };
+                self.add(now, false, format!("{role} {broker} shut down"));
             }
             KafkaEvent::BrokerFenced { .. } => self.add(now, true, event.to_string()),
-            KafkaEvent::BrokerRemoved { broker } => {
-                self.add(now, false, format!("broker {broker} unregistered"));
+            KafkaEvent::BrokerUnfenced { .. } | KafkaEvent::BrokerRemoved { .. } => {
+                self.add(now, false, event.to_string());
             }
 
             KafkaEvent::TopicCreated { topic, .. } => {
@@ -262,8 +261,12 @@ mod tests {
     #[test]
     fn a_burst_of_changes_displaces_no_earlier_one() {
         let mut log = ChangeLog::new(true);
-        let fenced =
-            KafkaEvent::BrokerFenced { broker: NodeId(4), shutting_down: false, reason: None };
+        let fenced = KafkaEvent::BrokerFenced {
+            broker: NodeId(4),
+            is_worker: false,
+            shutting_down: false,
+            reason: None,
+        };
         log.record_event(&fenced, WallTime(0));
         for index in 0..1_000 {
             let deleted = KafkaEvent::TopicDeleted { topic: format!("t{index}") };
@@ -313,7 +316,10 @@ mod tests {
     fn only_the_newest_changes_are_kept() {
         let mut log = ChangeLog::new(true);
         for id in 0..1_000 {
-            log.record_event(&KafkaEvent::BrokerUnfenced { broker: NodeId(id) }, WallTime(0));
+            log.record_event(
+                &KafkaEvent::BrokerUnfenced { broker: NodeId(id), is_worker: false },
+                WallTime(0),
+            );
         }
         assert_eq!((texts(&log).len(), &*texts(&log)[0]), (CHANGES_MAX, "broker 999 unfenced"));
     }
