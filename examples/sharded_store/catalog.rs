@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 /// The files of each store, by the store's name.
 const FILES: Table<String, Files> = Table::new("files");
 
+/// The files of the shards that may have acknowledged a write.
+pub(super) const OPENED: Table<String, ()> = Table::new("opened");
+
 /// The storage that has all files of this cluster.
 pub(super) const STORAGE: Table<(), StorageIdentity> = Table::new("storage");
 
@@ -49,6 +52,11 @@ pub(crate) enum Request {
         shards: i32,
         files: Files,
     },
+    /// A worker has created the file of a shard.
+    MarkOpened {
+        topic: TopicId,
+        file: String,
+    },
     /// The first such request decides which storage the cluster uses.
     BindStorage(StorageIdentity),
 }
@@ -73,6 +81,11 @@ impl Manager for Catalog {
             Request::Delete { topic, force: false } => tx.delete_topic(topic),
             Request::Delete { topic, force: true } => tx.force_delete_topic(topic),
             Request::Adopt { name, shards, files } => adopt_store(tx, &name, shards, &files),
+            Request::MarkOpened { topic, file } => match tx.image().topics().by_id(topic) {
+                Some(_) => tx.put_for_topic(OPENED, topic, &file, &()),
+                // A shard of a deleted store opens only to remove its files.
+                None => Ok(()),
+            },
             Request::BindStorage(storage) => bind_storage(tx, &storage),
         }
     }

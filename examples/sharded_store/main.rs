@@ -7,22 +7,24 @@
 
 mod admin;
 mod catalog;
+mod client;
 mod storage;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind, Write};
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::{Parser, Subcommand};
 use quorate::manager::{ManagerClient, Plugins};
 use quorate::metadata::Topic;
 use quorate::shards::{
-    CloseReason, ConfirmError, Grant, OpenShard, Route, Routes, ShardError, ShardInfo, ShardOwner,
+    CloseReason, ConfirmError, Grant, OpenShard, Routes, ShardError, ShardInfo, ShardOwner,
     WorkerHandle, WorkerSpec,
 };
 use quorate::{ControllerSpec, NodeId, StartMode};
@@ -33,7 +35,8 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 pub(crate) use self::catalog::{Catalog, Request};
-use self::catalog::{Files, STORAGE, files_of};
+use self::catalog::{Files, OPENED, STORAGE, files_of};
+use self::client::{REQUEST_TIMEOUT, send};
 use self::storage::{
     Description, Entry, ID_FILE, Log, description_of, read_first, to_line, tombstone_of,
 };
@@ -44,7 +47,7 @@ pub(crate) use self::storage::{Directory, Storage};
 /// How long a worker without a lease waits for the storage to confirm it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Variants of a worker, to try what each costs.
+/// The settings of a worker, with variants to try what each costs.
 #[derive(Default, clap::Args)]
 pub(crate) struct StoreOptions {
     /// Acknowledges writes from memory, and flushes them when a shard closes. A crash loses them, and a lease is required
@@ -56,6 +59,12 @@ pub(crate) struct StoreOptions {
     /// Makes each warm-up this much slower
     #[arg(long, default_value_t = 0)]
     pub(crate) prepare_seconds: u64,
+    /// Each shard's share of the worker's memory.
+    #[arg(skip)]
+    pub(crate) max_shard_bytes: Option<usize>,
+    /// Records which shards have data. Programs that use the store without its manager have none.
+    #[arg(skip)]
+    pub(crate) catalog: Option<ManagerClient<Catalog>>,
 }
 
 pub(crate) struct Store<S> {
@@ -102,7 +111,8 @@ impl<S: Storage> ShardOwner for Store<S> {
         let mut log = self.prepared.lock().await.remove(&prepared_key(shard)).unwrap_or_default();
         let (file, files) = file_of(shard)?;
         let epoch = files.first_epoch + i64::from(grant.epoch().0);
-        let is_new = self.check_files(shard, &file, &mut log).await?;
+        let was_opened = OPENED.get(shard.image(), &file)?.is_some();
+        let needs_description = self.check_files(shard, &file, was_opened, &mut log).await?;
 
         // `write` appends the fence, and then reads the file to its end. The new owner therefore sees
         // every write that an earlier owner made before the fence.
@@ -112,11 +122,19 @@ impl<S: Storage> ShardOwner for Store<S> {
         }
 
         // The description follows the fence, so a crash between the two leaves a shard that is still new.
-        if is_new {
+        if needs_description {
             let shards = topic_of(shard)?.partition_count() as i32;
             let store =
                 Description { name: shard.topic().to_owned(), shards, prefix: files.prefix };
             self.storage.append(&description_of(&file), to_line(&store)?.into()).await?;
+        }
+
+        // The description can be lost together with the data. So the controllers commit that the shard
+        // is no longer new, before it acknowledges its first write.
+        if !was_opened && let Some(catalog) = &self.options.catalog {
+            catalog
+                .call(&Request::MarkOpened { topic: shard.topic_id(), file: file.clone() })
+                .await?;
         }
 
         let name = format!("{} {}", shard.topic(), shard.index());
@@ -158,11 +176,12 @@ fn prepared_key(shard: &ShardInfo) -> String {
 }
 
 impl<S: Storage> Store<S> {
-    /// Returns whether the shard is new. Fails if its data is lost or deleted, which would otherwise look the same.
+    /// Returns whether the shard needs a description. Fails if its data is lost or deleted, which would look like a new shard.
     async fn check_files(
         &self,
         shard: &ShardInfo,
         file: &str,
+        was_opened: bool,
         log: &mut Log,
     ) -> Result<bool, ShardError> {
         let storage = &*self.storage;
@@ -178,7 +197,9 @@ impl<S: Storage> Store<S> {
         if storage.exists(&tombstone_of(file)).await? {
             return Err("the store is deleted; after a restore, run `adopt`".into());
         }
-        if read_first::<Description>(storage, &description_of(file)).await?.is_none() {
+
+        let description = read_first::<Description>(storage, &description_of(file)).await?;
+        if description.is_none() && !was_opened {
             return Ok(true);
         }
 
@@ -186,11 +207,11 @@ impl<S: Storage> Store<S> {
             log.catch_up(storage, file).await?;
         }
         if !log.has_fence {
-            return Err(
-                format!("the data in {file} is missing; stop all workers, and restore it").into()
-            );
+            // A worker would open a file that is only half copied.
+            let remedy = "restore it under another name, and then rename it";
+            return Err(format!("the data in {file} is missing; {remedy}").into());
         }
-        Ok(false)
+        Ok(description.is_none())
     }
 
     /// Returns the response. `NOT_OWNER` means that the client has to ask the new owner.
@@ -221,9 +242,16 @@ impl<S: Storage> Store<S> {
         }
 
         let mut log = shard.log.lock().await;
+        let needed = log.bytes_with(key, value) + shard.buffer.lock().await.len();
+        if let Some(max) = self.options.max_shard_bytes
+            && needed > max.max(log.bytes)
+        {
+            return Ok(format!("ERROR the shard is full: it has room for {max} bytes"));
+        }
+
         if self.options.buffer_writes {
             shard.buffer.lock().await.push_str(&to_line(&entry)?);
-            log.values.extend(entry.key_and_value);
+            log.insert(key.to_owned(), value.to_owned());
             return Ok("OK".to_owned());
         }
         let written = log.write(&*self.storage, &shard.file, entry).await;
@@ -340,49 +368,6 @@ pub(crate) async fn run_worker(
     Ok(worker.leave().await?)
 }
 
-// The client.
-
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Sends a request to the owner of its key, until an owner responds.
-async fn send(
-    routes: &Routes,
-    verb: &str,
-    name: &str,
-    key: &str,
-    value: &str,
-) -> anyhow::Result<String> {
-    if key.is_empty() || key.contains(char::is_whitespace) || value.contains('\n') {
-        bail!("a key is one word, and a value is one line");
-    }
-    let hash = key.bytes().fold(0u32, |hash, byte| hash.wrapping_mul(31).wrapping_add(byte.into()));
-
-    let attempts = async {
-        let topic = routes.owner_of_hash(name, hash.into()).await?.shard().topic_id;
-        loop {
-            let route = routes.owner_of_hash(name, hash.into()).await?;
-            if verb == "PUT" && route.shard().topic_id != topic {
-                bail!("the store was deleted and created again meanwhile");
-            }
-
-            let line = format!("{verb} {name} {} {key} {value}\n", route.shard());
-            match timeout(ATTEMPT_TIMEOUT, send_once(&route, &line)).await {
-                Ok(Ok(response)) if response.starts_with("ERROR") => bail!(response),
-                Ok(Ok(response)) if response != "NOT_OWNER" => return Ok(response),
-                _ => routes.wait_before_retry(&route).await,
-            }
-        }
-    };
-    timeout(REQUEST_TIMEOUT, attempts).await.context("no worker has responded")?
-}
-
-async fn send_once(route: &Route, line: &str) -> io::Result<String> {
-    let mut socket = BufReader::new(TcpStream::connect(&route.address).await?);
-    socket.write_all(line.as_bytes()).await?;
-    socket.lines().next_line().await?.ok_or(ErrorKind::UnexpectedEof.into())
-}
-
 // The commands.
 
 /// How long a new worker waits for the controllers.
@@ -410,11 +395,23 @@ enum Command {
         /// Bootstraps a cluster with one controller. Give it only at the first start
         #[arg(long)]
         standalone: bool,
+        /// Bootstraps a cluster if the directories of all controllers are empty. Give it only at the first start
+        #[arg(long, conflicts_with = "standalone")]
+        bootstrap: bool,
+        /// The time after which the shards of a silent worker move, if not the library's default
+        #[arg(long)]
+        session_seconds: Option<u64>,
     },
     /// Runs a worker, which leaves on SIGTERM
     Worker {
         address: String,
         shared_directory: PathBuf,
+        /// The most shards that this worker opens
+        #[arg(long, default_value = "256")]
+        max_shards: NonZeroUsize,
+        /// The memory for keys and values, which is divided by --max-shards. Give all workers the same limits
+        #[arg(long, default_value_t = 1024)]
+        memory_mib: usize,
         #[command(flatten)]
         options: StoreOptions,
     },
@@ -469,18 +466,29 @@ async fn main() -> anyhow::Result<()> {
     };
 
     match command {
-        Command::Controller { id, directory, listen, standalone } => {
+        Command::Controller { id, directory, listen, standalone, bootstrap, session_seconds } => {
             let mut spec = ControllerSpec::new(NodeId(id), directory, &controllers)?;
             if standalone {
                 spec = spec.with_start_mode(StartMode::Standalone);
+            } else if !bootstrap {
+                // Empty directories can also mean lost disks. A new cluster would deny that any store exists.
+                spec = spec.with_start_mode(StartMode::JoinOnly);
+            }
+
+            if let Some(seconds) = session_seconds {
+                spec = spec.with_broker_session_timeout(Duration::from_secs(seconds));
             }
             if let Some(address) = listen {
                 spec = spec.with_socket(std::net::TcpListener::bind(&address).context(address)?);
             }
-            run_controller(spec.with_broker_session_timeout(Duration::from_secs(3))).await?;
+            run_controller(spec).await?;
         }
-        Command::Worker { address, shared_directory, options } => {
-            let spec = WorkerSpec::new(&controllers)?;
+        Command::Worker { address, shared_directory, max_shards, memory_mib, mut options } => {
+            // Fixed shares also hold after a failover, when a worker opens the shards of several others.
+            let spec = WorkerSpec::new(&controllers)?.with_max_shards(max_shards.get());
+            options.max_shard_bytes = Some((memory_mib << 20) / max_shards);
+            options.catalog = Some(catalog.clone());
+
             fs::create_dir_all(&shared_directory)?;
             let storage = Directory(shared_directory);
             admin::bind_storage(&catalog.with_timeout(START_TIMEOUT), &storage).await?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
 
 use serde::de::DeserializeOwned;
@@ -12,10 +12,17 @@ use tokio::task::spawn_blocking;
 /// The file with the random id of the storage.
 pub(super) const ID_FILE: &str = "storage-id";
 
+/// A file also has every overwritten value, so it can be much larger than the memory, and is read in parts.
+const READ_BYTES: usize = 256 << 10;
+
+/// An estimate of the memory that an entry of a map needs besides its key and its value.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
+
 /// Files that all workers reach. An append is durable when it returns, and never overlaps another one. A read uses
 /// no cache, and fails with `NotFound` if there is no such file.
 pub(crate) trait Storage: Send + Sync + 'static {
     fn append(&self, file: &str, bytes: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
+    /// May stop at the end of any line after [`READ_BYTES`].
     fn read(&self, file: &str, from: usize) -> impl Future<Output = io::Result<Vec<u8>>> + Send;
     fn exists(&self, file: &str) -> impl Future<Output = io::Result<bool>> + Send;
     /// Also succeeds if there is no such file.
@@ -74,6 +81,8 @@ pub(super) struct Log {
     /// A file that was lost, and that a late append has created again, has no fence.
     pub(super) has_fence: bool,
     pub(super) values: BTreeMap<String, String>,
+    /// The memory that the values need.
+    pub(super) bytes: usize,
 }
 
 impl Log {
@@ -83,13 +92,23 @@ impl Log {
         storage: &impl Storage,
         file: &str,
     ) -> io::Result<Option<i64>> {
-        // The last known byte is read again, because a file that has lost its end must not look unchanged.
-        let bytes = storage.read(file, self.end.saturating_sub(1)).await?;
-        let known: &[u8] = if self.end == 0 { b"" } else { b"\n" };
-        let Some(bytes) = bytes.strip_prefix(known) else {
-            return Err(io::Error::new(ErrorKind::NotFound, format!("{file} was shortened")));
-        };
+        let mut first_epoch = None;
+        loop {
+            // The last known byte is read again, because a file that has lost its end must not look unchanged.
+            let bytes = storage.read(file, self.end.saturating_sub(1)).await?;
+            let known: &[u8] = if self.end == 0 { b"" } else { b"\n" };
+            let Some(lines) = bytes.strip_prefix(known) else {
+                return Err(io::Error::new(ErrorKind::NotFound, format!("{file} was shortened")));
+            };
 
+            first_epoch = first_epoch.or(self.apply_lines(lines));
+            if bytes.len() < READ_BYTES || !bytes.ends_with(b"\n") {
+                return Ok(first_epoch);
+            }
+        }
+    }
+
+    fn apply_lines(&mut self, bytes: &[u8]) -> Option<i64> {
         let mut first_epoch = None;
         for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|it| it.ends_with(b"\n")) {
             self.end += line.len();
@@ -101,10 +120,25 @@ impl Log {
                 first_epoch.get_or_insert(entry.epoch);
                 self.epoch = entry.epoch;
                 self.has_fence |= entry.key_and_value.is_none();
-                self.values.extend(entry.key_and_value);
+                if let Some((key, value)) = entry.key_and_value {
+                    self.insert(key, value);
+                }
             }
         }
-        Ok(first_epoch)
+        first_epoch
+    }
+
+    pub(super) fn insert(&mut self, key: String, value: String) {
+        self.bytes = self.bytes_with(&key, &value);
+        self.values.insert(key, value);
+    }
+
+    /// The memory that the values would need after a write.
+    pub(super) fn bytes_with(&self, key: &str, value: &str) -> usize {
+        match self.values.get(key) {
+            Some(old) => self.bytes - old.len() + value.len(),
+            None => self.bytes + key.len() + value.len() + ENTRY_OVERHEAD_BYTES,
+        }
     }
 
     /// Appends an entry, and reads it back. Returns whether it is the first new one that counts.
@@ -140,10 +174,12 @@ impl Storage for Directory {
     async fn read(&self, file: &str, from: usize) -> io::Result<Vec<u8>> {
         let path = self.0.join(file);
         let read = move || {
-            let mut file = File::open(path)?;
+            let mut file = BufReader::new(File::open(path)?);
             let mut bytes = Vec::new();
             file.seek(SeekFrom::Start(from as u64))?;
-            file.read_to_end(&mut bytes)?;
+            if file.by_ref().take(READ_BYTES as u64).read_to_end(&mut bytes)? == READ_BYTES {
+                file.read_until(b'\n', &mut bytes)?;
+            }
             Ok(bytes)
         };
         spawn_blocking(read).await?

@@ -224,6 +224,15 @@ impl StoreDeployment {
         Process { child: child.unwrap(), stdout }
     }
 
+    /// The names of their directories begin with `disks`.
+    fn start_controllers(&self, disks: &str, options: &[&str]) -> [Process; 3] {
+        let session = format!("--session-seconds={}", SESSION.as_secs());
+        ["1", "2", "3"].map(|id| {
+            let directory = format!("{disks}{id}");
+            self.start(&[&["controller", id, &directory, &session], options].concat())
+        })
+    }
+
     fn run(&self, args: &[&str]) -> String {
         let output = self.command(args).output().unwrap();
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -269,7 +278,7 @@ fn values_outlive_a_worker_that_leaves_and_a_frozen_one_serves_no_stale_value() 
         directory: TempDir::new().unwrap(),
         base_port: crate::common::free_base_port(),
     };
-    let _controllers = ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("c{id}")]));
+    let _controllers = site.start_controllers("c", &["--bootstrap"]);
     let [a, b, c] = [3, 4, 5].map(|number| site.address(number));
 
     let mut first = site.start(&["worker", &a, "shared"]);
@@ -343,7 +352,7 @@ fn without_controllers_a_worker_serves_only_while_the_file_shows_its_fence() {
         directory: TempDir::new().unwrap(),
         base_port: crate::common::free_base_port(),
     };
-    let controllers = ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("c{id}")]));
+    let controllers = site.start_controllers("c", &["--bootstrap"]);
     let _worker = site.start(&["worker", &site.address(3), "shared"]);
     site.run(&["create", "users", "5"]);
     let first = site.first_shard(5);
@@ -405,7 +414,7 @@ fn one_controller_is_bootstrapped_only_on_request_and_grows_to_three() {
         assert!(alone(&["create", name, "1"]).status().unwrap().success());
     }
 
-    let _controllers = ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("c{id}")]));
+    let _controllers = site.start_controllers("c", &[]);
     let _worker = site.start(&["worker", &site.address(3), "shared"]);
     site.first_shard(2);
 
@@ -432,7 +441,7 @@ fn a_write_with_the_route_of_a_deleted_store_is_refused() {
         directory: TempDir::new().unwrap(),
         base_port: crate::common::free_base_port(),
     };
-    let _controllers = ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("c{id}")]));
+    let _controllers = site.start_controllers("c", &["--bootstrap"]);
     let _worker = site.start(&["worker", &site.address(3), "shared"]);
     site.run(&["create", "users", "2"]);
     let old = site.first_shard(2);
@@ -456,15 +465,15 @@ fn a_mistyped_directory_or_a_lost_file_is_not_taken_for_a_new_shard() {
         directory: TempDir::new().unwrap(),
         base_port: crate::common::free_base_port(),
     };
-    let _controllers = ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("c{id}")]));
+    let _controllers = site.start_controllers("c", &["--bootstrap"]);
     let first = site.start(&["worker", &site.address(3), "shared"]);
     site.run(&["create", "users", "1"]);
     site.run(&["put", "users", "alice", "42"]);
     drop(first);
 
-    let files = files_in(&site.directory.path().join("shared"));
-    let file = files.iter().find(|file| file.extension().is_none()).unwrap();
-    fs::remove_file(file).unwrap();
+    for file in files_in(&site.directory.path().join("shared")) {
+        fs::remove_file(file).unwrap();
+    }
 
     let mut copy = Command::new("cp");
     assert!(
@@ -493,8 +502,7 @@ fn controllers_that_lack_a_store_adopt_it_above_its_fences_unless_it_was_deleted
         base_port: crate::common::free_base_port(),
     };
     let start = |disks: &str| {
-        let controllers =
-            ["1", "2", "3"].map(|id| site.start(&["controller", id, &format!("{disks}{id}")]));
+        let controllers = site.start_controllers(disks, &["--bootstrap"]);
         (controllers, site.start(&["worker", &site.address(3), "shared"]))
     };
 
@@ -515,6 +523,12 @@ fn controllers_that_lack_a_store_adopt_it_above_its_fences_unless_it_was_deleted
         }
     }
 
+    // Without the option, empty controllers do not create a cluster.
+    let waiting = site.start_controllers("new", &[]);
+    let log = waiting[0].stdout.with_extension("log");
+    wait_until("the advice", || fs::read_to_string(&log).unwrap().contains("restore a backup"));
+    drop(waiting);
+
     let _new = start("new");
     wait_until("the worker has started", || TcpStream::connect(site.address(3)).is_ok());
     for args in [&["create", "users", "1"][..], &["delete", "users"]] {
@@ -524,4 +538,35 @@ fn controllers_that_lack_a_store_adopt_it_above_its_fences_unless_it_was_deleted
     assert_eq!(site.run(&["adopt", "shared"]), "");
     assert_eq!(site.run(&["get", "users", "alice"]), "VALUE 42");
     assert_eq!(site.run(&["put", "users", "alice", "43"]), "OK");
+}
+
+#[test]
+fn a_full_shard_refuses_to_grow_also_on_its_next_worker_and_other_stores_are_served() {
+    let site = StoreDeployment {
+        directory: TempDir::new().unwrap(),
+        base_port: crate::common::free_base_port(),
+    };
+    let _controllers = site.start_controllers("c", &["--bootstrap"]);
+    site.run(&["create", "large", "1"]);
+    site.run(&["create", "small", "1"]);
+
+    // Two such values fit into a shard. With the overwritten ones, the file is read in several parts.
+    let value = "x".repeat(100_000);
+    for (number, keys) in [(3, &["a", "a", "a", "a", "b"][..]), (4, &[])] {
+        let _worker = site.start(&[
+            "worker",
+            &site.address(number),
+            "shared",
+            "--max-shards=4",
+            "--memory-mib=1",
+        ]);
+        for key in keys {
+            site.run(&["put", "large", key, &value]);
+        }
+
+        let refused = site.command(&["put", "large", "c", &value]).output().unwrap();
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("the shard is full"));
+        assert!(site.run(&["get", "large", "b"]).ends_with(&value));
+        assert_eq!(site.run(&["put", "small", "c", &value]), "OK");
+    }
 }

@@ -24,6 +24,8 @@ Store = namedtuple("Store", "name shard_count topic_id")
 class StoreCluster:
     """`controllers` has the servers by id, and `workers` by address."""
 
+    CONTROLLER_OPTIONS = ("--bootstrap", "--session-seconds", 3)
+
     def __init__(self, context):
         self.context = context
         self.program = context.example.resolve().with_name("sharded_store")
@@ -34,7 +36,7 @@ class StoreCluster:
         proxies = {n: self.network.add_proxy(lambda n=n: self.controllers[n]) for n in CONTROLLERS}
         self.addresses = ",".join(proxy.address for proxy in proxies.values())
         self.controllers = {
-            n: self._server(f"controller-{n}", "controller", n, self._directory(n), "--listen", proxy.target)
+            n: self._server(f"controller-{n}", "controller", n, self._directory(n), "--listen", proxy.target, *self.CONTROLLER_OPTIONS)
             for n, proxy in proxies.items()
         }
         self.workers = {}

@@ -21,7 +21,7 @@ OPERATIONS_PER_KEY_MIN = 40
 
 # Kubernetes kills a process this long after SIGTERM.
 GRACE_SECONDS = 30
-# The outage of the controllers in a run of at least two minutes, and in a shorter one. The example's session is 3 s.
+# The outage of the controllers in a run of at least two minutes, and in a shorter one. The session is 3 s.
 LONG_OUTAGE_SECONDS = 120
 SHORT_OUTAGE_SECONDS = 10
 

@@ -26,6 +26,7 @@ TOO_OLD = "start a version that supports level 2"
 class VersionedCluster(StoreCluster):
     """New processes run with `options`, which choose the version. The routes come from `sharded_store`."""
 
+    CONTROLLER_OPTIONS = ()
     options = ("--release", "1")
 
     def deploy(self, *options):
