@@ -1,15 +1,16 @@
 # The tenant service, for Kubernetes 1.31 or later; see docs/tenant-service.md.
-# Set the image, CLUSTER_ID and STORAGE, and create the secrets, before you apply it.
+# Set the image, CLUSTER_ID and both values of STORAGE, and create the secrets, before you apply it.
 # No container has a limit for the CPU, because throttling would delay heartbeats.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: tenants
+# A rollback does not restore a ConfigMap, so the settings that a release may change are in the pod templates.
+immutable: true
 data:
   # Each cluster needs its own id; `quorate random-uuid` prints one.
   CLUSTER_ID: Hn4xW0bUSdeY7pKf3sGv9A
   CONTROLLERS: tenants-controller-1:9093,tenants-controller-2:9093,tenants-controller-3:9093
-  STORAGE: s3://BUCKET/tenants
   TLS_DIRECTORY: /etc/tls
 ---
 # The file for --command-config, with which `quorate` uses the certificate of its pod.
@@ -112,6 +113,7 @@ spec:
             # The commands create, delete and adopt run in these pods. The controller itself does not use the bucket.
             - secretRef: {name: tenants-s3}
           env:
+            - {name: STORAGE, value: "s3://BUCKET/tenants"}
             - name: CONTROLLER_ID
               valueFrom:
                 fieldRef:
@@ -215,6 +217,7 @@ spec:
             - configMapRef: {name: tenants}
             - secretRef: {name: tenants-s3}
           env:
+            - {name: STORAGE, value: "s3://BUCKET/tenants"}
             - name: POD_IP
               valueFrom:
                 fieldRef: {fieldPath: status.podIP}

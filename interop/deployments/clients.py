@@ -84,7 +84,6 @@ class TenantClient(Writer):
         self.tenant = tenant
         self.value_bytes = value_bytes
         self.wrong_reads = []
-        self.needs_adoption = False
 
     def request(self, method, key, body=None):
         return http_request(self.router, method, f"/tenants/{self.tenant}/keys/{key}", body)
@@ -106,13 +105,13 @@ class TenantClient(Writer):
         is_correct = (status, body) == (200, self.value_of(key))
         if not is_correct:
             self.failures.append(("GET", status, body[:80]))
-            is_not_adopted_yet = self.needs_adoption and b"no such tenant" in body
-            if status in (200, 404) and not is_not_adopted_yet:
+            if status in (200, 404):
                 self.wrong_reads.append(key)
         return is_correct
 
     def send_next(self):
-        if self.write():
+        self.write()
+        if self.acknowledged:
             self.read(random.choice(self.acknowledged))
 
     def read_back(self):

@@ -70,7 +70,7 @@ class Namespace:
         return json.loads(output)
 
     def copy_manifest(self, path, storage=""):
-        """Fills in what the guides ask for, and makes the pods fit on one small node. The limits stay."""
+        """Fills in what the guides ask for, and makes the pods fit on one small node. The limits stay. Returns the copy."""
         text = path.read_text().replace("s3://BUCKET/tenants", storage)
         text = re.sub(r"registry\.example\.com/([\w-]+):VERSION", lambda found: self.options.images.format(found[1]), text)
         text = re.sub(r"^( +)affinity:\n(\1 .*\n)+", "", text, flags=re.MULTILINE)
@@ -79,6 +79,7 @@ class Namespace:
         copy = self.home / path.relative_to(ROOT)
         copy.parent.mkdir(parents=True)
         copy.write_text(text)
+        return copy
 
     def expose(self, service, port):
         """Returns an address at which this machine reaches a port of the pods behind a Service."""

@@ -83,11 +83,11 @@ class KubernetesTenantsSuite:
         check(options.storage and options.s3_env, "no bucket; pass --storage and --s3-env")
         self.namespace = Namespace(self.context, TENANT_GUIDE)
         self.storage = f"{options.storage}/{self.namespace.name}"
-        self.namespace.copy_manifest(SERVICE_MANIFEST, self.storage)
+        self.manifest = self.namespace.copy_manifest(SERVICE_MANIFEST, self.storage)
         shutil.copy(SERVICE_MANIFEST.with_name("create-certificates"), self.namespace.home / "examples" / "tenant_service")
         (self.namespace.home / "s3.env").symlink_to(options.s3_env.resolve())
 
-        for name in ("certificates", "apply", "bootstrap", "create"):
+        for name in ("certificates", "credentials", "apply", "bootstrap", "create"):
             self.follow(name)
         self.controllers = Controllers(self.namespace)
         self.router = self.namespace.expose("tenants", 8080)
@@ -127,10 +127,23 @@ class KubernetesTenantsSuite:
 
     @step("the rollout stops at the first pod, whose log names the cause; no request fails", needs=["first_apply"])
     def bad_releases(self):
-        mistakes = {"AWS_SECRET_ACCESS_KEY=wrong": "403 Forbidden", f"STORAGE={self.storage}-typo": "has no identity.json"}
-        for variable, cause in mistakes.items():
+        # The file is a link to the user's file, which must not change.
+        credentials = self.namespace.home / "s3.env"
+        wrong = re.sub("AWS_SECRET_ACCESS_KEY=.*", "AWS_SECRET_ACCESS_KEY=wrong", credentials.read_text())
+        credentials.unlink()
+        credentials.write_text(wrong)
+        self.follow("credentials", SECRET="tenants-s3-typo")
+
+        # A rollback could not undo a change of these objects.
+        for name in ("configmap/tenants", "secret/tenants-s3"):
+            output = self.namespace.try_shell(f"kubectl patch {name} --patch 'data: {{STORAGE: typo}}'")[1]
+            check("immutable" in output, output)
+
+        manifest = self.manifest.read_text()
+        for setting, cause in {"tenants-s3": "403 Forbidden", self.storage: "has no identity.json"}.items():
             good = self.wait_for_pods("worker", 3)
-            self.namespace.shell(f"kubectl set env deployment tenants-worker {variable}")
+            self.manifest.write_text(manifest.replace(setting, f"{setting}-typo"))
+            self.follow("apply")
             [bad] = self.wait_for_pods("worker", 4).keys() - good.keys()
 
             time.sleep(ROLLOUT_SECONDS)
@@ -138,7 +151,30 @@ class KubernetesTenantsSuite:
             wait_for_value(log, lambda text: cause in text, 60, f"{cause} in the log")
             pods = self.restart_counts("worker")
             check(pods.keys() == {bad, *good}, f"the rollout has gone on: {pods}")
+
+            # The old pods still run, so only a new pod shows that the rollback has restored the settings.
             self.follow("roll-back")
+            self.namespace.shell(f"kubectl delete pod {min(good)}")
+            self.scale(3)
+
+        self.manifest.write_text(manifest)
+        self.follow("apply")
+        return self.client.check_no_failure()
+
+    @step("a tenant is closed between the commands for a restore, and keeps its writes", needs=["first_apply"])
+    def database_restore(self):
+        self.administer("create restored --shards 4")
+        client = TenantClient(self.router, "restored")
+        check(client.write(), client.failures)
+
+        self.administer("begin-restore restored")
+        describe = lambda: self.namespace.shell("kubectl exec $FIRST -- quorate topics describe restored $CONNECT")
+        wait_until(lambda: describe().count("stays closed") == 4, WAIT_SECONDS, "closed databases", every=3)
+
+        self.administer("finish-restore restored")
+        wait_until(lambda: "stays closed" not in describe(), WAIT_SECONDS, "open databases", every=3)
+        client.read_back()
+        self.delete_tenant("restored")
         return self.client.check_no_failure()
 
     @step("no empty cluster; three voters, every write, and no deleted data", needs=["first_apply"])
@@ -153,11 +189,13 @@ class KubernetesTenantsSuite:
         for name in ("again", "late"):
             self.administer(f"create {name} --shards 2")
             newer.append(self.start_client(name))
-            newer[-1].needs_adoption = True
 
         self.controllers.lose_volumes(self.controllers.pods)
         self.controllers.check_waiting_for_restore()
         self.controllers.recover()
+        late = newer[-1]
+        asks_for_adoption = lambda response: response[0] == 503 and b"adopt" in response[1]
+        wait_for_value(lambda: late.request("GET", late.acknowledged[0]), asks_for_adoption, 60, "advice to adopt the tenant")
         self.follow("adopt")
         self.controllers.follow("backup")
 

@@ -1,4 +1,4 @@
-//! The commands that create, delete and adopt tenants.
+//! The commands that create, delete, restore and adopt tenants.
 //!
 //! Each command changes both the controllers and the storage, and can be interrupted between the
 //! two. So the steps are in an order that loses no data, and running a command again completes it.
@@ -129,6 +129,35 @@ impl Admin {
         let exists = stored.iter().any(|(_, tenant)| tenant.data_id == data_id);
         ensure!(exists, "the storage has no tenant {name} with the data id {data_id}");
         self.storage.write_tombstone(data_id).await
+    }
+
+    /// Makes the workers close the databases of a tenant, and keep them closed.
+    pub async fn begin_restore(&self, name: &str) -> anyhow::Result<()> {
+        for location in self.locations(name).await? {
+            location.mark_damaged().await?;
+        }
+        Ok(())
+    }
+
+    pub async fn finish_restore(&self, name: &str) -> anyhow::Result<()> {
+        // One database that is lost for good must not keep the others closed.
+        let mut failures = Vec::new();
+        for location in self.locations(name).await? {
+            if let Err(error) = location.finish_restore().await {
+                failures.push(format!("{error:#}"));
+            }
+        }
+        ensure!(failures.is_empty(), "some databases stay closed:\n{}", failures.join("\n"));
+        Ok(())
+    }
+
+    async fn locations(&self, name: &str) -> anyhow::Result<Vec<Location>> {
+        let (_, tenant) =
+            self.find(name).await?.with_context(|| format!("{name} does not exist"))?;
+        let indexes = 0..tenant.settings.shards;
+        Ok(indexes
+            .map(|index| Location::new(self.storage.clone(), tenant.data_id, index))
+            .collect())
     }
 
     /// Looks up a name. Fails if the storage has a tenant of that name that the controllers lack:

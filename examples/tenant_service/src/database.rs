@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use axum::body::Bytes;
-use futures::TryStreamExt;
+use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use slatedb::admin::Admin;
 use slatedb::config::{CloseOptions, CompactorOptions, FlushOptions, FlushType};
@@ -20,6 +20,7 @@ use uuid::Uuid;
 
 use crate::admission::Admission;
 use crate::compaction;
+use crate::integrity::find_missing_file;
 use crate::storage::Storage;
 
 /// An estimate of the memory that a buffered write needs besides its key and its value.
@@ -35,6 +36,8 @@ pub struct Location {
     storage: Storage,
     data_id: Uuid,
     path: Path,
+    /// It is outside `path`, so that a restore of the database does not remove it.
+    damage_marker: Path,
 }
 
 /// What the storage says about a database.
@@ -48,7 +51,9 @@ pub enum Fence {
 
 impl Location {
     pub fn new(storage: Storage, data_id: Uuid, index: i32) -> Location {
-        Location { storage, data_id, path: Path::from(format!("databases/{data_id}/{index}")) }
+        let path = Path::from(format!("databases/{data_id}/{index}"));
+        let damage_marker = Path::from(format!("damaged/{data_id}/{index}"));
+        Location { storage, data_id, path, damage_marker }
     }
 
     /// Creates an empty database. Workers never call this.
@@ -77,20 +82,52 @@ impl Location {
         self.storage.has_tombstone(self.data_id).await
     }
 
-    /// The epoch that the next writer has to claim. Fails if the database is missing or deleted.
+    /// The epoch that the next writer has to claim. Fails if the database is damaged or deleted.
     pub async fn read_next_epoch(&self) -> anyhow::Result<u64> {
-        // This request returns a denial at once, which SlateDB would retry without a limit.
-        self.storage.store.list(Some(&self.path)).try_next().await?;
-
-        match self.read_fence().await? {
-            Fence::Epoch(epoch) => Ok(epoch + 1),
-            Fence::Deleted => {
+        // A deletion removes files too, so its tombstone is read second.
+        let missing = find_missing_file(&self.storage, &self.path).await?;
+        let epoch = match (self.read_fence().await?, missing) {
+            (Fence::Epoch(epoch), None) => epoch,
+            (Fence::Deleted, _) => {
                 bail!("the tenant is deleted; after a restore, run `tenant-service adopt`")
             }
-            Fence::Missing => {
-                bail!("{} is missing from the storage; stop all workers, and restore it", self.path)
+            (_, missing) => {
+                self.mark_damaged().await?;
+                let file = missing.as_ref().unwrap_or(&self.path);
+                bail!(
+                    "{file} is missing from the storage; restore it, and run `tenant-service finish-restore`"
+                )
             }
+        };
+
+        ensure!(
+            !self.is_marked_damaged().await?,
+            "{} stays closed during its restore; afterwards, run `tenant-service finish-restore`",
+            self.path
+        );
+        Ok(epoch + 1)
+    }
+
+    /// Keeps all workers from opening the database. Half of a restore can look like a complete
+    /// database with fewer writes, so only the operator can say when the restore has ended.
+    pub async fn mark_damaged(&self) -> anyhow::Result<()> {
+        self.storage.store.put(&self.damage_marker, "".into()).await?;
+        Ok(())
+    }
+
+    pub async fn is_marked_damaged(&self) -> anyhow::Result<bool> {
+        self.storage.exists(&self.damage_marker).await
+    }
+
+    /// Lets workers open the database again, unless it still lacks a file.
+    pub async fn finish_restore(&self) -> anyhow::Result<()> {
+        if let Some(file) = find_missing_file(&self.storage, &self.path).await? {
+            bail!("{file} is still missing from the storage");
         }
+        if self.is_marked_damaged().await? {
+            self.storage.store.delete(&self.damage_marker).await?;
+        }
+        Ok(())
     }
 
     /// Opens the database as the writer with `epoch`. Fails unless the newest writer has the epoch before it.
@@ -318,6 +355,30 @@ mod tests {
             }
         };
         tokio::time::timeout(Duration::from_secs(120), writes).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_database_that_lacks_a_table_or_a_part_of_its_log_does_not_open() {
+        for (directory, position_from_end) in [("compacted", 1), ("wal", 2)] {
+            let (location, _directory) = location();
+            let database = Database::open(location.clone(), 1, 1 << 20).await.unwrap();
+            put(&database, "a", 10).await;
+            database.flush().await.unwrap();
+            put(&database, "b", 10).await;
+            put(&database, "c", 10).await;
+            database.close().await.unwrap();
+            assert_eq!(location.read_next_epoch().await.unwrap(), 2);
+
+            let store = &location.storage.store;
+            let listing = store.list(Some(&location.path.clone().join(directory)));
+            let mut files: Vec<_> = listing.map(|it| it.unwrap().location).collect().await;
+            files.sort();
+            let lost = &files[files.len() - position_from_end];
+            store.delete(lost).await.unwrap();
+
+            let error = location.read_next_epoch().await.unwrap_err().to_string();
+            assert!(error.contains(lost.as_ref()), "{error}");
+        }
     }
 
     #[tokio::test]

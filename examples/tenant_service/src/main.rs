@@ -11,6 +11,7 @@ mod cluster;
 mod compaction;
 mod controller;
 mod database;
+mod integrity;
 mod router;
 mod storage;
 mod tenants;
@@ -83,7 +84,19 @@ enum Command {
         #[command(flatten)]
         options: admin::Options,
     },
-    /// After a restore, adopts the stored tenants that the backup lacks, and repeats later deletions
+    /// Closes the databases of a tenant, so that you can restore their objects
+    BeginRestore {
+        name: String,
+        #[command(flatten)]
+        options: admin::Options,
+    },
+    /// Lets workers open the databases of a tenant again, after you have restored all their objects
+    FinishRestore {
+        name: String,
+        #[command(flatten)]
+        options: admin::Options,
+    },
+    /// After a restore of the controllers, adopts the stored tenants that the backup lacks, and repeats later deletions
     Adopt {
         /// Also accepts the storage of other controllers. If their cluster still runs, this breaks it
         #[arg(long)]
@@ -120,6 +133,12 @@ async fn main() -> anyhow::Result<()> {
         }
         Command::Delete { name, force, data_id: None, options } => {
             Admin::connect(&options).await?.delete(&name, force).await
+        }
+        Command::BeginRestore { name, options } => {
+            Admin::connect(&options).await?.begin_restore(&name).await
+        }
+        Command::FinishRestore { name, options } => {
+            Admin::connect(&options).await?.finish_restore(&name).await
         }
         Command::Adopt { take_over, options } => {
             if take_over {

@@ -10,6 +10,7 @@ use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use quorate::metadata::check_topic_name;
 use quorate::shards::{Route, RouteError, Routes};
 use quorate::types::TopicId;
 use tokio::net::TcpListener;
@@ -162,8 +163,7 @@ impl Forwarder {
                 {
                     Ok(Ok(route)) => route,
                     Ok(Err(RouteError::UnknownTopic { .. })) => {
-                        return (StatusCode::NOT_FOUND, "there is no such tenant\n")
-                            .into_response();
+                        return self.respond_to_unknown_tenant(&request.tenant, deadline).await;
                     }
                     Ok(Err(_)) | Err(_) => break,
                 };
@@ -194,6 +194,36 @@ impl Forwarder {
             }
         }
         unavailable("no worker has accepted the request")
+    }
+
+    /// Controllers that were restored from a backup lack the newer tenants. A 404 would tell a client
+    /// that its key does not exist, so a worker has to confirm that the storage lacks the tenant too.
+    async fn respond_to_unknown_tenant(&self, tenant: &str, deadline: Instant) -> Response {
+        let not_found = (StatusCode::NOT_FOUND, "there is no such tenant\n");
+        if check_topic_name(tenant).is_err() {
+            return not_found.into_response();
+        }
+
+        let image = self.routes.image();
+        let workers = image.brokers().filter(|it| !it.fenced).filter_map(|it| image.worker(it.id));
+        let urls = Vec::from_iter(
+            workers.map(|it| format!("http://{}/stored-tenants/{tenant}", it.address)),
+        );
+        for url in urls {
+            let Ok(response) = timeout_at(deadline, self.client.get(url).send()).await else {
+                break;
+            };
+            match response.map(|it| it.status()) {
+                Ok(StatusCode::NO_CONTENT) => return not_found.into_response(),
+                Ok(StatusCode::OK) => {
+                    return unavailable(
+                        "only the storage has this tenant, so an administrator has to adopt it",
+                    );
+                }
+                _ => {}
+            }
+        }
+        unavailable("no worker can confirm that the tenant does not exist")
     }
 
     async fn send(&self, route: &Route, request: &KeyRequest) -> Attempt {

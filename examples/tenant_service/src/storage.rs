@@ -5,6 +5,7 @@
 //! | `identity.json` | the cluster and the location that this storage belongs to |
 //! | `tenants/NAME/DATA_ID` | a copy of the tenant's table entry, for an adoption after a restore |
 //! | `databases/DATA_ID/INDEX/` | the database of a shard |
+//! | `damaged/DATA_ID/INDEX` | a marker that keeps the database closed until its restore is finished |
 //! | `tombstones/DATA_ID` | a permanent marker that the tenant is deleted |
 
 use std::collections::HashSet;
@@ -63,12 +64,8 @@ impl Storage {
 
     /// Checks the identity and the permissions before a worker or a command begins.
     pub async fn check_at_start(&self, image: &MetadataImage) -> anyhow::Result<()> {
-        // The identity is written together with the first tenant.
-        let has_tenants = TENANTS.iter(image).next().is_some();
         let checks = async {
-            if has_tenants || self.exists(&IDENTITY_PATH.into()).await? {
-                self.check_identity(STORAGE_ID.get(image, &())?).await?;
-            }
+            self.check_identity_unless_new(image).await?;
             check_conditional_writes(&self.store).await?;
 
             // S3 has a separate permission for listing.
@@ -89,6 +86,21 @@ impl Storage {
         checked
             .with_context(|| format!("the storage has not responded within {CHECK_TIMEOUT:?}"))?
             .with_context(|| self.error_context())
+    }
+
+    /// Whether the storage has a tenant of this name. Fails if the storage is the wrong one.
+    pub async fn has_tenant(&self, image: &MetadataImage, name: &str) -> anyhow::Result<bool> {
+        self.check_identity_unless_new(image).await?;
+        Ok(!self.read_tenants(Some(name)).await?.is_empty())
+    }
+
+    /// The identity is written together with the first tenant.
+    async fn check_identity_unless_new(&self, image: &MetadataImage) -> anyhow::Result<()> {
+        let has_tenants = TENANTS.iter(image).next().is_some();
+        if has_tenants || self.exists(&IDENTITY_PATH.into()).await? {
+            self.check_identity(STORAGE_ID.get(image, &())?).await?;
+        }
+        Ok(())
     }
 
     fn error_context(&self) -> String {
@@ -198,7 +210,7 @@ impl Storage {
         Ok(())
     }
 
-    async fn exists(&self, path: &Path) -> anyhow::Result<bool> {
+    pub async fn exists(&self, path: &Path) -> anyhow::Result<bool> {
         match self.store.head(path).await {
             Ok(_) => Ok(true),
             Err(Error::NotFound { .. }) => Ok(false),

@@ -5,7 +5,8 @@
 //!
 //! - The database has closed itself. Its fence is then in doubt, because a writer epoch does not
 //!   say who has claimed it. Claiming the next epoch could fence a successor that has a lease.
-//! - The database has vanished, or was deleted while this worker was cut off. It must not write again.
+//! - The database has vanished, is being restored, or was deleted while this worker was cut off.
+//!   It must not write again.
 //! - The storage has stalled for [`STALL_TIMEOUT`], and another worker can take the shard over.
 
 use std::time::Duration;
@@ -90,7 +91,7 @@ async fn wait_for_fault(
         let try_check = || async {
             db.flush().await?;
             if location.is_deleted().await? || fence_read_at.elapsed() >= FENCE_INTERVAL {
-                return location.read_fence().await.map(Some);
+                return read_fence_unless_damaged(location).await.map(Some);
             }
             Ok(None)
         };
@@ -114,10 +115,20 @@ async fn wait_for_fault(
         let Some(fence) = fence else { continue };
         fence_read_at = Instant::now();
         match fence {
-            Fence::Missing => return "the database is missing from the storage".to_owned(),
+            Fence::Missing => {
+                return "the database is missing from the storage, or is being restored".to_owned();
+            }
             // A worker with a lease learns of the deletion from the controller.
             Fence::Deleted if grant.check().is_err() => return "the tenant is deleted".to_owned(),
             Fence::Deleted | Fence::Epoch(_) => {}
         }
     }
+}
+
+/// A database that is being restored counts as missing.
+async fn read_fence_unless_damaged(location: &Location) -> anyhow::Result<Fence> {
+    if location.is_marked_damaged().await? {
+        return Ok(Fence::Missing);
+    }
+    location.read_fence().await
 }

@@ -128,6 +128,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
 
     let app = axum::Router::new()
         .route("/shards/{tenant}/{key}", get(handle).put(handle).delete(handle))
+        .route("/stored-tenants/{tenant}", get(find_stored_tenant))
         .route("/livez", get(async |State(it): Worker| probe(it.status().await.is_running)))
         .route("/readyz", get(async |State(it): Worker| probe(it.status().await.is_ready())))
         .route("/metrics", get(async |State(it): Worker| it.status().await.to_prometheus()))
@@ -246,6 +247,15 @@ impl ShardOwner for Databases {
 }
 
 type Worker = State<WorkerHandle<Databases>>;
+
+/// Responds with 200 if the storage has the tenant, and with 204 if it does not. Routers have no access to the storage.
+async fn find_stored_tenant(State(worker): Worker, Path(tenant): Path<String>) -> Response {
+    match worker.owner().storage.has_tenant(&worker.metadata().image, &tenant).await {
+        Ok(true) => StatusCode::OK.into_response(),
+        Ok(false) => StatusCode::NO_CONTENT.into_response(),
+        Err(error) => refuse(error),
+    }
+}
 
 #[derive(Deserialize)]
 struct Routed {

@@ -82,20 +82,32 @@ async fn a_mistyped_copied_or_foreign_storage_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_missing_database_is_not_taken_for_a_new_one() {
+async fn a_missing_database_stays_closed_until_its_restore_is_finished() {
     let site = site();
-    let [_controller, worker, router] = start(&site, "value").await;
+    let [_controller, worker, router] = start(&site, "old").await;
+    worker.terminate().await;
+    assert!(shell(&site, "cp -R shards/databases first-half"));
+
+    let worker = site.worker();
+    router.put("key", "new").await;
     worker.terminate().await;
     assert!(shell(&site, "mv shards/databases saved"));
 
     let (_worker, log) = spawn_with_log(&site, "worker", &mut site.command("", "worker"));
-    let restore = async {
-        wait_for_log(&log, "is missing from the storage").await;
-        assert!(site.run("admin", "create demo --shards 1"));
-        assert!(shell(&site, "test ! -e shards/databases && mv saved shards/databases"));
-    };
-    let read = async { assert_eq!(router.get("key").await.as_deref(), Some("value")) };
-    tokio::join!(restore, read);
+    wait_for_log(&log, "is missing from the storage").await;
+    assert!(site.run("admin", "create demo --shards 1"));
+    assert!(!site.run("admin", "finish-restore demo"));
+
+    // The older objects form a valid database, so nothing in them shows that the copy goes on.
+    assert!(shell(&site, "test ! -e shards/databases && mv first-half shards/databases"));
+    tokio::select! {
+        value = router.get("key") => panic!("a half-restored database has responded with {value:?}"),
+        () = wait_for_log(&log, "stays closed") => {}
+    }
+
+    assert!(shell(&site, "cp -R saved/. shards/databases"));
+    assert!(site.run("admin", "finish-restore demo"));
+    assert_eq!(router.get("key").await.as_deref(), Some("new"));
 }
 
 /// Forwards a connection, and reports each request that deletes a tenant.
@@ -205,6 +217,17 @@ async fn adoption_repeats_the_creations_and_deletions_since_the_backup() {
         ["create late --shards 3", "delete late", "delete demo", "create gone --shards 1"]
     {
         assert!(!site.run("admin", arguments), "{arguments} before the adoption");
+    }
+
+    // A client would take a 404 for a key that does not exist, or whose deletion is done.
+    let router = site.router();
+    for (tenant, expected) in
+        [("late", StatusCode::SERVICE_UNAVAILABLE), ("brief", StatusCode::NOT_FOUND)]
+    {
+        for method in [Method::GET, Method::DELETE] {
+            let response = router.send(method, &format!("/tenants/{tenant}/keys/key"), "").await;
+            assert_eq!(response.0, expected, "{tenant}");
+        }
     }
     assert!(site.run("admin", "adopt") && site.run("admin", "adopt"));
 
