@@ -14,7 +14,11 @@ impl SimulatedQuorum {
         let durable = node.raft().durable_end();
         assert!(end <= durable, "{id} shows {end} with {durable} on disk");
         let leads = node.has_role(Role::Leader);
-        let voters = node.raft().voters().clone();
+
+        // One fetch can commit records and then confirm a new voter set. That set follows this
+        // output, so the commit is judged by the set in the log that the disk has been given.
+        let written_end = all.last().map_or(end, |batch| batch.end);
+        let voters = node.raft().version_and_voters_before(written_end).1.clone();
         for (index, entry) in all.iter().filter(|batch| batch.end <= end).enumerate() {
             match self.committed.get(index) {
                 Some(known) => assert_eq!(known, entry, "{id} changed what was committed"),
