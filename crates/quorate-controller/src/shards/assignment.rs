@@ -217,7 +217,14 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             *fewest = failed_tests.min(*fewest);
             let is_next =
                 proposal.managers().shards.backlog.fewest_failed_tests == Some(failed_tests);
+
+            // A control in a later tier will do when its suspension has ended.
+            let has_later_control =
+                self.ask_candidates(proposal, pass.candidates, id, |it, _, shard| {
+                    it.list(shard).any(|candidate| candidate.standing.is_control)
+                });
             let is_expected = !is_next
+                || has_later_control
                 || !used_levels.is_empty()
                 || pass.candidates.has_full_worker()
                 || has_silent_owner(proposal);
