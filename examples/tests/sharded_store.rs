@@ -541,32 +541,34 @@ fn controllers_that_lack_a_store_adopt_it_above_its_fences_unless_it_was_deleted
 }
 
 #[test]
-fn a_full_shard_refuses_to_grow_also_on_its_next_worker_and_other_stores_are_served() {
+fn a_full_shard_refuses_to_grow_also_on_its_next_worker_and_other_shards_are_served() {
     let site = StoreDeployment {
         directory: TempDir::new().unwrap(),
         base_port: crate::common::free_base_port(),
     };
     let _controllers = site.start_controllers("c", &["--bootstrap"]);
-    site.run(&["create", "large", "1"]);
-    site.run(&["create", "small", "1"]);
+    site.run(&["create", "users", &SHARDS.to_string()]);
 
     // Two such values fit into a shard. With the overwritten ones, the file is read in several parts.
     let value = "x".repeat(100_000);
-    for (number, keys) in [(3, &["a", "a", "a", "a", "b"][..]), (4, &[])] {
-        let _worker = site.start(&[
-            "worker",
-            &site.address(number),
-            "shared",
-            "--max-shards=4",
-            "--memory-mib=1",
-        ]);
-        for key in keys {
-            site.run(&["put", "large", key, &value]);
-        }
+    for (number, keys) in [(3, &["a", "a", "a", "b"][..]), (4, &[])] {
+        let address = site.address(number);
+        let _worker =
+            site.start(&["worker", &address, "shared", "--max-shards=8", "--memory-mib=2"]);
+        site.wait_until_all_are_on(&address);
 
-        let refused = site.command(&["put", "large", "c", &value]).output().unwrap();
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("the shard is full"));
-        assert!(site.run(&["get", "large", "b"]).ends_with(&value));
-        assert_eq!(site.run(&["put", "small", "c", &value]), "OK");
+        let first = site.first_shard(SHARDS);
+        let mut socket = TcpStream::connect(address).unwrap();
+        let mut request = |verb: &str, index: usize, key: &str, value: &str| {
+            send(&mut socket, &format!("{verb} users {index}{} {key} {value}", &first[1..]));
+            receive(&socket)
+        };
+
+        for key in keys {
+            assert_eq!(request("PUT", 0, key, &value), "OK");
+        }
+        assert!(request("PUT", 0, "c", &value).starts_with("ERROR the shard is full"));
+        assert!(request("GET", 0, "b", "").ends_with(&value));
+        assert_eq!(request("PUT", 1, "c", &value), "OK");
     }
 }
