@@ -81,7 +81,8 @@ fn only_liveness_phase() -> RunOptions {
 #[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_shards_are_served_while_workers_stay_broken() {
-    for seed in 1..=3 {
+    // In the plan of seed 1, the healthy workers may own almost no shard, so it would check little.
+    for seed in 2..=4 {
         let report = run(seed, only_liveness_phase(), Counters::default());
         assert!(report.violation.is_none(), "{report}");
 
@@ -163,7 +164,7 @@ impl ShardWorkload for BreakingShards {
 #[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_the_liveness_phase_catches_an_owner_that_cannot_serve_a_shard() {
-    let report = run(1, only_liveness_phase(), BreakingShards::default());
+    let report = run(2, only_liveness_phase(), BreakingShards::default());
     let violation = report.violation.unwrap();
     assert_eq!(violation.invariant, "a shard that a healthy worker may own is served");
     assert!(report.stats.availability.unwrap().longest_gap > Duration::from_secs(30));

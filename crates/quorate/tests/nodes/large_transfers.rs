@@ -15,15 +15,16 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::sleep;
 
-const TIMEOUT: Duration = Duration::from_secs(1);
+/// Each transfer takes longer. Applying the metadata must not, also on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Starts a proxy that forwards about 400 KB/s on each connection. Returns its address.
+/// Starts a proxy that forwards about 100 KB/s on each connection. Returns its address.
 fn start_slow_proxy(server: SocketAddr) -> io::Result<String> {
     async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> io::Result<()> {
         let mut buffer = vec![0; 16 * 1024];
         while let count @ 1.. = from.read(&mut buffer).await? {
             to.write_all(&buffer[..count]).await?;
-            sleep(Duration::from_secs_f64(count as f64 / 400_000.0)).await;
+            sleep(Duration::from_secs_f64(count as f64 / 100_000.0)).await;
         }
         Ok(())
     }
@@ -56,7 +57,11 @@ async fn start_distant_controller(directory: &TempDir) -> (RunningController, St
     let spec = spec.with_start_mode(StartMode::Standalone).with_socket(socket).with_shards();
     let controller = spec.start().await.unwrap();
 
-    AdminClient::new(&address).unwrap().create_single_owner_topic("t", 9000).await.unwrap();
+    // One large topic would stall a debug build for so long that the client sends its request again.
+    let admin = AdminClient::new(&address).unwrap();
+    for number in 0..18 {
+        admin.create_single_owner_topic(&format!("t{number}"), 500).await.unwrap();
+    }
     (controller, address)
 }
 
