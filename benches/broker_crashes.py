@@ -74,7 +74,9 @@ def kill(schemas, controller, broker, partitions):
 
         def high_watermark():
             quorum.send(request)
-            return schemas.response("DescribeQuorum", 0, quorum.receive())[0]["topics"][0]["partitions"][0]["highWatermark"]
+            return schemas.response("DescribeQuorum", 0, quorum.receive())[0]["topics"][0]["partitions"][0][
+                "highWatermark"
+            ]
 
         before = high_watermark()
 
@@ -107,8 +109,12 @@ def wait_until_balanced(admin, count):
             admin.call("ElectLeaders", 2, {"topicPartitions": None})
             return False
 
-        led = [{"partitionIndex": it["partitionIndex"], "timestamp": -1} for it in partitions if it["leaderId"] == VICTIM]
-        offsets = admin.call("ListOffsets", 6, {"replicaId": -1, "topics": [{"name": TOPIC, "partitions": led}]}, VICTIM)
+        led = [
+            {"partitionIndex": it["partitionIndex"], "timestamp": -1} for it in partitions if it["leaderId"] == VICTIM
+        ]
+        offsets = admin.call(
+            "ListOffsets", 6, {"replicaId": -1, "topics": [{"name": TOPIC, "partitions": led}]}, VICTIM
+        )
         return all(it["errorCode"] == 0 for it in offsets["topics"][0]["partitions"])
 
     procs.wait_until(is_balanced, 240, "preferred leaders with full ISRs", every=0.5)
@@ -119,7 +125,13 @@ class Producer:
 
     def __init__(self, kafka, brokers, partitions):
         addresses = ",".join(broker.address for broker in brokers.values())
-        argv = [*kafka.java(str(PRODUCER), "ERROR", 256, *TOOL_FLAGS), addresses, TOPIC, str(partitions), str(RECORDS_PER_SECOND)]
+        argv = [
+            *kafka.java(str(PRODUCER), "ERROR", 256, *TOOL_FLAGS),
+            addresses,
+            TOPIC,
+            str(partitions),
+            str(RECORDS_PER_SECOND),
+        ]
         self.process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
 
     def __enter__(self):

@@ -43,7 +43,10 @@ class Cluster(Controllers):
         self.port = PORTS[context.kind]
         self.schemas = Schemas(context.kafka)
 
-        entries = {"quorate.metrics.listener": f"0.0.0.0:{METRICS_PORT}", "quorate.shards.enable": str(has_shards).lower()}
+        entries = {
+            "quorate.metrics.listener": f"0.0.0.0:{METRICS_PORT}",
+            "quorate.shards.enable": str(has_shards).lower(),
+        }
         addresses = [f"{host.name if has_names else host.ip}:{self.port}" for host in network.voters]
         super().__init__(context, entries=entries, addresses=addresses)
         self.format()
@@ -115,7 +118,9 @@ class Cluster(Controllers):
     def write(self, connection, client_ids=("client",)):
         """Changes the quotas of these clients in one request. Returns whether the change has committed."""
         operations = [{"key": "producer_byte_rate", "value": next(_quota_values)}]
-        entries = [{"entity": [{"entityType": "client-id", "entityName": name}], "ops": operations} for name in client_ids]
+        entries = [
+            {"entity": [{"entityType": "client-id", "entityName": name}], "ops": operations} for name in client_ids
+        ]
         response = self.call(connection, "AlterClientQuotas", 1, {"entries": entries})
         return not any(entry["errorCode"] for entry in response["entries"])
 

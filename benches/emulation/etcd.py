@@ -72,7 +72,9 @@ class Etcd:
         leader = self.leader_host()
         count = 10 * megabytes
         for _ in range(count):
-            put = {field: base64.b64encode(os.urandom(size)).decode() for field, size in (("key", 16), ("value", 100_000))}
+            put = {
+                field: base64.b64encode(os.urandom(size)).decode() for field, size in (("key", 16), ("value", 100_000))
+            }
             leader.http(CLIENT_PORT, "/v3/kv/put", json.dumps(put).encode())
 
         # A restart drops the log before the snapshot. A new member would take much longer to fetch that log.

@@ -118,7 +118,9 @@ def new_controller(context, **link):
     offset = cluster.metric(APPLIED_OFFSET)
     check(offset > 0, "the leader reports no offset")
     node_id = cluster.add_observer(network.spare)
-    seconds = seconds_until(lambda: cluster.metric(APPLIED_OFFSET, node_id) >= offset, time.monotonic(), 2 * etcd_seconds)
+    seconds = seconds_until(
+        lambda: cluster.metric(APPLIED_OFFSET, node_id) >= offset, time.monotonic(), 2 * etcd_seconds
+    )
 
     yield Figure("until the controller has caught up, s", seconds)
     yield Figure("the same, as a multiple of etcd's time", seconds / etcd_seconds, 1.5)
@@ -174,7 +176,9 @@ def measure_failovers(context, count, disturb):
         network.set_delay(100)
         cluster.start()
         offset = cluster.metric(APPLIED_OFFSET)
-        wait_until(lambda: all(cluster.metric(APPLIED_OFFSET, n) > offset for n in cluster.nodes), 60, "full quorum", 0.5)
+        wait_until(
+            lambda: all(cluster.metric(APPLIED_OFFSET, n) > offset for n in cluster.nodes), 60, "full quorum", 0.5
+        )
         time.sleep(3)
 
         epoch = cluster.epoch()
@@ -218,7 +222,9 @@ def slow_leader_disk(context):
         return leader != slow and cluster.try_write(leader)
 
     flags[slow].touch()
-    yield Figure("until another controller leads and commits, s", seconds_until(has_successor, time.monotonic(), 45), 15)
+    yield Figure(
+        "until another controller leads and commits, s", seconds_until(has_successor, time.monotonic(), 45), 15
+    )
 
     time.sleep(10)
     yield Figure("median commit afterwards, ms", statistics.median(cluster.measure_writes(1, 5, pause_s=0.1)))

@@ -75,7 +75,9 @@ def cpu_seconds(server):
 
 def fleet_costs(context):
     yield from idle_costs(context)
-    yield from shard_costs(TestContext.for_benchmark(context.kafka, "quorate", context.quorate.parent, context.directory("shards")))
+    yield from shard_costs(
+        TestContext.for_benchmark(context.kafka, "quorate", context.quorate.parent, context.directory("shards"))
+    )
 
 
 def idle_costs(context):
@@ -92,8 +94,12 @@ def idle_costs(context):
         cpu = cpu_seconds(leader)
         received = network.workers.received_bytes()
         time.sleep(seconds)
-        yield Figure(f"{count} idle workers: the leader's CPU, % of a core", 100 * (cpu_seconds(leader) - cpu) / seconds)
-        yield Figure(f"{count} idle workers: sent to them, KB/s", (network.workers.received_bytes() - received) / 1e3 / seconds)
+        yield Figure(
+            f"{count} idle workers: the leader's CPU, % of a core", 100 * (cpu_seconds(leader) - cpu) / seconds
+        )
+        yield Figure(
+            f"{count} idle workers: sent to them, KB/s", (network.workers.received_bytes() - received) / 1e3 / seconds
+        )
         yield Figure(f"{count} idle workers: the leader's memory, MiB", leader.rss_mib())
 
     for server in [*workers.servers.values(), *cluster.servers()]:
@@ -126,6 +132,8 @@ def shard_costs(context):
     workers.add(1)
     workers.servers[FIRST_PORT].terminate(120)
     wait_until_settled()
-    yield Figure("one of five workers is replaced: each node receives, MB", (network.spare.received_bytes() - received) / 1e6)
+    yield Figure(
+        "one of five workers is replaced: each node receives, MB", (network.spare.received_bytes() - received) / 1e6
+    )
     yield Figure("its memory afterwards, MiB", follower.rss_mib())
     yield Figure("the leader's memory, MiB", cluster.nodes[cluster.leader()].server.rss_mib())

@@ -84,7 +84,9 @@ class Comparison:
         batches = {index: batch.encode() for index, (batch, _, _) in generated.items()}
         words = {index: f"{words}, acks {acks}" for index, (_, _, words) in generated.items()}
         name = f"append {self.sent}"
-        stock, ours = self.compare("Produce", self.version("Produce", 3), history, words, "produce", acks, batches, name)
+        stock, ours = self.compare(
+            "Produce", self.version("Produce", 3), history, words, "produce", acks, batches, name
+        )
 
         for index, (batch, producer, _) in generated.items():
             if stock[index]["error"] != "NONE":
@@ -105,15 +107,27 @@ class Comparison:
         offsets = {index: history.fetch_offset(index) for index in indexes}
         limits = [self.rng.choice([0, 1, 100, 500, 3000, 100_000, 100_000]) for _ in range(2)]
         words = f"offsets {offsets}, limits {limits}"
-        self.compare("Fetch", self.version("Fetch", 4), history, words, "fetch", offsets, *limits, self.rng.randrange(2))
+        self.compare(
+            "Fetch", self.version("Fetch", 4), history, words, "fetch", offsets, *limits, self.rng.randrange(2)
+        )
 
     def list_offsets(self, history):
         timestamp = history.search_time()
-        self.compare("ListOffsets", self.version("ListOffsets", 1), history, f"timestamp {timestamp}", "list_offsets", history.partition(), timestamp)
+        self.compare(
+            "ListOffsets",
+            self.version("ListOffsets", 1),
+            history,
+            f"timestamp {timestamp}",
+            "list_offsets",
+            history.partition(),
+            timestamp,
+        )
 
     def end_of_epoch(self, history):
         api, start = "OffsetForLeaderEpoch", self.rng.randrange(4)
-        self.compare(api, self.version(api, 2), history, f"epoch of start {start}", "end_of_epoch", history.partition(), start)
+        self.compare(
+            api, self.version(api, 2), history, f"epoch of start {start}", "end_of_epoch", history.partition(), start
+        )
 
     # -- the comparison -----------------------------------------------------------------------
     def version(self, api, oldest):

@@ -2,7 +2,16 @@
 
 import struct
 
-from .record_batch import CODEC_IDS, CONTROL, LOG_APPEND_TIME, LZ4_HEADER, LZ4_LINKED_HEADER, TRANSACTIONAL, Batch, Record
+from .record_batch import (
+    CODEC_IDS,
+    CONTROL,
+    LOG_APPEND_TIME,
+    LZ4_HEADER,
+    LZ4_LINKED_HEADER,
+    TRANSACTIONAL,
+    Batch,
+    Record,
+)
 
 PARTITIONS = 2
 MINUTE, DAY = 60_000, 86_400_000

@@ -126,7 +126,9 @@ def decode_batches(data):
     """The whole batches of a Fetch response. `records` is a checksum of their bytes, as they are stored."""
     batches, source = [], Reader(data)
     while len(data) - source.at >= HEADER.size:
-        offset, length, epoch, _, crc, flags, last_delta, first_time, max_time, *producer, count = HEADER.unpack_from(data, source.at)
+        offset, length, epoch, _, crc, flags, last_delta, first_time, max_time, *producer, count = HEADER.unpack_from(
+            data, source.at
+        )
         if source.at + 12 + length > len(data):
             break
         whole = source.take(12 + length)

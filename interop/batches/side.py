@@ -132,9 +132,14 @@ class Side:
 
     def _wait_for_leader(self, topic):
         def leader_epochs():
-            found = self.call("Metadata", 12, {"topics": [{"name": topic}], "allowAutoTopicCreation": False})["topics"][0]
+            found = self.call("Metadata", 12, {"topics": [{"name": topic}], "allowAutoTopicCreation": False})["topics"][
+                0
+            ]
             epochs = {it["partitionIndex"]: it["leaderEpoch"] for it in found["partitions"]}
-            wanted = [{"partitionIndex": index, "currentLeaderEpoch": epoch, "timestamp": -1} for index, epoch in epochs.items()]
+            wanted = [
+                {"partitionIndex": index, "currentLeaderEpoch": epoch, "timestamp": -1}
+                for index, epoch in epochs.items()
+            ]
             listed = self.call("ListOffsets", 6, {"replicaId": -1, "topics": [{"name": topic, "partitions": wanted}]})
             errors = [it["errorCode"] for entry in listed["topics"] for it in entry["partitions"]]
             return errors == [0] * PARTITIONS and epochs
@@ -166,7 +171,10 @@ class Side:
         return results
 
     def fetch(self, version, topic, offsets, max_bytes, partition_max_bytes, isolation):
-        wanted = [{"partition": index, "fetchOffset": offset, "partitionMaxBytes": partition_max_bytes} for index, offset in offsets.items()]
+        wanted = [
+            {"partition": index, "fetchOffset": offset, "partitionMaxBytes": partition_max_bytes}
+            for index, offset in offsets.items()
+        ]
         topics = [{**self._topic(topic, version, "topic"), "partitions": wanted}]
         response = self.call("Fetch", version, {"maxBytes": max_bytes, "isolationLevel": isolation, "topics": topics})
 
@@ -186,7 +194,11 @@ class Side:
         topics = [{"name": topic, "partitions": [{"partitionIndex": index, "timestamp": timestamp}]}]
         found = self.call("ListOffsets", version, {"replicaId": -1, "topics": topics})["topics"][0]["partitions"][0]
         epoch = self._epoch_name(topic, index, found.get("leaderEpoch", -1))
-        return {index: self._result(found, offset=found["offset"], timestamp=self._time_name(found["timestamp"]), leaderEpoch=epoch)}
+        return {
+            index: self._result(
+                found, offset=found["offset"], timestamp=self._time_name(found["timestamp"]), leaderEpoch=epoch
+            )
+        }
 
     def end_of_epoch(self, version, topic, index, start):
         """Asks for the epoch after one of the broker's starts, or for a future one."""
@@ -194,7 +206,11 @@ class Side:
         epoch = epochs[start] if start < len(epochs) else 1000
         topics = [{"topic": topic, "partitions": [{"partition": index, "leaderEpoch": epoch}]}]
         found = self.call("OffsetForLeaderEpoch", version, {"topics": topics})["topics"][0]["partitions"][0]
-        return {index: self._result(found, end=found["endOffset"], leaderEpoch=self._epoch_name(topic, index, found["leaderEpoch"]))}
+        return {
+            index: self._result(
+                found, end=found["endOffset"], leaderEpoch=self._epoch_name(topic, index, found["leaderEpoch"])
+            )
+        }
 
     def _topic(self, topic, version, name_field):
         """Produce and Fetch have the id from version 13 on."""

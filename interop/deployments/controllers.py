@@ -70,7 +70,9 @@ class Controllers:
 
     def lose_volumes(self, pods):
         claims = " ".join(f"data-{pod}" for pod in pods)
-        self.namespace.shell(f"kubectl delete persistentvolumeclaim --wait=false {claims}; kubectl delete pod {' '.join(pods)}")
+        self.namespace.shell(
+            f"kubectl delete persistentvolumeclaim --wait=false {claims}; kubectl delete pod {' '.join(pods)}"
+        )
         for pod in pods:
             self.namespace.shell(f"kubectl wait --for=create --timeout=1m pod {pod}")
 

@@ -42,7 +42,9 @@ class Namespace:
         self.follow(KUBERNETES_GUIDE, "namespace")
 
     def delete(self):
-        self.try_shell("kubectl get pods; for pod in $(kubectl get pods --output=name); do kubectl logs --prefix $pod || true; done")
+        self.try_shell(
+            "kubectl get pods; for pod in $(kubectl get pods --output=name); do kubectl logs --prefix $pod || true; done"
+        )
         if not self.options.keep:
             self.try_shell(f"kubectl delete namespace {self.name}")
             self.kubeconfig.unlink()
@@ -72,7 +74,9 @@ class Namespace:
     def copy_manifest(self, path, storage=""):
         """Fills in what the guides ask for, and makes the pods fit on one small node. The limits stay. Returns the copy."""
         text = path.read_text().replace("s3://BUCKET/tenants", storage)
-        text = re.sub(r"registry\.example\.com/([\w-]+):VERSION", lambda found: self.options.images.format(found[1]), text)
+        text = re.sub(
+            r"registry\.example\.com/([\w-]+):VERSION", lambda found: self.options.images.format(found[1]), text
+        )
         text = re.sub(r"^( +)affinity:\n(\1 .*\n)+", "", text, flags=re.MULTILINE)
         text = re.sub(r"requests: \{cpu: .*\}", "requests: {cpu: 50m, memory: 64Mi}", text)
 
@@ -87,5 +91,8 @@ class Namespace:
         spec = {key: original[key] for key in ("selector", "publishNotReadyAddresses") if key in original}
         spec |= {"type": "NodePort", "ports": [{"port": port}]}
         name = f"test-{service}-{port}"
-        self.shell("kubectl create --filename -", json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}))
+        self.shell(
+            "kubectl create --filename -",
+            json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}),
+        )
         return self.node, self.get("service", name)["spec"]["ports"][0]["nodePort"]

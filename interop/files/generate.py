@@ -100,7 +100,12 @@ LOGINS = [
     f'{PLAIN} required username="a" password="b" user_a="b"', f'{PLAIN} username="a";', f"{SCRAM} required username=a password=b;", "", "a.B required;", f'{PLAIN} required username=a password=b user_a="b;',
     f"{PLAIN} requisite username='a' password=\"b\" user_a=b;", f'{PLAIN} REQUIRED username="a" password="b" user_a="b";', f'{PLAIN} required username="a" password="b" user_a="b"; {PLAIN} required;',
 ]  # fmt: skip
-FLAGS = [["--standalone"]] * 6 + [["--no-initial-controllers"], [], ["--initial-controllers", "1@localhost:9093:MvDxzVmcRsaTz33bUuRU6A"], ["--release-version", "4.0", "--standalone"]]
+FLAGS = [["--standalone"]] * 6 + [
+    ["--no-initial-controllers"],
+    [],
+    ["--initial-controllers", "1@localhost:9093:MvDxzVmcRsaTz33bUuRU6A"],
+    ["--release-version", "4.0", "--standalone"],
+]
 
 
 class Case:
@@ -133,10 +138,18 @@ class Files:
     def case(self, rng):
         entries = dict(BASE)
         extra = []
-        for change in rng.choices([self._structure, self._key, self._security, self._providers, self._syntax], [6, 6, 2, 2, 1], k=rng.choice([1, 1, 2, 3])):
+        for change in rng.choices(
+            [self._structure, self._key, self._security, self._providers, self._syntax],
+            [6, 6, 2, 2, 1],
+            k=rng.choice([1, 1, 2, 3]),
+        ):
             change(rng, entries, extra)
         lines = [f"{key}={value}" for key, value in entries.items() if value is not None] + extra
-        flags = ["--no-initial-controllers"] if entries.get("controller.quorum.voters") and rng.random() < 0.9 else rng.choice(FLAGS)
+        flags = (
+            ["--no-initial-controllers"]
+            if entries.get("controller.quorum.voters") and rng.random() < 0.9
+            else rng.choice(FLAGS)
+        )
         return Case(lines, flags)
 
     @staticmethod
@@ -157,12 +170,26 @@ class Files:
             mechanism = rng.choice(["PLAIN", "PLAIN", "PLAIN", "SCRAM-SHA-256", "GSSAPI", "plain"])
             entries["sasl.mechanism.controller.protocol"] = mechanism
             entries["sasl.enabled.mechanisms"] = rng.choice([mechanism, mechanism, "PLAIN,SCRAM-SHA-512", ""])
-            entries[f"listener.name.controller.{mechanism.lower()}.sasl.jaas.config"] = rng.choice(LOGINS[:1] * 6 + LOGINS)
+            entries[f"listener.name.controller.{mechanism.lower()}.sasl.jaas.config"] = rng.choice(
+                LOGINS[:1] * 6 + LOGINS
+            )
         if "SSL" in protocol:
-            kind, end = rng.choice([("PEM", "pem"), ("PKCS12", "p12"), ("JKS", "p12"), ("JKS", "jks"), ("PKCS12", "jks"), ("PEM", "p12"), ("BKS", "p12")])
+            kind, end = rng.choice(
+                [
+                    ("PEM", "pem"),
+                    ("PKCS12", "p12"),
+                    ("JKS", "p12"),
+                    ("JKS", "jks"),
+                    ("PKCS12", "jks"),
+                    ("PEM", "p12"),
+                    ("BKS", "p12"),
+                ]
+            )
             for store in ("keystore", "truststore"):
                 entries[f"{own}ssl.{store}.type"] = kind
-                entries[f"{own}ssl.{store}.location"] = f"@STORES/{store}.{end}" if rng.random() < 0.9 else "@STORES/none"
+                entries[f"{own}ssl.{store}.location"] = (
+                    f"@STORES/{store}.{end}" if rng.random() < 0.9 else "@STORES/none"
+                )
                 if end != "pem":
                     entries[f"{own}ssl.{store}.password"] = "secret" if rng.random() < 0.9 else "wrong"
             entries[f"{own}ssl.client.auth"] = rng.choice(["none", "required", "requested", "REQUIRED"])

@@ -110,7 +110,11 @@ class Quorate(Side):
 
 def written(home, properties):
     """The written files without random values and times."""
-    return {str(path.relative_to(home)): _contents(path) for path in sorted(home.rglob("*")) if path.is_file() and path != properties}
+    return {
+        str(path.relative_to(home)): _contents(path)
+        for path in sorted(home.rglob("*"))
+        if path.is_file() and path != properties
+    }
 
 
 def by_records(files):
@@ -158,11 +162,17 @@ def _records(data):
 def _contents(path):
     data = path.read_bytes()
     if path.name == "meta.properties":
-        return sorted(line for line in data.decode().splitlines() if line[:1] != "#" and not line.startswith("directory.id="))
+        return sorted(
+            line for line in data.decode().splitlines() if line[:1] != "#" and not line.startswith("directory.id=")
+        )
     if path.suffix != ".checkpoint":
         return data
     meta = next(parent / "meta.properties" for parent in path.parents if (parent / "meta.properties").exists())
-    own = next(line for line in meta.read_text().splitlines() if line.startswith("directory.id=")).partition("=")[2].replace("\\", "")
+    own = (
+        next(line for line in meta.read_text().splitlines() if line.startswith("directory.id="))
+        .partition("=")[2]
+        .replace("\\", "")
+    )
     return _timeless(data).replace(base64.urlsafe_b64decode(own + "=="), bytes(16))
 
 
@@ -189,7 +199,17 @@ def make_stores(directory):
     _run("keytool", "-importcert", "-noprompt", "-alias", "ca", "-file", authority.trust, *store)
     for name in ("keystore", "truststore"):
         source = ["-srckeystore", directory / f"{name}.p12", "-srcstorepass", "secret"]
-        _run("keytool", "-importkeystore", *source, "-destkeystore", directory / f"{name}.jks", "-deststoretype", "JKS", "-deststorepass", "secret")
+        _run(
+            "keytool",
+            "-importkeystore",
+            *source,
+            "-destkeystore",
+            directory / f"{name}.jks",
+            "-deststoretype",
+            "JKS",
+            "-deststorepass",
+            "secret",
+        )
     (directory / "secret").mkdir()
     (directory / "secret" / "number").write_text("3\n")
     (directory / "secrets").write_text("number=3\n")

@@ -25,7 +25,13 @@ class Browser:
         self.commands, self.responses = (os.open(home / name, os.O_RDWR) for name in ("commands", "responses"))
 
         argv = [program, "--headless", "--remote-debugging-pipe", f"--user-data-dir={home / 'profile'}"]
-        argv += ["--disable-gpu", "--disable-dev-shm-usage", "--disable-background-networking", "--no-proxy-server", "--hide-scrollbars"]
+        argv += [
+            "--disable-gpu",
+            "--disable-dev-shm-usage",
+            "--disable-background-networking",
+            "--no-proxy-server",
+            "--hide-scrollbars",
+        ]
         if os.geteuid() == 0:
             argv.append("--no-sandbox")
         with_pipes = ["sh", "-c", 'exec "$@" 3<"$0/commands" 4>"$0/responses"', home, *argv]

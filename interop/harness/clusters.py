@@ -118,7 +118,15 @@ class ExampleBroker(StockBroker):
         return Server(name, [program, self.properties], log)
 
     def format(self, *args):
-        words = [self.context.quorate, "format", "--config", self.properties, "--cluster-id", self.quorum.cluster_id, *args]
+        words = [
+            self.context.quorate,
+            "format",
+            "--config",
+            self.properties,
+            "--cluster-id",
+            self.quorum.cluster_id,
+            *args,
+        ]
         code, out = procs.run([str(word) for word in words])
         if code != 0:
             raise Failed(f"quorate format ended with {code}: {out}")
@@ -212,7 +220,9 @@ def wait_for_leaders(context, bootstrap, topic, seconds=30):
     """Waits until each partition of a topic has a leader; returns the tool's last output."""
 
     def described():
-        out = context.kafka.tool("kafka-topics", "--bootstrap-server", bootstrap, "--describe", "--topic", topic, ok=False)
+        out = context.kafka.tool(
+            "kafka-topics", "--bootstrap-server", bootstrap, "--describe", "--topic", topic, ok=False
+        )
         leaders = re.findall(r"Leader:\s+(\S+)", out)
         return out if leaders and "none" not in leaders else None
 

@@ -110,7 +110,9 @@ class Quorum:
         def reached():
             nonlocal last
             last = self.replicas(**kwargs)
-            fits = [n in last and last[n].role in roles and last[n].lag <= self.lag_max for n, roles in expected.items()]
+            fits = [
+                n in last and last[n].role in roles and last[n].lag <= self.lag_max for n, roles in expected.items()
+            ]
             return last if all(fits) else None
 
         try:

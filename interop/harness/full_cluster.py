@@ -34,7 +34,14 @@ class FullCluster(Controllers):
     except for the ids in `example_brokers`."""
 
     def __init__(
-        self, context, release=None, controller_entries=None, broker_entries=None, sasl=False, example_brokers=(), **kwargs
+        self,
+        context,
+        release=None,
+        controller_entries=None,
+        broker_entries=None,
+        sasl=False,
+        example_brokers=(),
+        **kwargs,
     ):
         super().__init__(context, release, controller_entries, **kwargs)
         self._streams = 0

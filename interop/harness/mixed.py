@@ -76,7 +76,9 @@ class MixedQuorum(Quorum):
             return None
 
         try:
-            _, campaigned = wait_until(lambda: logged("campaigns", "active"), 20, f"campaign after {leader}", every=0.02)
+            _, campaigned = wait_until(
+                lambda: logged("campaigns", "active"), 20, f"campaign after {leader}", every=0.02
+            )
             successor, took = wait_until(lambda: logged("active"), 20, f"successor of {leader}", every=0.02)
         finally:
             self.members[leader].server.wait_for_exit(30)

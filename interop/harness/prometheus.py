@@ -42,9 +42,15 @@ class Prometheus:
 
         example, _ = (FILES / "prometheus.yml").read_text().split("static_configs:")
         second_job = json.dumps({"job_name": "programs", "static_configs": [{"targets": programs}]})
-        (home / "prometheus.yml").write_text(f"{example}file_sd_configs: [{{files: [targets.json]}}]\n  - {second_job}\n")
+        (home / "prometheus.yml").write_text(
+            f"{example}file_sd_configs: [{{files: [targets.json]}}]\n  - {second_job}\n"
+        )
         shutil.copy(FILES / "alerts.yml", home)
-        words = [f"--config.file={home}/prometheus.yml", f"--storage.tsdb.path={home}/data", f"--web.listen-address={self.address}"]
+        words = [
+            f"--config.file={home}/prometheus.yml",
+            f"--storage.tsdb.path={home}/data",
+            f"--web.listen-address={self.address}",
+        ]
         self.server = context.server(Server("prometheus", ["prometheus", *words], context.log("prometheus")))
 
     def start(self):
@@ -63,7 +69,9 @@ class Prometheus:
 
     def firing_alerts(self):
         """The summaries of the firing alerts."""
-        return sorted(alert["annotations"]["summary"] for alert in self._api("alerts")["alerts"] if alert["state"] == "firing")
+        return sorted(
+            alert["annotations"]["summary"] for alert in self._api("alerts")["alerts"] if alert["state"] == "firing"
+        )
 
     def rules(self):
         """All rules, with their `name`, `query` and `health`."""

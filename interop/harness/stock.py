@@ -90,8 +90,7 @@ class Kafka:
         build.mkdir(parents=True)
         wanted = [("org.apache.kafka", name, self.version) for name in ("kafka_2.13", "kafka-tools")]
         wanted += [
-            ("org.apache.logging.log4j", name, LOG4J)
-            for name in ("log4j-slf4j-impl", "log4j-core", "log4j-1.2-api")
+            ("org.apache.logging.log4j", name, LOG4J) for name in ("log4j-slf4j-impl", "log4j-core", "log4j-1.2-api")
         ]
         pom = build / "pom.xml"
         pom.write_text(POM.format("".join(DEPENDENCY.format(*entry) for entry in wanted)))

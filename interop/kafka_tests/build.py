@@ -95,7 +95,9 @@ def _elements(group, names, version, more=""):
 def _download(pom, directory):
     print(f"downloading the tests of Kafka {KAFKA}", flush=True)
     (directory / "pom.xml").write_text(pom)
-    _run("mvn", "-B", "-q", "-f", directory / "pom.xml", "dependency:copy-dependencies", f"-DoutputDirectory={directory}")
+    _run(
+        "mvn", "-B", "-q", "-f", directory / "pom.xml", "dependency:copy-dependencies", f"-DoutputDirectory={directory}"
+    )
 
 
 def _compile(sources, libs, directory):

@@ -88,10 +88,16 @@ class Jvm:
         (self.files / "log4j.xml").write_text(LOG_CONFIG)
         (self.files / "directives.json").write_text(json.dumps(COMPILER_DIRECTIVES))
 
-        properties = {"java.io.tmpdir": self.files, "log4j2.configurationFile": "log4j.xml", "quorate.binary": self.binary}
+        properties = {
+            "java.io.tmpdir": self.files,
+            "log4j2.configurationFile": "log4j.xml",
+            "quorate.binary": self.binary,
+        }
         command = ["java", *FLAGS, *(f"-D{key}={value}" for key, value in properties.items())]
         pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
-        self.process = subprocess.Popen([*command, "-cp", self.class_path, "quorate.Runner"], **pipes, cwd=self.files, start_new_session=True)
+        self.process = subprocess.Popen(
+            [*command, "-cp", self.class_path, "quorate.Runner"], **pipes, cwd=self.files, start_new_session=True
+        )
 
         self.lines = queue.SimpleQueue()
         threading.Thread(target=self._read_results, args=(self.process, self.lines), daemon=True).start()

@@ -28,9 +28,15 @@ def parse(argv):
     parser.add_argument("tests", nargs="*", metavar="CLASS[#METHOD]", help="by default, all of classes.txt")
     parser.add_argument("--ci", action="store_true", help="only the classes that `.ci/run long` runs")
     parser.add_argument("--controllers", choices=("quorate", "jvm"), default="quorate", help="jvm runs Kafka's own")
-    parser.add_argument("--quorate", type=pathlib.Path, default=BINARY, metavar="PATH", help="path of the `quorate` binary")
-    parser.add_argument("--jobs", type=int, default=default_jobs(), metavar="N", help="JVMs side by side, of 2 GiB each")
-    parser.add_argument("--directory", type=pathlib.Path, metavar="PATH", help="keep results and logs there, and continue its run")
+    parser.add_argument(
+        "--quorate", type=pathlib.Path, default=BINARY, metavar="PATH", help="path of the `quorate` binary"
+    )
+    parser.add_argument(
+        "--jobs", type=int, default=default_jobs(), metavar="N", help="JVMs side by side, of 2 GiB each"
+    )
+    parser.add_argument(
+        "--directory", type=pathlib.Path, metavar="PATH", help="keep results and logs there, and continue its run"
+    )
 
     options = parser.parse_args(argv)
     if options.jobs < 1 or (options.ci and options.tests):
@@ -99,7 +105,9 @@ class Run:
         self.directory.mkdir(parents=True, exist_ok=True)
         file = self.directory / "build.txt"
         if file.exists() and file.read_text() != identity:
-            raise Failed(f"{self.directory} has the results of another build of quorate or of this suite; choose another directory")
+            raise Failed(
+                f"{self.directory} has the results of another build of quorate or of this suite; choose another directory"
+            )
         file.write_text(identity)
 
         binary = self.directory / "quorate"

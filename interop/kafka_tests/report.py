@@ -67,7 +67,9 @@ class Report:
     def summary(self):
         """The counts as a table of Markdown, and all unexpected results."""
         headings = [PASSED, WITHOUT_CONTROLLER, SKIPPED, *(it.reason for it in self.expected_failures), UNEXPECTED]
-        rows = [f"| {self.counts[heading]} | {heading} |" for heading in dict.fromkeys(headings) if self.counts[heading]]
+        rows = [
+            f"| {self.counts[heading]} | {heading} |" for heading in dict.fromkeys(headings) if self.counts[heading]
+        ]
         total = f"{self.counts.total()} tests in {self.class_count} classes with {self.controllers} controllers"
         last = f"{total}; {len(self.surprises)} unexpected results"
         return "\n".join(["| Tests | Result |", "|--:|---|", *rows, "", *self.surprises, last])

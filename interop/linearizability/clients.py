@@ -106,7 +106,10 @@ class Clients:
             count = 0
             while time.monotonic() < end:
                 attempt = action(random.choice(self.keys))
-                check(attempt.outcome == "ok", f"a request has failed {end - time.monotonic():.1f} s before the end: {attempt}")
+                check(
+                    attempt.outcome == "ok",
+                    f"a request has failed {end - time.monotonic():.1f} s before the end: {attempt}",
+                )
                 count += 1
                 time.sleep(PAUSE_SECONDS)
             return count

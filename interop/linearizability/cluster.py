@@ -36,7 +36,15 @@ class StoreCluster:
         proxies = {n: self.network.add_proxy(lambda n=n: self.controllers[n]) for n in CONTROLLERS}
         self.addresses = ",".join(proxy.address for proxy in proxies.values())
         self.controllers = {
-            n: self._server(f"controller-{n}", "controller", n, self._directory(n), "--listen", proxy.target, *self.CONTROLLER_OPTIONS)
+            n: self._server(
+                f"controller-{n}",
+                "controller",
+                n,
+                self._directory(n),
+                "--listen",
+                proxy.target,
+                *self.CONTROLLER_OPTIONS,
+            )
             for n, proxy in proxies.items()
         }
         self.workers = {}

@@ -1,6 +1,6 @@
 """Runs one action of librdkafka's admin client and prints a line `result JSON`.
 
-    confluent_admin.py BOOTSTRAP ACTION [ARGS…]
+confluent_admin.py BOOTSTRAP ACTION [ARGS…]
 """
 
 import json

@@ -1,6 +1,6 @@
 """Runs one action of kafka-python's admin client and prints a line `result JSON`.
 
-    kafka_python_admin.py BOOTSTRAP ACTION [ARGS…]
+kafka_python_admin.py BOOTSTRAP ACTION [ARGS…]
 """
 
 import json
@@ -49,7 +49,9 @@ def delete(admin, topic):
 
 def produce(admin, topic):
     """The error of a produced record, or null."""
-    producer = KafkaProducer(bootstrap_servers=sys.argv[1].split(","), retries=1, delivery_timeout_ms=15000, request_timeout_ms=5000)
+    producer = KafkaProducer(
+        bootstrap_servers=sys.argv[1].split(","), retries=1, delivery_timeout_ms=15000, request_timeout_ms=5000
+    )
     try:
         producer.send(topic, b"hello").get(timeout=20)
         return None

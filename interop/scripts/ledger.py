@@ -1,8 +1,8 @@
 """Produces records with idempotence and lists the acknowledged ones, or reads a topic back.
 
-    ledger.py BOOTSTRAP produce TOPIC PREFIX END   prints each acknowledged value, until the file END exists
-    ledger.py BOOTSTRAP once TOPIC VALUE           one record to partition 0, as the first of a new producer
-    ledger.py BOOTSTRAP read TOPIC                 all values, without a group
+ledger.py BOOTSTRAP produce TOPIC PREFIX END   prints each acknowledged value, until the file END exists
+ledger.py BOOTSTRAP once TOPIC VALUE           one record to partition 0, as the first of a new producer
+ledger.py BOOTSTRAP read TOPIC                 all values, without a group
 """
 
 import json

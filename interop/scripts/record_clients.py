@@ -1,6 +1,6 @@
 """Writes, searches and reads records with librdkafka and kafka-python. Prints what the clients see, as JSON.
 
-    record_clients.py BOOTSTRAP
+record_clients.py BOOTSTRAP
 """
 
 import json
@@ -91,7 +91,9 @@ def kafka_python():
     producer.flush()
 
     partition = kafka.TopicPartition("python", 0)
-    consumer = kafka.KafkaConsumer(bootstrap_servers=BOOTSTRAP, auto_offset_reset="earliest", consumer_timeout_ms=60_000)
+    consumer = kafka.KafkaConsumer(
+        bootstrap_servers=BOOTSTRAP, auto_offset_reset="earliest", consumer_timeout_ms=60_000
+    )
     consumer.assign([partition])
     read = [next(consumer).timestamp for _ in TIMESTAMPS]
     found = [consumer.offsets_for_times({partition: timestamp})[partition].offset for timestamp in TIMESTAMPS]

@@ -1,6 +1,6 @@
 """Runs one action of librdkafka under load and prints a line `result JSON`.
 
-    streams.py CONFIG_JSON ACTION [ARGS…]
+streams.py CONFIG_JSON ACTION [ARGS…]
 """
 
 import json
@@ -151,7 +151,11 @@ def attempt(config, topic, group):
 
     wait(10, poll, lambda: read)
     consumer.close()
-    return {"produce": seen[0] if seen else "nothing", "consume": read[0] if read else "nothing", "errors": sorted(set(errors))}
+    return {
+        "produce": seen[0] if seen else "nothing",
+        "consume": read[0] if read else "nothing",
+        "errors": sorted(set(errors)),
+    }
 
 
 def wait(seconds, poll, done):

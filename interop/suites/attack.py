@@ -208,4 +208,9 @@ class AttackSuite:
 
     @staticmethod
     def largest():
-        return [create_topics(99_000), create_topics(99_000, timeout_ms=0), delete_topics(99_000), describe_configs(99_000)]
+        return [
+            create_topics(99_000),
+            create_topics(99_000, timeout_ms=0),
+            delete_topics(99_000),
+            describe_configs(99_000),
+        ]

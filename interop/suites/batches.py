@@ -42,7 +42,10 @@ class BatchesSuite:
         check(not differing, f"Kafka and the example: {differing}")
         return ", ".join(ours)
 
-    @step("the example takes each codec of the console producer, and kafka-get-offsets finds the newest record", needs=["start"])
+    @step(
+        "the example takes each codec of the console producer, and kafka-get-offsets finds the newest record",
+        needs=["start"],
+    )
     def java_clients(self):
         ours, tool = self.sides[1], self.context.kafka.tool
         ours.create("java", {})
@@ -78,7 +81,10 @@ class BatchesSuite:
         if kafka.release < NEWEST:
             raise Skipped("the example follows Kafka 4.4")
         seed = self.context.seed or random.SystemRandom().randrange(1 << 32)
-        print(f"     to repeat the requests: interop/run {kafka.version} --only batches --seed {seed} --requests {requests}", flush=True)
+        print(
+            f"     to repeat the requests: interop/run {kafka.version} --only batches --seed {seed} --requests {requests}",
+            flush=True,
+        )
 
         comparison = Comparison(*self.sides, kafka, str(seed))
         comparison.run(requests // 3)

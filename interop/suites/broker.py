@@ -36,18 +36,40 @@ class BrokerSuite:
 
     def wait_until_listed(self, topic):
         """Waits until the broker has the topic in its metadata; returns the list of topics."""
-        return wait_for_value(lambda: self.topics("--list"), lambda out: topic in out.split(), 30, f"{topic} in the list")
+        return wait_for_value(
+            lambda: self.topics("--list"), lambda out: topic in out.split(), 30, f"{topic} in the list"
+        )
 
     def produce(self, topic, count, *properties):
         return self.kafka.tool(
-            "kafka-producer-perf-test", "--topic", topic, "--num-records", count, "--record-size", 100,
-            "--throughput", -1, "--producer-props", f"bootstrap.servers={self.first.address}", *properties,
+            "kafka-producer-perf-test",
+            "--topic",
+            topic,
+            "--num-records",
+            count,
+            "--record-size",
+            100,
+            "--throughput",
+            -1,
+            "--producer-props",
+            f"bootstrap.servers={self.first.address}",
+            *properties,
         )
 
     def consume(self, topic, count, group):
         return self.kafka.tool(
-            "kafka-console-consumer", "--bootstrap-server", self.first.address, "--topic", topic, "--group", group,
-            "--from-beginning", "--max-messages", count, "--timeout-ms", 30000,
+            "kafka-console-consumer",
+            "--bootstrap-server",
+            self.first.address,
+            "--topic",
+            topic,
+            "--group",
+            group,
+            "--from-beginning",
+            "--max-messages",
+            count,
+            "--timeout-ms",
+            30000,
         )
 
     # -- start --------------------------------------------------------------------------------
@@ -216,7 +238,10 @@ class BrokerSuite:
         self.in_sync("payments", 2, 40)
         return f"in sync {time.monotonic() - began:.1f} s after its start"
 
-    @step("SIGTERM of broker 5: the controller permits the shutdown, and broker 4 leads all partitions", needs=["second_broker"])
+    @step(
+        "SIGTERM of broker 5: the controller permits the shutdown, and broker 4 leads all partitions",
+        needs=["second_broker"],
+    )
     def controlled_shutdown(self):
         began = time.monotonic()
         self.second.server.terminate(60)
@@ -237,7 +262,9 @@ class BrokerSuite:
         self.quorum.start()
         return f"controller {dead} killed; created after {took:.1f} s (the tool's own start included)"
 
-    @step("after kill -9 of all controllers and a restart, no topic is lost and a create succeeds", needs=["create_topic"])
+    @step(
+        "after kill -9 of all controllers and a restart, no topic is lost and a create succeeds", needs=["create_topic"]
+    )
     def all_controllers_crash(self):
         before = set(self.topics("--list").split())
         self.quorum.crash()

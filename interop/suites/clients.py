@@ -81,7 +81,9 @@ class ClientsSuite:
 
     @step("kafka-topics --list shows orders", needs=["topics_create"])
     def topics_list(self):
-        return wait_for_value(lambda: self.topics("--list"), lambda out: "orders" in out.split(), 20, "orders in the list")
+        return wait_for_value(
+            lambda: self.topics("--list"), lambda out: "orders" in out.split(), 20, "orders in the list"
+        )
 
     @step("six partitions with three in-sync replicas each, and leaders on all three brokers", needs=["topics_create"])
     def topics_describe(self):
@@ -144,7 +146,9 @@ class ClientsSuite:
         )
         self.configs("orders", "--alter", "--delete-config", "cleanup.policy")
         return self.wait_for_configs(
-            "orders", lambda out: "retention.ms=60000" in out and "cleanup.policy" not in out, "deletion of cleanup.policy"
+            "orders",
+            lambda out: "retention.ms=60000" in out and "cleanup.policy" not in out,
+            "deletion of cleanup.policy",
         )
 
     @step("kafka-configs --describe --all shows the defaults", needs=["topics_create"])
@@ -154,7 +158,10 @@ class ClientsSuite:
             check(name in out, f"no {name} in {out}")
         return f"{len(out.splitlines()) - 1} configs"
 
-    @step("kafka-metadata-quorum shows the same leader and voters through a controller and a broker", needs=["cluster_start"])
+    @step(
+        "kafka-metadata-quorum shows the same leader and voters through a controller and a broker",
+        needs=["cluster_start"],
+    )
     def quorum_status(self):
         statuses = [dict(re.findall(r"^(\w+):\s+(.*)$", out, re.MULTILINE)) for out in self.quorum("--status")]
         for status in statuses:
@@ -177,7 +184,10 @@ class ClientsSuite:
         check(f"Cluster ID: {self.cluster.cluster_id}" in out, out)
         return out
 
-    @step("kafka-features shows metadata.version and kraft.version through a controller and a broker", needs=["cluster_start"])
+    @step(
+        "kafka-features shows metadata.version and kraft.version through a controller and a broker",
+        needs=["cluster_start"],
+    )
     def features(self):
         for flag, value in (
             ("--bootstrap-controller", self.cluster.bootstrap_controllers),
@@ -212,9 +222,11 @@ class ClientsSuite:
     @step("librdkafka: describe_topics shows id, leaders, replicas", needs=["librdkafka_create"])
     def librdkafka_describe(self):
         result = wait_until(
-            lambda: (found := self.librdkafka("describe", "rd-topic"))
-            and all(p["leader"] is not None for p in found["partitions"])
-            and found,
+            lambda: (
+                (found := self.librdkafka("describe", "rd-topic"))
+                and all(p["leader"] is not None for p in found["partitions"])
+                and found
+            ),
             20,
             "leaders of rd-topic",
         )
@@ -276,7 +288,10 @@ class ClientsSuite:
         self._no_error(self.kafka_python("alter", "py-topic", "retention.ms", "654321"))
         self._no_error(self.kafka_python("grow", "py-topic", 3))
         wait_for_value(
-            lambda: json.dumps(self.kafka_python("configs", "py-topic")), lambda found: "654321" in found, 20, "retention.ms=654321"
+            lambda: json.dumps(self.kafka_python("configs", "py-topic")),
+            lambda found: "654321" in found,
+            20,
+            "retention.ms=654321",
         )
         wait_until(lambda: len(self.kafka_python("describe", "py-topic")[0]["partitions"]) == 3, 20, "3 partitions")
         return "retention.ms 654321, 3 partitions"

@@ -52,12 +52,16 @@ class ContainersSuite:
         addresses = ",".join(engine.address(member.host, CONTROLLER_PORT) for member in members)
 
         def voters():
-            code, out = run([str(self.context.quorate), "quorum", "status", "--json", "--bootstrap-controller", addresses])
+            code, out = run(
+                [str(self.context.quorate), "quorum", "status", "--json", "--bootstrap-controller", addresses]
+            )
             return [voter["directoryId"] for voter in json.loads(out)["voters"]] if code == 0 else []
 
         def are_members(ids):
             files = [engine.volume(member) / "meta.properties" for member in members]
-            return len(ids) == len(files) and all(file.exists() and id in file.read_text() for id, file in zip(ids, files))
+            return len(ids) == len(files) and all(
+                file.exists() and id in file.read_text() for id, file in zip(ids, files)
+            )
 
         return wait_for_value(voters, are_members, 60, "quorum of all controllers")
 
@@ -72,7 +76,9 @@ class ContainersSuite:
     @step("the manifests follow the schemas of Kubernetes, without unknown fields")
     def kubernetes_schema(self):
         for manifest in (MANIFEST, SERVICE_MANIFEST):
-            out = self.run_linter("kubernetes-validate", "--strict", "--kubernetes-version", KUBERNETES_VERSION, manifest)
+            out = self.run_linter(
+                "kubernetes-validate", "--strict", "--kubernetes-version", KUBERNETES_VERSION, manifest
+            )
             check(out.count(" passed ") == len(self.read_yaml(manifest)), out)
 
     @step("systemd-analyze finds nothing wrong with the unit")
@@ -86,7 +92,9 @@ class ContainersSuite:
         code, out = run(["systemd-analyze", "verify", str(unit)])
         check(code == 0 and UNIT.name not in out, out)
 
-    @step("the command of the unit reports its start while the other initial voters are missing, reloads, and ends with 0")
+    @step(
+        "the command of the unit reports its start while the other initial voters are missing, reloads, and ends with 0"
+    )
     def unit_starts(self):
         unit = containers.unit_container()
         engine = LocalEngine(self.context, [f"{name}.example.com" for name in ("one", "two", "three")])

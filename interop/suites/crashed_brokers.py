@@ -36,7 +36,10 @@ class CrashedBrokersSuite:
             proxy.close_listener()
             proxy.close_connections()
 
-    @step("a controller with TLS behind a proxy; a broker with three kinds of listeners, and one behind a proxy", setup=True)
+    @step(
+        "a controller with TLS behind a proxy; a broker with three kinds of listeners, and one behind a proxy",
+        setup=True,
+    )
     def start(self):
         self.proxies = self.controller_proxy, self.broker_proxy = Proxy().listen(), Proxy().listen()
         authority = Authority(self.context.directory("certificates"), "authority")
@@ -72,7 +75,8 @@ class CrashedBrokersSuite:
             "advertised.listeners": f"PLAINTEXT://{self.broker_proxy.address}",
         }
         self.brokers = {
-            n: StockBroker(self.context, quorum, n, entries=everywhere | own) for n, own in [(DIRECT, direct), (PROXIED, proxied)]
+            n: StockBroker(self.context, quorum, n, entries=everywhere | own)
+            for n, own in [(DIRECT, direct), (PROXIED, proxied)]
         }
         self.brokers[DIRECT].address, self.brokers[PROXIED].address = f"127.0.0.1:{port}", self.broker_proxy.target
 
@@ -100,7 +104,10 @@ class CrashedBrokersSuite:
         check(not lines, lines)
         return f"{self.broker_proxy.accepted_count} probes of one broker"
 
-    @step("nor does a listener that closes for a while, is reconfigured, or is at its limit of connections", needs=["start"])
+    @step(
+        "nor does a listener that closes for a while, is reconfigured, or is at its limit of connections",
+        needs=["start"],
+    )
     def listeners(self):
         self.broker_proxy.close_listener()
         more = [*self.listeners, f"EXTRA://127.0.0.1:{self.other_port}"]
@@ -130,7 +137,9 @@ class CrashedBrokersSuite:
         self.sidecar_restarted_at = time.monotonic()
         for _ in range(2):
             self.restart_sidecar()
-            wait_until(lambda: self.controller.text().count(f"broker {PROXIED} unfenced") == 2, 10, "return of the broker")
+            wait_until(
+                lambda: self.controller.text().count(f"broker {PROXIED} unfenced") == 2, 10, "return of the broker"
+            )
             time.sleep(WATCH_SECONDS)
         self.controller.wait_for(f"broker {PROXIED} is alive", 10)
         return self.check_fencings([f"{PROXIED} fenced: its process is gone"])

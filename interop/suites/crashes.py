@@ -26,7 +26,9 @@ class CrashesSuite(FullClusterSuite):
             "metadata.max.retention.bytes": 30000,
             "quorate.fence.crashed.brokers": "true",  # a stock controller ignores it
         }
-        self.cluster = FullCluster(self.context, self.kafka.metadata_release, entries, {"broker_heartbeat_interval_ms": 1000})
+        self.cluster = FullCluster(
+            self.context, self.kafka.metadata_release, entries, {"broker_heartbeat_interval_ms": 1000}
+        )
         self.cluster.format()
         self.cluster.start()
         self.cluster.start_brokers()
@@ -62,7 +64,10 @@ class CrashesSuite(FullClusterSuite):
         check("its process is gone" not in logs, re.findall(r".*its process is gone.*", logs))
 
     # -- brokers ------------------------------------------------------------------------------
-    @step("kill -9 of a broker under a producer: it is fenced, gets back in sync, and each record exists once", needs=["start"])
+    @step(
+        "kill -9 of a broker under a producer: it is fenced, gets back in sync, and each record exists once",
+        needs=["start"],
+    )
     def broker_under_load(self):
         self.cluster.create("steady", "--partitions", 3, "--replication-factor", 3, "--config", "min.insync.replicas=2")
         self.cluster.wait_until_in_sync("steady")
@@ -70,7 +75,9 @@ class CrashesSuite(FullClusterSuite):
         def crash():
             self.cluster.brokers[6].server.kill()
             began = time.monotonic()
-            self.cluster.wait_for_partitions("steady", lambda leader, _, isr: leader in (4, 5) and 6 not in isr, "ISRs without 6")
+            self.cluster.wait_for_partitions(
+                "steady", lambda leader, _, isr: leader in (4, 5) and 6 not in isr, "ISRs without 6"
+            )
             took = time.monotonic() - began
             self.cluster.start_brokers(6)
             self.cluster.wait_until_in_sync("steady", 90)
@@ -98,7 +105,12 @@ class CrashesSuite(FullClusterSuite):
         while topics < 3 or (log_start() <= end and topics < 12):
             self.cluster.create(f"bulk-{topics}", "--partitions", 200, "--replication-factor", 1)
             topics += 1
-        first = wait_until(lambda: (start := log_start()) > end and start, 100, f"log of controller {leader.node_id} beyond {end}", every=0.5)
+        first = wait_until(
+            lambda: (start := log_start()) > end and start,
+            100,
+            f"log of controller {leader.node_id} beyond {end}",
+            every=0.5,
+        )
         self.cluster.start_brokers(6)
         got = [offset for offset in _offsets(metadata, "*.checkpoint") if offset >= first]
         check(got, f"{sorted(path.name for path in metadata.iterdir())}, first offset {first}")
@@ -172,9 +184,15 @@ class CrashesSuite(FullClusterSuite):
     def valid_logs(self):
         self.cluster.wait_for_roles(dict.fromkeys((1, 2, 3), VOTER))
         self.cluster.stop()
-        newest = {n: max(node.metadata_dir.glob("*.checkpoint"), key=lambda path: path.name) for n, node in self.cluster.nodes.items()}
+        newest = {
+            n: max(node.metadata_dir.glob("*.checkpoint"), key=lambda path: path.name)
+            for n, node in self.cluster.nodes.items()
+        }
         outs = in_parallel(
-            *[lambda f=f: self.kafka.tool("kafka-dump-log", "--cluster-metadata-decoder", "--files", f) for f in newest.values()]
+            *[
+                lambda f=f: self.kafka.tool("kafka-dump-log", "--cluster-metadata-decoder", "--files", f)
+                for f in newest.values()
+            ]
         )
         for out in outs:
             check("SnapshotHeader" in out and "SnapshotFooter" in out and "bulk-2" in out, out[:500])

@@ -81,7 +81,9 @@ class DivergedLogsSuite:
             records = segment.read_bytes()
             survivor.server.start()
             code = survivor.server.wait_for_exit(60)
-            reasons = [line for line in survivor.server.text().splitlines() if "has diverged from the log of this node" in line]
+            reasons = [
+                line for line in survivor.server.text().splitlines() if "has diverged from the log of this node" in line
+            ]
             check(code == 1 and reasons, f"exit code {code}: {survivor.server.text()[-600:]}")
             check(segment.read_bytes() == records, "the log of the survivor has changed")
 

@@ -46,7 +46,10 @@ class FilesSuite:
     @step("both sides accept the same files and write the same data", needs=["start"])
     def generated(self):
         seed = self.context.seed or random.SystemRandom().randrange(1 << 32)
-        print(f"     interop/run {self.context.kafka.version} --only files --seed {seed} --files {self.context.files} repeats this run", flush=True)
+        print(
+            f"     interop/run {self.context.kafka.version} --only files --seed {seed} --files {self.context.files} repeats this run",
+            flush=True,
+        )
         lines, verdicts, intended_differences = {}, Counter(), Counter()
         for case, stock, ours in self._judged(seed):
             verdicts[stock.verdict] += 1
@@ -97,7 +100,11 @@ class FilesSuite:
             keys = {line.partition("=")[0] for line in changed}
             smaller = Case([line for line in good if line.partition("=")[0] not in keys] + changed, case.flags)
             outcomes = self._outcomes(smaller)
-            if (outcomes[0].verdict, outcomes[1].verdict) != wanted or not differ(*outcomes) or explanation(self.context.kafka, *outcomes):
+            if (
+                (outcomes[0].verdict, outcomes[1].verdict) != wanted
+                or not differ(*outcomes)
+                or explanation(self.context.kafka, *outcomes)
+            ):
                 return False
             best = (Case(changed, case.flags), *outcomes)
             return True

@@ -184,7 +184,9 @@ class FloodSuite:
         with Connection(address, seconds) as client:
             client.send(api_versions(77))
             response = client.receive()
-        check(response is not None and response[:4] == struct.pack(">i", 77), f"no response to ApiVersions from {address}")
+        check(
+            response is not None and response[:4] == struct.pack(">i", 77), f"no response to ApiVersions from {address}"
+        )
         return time.monotonic() - began
 
     def lines(self, words):
@@ -194,7 +196,9 @@ class FloodSuite:
     def rate_limited_lines(self, words, began, most, least=1):
         """The same for rate-limited lines. Fails if there are fewer than `least`, or more than `most` in ten seconds."""
         # A controller writes its log in a separate thread, so a line appears after the connection is closed.
-        found = wait_for_value(lambda: self.lines(words), lambda found: len(found) >= least, TIMEOUT_S, f"{least} lines with {words!r}")
+        found = wait_for_value(
+            lambda: self.lines(words), lambda found: len(found) >= least, TIMEOUT_S, f"{least} lines with {words!r}"
+        )
         seconds = time.monotonic() - began
         check(len(found) <= most * max(1.0, seconds / 10), f"{len(found)} lines in {seconds:.0f} s")
         return found
@@ -303,9 +307,13 @@ class FloodSuite:
                 client.send(struct.pack(">i", (REQUEST_MAX + 1, -1, -(1 << 31))[n % 3 - n // 3 % 3]))
                 if n % 30 == 0:
                     check(client.outcome(TIMEOUT_S) == "closed", "it was not closed")
-        closed = f"connection from {ATTACKER} on CONTROLLER closed: the peer announced a frame of {REQUEST_MAX + 1} bytes"
+        closed = (
+            f"connection from {ATTACKER} on CONTROLLER closed: the peer announced a frame of {REQUEST_MAX + 1} bytes"
+        )
         found = self.rate_limited_lines(closed, began, most=30, least=3)
-        return f"900 of them, {len(found)} lines such as `{found[0].split(' ', 1)[1].strip()}`; {self.check_unaffected()}"
+        return (
+            f"900 of them, {len(found)} lines such as `{found[0].split(' ', 1)[1].strip()}`; {self.check_unaffected()}"
+        )
 
     # -- connections --------------------------------------------------------------------------
     @step("half-open connections are closed when they are idle", needs=["start"])
@@ -379,7 +387,13 @@ class FloodSuite:
 
     def configure(self, *words):
         return self.context.kafka.tool(
-            "kafka-configs", *self.cluster.controller_args(), "--alter", "--entity-type", "brokers", "--entity-default", *words
+            "kafka-configs",
+            *self.cluster.controller_args(),
+            "--alter",
+            "--entity-type",
+            "brokers",
+            "--entity-default",
+            *words,
         )
 
     def wait_for_limits(self, words):
@@ -450,4 +464,6 @@ class FloodSuite:
             check(status[key] == self.status[key], f"{self.status} before, {status} after")
         voters = sorted(re.findall(r'"id": (\d)', status["CurrentVoters"]))
         check(voters == ["1", "2", "3"], status)
-        return f"controller {status['LeaderId']}, epoch {status['LeaderEpoch']}; {self.background.created} topics in all"
+        return (
+            f"controller {status['LeaderId']}, epoch {status['LeaderEpoch']}; {self.background.created} topics in all"
+        )

@@ -63,7 +63,10 @@ class KubernetesTenantsSuite:
     def restart_counts(self, role):
         """The pods of a role, including those that are stopping, with the number of their restarts."""
         pods = self.namespace.get("pods", f"--selector=app=tenants-{role}")["items"]
-        return {pod["metadata"]["name"]: sum(it["restartCount"] for it in pod["status"].get("containerStatuses", [])) for pod in pods}
+        return {
+            pod["metadata"]["name"]: sum(it["restartCount"] for it in pod["status"].get("containerStatuses", []))
+            for pod in pods
+        }
 
     def wait_for_pods(self, role, count):
         wait_until(lambda: len(self.restart_counts(role)) == count, WAIT_SECONDS, f"{count} {role}s", every=2)
@@ -84,7 +87,9 @@ class KubernetesTenantsSuite:
         self.namespace = Namespace(self.context, TENANT_GUIDE)
         self.storage = f"{options.storage}/{self.namespace.name}"
         self.manifest = self.namespace.copy_manifest(SERVICE_MANIFEST, self.storage)
-        shutil.copy(SERVICE_MANIFEST.with_name("create-certificates"), self.namespace.home / "examples" / "tenant_service")
+        shutil.copy(
+            SERVICE_MANIFEST.with_name("create-certificates"), self.namespace.home / "examples" / "tenant_service"
+        )
         (self.namespace.home / "s3.env").symlink_to(options.s3_env.resolve())
 
         for name in ("certificates", "credentials", "apply", "bootstrap", "create"):
@@ -105,7 +110,9 @@ class KubernetesTenantsSuite:
         check(key_file.read_text() != old_key, "the certificate has not changed")
 
         self.follow("restart")
-        are_reloaded = lambda: all(ssl.get_server_certificate(it, timeout=10) in key_file.read_text() for it in addresses)
+        are_reloaded = lambda: all(
+            ssl.get_server_certificate(it, timeout=10) in key_file.read_text() for it in addresses
+        )
         wait_until(are_reloaded, WAIT_SECONDS, "new certificates of the running controllers", every=2)
         return f"{self.controllers.restart()}; {self.client.check_no_failure()}"
 
@@ -195,7 +202,9 @@ class KubernetesTenantsSuite:
         self.controllers.recover()
         late = newer[-1]
         asks_for_adoption = lambda response: response[0] == 503 and b"adopt" in response[1]
-        wait_for_value(lambda: late.request("GET", late.acknowledged[0]), asks_for_adoption, 60, "advice to adopt the tenant")
+        wait_for_value(
+            lambda: late.request("GET", late.acknowledged[0]), asks_for_adoption, 60, "advice to adopt the tenant"
+        )
         self.follow("adopt")
         self.controllers.follow("backup")
 
@@ -207,7 +216,10 @@ class KubernetesTenantsSuite:
         self.controllers.check_healthy()
         return f"read back {counts}; failed meanwhile {failures}"
 
-    @step("one worker takes 3 GB within its memory limit, also after a restart, and serves another tenant", needs=["first_apply"])
+    @step(
+        "one worker takes 3 GB within its memory limit, also after a restart, and serves another tenant",
+        needs=["first_apply"],
+    )
     def large_tenant(self):
         workers = self.scale(1)
         routers = self.wait_for_pods("router", 2)

@@ -54,7 +54,9 @@ class LinearizabilitySuite:
         def verdict(outcome, reads):
             """The second of two writes has this outcome, and then a client reads these values."""
             steps = [("PUT", "1", "ok"), ("PUT", "2", outcome), *[("GET", value, "ok") for value in reads]]
-            history = [Attempt(verb, "k", value, end, "a", 2 * n, 2 * n + 1) for n, (verb, value, end) in enumerate(steps)]
+            history = [
+                Attempt(verb, "k", value, end, "a", 2 * n, 2 * n + 1) for n, (verb, value, end) in enumerate(steps)
+            ]
             return porcupine.judge(history, self.context.directory("histories"), "model")[0].split()[0]
 
         accepted = [("ok", "22"), ("unknown", "11"), ("unknown", "12"), ("refused", "11")]
@@ -62,7 +64,9 @@ class LinearizabilitySuite:
         verdicts = {case: verdict(*case) for case in accepted + rejected}
         check(list(verdicts.values()) == ["Ok"] * len(accepted) + ["Illegal"] * len(rejected), verdicts)
 
-    @step("Porcupine rejects the history of a cut-off worker that does not confirm, and writes its view", needs=["start"])
+    @step(
+        "Porcupine rejects the history of a cut-off worker that does not confirm, and writes its view", needs=["start"]
+    )
     def without_confirmation(self):
         # One worker and one client, so that nothing depends on timing.
         worker = self.cluster.add_worker("--without-confirmation")
@@ -79,7 +83,9 @@ class LinearizabilitySuite:
         check(output.startswith("Illegal ") and view.exists(), f"{output}: {clients.history[-3:]}")
         return output
 
-    @step("a cut-off worker serves until its successor has fenced the storage, or has deleted the store", needs=["start"])
+    @step(
+        "a cut-off worker serves until its successor has fenced the storage, or has deleted the store", needs=["start"]
+    )
     def cut_off_worker(self):
         self.cluster.remove_all_workers()
         worker = self.cluster.add_worker()
@@ -197,14 +203,20 @@ class LinearizabilitySuite:
             output = porcupine.check_linearizable(self.clients.history, "faults")
         return f"{output}, after {count} faults"
 
-    @step("each key was written and read often, and at several owners; some writes have an unknown outcome", needs=["faults"])
+    @step(
+        "each key was written and read often, and at several owners; some writes have an unknown outcome",
+        needs=["faults"],
+    )
     def coverage(self):
         history = self.clients.history
         for key in KEYS:
             served = [attempt for attempt in history if attempt.key == key and attempt.outcome == "ok"]
             verbs = collections.Counter(attempt.verb for attempt in served)
             owners = {attempt.worker for attempt in served if attempt.verb == "PUT"}
-            check(min(verbs["GET"], verbs["PUT"]) >= OPERATIONS_PER_KEY_MIN and len(owners) > 1, f"{key}: {verbs} at {owners}")
+            check(
+                min(verbs["GET"], verbs["PUT"]) >= OPERATIONS_PER_KEY_MIN and len(owners) > 1,
+                f"{key}: {verbs} at {owners}",
+            )
 
         outcomes = collections.Counter(f"{attempt.verb} {attempt.outcome}" for attempt in history)
         check(all(outcomes[kind] for kind in ("PUT unknown", "PUT refused", "GET refused")), outcomes)

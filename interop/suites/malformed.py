@@ -19,7 +19,12 @@ BAD_LENGTHS = {"-1": -1, "-2147483648": -(1 << 31), "2147483647": (1 << 31) - 1,
 # A JVM broker or controller runs out of heap with a larger load.
 LOAD = {
     "quorate": {"announce": 60, "damaged": 1500, "rss_mib": 200, "excluded": ()},
-    "jvm": {"announce": 4, "damaged": 400, "rss_mib": 520, "excluded": ("CreateTopics", "CreatePartitions", "Envelope")},
+    "jvm": {
+        "announce": 4,
+        "damaged": 400,
+        "rss_mib": 520,
+        "excluded": ("CreateTopics", "CreatePartitions", "Envelope"),
+    },
 }
 
 
@@ -59,9 +64,14 @@ class MalformedSuite:
             client.send(api_versions(77))
             response = client.receive()
         took = time.monotonic() - began
-        check(response is not None and response[:4] == struct.pack(">i", 77), f"no response to ApiVersions from {address}")
+        check(
+            response is not None and response[:4] == struct.pack(">i", 77), f"no response to ApiVersions from {address}"
+        )
         delay = self.stall_monitor.take_max_delay()
-        check(took < RESPONSE_MAX_S + HOPS * delay, f"ApiVersions took {took:.1f} s; the machine stalled for {delay:.1f} s")
+        check(
+            took < RESPONSE_MAX_S + HOPS * delay,
+            f"ApiVersions took {took:.1f} s; the machine stalled for {delay:.1f} s",
+        )
         return took
 
     def servers(self):
@@ -93,7 +103,10 @@ class MalformedSuite:
 
         return self.on_each_listener(probe)
 
-    @step("unknown API keys and versions, and keys of other listeners, get an error or close the connection", needs=["cluster_start"])
+    @step(
+        "unknown API keys and versions, and keys of other listeners, get an error or close the connection",
+        needs=["cluster_start"],
+    )
     def unknown_keys(self):
         wrong = [(999, 0), (-1, 0), (32767, 32767), (wire.METADATA, 99), (wire.CREATE_TOPICS, -5)]
 

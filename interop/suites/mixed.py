@@ -32,8 +32,17 @@ class MixedSuite:
         """Creates a topic through the broker; returns how long it took, including the start of the tool."""
         began = time.monotonic()
         out = self.kafka.tool(
-            "kafka-topics", "--bootstrap-server", self.broker.address, "--create", "--topic", topic,
-            "--partitions", 2, "--replication-factor", 1, seconds=30,
+            "kafka-topics",
+            "--bootstrap-server",
+            self.broker.address,
+            "--create",
+            "--topic",
+            topic,
+            "--partitions",
+            2,
+            "--replication-factor",
+            1,
+            seconds=30,
         )
         check(f"Created topic {topic}" in out, out)
         return f"{topic} created in {time.monotonic() - began:.1f} s"
@@ -109,13 +118,18 @@ class MixedSuite:
         check(replicas[FIRST].role == "Follower", summary(replicas))
         return f"{summary(replicas)} after {time.monotonic() - began:.1f} s"
 
-    @step("`quorate health` says what a stock leader cannot tell; the leadership moves only from ours", needs=["first_returns"])
+    @step(
+        "`quorate health` says what a stock leader cannot tell; the leadership moves only from ours",
+        needs=["first_returns"],
+    )
     def health(self):
         if self.context.kind != "quorate":
             raise Skipped("needs a controller of quorate")
         leader = self.quorum.leader()
         follower = next(n for n in STOCK if n != leader)
-        health = self.wait_for_quorate("health", 0, "certificates were not checked", through=self.quorum.members[follower].address)
+        health = self.wait_for_quorate(
+            "health", 0, "certificates were not checked", through=self.quorum.members[follower].address
+        )
         self.wait_for_quorate(f"health --without {leader}", 0, "may be stopped")
         self.wait_for_quorate("health --without 4 --ignore-non-redundant", 1, "which brokers send heartbeats")
         self.wait_for_quorate(f"quorum transfer-leader --to {FIRST}", 1, "is one of Kafka's controllers")
@@ -132,7 +146,9 @@ class MixedSuite:
         return f"{dead} killed, {leader} leads; {created}"
 
     # -- planned stops ------------------------------------------------------------------------
-    @step("after SIGTERM of a stock follower, a create succeeds; it restarts and catches up", needs=["stock_leader_crash"])
+    @step(
+        "after SIGTERM of a stock follower, a create succeeds; it restarts and catches up", needs=["stock_leader_crash"]
+    )
     def follower_restart(self):
         follower = stock_follower(self.all_voters())
         self.quorum.members[follower].server.terminate(30)
@@ -140,7 +156,9 @@ class MixedSuite:
         self.quorum.start()
         return f"{follower} stopped; {created}; {summary(self.all_voters())}"
 
-    @step("after SIGTERM of our controller as leader, a stock one campaigns at once and leads", needs=["follower_restart"])
+    @step(
+        "after SIGTERM of our controller as leader, a stock one campaigns at once and leads", needs=["follower_restart"]
+    )
     def hand_over_to_stock(self):
         self.make_first_lead()
         done = self.quorum.hand_over(FIRST)
@@ -156,12 +174,19 @@ class MixedSuite:
         return f"{', '.join(hand_overs)}; {self.create('handed-back')}"
 
     # -- the end ------------------------------------------------------------------------------
-    @step("remove-controller through our controller leaves two voters, and a create succeeds", needs=["hand_over_to_first"])
+    @step(
+        "remove-controller through our controller leaves two voters, and a create succeeds",
+        needs=["hand_over_to_first"],
+    )
     def remove_controller(self):
         replicas = self.all_voters()
         node_id = stock_follower(replicas)
         self.quorum.tool(
-            "remove-controller", "--controller-id", node_id, "--controller-directory-id", replicas[node_id].directory,
+            "remove-controller",
+            "--controller-id",
+            node_id,
+            "--controller-directory-id",
+            replicas[node_id].directory,
             through=self.quorum.first.address,
         )
         replicas = self.quorum.wait_for_roles(dict.fromkeys({FIRST, *STOCK} - {node_id}, VOTER))
@@ -183,7 +208,9 @@ class MixedSuite:
         if self.context.kind != "quorate":
             raise Skipped("needs a controller of quorate")
         target = next(n for n, replica in self.quorum.replicas().items() if n in STOCK and replica.role in VOTER)
-        return self.wait_for_quorate(f"quorum transfer-leader --to {target} --timeout 60", 0, f"voter {target} leads").strip()
+        return self.wait_for_quorate(
+            f"quorum transfer-leader --to {target} --timeout 60", 0, f"voter {target} leads"
+        ).strip()
 
     @step("the broker and the controllers exit after SIGTERM", needs=["broker_start"])
     def stop_all(self):

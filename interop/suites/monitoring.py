@@ -26,10 +26,16 @@ METRIC_NAME = re.compile(r"\b(?:quorate|kafka|process)_\w+")
 HISTOGRAMS = [f"quorate_{name}_duration_seconds" for name in ("sync", "commit", "request")]
 # The series of Strimzi's KRaft dashboard, without those of the JVM and of Kubernetes.
 STRIMZI_SERIES = [
-    *(f"kafka_server_raftmetrics_{name}" for name in ("append_records_rate", "fetch_records_rate", "commit_latency_avg")),
+    *(
+        f"kafka_server_raftmetrics_{name}"
+        for name in ("append_records_rate", "fetch_records_rate", "commit_latency_avg")
+    ),
     *(f"kafka_server_raftmetrics_current_{name}" for name in ("state", "leader", "vote", "epoch")),
     *(f"kafka_server_raftmetrics_{name}" for name in ("high_watermark", "log_end_offset")),
-    *(f"kafka_server_raftchannelmetrics_{name}_total" for name in ("incoming_byte", "outgoing_byte", "request", "response")),
+    *(
+        f"kafka_server_raftchannelmetrics_{name}_total"
+        for name in ("incoming_byte", "outgoing_byte", "request", "response")
+    ),
     "process_open_fds",
 ]
 
@@ -74,7 +80,9 @@ class MonitoringSuite:
 
     def health(self):
         """The exit code and the output of `quorate health`."""
-        return procs.run([str(self.context.quorate), "health", "--bootstrap-controller", self.quorum.bootstrap_controllers])
+        return procs.run(
+            [str(self.context.quorate), "health", "--bootstrap-controller", self.quorum.bootstrap_controllers]
+        )
 
     def page_problems(self, node_id):
         """The sentences on the status page of a controller."""
@@ -87,7 +95,10 @@ class MonitoringSuite:
         of every running controller, unless the page has phrases of its own. Returns how long each took."""
         began = time.monotonic()
         sources = {
-            "the page": (lambda: list(map(self.page_problems, self.running())), lambda pages: all(has_all(it, page_phrases or phrases) for it in pages)),
+            "the page": (
+                lambda: list(map(self.page_problems, self.running())),
+                lambda pages: all(has_all(it, page_phrases or phrases) for it in pages),
+            ),
             "quorate health": (self.health, lambda result: result[0] == 1 and has_all([result[1]], phrases)),
             "the alert": (self.prometheus.firing_alerts, lambda firing: has_all(firing, alerts)),
         }
@@ -103,7 +114,15 @@ class MonitoringSuite:
     def start_program(self, role, address, *options):
         """Starts a worker or a router of the tenant service."""
         check(TENANT_SERVICE.exists(), f"no {TENANT_SERVICE}: examples/tenant_service/check build")
-        words = [TENANT_SERVICE, role, "--controllers", self.quorum.bootstrap_controllers, "--listen", address, *options]
+        words = [
+            TENANT_SERVICE,
+            role,
+            "--controllers",
+            self.quorum.bootstrap_controllers,
+            "--listen",
+            address,
+            *options,
+        ]
         server = self.context.server(Server(role, words, self.context.log(role)))
         server.start().wait_for(f"{role} at ", TIMEOUT_S)
         return server
@@ -170,7 +189,10 @@ class MonitoringSuite:
             check(code in (0, 3) and not others, f"exit code {code}: {others}")
         return f"{len(out.splitlines())} remarks on Kafka's names"
 
-    @step("every query of our dashboard, every metric of the alerts, and 14 series of Strimzi's dashboard are found", needs=["start"])
+    @step(
+        "every query of our dashboard, every metric of the alerts, and 14 series of Strimzi's dashboard are found",
+        needs=["start"],
+    )
     def series(self):
         dashboard = json.loads((FILES / "dashboard.json").read_text())
         queries = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", [])]
@@ -182,14 +204,18 @@ class MonitoringSuite:
         in_alerts.remove("quorate_worker_ejected")
 
         # A rate needs two scrapes.
-        missing = lambda: [query for query in [*queries, *in_alerts, *STRIMZI_SERIES] if not self.prometheus.query(query)]
+        missing = lambda: [
+            query for query in [*queries, *in_alerts, *STRIMZI_SERIES] if not self.prometheus.query(query)
+        ]
         wait_for_value(missing, lambda found: not found, TIMEOUT_S, "series for all queries")
         return f"{len(queries)} queries, {len(in_alerts)} metrics of alerts, {len(STRIMZI_SERIES)} series"
 
     @step("Prometheus computes a median from each histogram of the controllers", needs=["start"])
     def histograms(self):
         # The quantile of an empty or malformed histogram is NaN, which the comparison drops.
-        missing = lambda: [name for name in HISTOGRAMS if not self.prometheus.query(f"histogram_quantile(0.5, {name}_bucket) > 0")]
+        missing = lambda: [
+            name for name in HISTOGRAMS if not self.prometheus.query(f"histogram_quantile(0.5, {name}_bucket) > 0")
+        ]
         wait_for_value(missing, lambda found: not found, TIMEOUT_S, "median of all histograms")
 
     @step("no alert fires, and neither quorate health nor a page names a problem", needs=["start"])
@@ -223,7 +249,10 @@ class MonitoringSuite:
     def one_controller_dead(self):
         dead = self.leader()
         self.quorum.nodes[dead].server.kill()
-        alerts = [f"The controller at {self.http[dead]} cannot be scraped.", f"The leader does not hear from voter {dead}."]
+        alerts = [
+            f"The controller at {self.http[dead]} cannot be scraped.",
+            f"The leader does not hear from voter {dead}.",
+        ]
         result = self.wait_until_named(alerts, [f"Voter {dead} has been silent for"])
 
         firing = self.prometheus.firing_alerts()
@@ -240,7 +269,9 @@ class MonitoringSuite:
         self.quorum.nodes[dead].server.kill()
         alerts = ["The quorum has no leader", f"The controller at {self.http[dead]} cannot be scraped."]
         silent = f"Voter {dead} has been silent for"
-        return self.wait_until_named(alerts, ["The quorum has no leader", silent], ["This controller reaches no leader", silent])
+        return self.wait_until_named(
+            alerts, ["The quorum has no leader", silent], ["This controller reaches no leader", silent]
+        )
 
     @step("an alert fires within 30 s when all controllers are dead", needs=["two_controllers_dead"])
     def all_controllers_dead(self):
@@ -253,7 +284,9 @@ class MonitoringSuite:
         alerts = ["The lease of the worker at", "does not reach the controllers.", "and keeps its last routes."]
         wait_for_value(self.prometheus.firing_alerts, lambda firing: has_all(firing, alerts), NAMED_WITHIN_S, "alerts")
 
-    @step("the alert about the controllers stays when service discovery drops the targets", needs=["all_controllers_dead"])
+    @step(
+        "the alert about the controllers stays when service discovery drops the targets", needs=["all_controllers_dead"]
+    )
     def targets_vanish(self):
         self.prometheus.set_targets([])
         self.worker.kill()

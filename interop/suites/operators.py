@@ -17,7 +17,10 @@ from harness.steps import Skipped, check, one_line, step
 
 HEALTH_PAGE = Path(__file__).resolve().parents[2] / "docs/operations/health.md"
 RECORDS = 3000
-SMALL_FETCHES = {"replica.fetch.max.bytes": 10000, "replica.fetch.response.max.bytes": 10000}  # larger fetches would copy everything before a throttle applies
+SMALL_FETCHES = {
+    "replica.fetch.max.bytes": 10000,
+    "replica.fetch.response.max.bytes": 10000,
+}  # larger fetches would copy everything before a throttle applies
 VOTER = ("Leader", "Follower")
 SHUTDOWN_PERMITTED = "The controller has asked us to exit controlled shutdown"
 
@@ -31,7 +34,12 @@ class OperatorsSuite(FullClusterSuite):
         """Runs kafka-reassign-partitions with a plan {(topic, partition): (replicas, directories)}; returns its
         output."""
         entries = [
-            {"topic": topic, "partition": n, "replicas": replicas, "log_dirs": list(map(str, dirs or ["any"] * len(replicas)))}
+            {
+                "topic": topic,
+                "partition": n,
+                "replicas": replicas,
+                "log_dirs": list(map(str, dirs or ["any"] * len(replicas))),
+            }
             for (topic, n), (replicas, dirs) in plan.items()
         ]
         path = self.context.directory("plans") / f"{time.monotonic_ns()}.json"
@@ -96,17 +104,23 @@ class OperatorsSuite(FullClusterSuite):
         check("Reassignment of partition moving-0 is still in progress" in verified, verified)
         cancelled = self.reassign(plan, "--cancel")
         check("Successfully cancelled partition reassignments for: moving-0,moving-1" in cancelled, cancelled)
-        self.cluster.wait_for_partitions("moving", lambda leader, replicas, isr: sorted(isr) == [4, 5] == sorted(replicas), "4 and 5")
+        self.cluster.wait_for_partitions(
+            "moving", lambda leader, replicas, isr: sorted(isr) == [4, 5] == sorted(replicas), "4 and 5"
+        )
         return f"{listed} | {cancelled}"
 
     @step("a reassignment completes, and its throttles are removed", needs=["reassign_cancel"])
     def reassign_execute(self):
         plan = {("moving", n): ([6, 5], None) for n in (0, 1)}
         self.reassign(plan, "--execute", "--throttle", 50_000_000)
-        self.cluster.wait_for_partitions("moving", lambda leader, replicas, isr: sorted(isr) == [5, 6] == sorted(replicas), "5 and 6")
+        self.cluster.wait_for_partitions(
+            "moving", lambda leader, replicas, isr: sorted(isr) == [5, 6] == sorted(replicas), "5 and 6"
+        )
         verified = self.wait_until_verified(plan, "Reassignment of partition moving-1 is completed.")
         wait_for_value(
-            lambda: self.cluster.broker_tool("kafka-configs", "--entity-type", "brokers", "--entity-name", 5, "--describe"),
+            lambda: self.cluster.broker_tool(
+                "kafka-configs", "--entity-type", "brokers", "--entity-name", 5, "--describe"
+            ),
             lambda configs: "throttled.rate" not in configs,
             30,
             "removal of the throttles",
@@ -121,7 +135,9 @@ class OperatorsSuite(FullClusterSuite):
         plan = {("moving", 0): ([6, 5], ["any", other])}
         output = self.reassign(plan, "--execute")
         check(re.search(r"Successfully started (moving )?log directory", output), output)
-        wait_until(lambda: (other / "moving-0").is_dir() and not (held / "moving-0").exists(), 30, f"moving-0 in {other}")
+        wait_until(
+            lambda: (other / "moving-0").is_dir() and not (held / "moving-0").exists(), 30, f"moving-0 in {other}"
+        )
         verified = self.wait_until_verified(plan, "Reassignment of replica moving-0-5 completed successfully")
         return f"{held.name} to {other.name}; {verified}"
 
@@ -137,17 +153,27 @@ class OperatorsSuite(FullClusterSuite):
         return " | ".join(one_line(out, 100) for out in outs)
 
     # -- brokers ------------------------------------------------------------------------------
-    @step("SIGTERM of broker 4: the controller permits the shutdown; a preferred election moves the leaders back", needs=["start"])
+    @step(
+        "SIGTERM of broker 4: the controller permits the shutdown; a preferred election moves the leaders back",
+        needs=["start"],
+    )
     def preferred_election(self):
         self.cluster.assign("preferred", "4:5", "4:6")
         self.cluster.wait_until_in_sync("preferred")
         self.cluster.brokers[4].server.terminate(60)
-        check(SHUTDOWN_PERMITTED in self.cluster.brokers[4].server.text(), "the controller's permission is not in its log")
+        check(
+            SHUTDOWN_PERMITTED in self.cluster.brokers[4].server.text(), "the controller's permission is not in its log"
+        )
         others = self.cluster.wait_for_partitions("preferred", lambda leader, *_: leader in (5, 6), "other leaders")
         self.cluster.start_brokers(4)
         self.cluster.wait_until_in_sync("preferred")
-        output = self.cluster.broker_tool("kafka-leader-election", "--election-type", "preferred", "--all-topic-partitions")
-        check(re.search(r"Successfully completed leader election \(PREFERRED\) for partitions .*preferred-0", output), output)
+        output = self.cluster.broker_tool(
+            "kafka-leader-election", "--election-type", "preferred", "--all-topic-partitions"
+        )
+        check(
+            re.search(r"Successfully completed leader election \(PREFERRED\) for partitions .*preferred-0", output),
+            output,
+        )
         self.cluster.wait_for_partitions("preferred", lambda leader, *_: leader == 4, "leader 4")
         return f"{others} | {output}"
 
@@ -190,7 +216,10 @@ class OperatorsSuite(FullClusterSuite):
         self.cluster.wait_until_in_sync("steady", 90)
         return took
 
-    @step("rolling restart guided by `quorate health --without` under a producer: no write is refused or lost", needs=["start"])
+    @step(
+        "rolling restart guided by `quorate health --without` under a producer: no write is refused or lost",
+        needs=["start"],
+    )
     def rolling_brokers(self):
         self.cluster.create("steady", "--partitions", 3, "--replication-factor", 3, "--config", "min.insync.replicas=2")
         self.cluster.wait_until_in_sync("steady")
@@ -199,13 +228,19 @@ class OperatorsSuite(FullClusterSuite):
         written, took = self.cluster.during("produces", "steady", roll)
         # The producer retries refused writes, so only the brokers know of them.
         for n, broker in self.cluster.brokers.items():
-            check("NotEnoughReplicas" not in broker.server.log.read_text(), f"broker {n} has refused a write for lack of replicas")
+            check(
+                "NotEnoughReplicas" not in broker.server.log.read_text(),
+                f"broker {n} has refused a write for lack of replicas",
+            )
         check(not written["errors"] and written["acknowledged"] > 100, written)
         read = self.cluster.stream("reads", "steady", "after-the-roll")
         check(read["count"] == read["distinct"] == written["acknowledged"], f"{written} {read}")
         return f"{written['acknowledged']} records written and read once; {', '.join(took)}"
 
-    @step("a stopped broker is unregistered, an unknown one is rejected; the broker registers again", needs=["rolling_brokers"])
+    @step(
+        "a stopped broker is unregistered, an unknown one is rejected; the broker registers again",
+        needs=["rolling_brokers"],
+    )
     def unregister(self):
         self.cluster.brokers[6].server.terminate(60)
         # Older admin clients send this request only to brokers.
@@ -238,7 +273,11 @@ class OperatorsSuite(FullClusterSuite):
             return self.cluster.create(made[-1], "--partitions", 6, "--replication-factor", factor, ok=False)
 
         self.cluster.broker_tool(*words, "--add-config", "cordoned.log.dirs=*")
-        rejected = wait_until(lambda: next((out for out in [create(3)] if "InvalidReplicationFactor" in out), None), 30, "a rejected create")
+        rejected = wait_until(
+            lambda: next((out for out in [create(3)] if "InvalidReplicationFactor" in out), None),
+            30,
+            "a rejected create",
+        )
         create(2)
         placed = self.cluster.wait_until_in_sync(made[-1])
         check(all(sorted(replicas) == [5, 6] for _, replicas, _ in placed.values()), placed)
@@ -294,7 +333,9 @@ class OperatorsSuite(FullClusterSuite):
             45,
             "observer with the new directory",
         )
-        added = self.cluster.controller_tool("kafka-metadata-quorum", "--command-config", node.properties, "add-controller")
+        added = self.cluster.controller_tool(
+            "kafka-metadata-quorum", "--command-config", node.properties, "add-controller"
+        )
         check(f"Added controller {chosen}" in added, added)
         replicas = self.voters()
         check(replicas[chosen].directory != node.directory_id, replicas)
@@ -325,7 +366,9 @@ class OperatorsSuite(FullClusterSuite):
         codes = self.cluster.stop()
         check(all(code in (0, 143) for code in codes), codes)
         files = [log for node in self.cluster.nodes.values() for log in sorted(node.metadata_dir.glob("*.log"))]
-        outs = in_parallel(*[lambda f=f: self.kafka.tool("kafka-dump-log", "--cluster-metadata-decoder", "--files", f) for f in files])
+        outs = in_parallel(
+            *[lambda f=f: self.kafka.tool("kafka-dump-log", "--cluster-metadata-decoder", "--files", f) for f in files]
+        )
         for file, out in zip(files, outs):
             check("isvalid: false" not in out and "after-the-move" in out, f"{file}: {out[-300:]}")
         return f"exit codes {codes}; {len(files)} segments, every batch valid, after-the-move in each"

@@ -51,12 +51,22 @@ class RebalanceSuite(FullClusterSuite):
         partitions = [{"topic": "slow", "partition": index, "replicas": [on]} for index, on in replicas.items()]
         path.write_text(json.dumps({"version": 1, "partitions": partitions}))
         self.cluster.broker_tool(
-            "kafka-reassign-partitions", "--reassignment-json-file", path, "--execute", "--additional", "--throttle", 1000
+            "kafka-reassign-partitions",
+            "--reassignment-json-file",
+            path,
+            "--execute",
+            "--additional",
+            "--throttle",
+            1000,
         )
 
     def reassignments(self):
         """The names of the partitions that are being reassigned."""
-        return sorted(re.findall(r"^(\S+): replicas", self.cluster.broker_tool("kafka-reassign-partitions", "--list"), re.MULTILINE))
+        return sorted(
+            re.findall(
+                r"^(\S+): replicas", self.cluster.broker_tool("kafka-reassign-partitions", "--list"), re.MULTILINE
+            )
+        )
 
     def wait_until_verified(self, path):
         """Waits until Kafka's tool reports each partition and each move between directories of a plan as completed;
@@ -66,10 +76,14 @@ class RebalanceSuite(FullClusterSuite):
         wrong replica set, and not a move in progress, while that broker is behind.
         """
         planned = json.loads(path.read_text())["partitions"]
-        expected = len(planned) + sum(directory != "any" for entry in planned for directory in entry.get("log_dirs", []))
+        expected = len(planned) + sum(
+            directory != "any" for entry in planned for directory in entry.get("log_dirs", [])
+        )
 
         def verify():
-            lines = self.cluster.broker_tool("kafka-reassign-partitions", "--reassignment-json-file", path, "--verify").splitlines()
+            lines = self.cluster.broker_tool(
+                "kafka-reassign-partitions", "--reassignment-json-file", path, "--verify"
+            ).splitlines()
             others = [line for line in lines if not line.endswith((" is completed.", " completed successfully."))]
             return len(lines) - len(others), others
 
@@ -100,7 +114,9 @@ class RebalanceSuite(FullClusterSuite):
 
     def brokers_command(self, *args):
         """Runs `quorate brokers`; returns its output."""
-        code, output = run([str(word) for word in [self.context.quorate, "brokers", *args, *self.cluster.controller_args()]])
+        code, output = run(
+            [str(word) for word in [self.context.quorate, "brokers", *args, *self.cluster.controller_args()]]
+        )
         check(code == 0, output)
         return output
 
@@ -109,7 +125,9 @@ class RebalanceSuite(FullClusterSuite):
         admin = TopicAdmin(self.kafka, self.cluster.brokers)
 
         def read():
-            found = admin.call("Metadata", 9, {"topics": [{"name": topic}], "allowAutoTopicCreation": False})["topics"][0]
+            found = admin.call("Metadata", 9, {"topics": [{"name": topic}], "allowAutoTopicCreation": False})["topics"][
+                0
+            ]
             partitions = sorted(found["partitions"], key=lambda partition: partition["partitionIndex"])
             return [[partition[key] for partition in partitions] for key in ("leaderId", "replicaNodes", "isrNodes")]
 
@@ -158,7 +176,9 @@ class RebalanceSuite(FullClusterSuite):
 
     @step("kafka-reassign-partitions executes and verifies the plan; a second plan is empty", needs=["plan"])
     def kafka_tool(self):
-        output = self.cluster.broker_tool("kafka-reassign-partitions", "--reassignment-json-file", self.path, "--execute")
+        output = self.cluster.broker_tool(
+            "kafka-reassign-partitions", "--reassignment-json-file", self.path, "--execute"
+        )
         check("Successfully started partition reassignments" in output, output)
 
         completed = self.wait_until_verified(self.path)
@@ -188,16 +208,24 @@ class RebalanceSuite(FullClusterSuite):
 
         produced, output = self.cluster.during("produces", "payments", work)
         read = self.cluster.stream("reads", "payments", "payments")
-        check(produced["errors"] == [] and read["distinct"] == read["count"] == produced["acknowledged"], f"{produced} {read}")
+        check(
+            produced["errors"] == [] and read["distinct"] == read["count"] == produced["acknowledged"],
+            f"{produced} {read}",
+        )
         replicas, leaders = self.amounts()
         check(replicas == {4: 90, 5: 90, 6: 90, 7: 0} and max(leaders.values()) <= 32, f"{replicas} {leaders}")
         self.cluster.wait_until_in_sync("orders")
         for kind, name in (("brokers", 4), ("topics", "orders")):
-            configs = self.cluster.broker_tool("kafka-configs", "--entity-type", kind, "--entity-name", name, "--describe")
+            configs = self.cluster.broker_tool(
+                "kafka-configs", "--entity-type", kind, "--entity-name", name, "--describe"
+            )
             check("throttled" not in configs, configs)
         return " | ".join([f"{read['count']} records", *output.splitlines()[-4:]])
 
-    @step("a demoted broker leads nothing; a topic stays in its pool of labelled brokers, and follows the labels", needs=["start"])
+    @step(
+        "a demoted broker leads nothing; a topic stays in its pool of labelled brokers, and follows the labels",
+        needs=["start"],
+    )
     def labels(self):
         if self.cluster.kind != "quorate":
             raise Skipped("Kafka's controllers have no labels and marks")
@@ -206,12 +234,16 @@ class RebalanceSuite(FullClusterSuite):
         words = ["topics", "create", "pool", "-p", "4", "-r", "2", "-c", "quorate.placement.pool=disk=ssd"]
         code, output = run([str(self.context.quorate), *words, "--bootstrap-server", self.cluster.bootstrap])
         check(code == 0, output)
-        self.wait_for_topic("pool", lambda _, replicas: all(set(on) == {4, 5} for on in replicas), "replicas on 4 and 5")
+        self.wait_for_topic(
+            "pool", lambda _, replicas: all(set(on) == {4, 5} for on in replicas), "replicas on 4 and 5"
+        )
 
         self.brokers_command("label", 4, "--remove", "disk")
         self.brokers_command("label", 6, "disk=ssd")
         self.rebalance("--controllers", self.cluster.reachable_controllers, "--topics", "pool", "--execute")
-        self.wait_for_topic("pool", lambda _, replicas: all(set(on) == {5, 6} for on in replicas), "replicas on 5 and 6")
+        self.wait_for_topic(
+            "pool", lambda _, replicas: all(set(on) == {5, 6} for on in replicas), "replicas on 5 and 6"
+        )
 
         output = self.brokers_command("demote", 6)
         for topic in ("pool", "orders"):
@@ -282,7 +314,12 @@ class RebalanceSuite(FullClusterSuite):
         refused = self.rebalance(*words, "--throttle", "50MiB", expected_code=1)
         commands = [shlex.split(line) for line in refused.splitlines() if line.startswith("  kafka-configs")]
         in_parallel(*[lambda command=command: self.kafka.tool(*command) for command in commands])
-        wait_for_value(self.throttles, lambda found: not any("throttled.rate" in setting for _, setting in found), 30, "removal of the rates")
+        wait_for_value(
+            self.throttles,
+            lambda found: not any("throttled.rate" in setting for _, setting in found),
+            30,
+            "removal of the rates",
+        )
         self.rebalance(*words, "--throttle", "50MiB")
         wait_for_value(
             lambda: {index: on for index, (_, on, _) in self.cluster.partitions("slow").items()},
@@ -300,7 +337,9 @@ class RebalanceSuite(FullClusterSuite):
     def other_limits(self):
         def limit(entity, setting):
             settings = f"leader.replication.throttled.{setting},follower.replication.throttled.{setting}"
-            return lambda: self.cluster.broker_tool("kafka-configs", "--entity-type", *entity, "--alter", "--add-config", settings)
+            return lambda: self.cluster.broker_tool(
+                "kafka-configs", "--entity-type", *entity, "--alter", "--add-config", settings
+            )
 
         in_parallel(
             limit(["topics", "--entity-name", "orders"], "replicas=*"),
@@ -313,7 +352,9 @@ class RebalanceSuite(FullClusterSuite):
             "limits of orders, of slow and of all brokers",
         )
 
-        first = self.start_rebalance("--topics", "slow", "--by", "bytes", "--add-brokers", NEW_BROKER, "--execute", "--throttle", "1kB")
+        first = self.start_rebalance(
+            "--topics", "slow", "--by", "bytes", "--add-brokers", NEW_BROKER, "--execute", "--throttle", "1kB"
+        )
         wait_until(self.reassignments, 60, "reassignment")
         self.cluster.brokers[NEW_BROKER].server.terminate(60)
         first.wait_for("run it again with 7 among --remove-brokers", 60)
@@ -324,7 +365,9 @@ class RebalanceSuite(FullClusterSuite):
         check("\ncancelled the reassignment of slow-" in output, output)
         # Broker 7 is stopped and has no replicas now, but it is no typo.
         self.rebalance(*words)
-        wait_for_value(lambda: self.throttles() ^ before, lambda changed: not changed, 30, "return to the earlier limits")
+        wait_for_value(
+            lambda: self.throttles() ^ before, lambda changed: not changed, 30, "return to the earlier limits"
+        )
         return sorted(setting for _, setting in before)
 
     @step(
@@ -337,14 +380,27 @@ class RebalanceSuite(FullClusterSuite):
         broker = self.cluster.brokers[NEW_BROKER]
         broker.server.terminate(60)
         self.cluster.assign("ledger", "4:5:6", "5:6:4", "6:4:5", "4:6:5")
-        words = ["--continuous", "--topics", "ledger", "--interval", 1, "--timeout", 5, "--throttle", "50MB", "--replace-after"]
+        words = [
+            "--continuous",
+            "--topics",
+            "ledger",
+            "--interval",
+            1,
+            "--timeout",
+            5,
+            "--throttle",
+            "50MB",
+            "--replace-after",
+        ]
         count = lambda replicas: sum(NEW_BROKER in on for on in replicas)
 
         def work():
             first = self.start_rebalance(*words, 600, "--controllers", self.cluster.reachable_controllers)
             broker.start()
             first.wait_for("done: ", 90)
-            filled = self.wait_for_topic("ledger", lambda _, replicas: count(replicas) == 3, "3 replicas on the new broker")
+            filled = self.wait_for_topic(
+                "ledger", lambda _, replicas: count(replicas) == 3, "3 replicas on the new broker"
+            )
 
             broker.server.terminate(60)
             first.wait_for("for a restart of broker 7", 60)
@@ -352,17 +408,24 @@ class RebalanceSuite(FullClusterSuite):
             restarted = self.wait_for_topic("ledger", lambda *_: True, "full ISRs after the restart")
             wait_until(lambda: first.text().endswith(("balance.\n", "balanced.\n")), 60, "plan without moves")
             since_stop = first.text().partition("for a restart of")[2]
-            check(first.terminate(30) == 0 and restarted == filled and "replicas move to" not in since_stop, first.text())
+            check(
+                first.terminate(30) == 0 and restarted == filled and "replicas move to" not in since_stop, first.text()
+            )
 
             second = self.start_rebalance(*words, 1)
             broker.server.kill()
-            replicas = self.wait_for_topic("ledger", lambda _, replicas: count(replicas) == 0, "replacement of the dead broker")
+            replicas = self.wait_for_topic(
+                "ledger", lambda _, replicas: count(replicas) == 0, "replacement of the dead broker"
+            )
             check(second.terminate(30) == 0 and all(len(on) == 3 for on in replicas), f"{replicas} {second.text()}")
             return replicas
 
         produced, replicas = self.cluster.during("produces", "ledger", work)
         read = self.cluster.stream("reads", "ledger", "ledger")
-        check(produced["errors"] == [] and read["distinct"] == read["count"] == produced["acknowledged"], f"{produced} {read}")
+        check(
+            produced["errors"] == [] and read["distinct"] == read["count"] == produced["acknowledged"],
+            f"{produced} {read}",
+        )
         return f"{read['count']} records, replicas {replicas}"
 
     @step(
@@ -410,5 +473,8 @@ class RebalanceSuite(FullClusterSuite):
         for broker in broken:
             broker.server.terminate(60)
         read = self.cluster.stream("reads", "vault", "vault")
-        check(produced["errors"] == [] and read["distinct"] == read["count"] == produced["acknowledged"], f"{produced} {read}")
+        check(
+            produced["errors"] == [] and read["distinct"] == read["count"] == produced["acknowledged"],
+            f"{produced} {read}",
+        )
         return f"{read['count']} records, replicas {replicas}"

@@ -79,7 +79,10 @@ class RecordsSuite(FullClusterSuite):
             self.kcat("-P", "-t", "acks", "-X", f"acks={acks}", stdin=as_input(lines))
             # The write does not wait for the followers, and kcat fails on a broker that does not know the topic yet.
             wait_for_value(
-                lambda: self.read("acks", ok=False).split(), lambda read: read == expected, 60, f"records with acks={acks}"
+                lambda: self.read("acks", ok=False).split(),
+                lambda read: read == expected,
+                60,
+                f"records with acks={acks}",
             )
 
         write(1, LINES[:100], LINES[:100])
@@ -112,7 +115,9 @@ class RecordsSuite(FullClusterSuite):
         check("no consumer groups" in out, out)
         return out
 
-    @step("a console consumer without --partition fails, and the cluster says what to type", needs=["console_round_trip"])
+    @step(
+        "a console consumer without --partition fails, and the cluster says what to type", needs=["console_round_trip"]
+    )
     def console_without_partition(self):
         advice = "`--partition 0 --from-beginning`"
         before = self.cluster.server.text().count(advice)
@@ -237,7 +242,10 @@ class RecordsSuite(FullClusterSuite):
         self.kcat("-P", "-t", TOPIC, "-X", "enable.idempotence=true", stdin=as_input(LINES[:100]))
         return check_lines(self.read(TOPIC), LINES[:100])
 
-    @step("after SIGTERM the other broker leads; the first one returns, catches up and leads again", needs=["stock_controller"])
+    @step(
+        "after SIGTERM the other broker leads; the first one returns, catches up and leads again",
+        needs=["stock_controller"],
+    )
     def controlled_shutdown(self):
         first = self.admin.brokers[7]
         code = first.server.terminate(90)

@@ -233,7 +233,9 @@ class RecoverySuite:
     @step("a backup of Kafka's controllers has the topic, and only its owner can read it", needs=["form"])
     def backup_of_kafka(self):
         for node in self.nodes.values():
-            wait_until(lambda: any(node.metadata_dir.glob("*[1-9]*.checkpoint")), SECONDS, f"snapshot on {node.node_id}")
+            wait_until(
+                lambda: any(node.metadata_dir.glob("*[1-9]*.checkpoint")), SECONDS, f"snapshot on {node.node_id}"
+            )
         self.wait_for_replicas(self.nodes)
         shown = self.run("backup")
         check(TOPIC in shown and "(snapshot " in shown, shown)
@@ -300,11 +302,16 @@ class RecoverySuite:
             self.kill_brokers()
             setting = f"controller.quorum.bootstrap.servers={self.quorum.bootstrap_controllers}"
             for broker in self.brokers.values():
-                broker.properties.write_text(re.sub("controller.quorum.voters=.*", setting, broker.properties.read_text()))
+                broker.properties.write_text(
+                    re.sub("controller.quorum.voters=.*", setting, broker.properties.read_text())
+                )
             self.start_brokers()
         return self.summary(plan)
 
-    @step("only an old backup is left: its topics have all records, and no new one counts as a duplicate", needs=["new_addresses"])
+    @step(
+        "only an old backup is left: its topics have all records, and no new one counts as a duplicate",
+        needs=["new_addresses"],
+    )
     def old_backup(self):
         # The brokers have restarted, so the next producer ids come from blocks that the backup does not know.
         self.run("backup")
@@ -344,11 +351,17 @@ class RecoverySuite:
         def is_elected():
             self.admin.call("AlterPartitionReassignments", 0, {"topics": [order]})
             self.admin.call("ElectLeaders", 2, {"topicPartitions": [{"topic": TOPIC, "partitions": [0]}]})
-            return any(it["partitionIndex"] == 0 and it["leaderId"] == replicas[0] for it in self.partitions(TOPIC, replicas[0]))
+            return any(
+                it["partitionIndex"] == 0 and it["leaderId"] == replicas[0]
+                for it in self.partitions(TOPIC, replicas[0])
+            )
 
         wait_until(is_elected, SECONDS, f"leader {replicas[0]}", every=0.2)
 
-    @step("two of three are lost: brokers go on, no record is lost, and an old controller that returns stops", needs=["old_backup"])
+    @step(
+        "two of three are lost: brokers go on, no record is lost, and an old controller that returns stops",
+        needs=["old_backup"],
+    )
     def majority(self):
         with self.under_load("majority"):
             self.wait_for_replicas(self.nodes)
@@ -361,12 +374,18 @@ class RecoverySuite:
             old = self.nodes[2]
             old.server.start()
             code = old.server.wait_for_exit(SECONDS)
-            check(code == 1 and "recovered without this controller" in old.server.text(), f"exit code {code}: {old.server.text()[-600:]}")
+            check(
+                code == 1 and "recovered without this controller" in old.server.text(),
+                f"exit code {code}: {old.server.text()[-600:]}",
+            )
             shutil.rmtree(old.log_dir)
             self.add_controllers(1, 2)
         return self.summary(plan)
 
-    @step("all three are lost: brokers are refused after a recovery from an old copy, and go on after one from them", needs=["majority"])
+    @step(
+        "all three are lost: brokers are refused after a recovery from an old copy, and go on after one from them",
+        needs=["majority"],
+    )
     def all_controllers(self):
         with self.under_load("all"):
             node, copy = self.nodes[1], self.context.directory("copies") / "controller"

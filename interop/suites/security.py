@@ -145,8 +145,14 @@ class SecuritySuite(FullClusterSuite):
             "SCRAM, without permission": (self.controllers_config("alice", "SCRAM-SHA-256"), denied),
             "PLAIN, without permission": (self.controllers_config("dave"), denied),
             "a password in UTF-8, without permission": (self.controllers_config("zoe", password="café"), denied),
-            "the same password, decoded as Unicode": (self.controllers_config("zoe", password="caf\\u00e9"), "SaslAuthenticationException"),
-            "an unknown CA": (self.controllers_config("admin", authority=other_authority), "SslAuthenticationException"),
+            "the same password, decoded as Unicode": (
+                self.controllers_config("zoe", password="caf\\u00e9"),
+                "SaslAuthenticationException",
+            ),
+            "an unknown CA": (
+                self.controllers_config("admin", authority=other_authority),
+                "SslAuthenticationException",
+            ),
             "no TLS, no login": (plain, "TimeoutException"),
         }
         words = ["--bootstrap-controller", self.cluster.reachable_controllers, "--command-config"]
@@ -200,15 +206,23 @@ class SecuritySuite(FullClusterSuite):
         in_parallel(
             lambda: self.acls(*allow, "User:*", "--producer", "--consumer", "--topic", "public", "--group", "*"),
             lambda: self.acls("--add", "--deny-principal", "User:bob", "--operation", "Write", "--topic", "public"),
-            lambda: self.acls(*allow, "User:bob", "--operation", "Create", "--topic", "bob-", "--resource-pattern-type", "prefixed"),
-            lambda: self.cluster.controller_tool("kafka-acls", *allow, "User:carol", "--operation", "Alter", "--cluster"),
+            lambda: self.acls(
+                *allow, "User:bob", "--operation", "Create", "--topic", "bob-", "--resource-pattern-type", "prefixed"
+            ),
+            lambda: self.cluster.controller_tool(
+                "kafka-acls", *allow, "User:carol", "--operation", "Alter", "--cluster"
+            ),
         )
 
         def list_acls():
-            outs = in_parallel(lambda: self.acls("--list"), lambda: self.cluster.controller_tool("kafka-acls", "--list"))
+            outs = in_parallel(
+                lambda: self.acls("--list"), lambda: self.cluster.controller_tool("kafka-acls", "--list")
+            )
             return [sorted(re.findall(r"\(principal=.*?\)", out)) for out in outs]
 
-        listed = wait_for_value(list_acls, lambda both: both[0] == both[1] and len(both[0]) >= 10, 30, "equal lists of at least 10 ACLs")
+        listed = wait_for_value(
+            list_acls, lambda both: both[0] == both[1] and len(both[0]) >= 10, 30, "equal lists of at least 10 ACLs"
+        )
         return f"{len(listed[0])} ACLs; {listed[0][0]}"
 
     @step("allowed operations succeed, denied ones fail, and a denial takes precedence", needs=["add_acls"])
@@ -252,13 +266,24 @@ class SecuritySuite(FullClusterSuite):
     def networks(self):
         if self.kafka.release < (4, 4):
             raise Skipped("ACLs for networks need Kafka 4.4")
-        deny = ["--deny-principal", "User:alice", "--deny-host", "127.0.0.0/8", "--operation", "Write", "--topic", "public"]
+        deny = [
+            "--deny-principal",
+            "User:alice",
+            "--deny-host",
+            "127.0.0.0/8",
+            "--operation",
+            "Write",
+            "--topic",
+            "public",
+        ]
         allow = ["--allow-principal", "User:alice", "--operation", "Create", "--topic", "near"]
         in_parallel(
             lambda: self.acls("--add", *deny),
             lambda: self.acls("--add", *allow, "--allow-host", "10.0.0.0/8"),
         )
-        wait_until(lambda: self.attempt("alice", "public")["produce"] == "TOPIC_AUTHORIZATION_FAILED", 30, "a denied record")
+        wait_until(
+            lambda: self.attempt("alice", "public")["produce"] == "TOPIC_AUTHORIZATION_FAILED", 30, "a denied record"
+        )
         create = ["kafka-topics", "alice", "--create", "--topic", "near"]
         far = self.as_user(*create, ok=False)
         check("TopicAuthorizationException" in far, far)
@@ -305,7 +330,9 @@ class SecuritySuite(FullClusterSuite):
             30,
             f"token {self.token[0]}",
         )
-        dave = self.as_user("kafka-delegation-tokens", "dave", "--describe", "--owner-principal", "User:alice", mechanism="PLAIN")
+        dave = self.as_user(
+            "kafka-delegation-tokens", "dave", "--describe", "--owner-principal", "User:alice", mechanism="PLAIN"
+        )
         check(self.token[0] not in dave, dave)
         return one_line(listed, 200)
 
@@ -314,7 +341,15 @@ class SecuritySuite(FullClusterSuite):
         config = self.token_config()
         listed = self.kafka.tool("kafka-topics", "--bootstrap-server", self.sasl, "--command-config", config, "--list")
         check("vault" in listed.split(), listed)
-        words = ["--bootstrap-server", self.sasl, "--command-config", config, "--create", "--max-life-time-period", "-1"]
+        words = [
+            "--bootstrap-server",
+            self.sasl,
+            "--command-config",
+            config,
+            "--create",
+            "--max-life-time-period",
+            "-1",
+        ]
         rejected = self.kafka.tool("kafka-delegation-tokens", *words, ok=False)
         check("DelegationTokenAuthorization" in rejected or "not allowed" in rejected, rejected)
         return f"sees {listed.split()}; {one_line(rejected, 140)}"
@@ -332,7 +367,9 @@ class SecuritySuite(FullClusterSuite):
         )
         check("Completed renew operation" in renewed, renewed)
         check("DelegationTokenOwnerMismatch" in rejected, rejected)
-        expired = self.as_user("kafka-delegation-tokens", "alice", "--expire", "--expiry-time-period", "-1", "--hmac", self.token[1])
+        expired = self.as_user(
+            "kafka-delegation-tokens", "alice", "--expire", "--expiry-time-period", "-1", "--hmac", self.token[1]
+        )
         check("Completed expire operation" in expired, expired)
         words = ["--bootstrap-server", self.sasl, "--command-config", self.token_config(), "--list"]
 
@@ -350,7 +387,10 @@ class SecuritySuite(FullClusterSuite):
             raise Skipped("Kafka's controllers have no such feature")
         return "".join(server.text() for server in self.cluster.servers())
 
-    @step("changes and denials are logged with the client and its broker, and without secrets", needs=["enforced_by_controllers"])
+    @step(
+        "changes and denials are logged with the client and its broker, and without secrets",
+        needs=["enforced_by_controllers"],
+    )
     def audit(self):
         expected = [
             "result=succeeded request=CreateTopics resource=Topic:bob-one principal=User:bob host=127.0.0.1 .*broker_principal=User:brokers ",
@@ -364,7 +404,10 @@ class SecuritySuite(FullClusterSuite):
         check(not any(secret in self.our_logs() for secret in secrets), "a secret is in a log")
         return re.search(f"{expected[0]}.*", self.our_logs())[0]
 
-    @step("a super user cannot delete a protected topic, or set a controller's keystore; a broker's can be set", needs=["start"])
+    @step(
+        "a super user cannot delete a protected topic, or set a controller's keystore; a broker's can be set",
+        needs=["start"],
+    )
     def refusals(self):
         self.our_logs()
 
@@ -392,7 +435,12 @@ class SecuritySuite(FullClusterSuite):
             host, port = node.address.rsplit(":", 1)
             return ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate((host, int(port))))
 
-        wait_until(lambda: all(presented(node) == renewed for node in self.cluster.nodes.values()), 30, "the new certificate", every=0.5)
+        wait_until(
+            lambda: all(presented(node) == renewed for node in self.cluster.nodes.values()),
+            30,
+            "the new certificate",
+            every=0.5,
+        )
         return f"{len(self.cluster.nodes)} controllers"
 
     # -- the end ------------------------------------------------------------------------------

@@ -146,19 +146,31 @@ class SiteFilesSuite:
 
     @step("logins have the same principals and permissions", needs=["start"])
     def logins(self):
-        return self.compare_clients([(listener, None, login) for listener in ("COMMON", "SECTION", "SETTING") for login in LOGINS])
+        return self.compare_clients(
+            [(listener, None, login) for listener in ("COMMON", "SECTION", "SETTING") for login in LOGINS]
+        )
 
     @step("both sides accept the same JAAS files")
     def jaas_files(self):
         entries = {"sasl.enabled.mechanisms": "PLAIN", "sasl.mechanism.controller.protocol": "PLAIN"}
-        return compare_verdicts({edit: self.refusals("SASL_PLAINTEXT", entries, VALID_JAAS.replace(*edit)) for edit in JAAS_EDITS})
+        return compare_verdicts(
+            {edit: self.refusals("SASL_PLAINTEXT", entries, VALID_JAAS.replace(*edit)) for edit in JAAS_EDITS}
+        )
 
     @step("both sides accept the same passwords and types of JKS stores", needs=["stores"])
     def jks_settings(self):
-        changes = [(f"ssl.{name}.password", value) for name in ("keystore", "key", "truststore") for value in (None, "", "store-secret", "key-secret")]
-        changes += [(f"ssl.{store}.type", kind) for store in ("keystore", "truststore") for kind in ("jks", "PKCS12", "PEM")]
+        changes = [
+            (f"ssl.{name}.password", value)
+            for name in ("keystore", "key", "truststore")
+            for value in (None, "", "store-secret", "key-secret")
+        ]
+        changes += [
+            (f"ssl.{store}.type", kind) for store in ("keystore", "truststore") for kind in ("jks", "PKCS12", "PEM")
+        ]
         changes += [("ssl.truststore.location", self.home / "key.jks")]
-        return compare_verdicts({(key, value): self.refusals("SSL", self.store_settings | {key: value}) for key, value in changes})
+        return compare_verdicts(
+            {(key, value): self.refusals("SSL", self.store_settings | {key: value}) for key, value in changes}
+        )
 
     @step("info names the way out for certificates with which only Kafka starts", needs=["stores"])
     def unsupported_certificates(self):
@@ -231,7 +243,9 @@ class SiteFilesSuite:
             "ssl.client.auth": "required",
             "log.dirs": self.home / "data",
         }
-        file = write_properties(self.home / "checked.properties", {key: value for key, value in entries.items() if value is not None})
+        file = write_properties(
+            self.home / "checked.properties", {key: value for key, value in entries.items() if value is not None}
+        )
         jaas_file = self.home / "checked.conf"
         jaas_file.write_text(jaas, encoding="utf-8")
         if not self.stock_checks:
@@ -252,7 +266,10 @@ class SiteFilesSuite:
             results.append(stock)
 
         accepted = [result for result in results if result]
-        check(None in results and {is_allowed for _, is_allowed in accepted} == {True, False}, f"a verdict is missing: {results}")
+        check(
+            None in results and {is_allowed for _, is_allowed in accepted} == {True, False},
+            f"a verdict is missing: {results}",
+        )
         return f"{len(accepted)} of {len(results)} clients accepted: {sorted(set(accepted))}"
 
     def identify(self, address, key, login):

@@ -28,7 +28,9 @@ class StaticSuite(FullClusterSuite):
         """Waits until the leader would accept kraft.version 1. A static voter reports its versions to each new leader,
         but only one fetch timeout after it has become a follower."""
         wait_for_value(
-            lambda: self.cluster.broker_tool("kafka-features", "upgrade", "--feature", "kraft.version=1", "--dry-run", ok=False),
+            lambda: self.cluster.broker_tool(
+                "kafka-features", "upgrade", "--feature", "kraft.version=1", "--dry-run", ok=False
+            ),
             lambda out: "kraft.version can be upgraded to 1" in out,
             60,
             "successful dry run of the upgrade to kraft.version 1",
@@ -90,7 +92,10 @@ class StaticSuite(FullClusterSuite):
         return f"{output}; {self.cluster.check_created_topics(made)}"
 
     # -- dynamic voters -----------------------------------------------------------------------
-    @step("kafka-features upgrades to the brokers' release and to kraft.version 1, and voters have directory ids", needs=["start"])
+    @step(
+        "kafka-features upgrades to the brokers' release and to kraft.version 1, and voters have directory ids",
+        needs=["start"],
+    )
     def upgrade(self):
         if self.cluster.kind == "jvm" and self.kafka.release < (4, 1):
             raise Skipped("Kafka's controllers can upgrade kraft.version since 4.1")
@@ -144,7 +149,9 @@ class StaticSuite(FullClusterSuite):
         self.cluster.wait_for_roles(dict.fromkeys((1, 2, 3), VOTER))
         node = self.cluster.nodes[1]
         files = sorted([*node.metadata_dir.glob("*.log"), *node.metadata_dir.glob("*.checkpoint")])
-        outs = in_parallel(*[lambda f=f: self.kafka.tool("kafka-dump-log", "--cluster-metadata-decoder", "--files", f) for f in files])
+        outs = in_parallel(
+            *[lambda f=f: self.kafka.tool("kafka-dump-log", "--cluster-metadata-decoder", "--files", f) for f in files]
+        )
         everything = "\n".join(outs)
         check("isvalid: false" not in everything, "an invalid batch")
         voters = [line for line in everything.splitlines() if "KRaftVoters" in line]

@@ -78,7 +78,9 @@ class StatusPageSuite:
     # -- the cluster --------------------------------------------------------------------------
     def status(self, node_id):
         """The data of a controller's page."""
-        code, body = wait_for_value(lambda: http_get(self.http[node_id], "/status.json"), lambda it: it[0] == 200, TIMEOUT_S, "status")
+        code, body = wait_for_value(
+            lambda: http_get(self.http[node_id], "/status.json"), lambda it: it[0] == 200, TIMEOUT_S, "status"
+        )
         return json.loads(body)
 
     def leader(self):
@@ -89,7 +91,9 @@ class StatusPageSuite:
         request["listeners"][0]["host"] = host
         # A new quorum rejects registrations until it has loaded its metadata.
         register = lambda: self.client.call("BrokerRegistration", 4, request)
-        response = wait_for_value(register, lambda it: not it["errorCode"], TIMEOUT_S, f"registration of broker {broker}")
+        response = wait_for_value(
+            register, lambda it: not it["errorCode"], TIMEOUT_S, f"registration of broker {broker}"
+        )
         self.epochs[broker] = response["brokerEpoch"]
         self.set_fenced(broker, False)
 
@@ -144,10 +148,14 @@ class StatusPageSuite:
         self.browser = Browser(self.context)
         self.browser.resize(1200, 1000)
 
-    @step("the leader and a standby show the quorum with its lag, the brokers with bars, and the changes", needs=["start"])
+    @step(
+        "the leader and a standby show the quorum with its lag, the brokers with bars, and the changes", needs=["start"]
+    )
     def renders(self):
         for node_id in (1, 2):
-            self.open_page(node_id, "Nothing is wrong", "no lag", "3 of 3 active", "6 in 1 topic", "topic orders created")
+            self.open_page(
+                node_id, "Nothing is wrong", "no lag", "3 of 3 active", "6 in 1 topic", "topic orders created"
+            )
             widths = self.browser.evaluate("[...document.querySelectorAll('.bar span')].map((it) => it.offsetWidth)")
             check(len(widths) == 6 and min(widths) > 0, f"bars of {widths} pixels")
         self.save_screenshot("healthy")
@@ -155,7 +163,9 @@ class StatusPageSuite:
     @step("markup in a rack, a host and a key is shown as text, and no value is shown", needs=["start"])
     def hostile_names(self):
         self.open_page(1, HOSTILE_RACK, HOSTILE_HOST, HOSTILE_KEY, "my.password")
-        injected = self.browser.evaluate("window.isHacked ?? document.querySelectorAll('main :is(img, script, b)').length")
+        injected = self.browser.evaluate(
+            "window.isHacked ?? document.querySelectorAll('main :is(img, script, b)').length"
+        )
         check(injected == 0, "a name has become markup")
         check(SECRET not in json.dumps(self.status(1)), "the value of a configuration is shown")
 
@@ -164,12 +174,21 @@ class StatusPageSuite:
         self.open_page(1, "Nothing is wrong")
         self.browser.evaluate("window.isSamePage = true")
         self.set_fenced(6, True)
-        self.browser.wait_for_text("2 problems", "Broker 6 is fenced", "6 partitions are below the minimum ISR", "orders-5")
+        self.browser.wait_for_text(
+            "2 problems", "Broker 6 is fenced", "6 partitions are below the minimum ISR", "orders-5"
+        )
         check(self.browser.evaluate("window.isSamePage"), "the page was reloaded")
 
-    @step("with an authorizer the page has the same problems, and no name unless a setting allows it", needs=["updates"])
+    @step(
+        "with an authorizer the page has the same problems, and no name unless a setting allows it", needs=["updates"]
+    )
     def hidden_names(self):
-        phrases = ["Broker 6 is fenced", "below the minimum ISR", "a topic created", "configuration of a broker changed"]
+        phrases = [
+            "Broker 6 is fenced",
+            "below the minimum ISR",
+            "a topic created",
+            "configuration of a broker changed",
+        ]
         self.open_page(WITHOUT_NAMES, *phrases, "names are hidden")
         self.save_screenshot("without-names")
 
@@ -207,7 +226,9 @@ class StatusPageSuite:
         own = tuple(f"http://{address}/" for address in self.http.values())
         check(urls and all(url.startswith(own) for url in urls), urls)
 
-        violations = [it["entry"]["text"] for it in self.browser.reported("Log.entryAdded") if it["entry"]["source"] == "security"]
+        violations = [
+            it["entry"]["text"] for it in self.browser.reported("Log.entryAdded") if it["entry"]["source"] == "security"
+        ]
         errors = violations + self.browser.reported("Runtime.exceptionThrown")
         check(not errors, errors)
 
@@ -217,7 +238,10 @@ class StatusPageSuite:
         return f"{len(urls)} addresses"
 
     # -- a large cluster ----------------------------------------------------------------------
-    @step(f"the page shows {BROKERS:,} brokers and {PARTITIONS:,} partitions in less than {STATUS_BYTES_MAX // 1000} KB", needs=["start"])
+    @step(
+        f"the page shows {BROKERS:,} brokers and {PARTITIONS:,} partitions in less than {STATUS_BYTES_MAX // 1000} KB",
+        needs=["start"],
+    )
     def million(self):
         self.set_fenced(6, False)
         for broker in range(7, 4 + BROKERS):
@@ -249,7 +273,10 @@ class StatusPageSuite:
             time.sleep(0.002)
         return times
 
-    @step(f"a flood of the leader's listener and of its page delays no heartbeat by {DELAY_MAX_MS} ms, and probes and scrapes pass", needs=["million"])
+    @step(
+        f"a flood of the leader's listener and of its page delays no heartbeat by {DELAY_MAX_MS} ms, and probes and scrapes pass",
+        needs=["million"],
+    )
     def http_flood(self):
         leader = self.leader()
         # The flood also requests the page's data. An open page would cause its scans in the windows without the flood.
@@ -284,7 +311,10 @@ class StatusPageSuite:
         flood.kill()
         return f"{len(times)} heartbeats, median {statistics.median(times):.1f} ms, {windows}; {rate} responses/s; retries {errors}"
 
-    @step("a controller that loads these partitions is live all the time, and ready only with all of them", needs=["million"])
+    @step(
+        "a controller that loads these partitions is live all the time, and ready only with all of them",
+        needs=["million"],
+    )
     def restart(self):
         node_id = 1 if self.leader() != 1 else 2
         server = self.quorum.nodes[node_id].server

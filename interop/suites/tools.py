@@ -87,9 +87,13 @@ class ToolsSuite(FullClusterSuite):
         return f"{self.cluster.bootstrap_controllers}; {self.cluster.bootstrap}"
 
     # -- the quorum ---------------------------------------------------------------------------
-    @step("kafka-metadata-quorum shows three voters and three observers, through controllers and brokers", needs=["start"])
+    @step(
+        "kafka-metadata-quorum shows three voters and three observers, through controllers and brokers", needs=["start"]
+    )
     def quorum(self):
-        self.cluster.wait_for_roles({**dict.fromkeys((1, 2, 3), ("Leader", "Follower")), **dict.fromkeys((4, 5, 6), ("Observer",))})
+        self.cluster.wait_for_roles(
+            {**dict.fromkeys((1, 2, 3), ("Leader", "Follower")), **dict.fromkeys((4, 5, 6), ("Observer",))}
+        )
         controller, broker, people = in_parallel(
             lambda: self.cluster.controller_tool("kafka-metadata-quorum", "describe", "--status"),
             lambda: self.cluster.broker_tool("kafka-metadata-quorum", "describe", "--status"),
@@ -124,7 +128,8 @@ class ToolsSuite(FullClusterSuite):
     @step("kafka-features shows the same features through brokers and controllers", needs=["start"])
     def features(self):
         outs = in_parallel(
-            lambda: self.cluster.broker_tool("kafka-features", "describe"), lambda: self.cluster.controller_tool("kafka-features", "describe")
+            lambda: self.cluster.broker_tool("kafka-features", "describe"),
+            lambda: self.cluster.controller_tool("kafka-features", "describe"),
         )
         levels = [dict(re.findall(r"Feature: (\S+).*FinalizedVersionLevel: (?!0\t)(\S+)", out)) for out in outs]
         check(levels[0] == levels[1], levels)
@@ -137,7 +142,9 @@ class ToolsSuite(FullClusterSuite):
     def topics(self):
         created = in_parallel(
             lambda: self.cluster.create("orders", "--partitions", 3, "--replication-factor", 3),
-            lambda: self.cluster.create("payments", "--partitions", 2, "--replication-factor", 2, "--config", "retention.ms=60000"),
+            lambda: self.cluster.create(
+                "payments", "--partitions", 2, "--replication-factor", 2, "--config", "retention.ms=60000"
+            ),
             lambda: self.cluster.create("short-lived", "--partitions", 1),
             lambda: self.cluster.create("placed", "--replica-assignment", "4:5,5:6,6:4"),
         )
@@ -157,7 +164,10 @@ class ToolsSuite(FullClusterSuite):
         check({"orders", "payments", "placed"} <= set(listed.split()), listed)
         check("retention.ms=60000" in described and "ReplicationFactor: 2" in described, described)
         orders = wait_for_value(
-            lambda: self.cluster.wait_until_in_sync("orders"), lambda partitions: len(partitions) == 5, 30, "5 partitions"
+            lambda: self.cluster.wait_until_in_sync("orders"),
+            lambda partitions: len(partitions) == 5,
+            30,
+            "5 partitions",
         )
         racks = [sorted(replicas) for _, replicas, _ in orders.values()]
         check(racks == [[4, 5, 6]] * 5, racks)
@@ -197,7 +207,9 @@ class ToolsSuite(FullClusterSuite):
             lambda: self.alter_and_describe("groups", "readers", "consumer.session.timeout.ms=50000"),
         )
         self.config("topics", "orders", "--alter", "--delete-config", "cleanup.policy")
-        wait_for_output(lambda: self.config("topics", "orders", "--describe"), ["retention.ms=3600000"], absent=["cleanup.policy"])
+        wait_for_output(
+            lambda: self.config("topics", "orders", "--describe"), ["retention.ms=3600000"], absent=["cleanup.policy"]
+        )
         return " | ".join(output)
 
     @step("kafka-configs sets configurations of one broker, of all brokers, and of broker loggers", needs=["start"])
@@ -207,11 +219,18 @@ class ToolsSuite(FullClusterSuite):
             lambda: self.alter_and_describe("brokers", None, "message.max.bytes=2000000"),
             lambda: self.alter_and_describe("broker-loggers", "5", "kafka.server.ReplicaManager=DEBUG"),
             lambda: self.cluster.controller_tool(
-                "kafka-configs", "--entity-type", "brokers", "--entity-default", "--alter", "--add-config", "log.retention.ms=7200000"
+                "kafka-configs",
+                "--entity-type",
+                "brokers",
+                "--entity-default",
+                "--alter",
+                "--add-config",
+                "log.retention.ms=7200000",
             ),
         )
         wait_for_output(
-            lambda: self.config("brokers", "4", "--describe", "--all"), ["log.cleaner.threads=2", "log.retention.ms=7200000"]
+            lambda: self.config("brokers", "4", "--describe", "--all"),
+            ["log.cleaner.threads=2", "log.retention.ms=7200000"],
         )
         return " | ".join(output)
 
@@ -315,12 +334,16 @@ class ToolsSuite(FullClusterSuite):
         check(sum(ends.values()) == RECORDS, offsets)
         chosen = max(ends, key=ends.get)
         plan = self.context.directory("plans") / "delete.json"
-        plan.write_text(json.dumps({"version": 1, "partitions": [{"topic": "orders", "partition": chosen, "offset": 1}]}))
+        plan.write_text(
+            json.dumps({"version": 1, "partitions": [{"topic": "orders", "partition": chosen, "offset": 1}]})
+        )
         deleted, transactions, groups, altered, versions = in_parallel(
             lambda: self.cluster.broker_tool("kafka-delete-records", "--offset-json-file", plan),
             lambda: self.cluster.broker_tool("kafka-transactions", "list"),
             lambda: self.cluster.broker_tool("kafka-groups", "--list"),
-            lambda: self.cluster.broker_tool("kafka-client-metrics", "--alter", "--name", "far", "--interval", 20000, "--metrics", "org.apache."),
+            lambda: self.cluster.broker_tool(
+                "kafka-client-metrics", "--alter", "--name", "far", "--interval", 20000, "--metrics", "org.apache."
+            ),
             lambda: self.cluster.broker_tool("kafka-broker-api-versions"),
         )
         check(re.search(rf"partition: orders-{chosen}\s+low_watermark: 1\b", deleted), deleted)
@@ -351,7 +374,9 @@ class ToolsSuite(FullClusterSuite):
             *self.cluster.nodes[1].metadata_dir.glob("*.checkpoint"),
             self.cluster.nodes[1].log_dir / "bootstrap.checkpoint",
         ]
-        outs = in_parallel(*[lambda f=f: self.kafka.tool("kafka-dump-log", "--cluster-metadata-decoder", "--files", f) for f in files])
+        outs = in_parallel(
+            *[lambda f=f: self.kafka.tool("kafka-dump-log", "--cluster-metadata-decoder", "--files", f) for f in files]
+        )
         for out in outs:
             check("isvalid: false" not in out, "an invalid batch")
         everything = "\n".join(outs)

@@ -101,8 +101,15 @@ class TortureSuite:
             return response
 
         features = supported_features(call("ApiVersions", 4, SOFTWARE))
-        epoch = call("BrokerRegistration", 4, registration(self.quorum.cluster_id, BROKER, None, features))["brokerEpoch"]
-        heartbeat = {"brokerId": BROKER, "brokerEpoch": epoch, "currentMetadataOffset": epoch + 1000, "wantFence": False}
+        epoch = call("BrokerRegistration", 4, registration(self.quorum.cluster_id, BROKER, None, features))[
+            "brokerEpoch"
+        ]
+        heartbeat = {
+            "brokerId": BROKER,
+            "brokerEpoch": epoch,
+            "currentMetadataOffset": epoch + 1000,
+            "wantFence": False,
+        }
         response = call("BrokerHeartbeat", 1, heartbeat)
         check(not response["isFenced"], response)
 
@@ -110,7 +117,9 @@ class TortureSuite:
     @step("at the end, every controller has all acknowledged changes", needs=["start"])
     def faults(self):
         self.began = self.next_progress = time.monotonic()
-        self.print(f"to repeat the faults: interop/run --only torture --minutes {self.context.minutes:g} --seed {self.seed}")
+        self.print(
+            f"to repeat the faults: interop/run --only torture --minutes {self.context.minutes:g} --seed {self.seed}"
+        )
         self.stall_monitor.start()
         for load in self.loads:
             load.start()
@@ -146,7 +155,12 @@ class TortureSuite:
             for node in self.quorum.nodes.values()
             if b"panicked at" in node.server.log.read_bytes()
         ]
-        return [*self.problems, *self.leader_monitor.problems, *(line for load in self.loads for line in load.problems), *panics]
+        return [
+            *self.problems,
+            *self.leader_monitor.problems,
+            *(line for load in self.loads for line in load.problems),
+            *panics,
+        ]
 
     def print(self, line):
         print(f"     {time.monotonic() - self.began:6.1f} s  {line}", flush=True)
@@ -161,7 +175,9 @@ class TortureSuite:
             now = time.monotonic()
             if now >= self.next_progress:
                 self.next_progress = now + PROGRESS_S
-                self.print(f"-- {self.total('acknowledged')} acknowledged, {self.total('unknown')} unknown, leader {self.leader_monitor.leader()}")
+                self.print(
+                    f"-- {self.total('acknowledged')} acknowledged, {self.total('unknown')} unknown, leader {self.leader_monitor.leader()}"
+                )
             if now >= end:
                 return
             time.sleep(min(0.2, end - now))
@@ -231,7 +247,9 @@ class TortureSuite:
             for epoch, offset in committed.items():
                 found = log.epoch_before(offset)
                 if found is None or (found > epoch and offset > log.start):
-                    lost.append(f"controller {node_id} has epoch {found} before offset {offset}, committed in epoch {epoch}")
+                    lost.append(
+                        f"controller {node_id} has epoch {found} before offset {offset}, committed in epoch {epoch}"
+                    )
         return lost
 
     def print_table(self, faults, lost):

@@ -145,7 +145,10 @@ class UpgradesSuite:
         self.cluster.deploy("--release", "1")
         return output
 
-    @step("versions 1, 2, 1, 2 and then level 2 fail no request of a retrying client, and lose no field", needs=["control"])
+    @step(
+        "versions 1, 2, 1, 2 and then level 2 fail no request of a retrying client, and lose no field",
+        needs=["control"],
+    )
     def rollout(self):
         cluster = self.cluster
         for _ in range(WORKERS):
@@ -182,7 +185,10 @@ class UpgradesSuite:
         manager = porcupine.check_linearizable(settings.history, "upgrades-manager")
         return f"store: {store}; manager: {manager}; the slowest of {len(durations)} writes took {max(durations):.1f} s"
 
-    @step("version 1 then stops with a clear message, and has written no record, snapshot or shard data", needs=["rollout"])
+    @step(
+        "version 1 then stops with a clear message, and has written no record, snapshot or shard data",
+        needs=["rollout"],
+    )
     def too_old(self):
         cluster = self.cluster
         settings = cluster.set()
@@ -208,7 +214,9 @@ class UpgradesSuite:
         cluster.options = ("--release", "2")
         waiting = dict(cluster.controllers)
         while waiting:
-            stopped = wait_until(lambda: [n for n, it in waiting.items() if not it.alive()], WAIT_SECONDS, "stop of version 1")
+            stopped = wait_until(
+                lambda: [n for n, it in waiting.items() if not it.alive()], WAIT_SECONDS, "stop of version 1"
+            )
             for node_id in stopped:
                 self.check_stops(waiting.pop(node_id))
                 check(self.program_records()[node_id] <= max(records.values()), "version 1 has written a record")

@@ -48,7 +48,12 @@ class VerdictsSuite:
             controller.lift_quotas()
         stock.log_warnings_only()
         # A stock controller is active before it has loaded the metadata from which it reports the features.
-        wait_for_value(lambda: (stock.feature_levels(), ours.feature_levels()), lambda both: both[0] == both[1], 30, "equal feature levels")
+        wait_for_value(
+            lambda: (stock.feature_levels(), ours.feature_levels()),
+            lambda both: both[0] == both[1],
+            30,
+            "equal feature levels",
+        )
         self.pair = Pair(stock, ours, error_names(self.context.kafka), self.context.kafka)
         return f"features {stock.feature_levels()}"
 
@@ -56,7 +61,10 @@ class VerdictsSuite:
     def requests(self):
         seed = self.context.seed or random.SystemRandom().randrange(1 << 32)
         count = "" if self.context.requests == 5000 else f" --requests {self.context.requests}"
-        print(f"     to repeat the requests: interop/run {self.context.kafka.version} --only verdicts --seed {seed}{count}", flush=True)
+        print(
+            f"     to repeat the requests: interop/run {self.context.kafka.version} --only verdicts --seed {seed}{count}",
+            flush=True,
+        )
         levels = self.pair.stock.feature_levels()
         generators = [make(self.context.kafka, levels) for make in GENERATORS]
         findings = Findings(self.pair, generators, self.context.kafka)
@@ -64,7 +72,10 @@ class VerdictsSuite:
         if sent >= ROWS_SEEN_FROM:
             for row in findings.unseen():
                 print(f"     no difference any more, remove this row of docs/compatibility.md: {row}", flush=True)
-            check(not findings.unseen(), f"{len(findings.unseen())} intended differences do not occur in {sent} requests of seed {seed}")
+            check(
+                not findings.unseen(),
+                f"{len(findings.unseen())} intended differences do not occur in {sent} requests of seed {seed}",
+            )
         check(not findings.lines, f"{len(findings.lines)} differences in {sent} requests of seed {seed}")
         return f"no difference in {sent} requests of seed {seed}"
 
@@ -84,7 +95,9 @@ class VerdictsSuite:
 
     def wait_for_directory_assignment(self, broker):
         """Waits until our controller has accepted the directory of the broker's replicas."""
-        directory = re.search(r"^directory\.id=(\S+)", (broker.log_dirs[0] / "meta.properties").read_text(), re.MULTILINE)[1]
+        directory = re.search(
+            r"^directory\.id=(\S+)", (broker.log_dirs[0] / "meta.properties").read_text(), re.MULTILINE
+        )[1]
 
         def is_assigned():
             segments = sorted(self.pair.ours.node.metadata_dir.glob("*.log"))

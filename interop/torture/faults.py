@@ -13,7 +13,15 @@ class Faults:
         self.random = random.Random(seed)
         self.machines = machines
         self.servers = {node_id: node.server for node_id, node in nodes.items()}
-        self.kinds = [self.kill, self.pause, self.fill_disk, self.fail_disk, self.lose_power, self.drop_packets, self.slow_down]
+        self.kinds = [
+            self.kill,
+            self.pause,
+            self.fill_disk,
+            self.fail_disk,
+            self.lose_power,
+            self.drop_packets,
+            self.slow_down,
+        ]
         self.clocks = [node_id for node_id, machine in machines.items() if machine.has_own_clock]
         if self.clocks:
             self.kinds.append(self.set_clock)

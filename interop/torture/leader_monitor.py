@@ -34,7 +34,9 @@ class LeaderMonitor:
             if self.leaders.setdefault(epoch, node_id) != node_id:
                 self.problems.append(f"controllers {self.leaders[epoch]} and {node_id} both lead in epoch {epoch}")
             if epoch < self.last_epochs.get(node_id, 0):
-                self.problems.append(f"controller {node_id} leads in epoch {epoch} after epoch {self.last_epochs[node_id]}")
+                self.problems.append(
+                    f"controller {node_id} leads in epoch {epoch} after epoch {self.last_epochs[node_id]}"
+                )
             self.last_epochs[node_id] = epoch
             before = self.committed.get(epoch, -1)
             if high_watermark < before:

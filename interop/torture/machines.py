@@ -42,7 +42,9 @@ class Namespace:
     """A process that sleeps in its own namespaces."""
 
     def __init__(self, context, name):
-        self.server = context.server(Server(name, ["unshare", "--net", "--mount", "sleep", "infinity"], context.log(name)))
+        self.server = context.server(
+            Server(name, ["unshare", "--net", "--mount", "sleep", "infinity"], context.log(name))
+        )
         self.server.start()
         own = os.readlink("/proc/self/ns/mnt")
 
@@ -102,7 +104,9 @@ class Machine(Namespace):
         self.command("ip", "address", "add", f"{self.ip}/24", "dev", "eth0")
         self.command("ip", "link", "set", "eth0", "up")
         self.command("ip", "link", "set", "lo", "up")
-        self.command("mount", "-t", "tmpfs", "tmpfs", "/dev/shm")  # libfaketime leaves files there when its process is killed
+        self.command(
+            "mount", "-t", "tmpfs", "tmpfs", "/dev/shm"
+        )  # libfaketime leaves files there when its process is killed
 
     def install(self, node):
         """Moves a formatted controller with its files to this machine."""

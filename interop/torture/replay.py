@@ -30,7 +30,9 @@ class Replay:
             for batch in batches(segment):
                 base, _, epoch = struct.unpack_from(">qii", batch)
                 end = base + struct.unpack_from(">i", batch, 23)[0] + 1
-                check(not self.epochs or self.epochs[-1][1] <= epoch, f"{segment}: epoch {epoch} after {self.epochs[-1:]}")
+                check(
+                    not self.epochs or self.epochs[-1][1] <= epoch, f"{segment}: epoch {epoch} after {self.epochs[-1:]}"
+                )
                 self.epochs.append((end, epoch))
                 if end > self.start:
                     self.apply_batch(batch, schemas, epoch)

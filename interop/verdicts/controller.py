@@ -96,8 +96,13 @@ class SingleController(Quorum):
 
     def lift_quotas(self):
         """Lifts the quotas for this client, whatever quotas the cases set for all."""
-        entity = [{"entityType": "user", "entityName": "ANONYMOUS"}, {"entityType": "client-id", "entityName": "verdicts"}]
-        limits = [{"key": key, "value": 1e9, "remove": False} for key in ("controller_mutation_rate", "request_percentage")]
+        entity = [
+            {"entityType": "user", "entityName": "ANONYMOUS"},
+            {"entityType": "client-id", "entityName": "verdicts"},
+        ]
+        limits = [
+            {"key": key, "value": 1e9, "remove": False} for key in ("controller_mutation_rate", "request_percentage")
+        ]
         self.call("AlterClientQuotas", 1, {"entries": [{"entity": entity, "ops": limits}]})
         self.log.read()
 
@@ -189,7 +194,11 @@ def registration(cluster_id, broker, rack, features):
 def supported_features(api_versions):
     """The supported features of a controller, in the format of a broker's registration."""
     return [
-        {"name": feature["name"], "minSupportedVersion": feature["minVersion"], "maxSupportedVersion": feature["maxVersion"]}
+        {
+            "name": feature["name"],
+            "minSupportedVersion": feature["minVersion"],
+            "maxSupportedVersion": feature["maxVersion"],
+        }
         for feature in api_versions["supportedFeatures"]
     ]
 

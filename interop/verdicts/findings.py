@@ -65,7 +65,12 @@ def _replaces_a_target(requests):
 
     def reassigned(api, _, body):
         topics = body.get("topics", []) if api == "AlterPartitionReassignments" else []
-        return {(topic.get("name"), it.get("partitionIndex", 0)) for topic in topics for it in topic.get("partitions", []) if it.get("replicas")}
+        return {
+            (topic.get("name"), it.get("partitionIndex", 0))
+            for topic in topics
+            for it in topic.get("partitions", [])
+            if it.get("replicas")
+        }
 
     return any(reassigned(*earlier) & reassigned(*requests[-1]) for earlier in requests[:-1])
 

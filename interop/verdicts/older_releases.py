@@ -4,7 +4,12 @@ Nearly every such response differs. As intended differences they would hide the 
 their cases.
 """
 
-NEW_TOPIC_KEYS = {"errors.deadletterqueue.group.enable", "max.decompressed.message.bytes", "remote.copy.lag.bytes", "remote.copy.lag.ms"}
+NEW_TOPIC_KEYS = {
+    "errors.deadletterqueue.group.enable",
+    "max.decompressed.message.bytes",
+    "remote.copy.lag.bytes",
+    "remote.copy.lag.ms",
+}
 GROUP = 32  # the type of resource
 GROUP_SOURCE = 8  # a value that the group has itself
 

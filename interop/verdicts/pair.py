@@ -110,7 +110,9 @@ class Side:
             self.controller.wait_until_active()
             self.controller.send(*request)
             response = self.controller.receive()
-        records = [{"record": name, "version": version, **fields} for name, version, fields in self.controller.log.read()]
+        records = [
+            {"record": name, "version": version, **fields} for name, version, fields in self.controller.log.read()
+        ]
         for record in records:
             if record["record"] == "TopicRecord":
                 self.ids[record["topicId"]] = record["name"]
@@ -163,7 +165,11 @@ class Side:
             return value.hex()
         if isinstance(value, str):
             value = f"id:{self.ids[value]}" if value in self.ids else value
-            for own, shared in ((unique, UNIQUE), (self.controller.node.address, "ADDRESS"), (str(self.controller.data_dir), "DIRECTORY")):
+            for own, shared in (
+                (unique, UNIQUE),
+                (self.controller.node.address, "ADDRESS"),
+                (str(self.controller.data_dir), "DIRECTORY"),
+            ):
                 value = value.replace(own, shared)
             return value
         return value

@@ -36,7 +36,9 @@ def found_in(case, outcomes, is_intended):
     the causes are returned.
     """
     for n, (stock, ours) in enumerate(outcomes):
-        places = next(filter(None, (list(differences(stock[part], ours[part], part)) for part in ("response", "records"))), [])
+        places = next(
+            filter(None, (list(differences(stock[part], ours[part], part)) for part in ("response", "records"))), []
+        )
         places = [place for place in places if place[0].endswith("rrorCode")] or places
         if places:
             found = [Difference(case, n, place) for place in places]

@@ -2,7 +2,22 @@
 
 from ..pair import KEPT, Case
 
-HOSTS = ["*", "10.0.0.1", "::1", "localhost", "", " *", "10.0.0.0/8", "10.0.0.1/33", "0.0.0.0/0", "::/0", "10.0.0.1/8", "a/b", "*.a", "nosuchhost.invalid"]
+HOSTS = [
+    "*",
+    "10.0.0.1",
+    "::1",
+    "localhost",
+    "",
+    " *",
+    "10.0.0.0/8",
+    "10.0.0.1/33",
+    "0.0.0.0/0",
+    "::/0",
+    "10.0.0.1/8",
+    "a/b",
+    "*.a",
+    "nosuchhost.invalid",
+]
 PRINCIPALS = [
     "User:alice", "User:*", "User:", "Group:a", ":a", ":", "alice", "", "User:a:b", "user:alice", "User:CN=a,O=b", "User:é", " User:alice", "RegexPrincipal:a.*", "*",
 ]  # fmt: skip
@@ -52,14 +67,22 @@ class Acls:
         """A filter that matches the ACL, or nearly does."""
         found = _exact(acl)
         if "§" in acl["resourceName"]:  # wider filters would match ACLs of other cases
-            for name, anything in (("resourceTypeFilter", 1), ("principalFilter", None), ("hostFilter", None), ("operation", 1), ("permissionType", 1)):
+            for name, anything in (
+                ("resourceTypeFilter", 1),
+                ("principalFilter", None),
+                ("hostFilter", None),
+                ("operation", 1),
+                ("permissionType", 1),
+            ):
                 if rng.random() < 0.4:
                     found[name] = anything
             found["patternTypeFilter"] = rng.choice([found["patternTypeFilter"], 1, 2, 3, 4])
             if rng.random() < 0.2:
                 found["resourceNameFilter"] += rng.choice(["x", " ", "-more"])
         if is_odd:
-            found[rng.choice(["resourceTypeFilter", "patternTypeFilter", "operation", "permissionType"])] = rng.choice([0, 9, 16, -1])
+            found[rng.choice(["resourceTypeFilter", "patternTypeFilter", "operation", "permissionType"])] = rng.choice(
+                [0, 9, 16, -1]
+            )
         return found
 
 

@@ -23,12 +23,17 @@ class Configs:
 
     def case(self, rng):
         """One case."""
-        return rng.choice([self._topics, self._topics, self._groups, self._client_metrics, self._brokers, self._loggers])(rng)
+        return rng.choice(
+            [self._topics, self._topics, self._groups, self._client_metrics, self._brokers, self._loggers]
+        )(rng)
 
     def _topics(self, rng):
         names = [f"c{n}-§" for n in range(TOPICS)]
         topics = [{"name": name, "numPartitions": 1, "replicationFactor": 1} for name in names]
-        return Case([("CreateTopics", CREATES_SILENTLY, {"topics": topics}), *self._changes(rng, TOPIC, names)], deleted(rng, names))
+        return Case(
+            [("CreateTopics", CREATES_SILENTLY, {"topics": topics}), *self._changes(rng, TOPIC, names)],
+            deleted(rng, names),
+        )
 
     def _groups(self, rng):
         return self._changes(rng, GROUP, [f"g{n}-§" for n in range(TOPICS)])
@@ -51,7 +56,9 @@ class Configs:
             if rng.random() < 0.8:
                 case.append(("IncrementalAlterConfigs", 1, {"resources": resources, "validateOnly": validate}))
             else:
-                case.append(("AlterConfigs", 2, {"resources": _without_operations(resources), "validateOnly": validate}))
+                case.append(
+                    ("AlterConfigs", 2, {"resources": _without_operations(resources), "validateOnly": validate})
+                )
             case.append(self._describe(resource, touched))
         return Case(case)
 
@@ -69,7 +76,8 @@ class Configs:
     @staticmethod
     def _describe(resource, touched):
         resources = [
-            {"resourceType": resource, "resourceName": name, "configurationKeys": sorted(keys)} for name, keys in touched.items()
+            {"resourceType": resource, "resourceName": name, "configurationKeys": sorted(keys)}
+            for name, keys in touched.items()
         ]
         return "DescribeConfigs", 4, {"resources": resources, "includeSynonyms": True}
 
@@ -81,7 +89,9 @@ class Configs:
         configs = []
         for _ in range(rng.choice([1, 2, 4])):
             key = rng.choice(keys)
-            configs.append({"name": key.name, "configOperation": rng.choice([SET, SET, SET, APPEND]), "value": values.for_key(key)})
+            configs.append(
+                {"name": key.name, "configOperation": rng.choice([SET, SET, SET, APPEND]), "value": values.for_key(key)}
+            )
         touched = {name: {config["name"] for config in configs}}
         resources = [{"resourceType": BROKER, "resourceName": name, "configs": configs}]
         change = {"resources": resources, "validateOnly": not ONLY_VALIDATED.isdisjoint(touched[name])}
@@ -96,13 +106,24 @@ class Configs:
     def _loggers(self, rng):
         """Levels of the controller's loggers, which are not part of the metadata."""
         logger = rng.choice(["root", "org.apache.kafka.raft", "none", "", "kafka.Kafka", "ROOT"])
-        level = rng.choice(["DEBUG", "debug", "INFO", "WARN", "ERROR", "FATAL", "TRACE", "OFF", "ALL", "", " INFO", "x"])
+        level = rng.choice(
+            ["DEBUG", "debug", "INFO", "WARN", "ERROR", "FATAL", "TRACE", "OFF", "ALL", "", " INFO", "x"]
+        )
         operation = rng.choice([SET, SET, SET, DELETE, APPEND, SUBTRACT])
         name = rng.choice(["3000", "3000", "3000", "", "1", "x"])
         config = {"name": logger, "configOperation": operation, "value": level}
         change = [{"resourceType": BROKER_LOGGER, "resourceName": name, "configs": [config]}]
-        undo = [{"resourceType": BROKER_LOGGER, "resourceName": "3000", "configs": [{**config, "configOperation": SET, "value": "INFO"}]}]
-        return Case([("IncrementalAlterConfigs", 1, {"resources": change})], [("IncrementalAlterConfigs", 1, {"resources": undo})])
+        undo = [
+            {
+                "resourceType": BROKER_LOGGER,
+                "resourceName": "3000",
+                "configs": [{**config, "configOperation": SET, "value": "INFO"}],
+            }
+        ]
+        return Case(
+            [("IncrementalAlterConfigs", 1, {"resources": change})],
+            [("IncrementalAlterConfigs", 1, {"resources": undo})],
+        )
 
 
 def _without_operations(resources):

@@ -38,6 +38,8 @@ def config_keys(kafka):
 
 def _read(page):
     for name, table in re.findall(r'<h4><a id="([^"]+)">.*?<table><tbody>(.*?)</tbody></table>', page, re.DOTALL):
-        row = {title: html.unescape(cell) for title, cell in re.findall(r"<th>(.*?):</th><td>(.*?)</td>", table, re.DOTALL)}
+        row = {
+            title: html.unescape(cell) for title, cell in re.findall(r"<th>(.*?):</th><td>(.*?)</td>", table, re.DOTALL)
+        }
         default = re.sub(r" \(.*\)$", "", row["Default"])
         yield Key(name, row["Type"], row["Valid Values"], default, row.get("Update Mode"))

@@ -35,9 +35,16 @@ class Quotas:
         shared = [
             entity for entity in entities if entity and all(part["entityName"] is None or "§" not in part["entityName"] for part in entity)
         ]  # fmt: skip
-        shared = {str(sorted(str(part) for part in entity)): entity for entity in shared}  # duplicate entities are rejected
+        shared = {
+            str(sorted(str(part) for part in entity)): entity for entity in shared
+        }  # duplicate entities are rejected
         undo = [
-            {"entity": entity, "ops": [{"key": key, "remove": True} for key in ([IP_KEY] if entity[0]["entityType"] == "ip" else KEYS)]}
+            {
+                "entity": entity,
+                "ops": [
+                    {"key": key, "remove": True} for key in ([IP_KEY] if entity[0]["entityType"] == "ip" else KEYS)
+                ],
+            }
             for entity in shared.values()
         ]
         return Case(case, [("AlterClientQuotas", 1, {"entries": undo})] if undo else [])

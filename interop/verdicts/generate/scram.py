@@ -18,7 +18,9 @@ class Scram:
         return Case(self._request(rng, names) for _ in range(3))
 
     def _request(self, rng, names):
-        chosen = [name if rng.random() < 0.97 else rng.choice(["", " ", names[0]]) for name in names if rng.random() < 0.8]
+        chosen = [
+            name if rng.random() < 0.97 else rng.choice(["", " ", names[0]]) for name in names if rng.random() < 0.8
+        ]
         changes = {"deletions": [], "upsertions": []}
         for name in chosen:
             mechanism = rng.choice(MECHANISMS)

@@ -4,7 +4,24 @@ from ..pair import KEPT, Case
 from .keys import TOPIC, config_keys
 from .values import Values
 
-ODD_NAMES = ["", ".", "..", "...§", "a b§", "é§", "a/§", "__cluster_metadata", "__consumer_offsets§", "a\0§", "§" + "n" * 241, "§" + "n" * 242, "-§", "_§", "a.§", "\xa0§"]
+ODD_NAMES = [
+    "",
+    ".",
+    "..",
+    "...§",
+    "a b§",
+    "é§",
+    "a/§",
+    "__cluster_metadata",
+    "__consumer_offsets§",
+    "a\0§",
+    "§" + "n" * 241,
+    "§" + "n" * 242,
+    "-§",
+    "_§",
+    "a.§",
+    "\xa0§",
+]
 BROKER_LISTS = [[1], [2], [3], [1, 2], [2, 1], [3, 1, 2], [1, 2, 3], [4, 1], [1, 4], [4, 1, 2], [1, 2, 3, 4], [2, 3]]
 ODD_BROKER_LISTS = [[4], [], [1, 1], [77], [1, 77], [-1], [1, 2, 1], [5], [1, 5], [5, 2, 3]]
 TIMEOUT_MS = 60_000  # with 0, the default of some requests, they time out at once
@@ -28,7 +45,9 @@ class Topics:
     def _create(self, rng, names):
         topics = [self._topic(rng, name) for name in names]
         if rng.random() < 0.1:
-            topics.append({"name": names[0].replace("-", rng.choice("-._")), "numPartitions": 1, "replicationFactor": 1})
+            topics.append(
+                {"name": names[0].replace("-", rng.choice("-._")), "numPartitions": 1, "replicationFactor": 1}
+            )
         return {"topics": topics, "timeoutMs": TIMEOUT_MS, "validateOnly": rng.random() < 0.1}
 
     def _topic(self, rng, name):
@@ -79,7 +98,10 @@ class Topics:
         for name in _given(names):
             indexes = rng.sample([0, 1, 2], rng.choice([1, 2]))
             partitions = [
-                {"partitionIndex": _odd(rng, [index], [-1, 99]), "replicas": None if rng.random() < 0.25 else _brokers(rng, rng.choice([1, 2, 3]))}
+                {
+                    "partitionIndex": _odd(rng, [index], [-1, 99]),
+                    "replicas": None if rng.random() < 0.25 else _brokers(rng, rng.choice([1, 2, 3])),
+                }
                 for index in indexes
             ]
             topics.append({"name": self._name(rng, name), "partitions": partitions})
@@ -91,13 +113,23 @@ class Topics:
 
     def _elect(self, rng, names):
         entries = [
-            {"topic": self._name(rng, name), "partitions": rng.sample([0, 1, 2, _odd(rng, [0], [-1, 99])], rng.choice([1, 2]))}
+            {
+                "topic": self._name(rng, name),
+                "partitions": rng.sample([0, 1, 2, _odd(rng, [0], [-1, 99])], rng.choice([1, 2])),
+            }
             for name in _given(names)
         ]
-        return "ElectLeaders", 2, {"electionType": _odd(rng, [0, 0, 1], [2, -1]), "topicPartitions": entries, "timeoutMs": TIMEOUT_MS}
+        return (
+            "ElectLeaders",
+            2,
+            {"electionType": _odd(rng, [0, 0, 1], [2, -1]), "topicPartitions": entries, "timeoutMs": TIMEOUT_MS},
+        )
 
     def _list(self, rng, names):
-        entries = [{"name": self._name(rng, name), "partitionIndexes": rng.choice([[0], [0, 1], [99], []])} for name in rng.sample(names, 4)]
+        entries = [
+            {"name": self._name(rng, name), "partitionIndexes": rng.choice([[0], [0, 1], [99], []])}
+            for name in rng.sample(names, 4)
+        ]
         return "ListPartitionReassignments", 0, {"topics": entries, "timeoutMs": TIMEOUT_MS}
 
     def _delete(self, rng, names):
@@ -107,7 +139,9 @@ class Topics:
         topics = []
         for name in rng.sample(names, 3):
             by_name, by_id = {"name": self._name(rng, name)}, {"name": None, "topicId": f"id:{name}"}
-            topics.append(_odd(rng, [by_name, by_id], [{**by_name, "topicId": f"id:{name}"}, {"name": None, "topicId": ZERO_ID}]))
+            topics.append(
+                _odd(rng, [by_name, by_id], [{**by_name, "topicId": f"id:{name}"}, {"name": None, "topicId": ZERO_ID}])
+            )
         if rng.random() < 0.1:
             topics.append(topics[0])
         return "DeleteTopics", 6, {"topics": topics, "timeoutMs": TIMEOUT_MS}

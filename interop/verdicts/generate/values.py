@@ -2,10 +2,45 @@
 
 import re
 
-BLANKS = [" ", "\t", "\n", "\r", "\0", "\x0b", "\x1c", "\x1f", "\x7f", "\x85", "\xa0", "\u1680", "\u2003", "\u2028", "\u3000", "\ufeff"]
+BLANKS = [
+    " ",
+    "\t",
+    "\n",
+    "\r",
+    "\0",
+    "\x0b",
+    "\x1c",
+    "\x1f",
+    "\x7f",
+    "\x85",
+    "\xa0",
+    "\u1680",
+    "\u2003",
+    "\u2028",
+    "\u3000",
+    "\ufeff",
+]
 WIDTHS = {"short": 15, "int": 31, "long": 63}
 NUMBERS = [0, 1, 2, -1, -2, 10, 100, 1000, 4096, 86_400_000]
-ODD_NUMBERS = ["", "+{}", "-{}", "0{}", "{}.0", "{}.", "{}e0", "{}E1", "0x{}", "{}L", "{}_0", "{},0", "- {}", "+-{}", "{} 0", "--{}", "++{}"]
+ODD_NUMBERS = [
+    "",
+    "+{}",
+    "-{}",
+    "0{}",
+    "{}.0",
+    "{}.",
+    "{}e0",
+    "{}E1",
+    "0x{}",
+    "{}L",
+    "{}_0",
+    "{},0",
+    "- {}",
+    "+-{}",
+    "{} 0",
+    "--{}",
+    "++{}",
+]
 ODD_DOUBLES = [
     "NaN", "nan", "Infinity", "-Infinity", "+Infinity", "inf", "1e400", "-1e400", "1e-400", "0x1p-1", "0x.8p0", "0x1", ".5",
     "5.", ".", "1d", "0.5D", "0.5f", "0.5F", "0.5L", "-0.0", "1e", "1e+0", "e1", "0,5", "0.5.", "+.5", "1E-1", "0.99999999999999999999",
@@ -48,7 +83,9 @@ class Values:
         if self.rng.random() > 0.12:
             return value
         blank = self.rng.choice(BLANKS)
-        return self.rng.choice([value + blank, blank + value, blank + value + blank, value[:1] + blank + value[1:], blank])
+        return self.rng.choice(
+            [value + blank, blank + value, blank + value + blank, value[:1] + blank + value[1:], blank]
+        )
 
     def number(self, type_name, valid):
         """A number as text, often near a limit."""
@@ -75,7 +112,9 @@ class Values:
         return self.rng.choice(ODD_DOUBLES) if self.rng.random() < 0.5 else self._int(key)
 
     def _boolean(self, _):
-        return self.rng.choice(["true", "false", "true", "false", "TRUE", "False", "tRuE", "yes", "1", "", "truе", "null", "t"])
+        return self.rng.choice(
+            ["true", "false", "true", "false", "TRUE", "False", "tRuE", "yes", "1", "", "truе", "null", "t"]
+        )
 
     def _string(self, key):
         members = self._members(key)
@@ -102,11 +141,15 @@ class Values:
     def _misspell(self, word):
         if self.rng.random() < 0.8:
             return word
-        return self.rng.choice([word.upper(), word.lower(), word.capitalize(), word + "x", word[:-1], f'"{word}"', word.replace("i", "ı")])
+        return self.rng.choice(
+            [word.upper(), word.lower(), word.capitalize(), word + "x", word[:-1], f'"{word}"', word.replace("i", "ı")]
+        )
 
     # -- keys with a format of their own ------------------------------------------------------
     def _share_auto_offset_reset(self):
-        word = self.rng.choice(["earliest", "latest", "by_duration", "by_duration:", "BY_DURATION:", "none", "Earliest"])
+        word = self.rng.choice(
+            ["earliest", "latest", "by_duration", "by_duration:", "BY_DURATION:", "none", "Earliest"]
+        )
         return word + self.rng.choice(DURATIONS) if ":" in word or self.rng.random() < 0.05 else word
 
     def _streams_assignor_name(self):
@@ -116,21 +159,63 @@ class Values:
         return self.rng.choice(["dlq.a", "a", "_a", "__a", "__", "", "a b"])
 
     def _match(self):
-        names = ["client_id", "client_instance_id", "client_software_name", "client_software_version", "client_source_address", "client_source_port"]
+        names = [
+            "client_id",
+            "client_instance_id",
+            "client_software_name",
+            "client_software_version",
+            "client_source_address",
+            "client_source_port",
+        ]
         parts = []
         for _ in range(self.rng.choice([1, 1, 1, 2, 3])):
-            name = self.rng.choice(names) if self.rng.random() < 0.9 else self.rng.choice(["", "client", "CLIENT_ID", " client_id", "client_id "])
+            name = (
+                self.rng.choice(names)
+                if self.rng.random() < 0.9
+                else self.rng.choice(["", "client", "CLIENT_ID", " client_id", "client_id "])
+            )
             equals = "=" if self.rng.random() < 0.95 else self.rng.choice(["", "==", " = ", ":"])
             parts.append(name + equals + self.rng.choice(PATTERNS if self.rng.random() < 0.8 else SOFTWARE))
         return self.rng.choice([",", ",", ", "]).join(parts)
 
     def _metrics(self):
-        names = ["org.apache.kafka.producer.", "org.apache.kafka.consumer.fetch", "*", "", " ", "a", "a", "é", "org.apache.kafka.*"]
+        names = [
+            "org.apache.kafka.producer.",
+            "org.apache.kafka.consumer.fetch",
+            "*",
+            "",
+            " ",
+            "a",
+            "a",
+            "é",
+            "org.apache.kafka.*",
+        ]
         return self.rng.choice([",", ", "]).join(self.rng.choice(names) for _ in range(self.rng.choice([0, 1, 2, 3])))
 
     def _leader_replication_throttled_replicas(self):
         pair = lambda: f"{self.number('int', '[0,...]')}:{self.number('int', '[0,...]')}"  # noqa: E731
-        odd = ["", "*", "none", "*,*", "0:1,", ",0:1", "0:1,*", "0", "0:1:2", ":", "0:", ":1", "0 : 1", "*:*", "0:1, 1:2", "all"]
-        return self.rng.choice(odd) if self.rng.random() < 0.5 else ",".join(pair() for _ in range(self.rng.choice([1, 1, 2, 3])))
+        odd = [
+            "",
+            "*",
+            "none",
+            "*,*",
+            "0:1,",
+            ",0:1",
+            "0:1,*",
+            "0",
+            "0:1:2",
+            ":",
+            "0:",
+            ":1",
+            "0 : 1",
+            "*:*",
+            "0:1, 1:2",
+            "all",
+        ]
+        return (
+            self.rng.choice(odd)
+            if self.rng.random() < 0.5
+            else ",".join(pair() for _ in range(self.rng.choice([1, 1, 2, 3])))
+        )
 
     _follower_replication_throttled_replicas = _leader_replication_throttled_replicas
