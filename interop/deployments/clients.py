@@ -141,8 +141,12 @@ class QuotaClient(Writer):
 
     @staticmethod
     def _set_quota(address, user):
-        string = lambda text: struct.pack(">h", len(text)) + text.encode()
-        array_of = lambda item: struct.pack(">i", 1) + item
+        def string(text):
+            return struct.pack(">h", len(text)) + text.encode()
+
+        def array_of(item):
+            return struct.pack(">i", 1) + item
+
         entity = array_of(string("user") + string(user))
         change = array_of(string("producer_byte_rate") + struct.pack(">d?", 1024, False))
         header = struct.pack(">hhi", ALTER_CLIENT_QUOTAS, 0, 1) + string("interop")

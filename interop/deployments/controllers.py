@@ -32,7 +32,10 @@ class Controllers:
     def check_waiting_for_restore(self):
         """A controller logs this advice only when all its peers have responded as empty, so that it could bootstrap."""
         for pod in self.pods:
-            has_advice = lambda: "restore a backup" in self.namespace.try_shell(f"kubectl logs {pod}")[1]
+
+            def has_advice():
+                return "restore a backup" in self.namespace.try_shell(f"kubectl logs {pod}")[1]
+
             wait_until(has_advice, WAIT_SECONDS, f"advice in the log of {pod}", every=2)
 
         code, output = self.namespace.try_shell("kubectl exec $FIRST -- quorate health $CONNECT")
@@ -52,20 +55,28 @@ class Controllers:
         def evictions():
             for pod in 2 * self.pods:
                 wait_until(lambda: evict(pod), WAIT_SECONDS, f"eviction of {pod}", every=0.3)
-            is_complete = lambda: self.namespace.get("poddisruptionbudget", self.name)["status"]["disruptionsAllowed"]
+
+            def is_complete():
+                return self.namespace.get("poddisruptionbudget", self.name)["status"]["disruptionsAllowed"]
+
             wait_until(is_complete, WAIT_SECONDS, "readiness of all controllers", every=1)
 
         return self._with_leader(evictions)
 
     def take_last_scheduled_backup(self):
         """Lets the CronJob run once, and suspends it."""
-        status = lambda: self.namespace.get("cronjob", f"{self.name}-backup").get("status", {})
+
+        def status():
+            return self.namespace.get("cronjob", f"{self.name}-backup").get("status", {})
+
         before = status().get("lastScheduleTime")
         self.namespace.shell("kubectl patch cronjob $NAME-backup --patch 'spec: {schedule: \"* * * * *\"}'")
         wait_until(lambda: status().get("lastScheduleTime") != before, WAIT_SECONDS, "scheduled job", every=2)
         self.namespace.shell("kubectl patch cronjob $NAME-backup --patch 'spec: {suspend: true}'")
 
-        has_succeeded = lambda it: it.get("lastSuccessfulTime", "") >= it["lastScheduleTime"] and not it.get("active")
+        def has_succeeded(it):
+            return it.get("lastSuccessfulTime", "") >= it["lastScheduleTime"] and not it.get("active")
+
         wait_until(lambda: has_succeeded(status()), WAIT_SECONDS, "scheduled backup", every=2)
 
     def lose_volumes(self, pods):

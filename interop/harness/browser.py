@@ -76,7 +76,10 @@ class Browser:
 
     def wait_for_text(self, *phrases, seconds=30):
         """Waits until the visible text has all phrases; returns it."""
-        text = lambda: self.evaluate("document.body?.innerText ?? ''")
+
+        def text():
+            return self.evaluate("document.body?.innerText ?? ''")
+
         return wait_for_value(text, lambda seen: all(phrase in seen for phrase in phrases), seconds, f"text {phrases}")
 
     def reported(self, method):

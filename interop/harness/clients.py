@@ -6,8 +6,8 @@ import shutil
 import sys
 
 from . import procs
-from .stock import CACHE
 from .steps import Failed
+from .stock import CACHE
 
 HOME = pathlib.Path(__file__).resolve().parent.parent
 SCRIPTS = HOME / "scripts"

@@ -8,8 +8,8 @@ import types
 from . import procs
 from .controllers import CONTROLLERS, Controllers, Quorum
 from .procs import Server, free_ports, wait_until
-from .stock import write_properties
 from .steps import Failed
+from .stock import write_properties
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 EXAMPLE = ROOT / "target" / "release" / "examples" / "cluster"

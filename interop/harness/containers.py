@@ -37,7 +37,10 @@ class Container:
 def read_image():
     """The entry point, the default arguments and the environment of the last stage of the Dockerfile."""
     stage = (DEPLOY / "Dockerfile").read_text().rpartition("\nFROM ")[2]
-    arguments = lambda instruction: re.findall(rf"^{instruction} (.*)$", stage, re.MULTILINE)
+
+    def arguments(instruction):
+        return re.findall(rf"^{instruction} (.*)$", stage, re.MULTILINE)
+
     environment = dict(pair.split("=", 1) for line in arguments("ENV") for pair in shlex.split(line))
     return json.loads(arguments("ENTRYPOINT")[-1]), json.loads(arguments("CMD")[-1]), environment
 
@@ -70,7 +73,10 @@ def pod_container(stateful_set, index):
 
 def unit_container():
     """The systemd unit with the example of its environment file."""
-    read = lambda path: dict(re.findall(r"^(\w+)=(.*)$", path.read_text(), re.MULTILINE))
+
+    def read(path):
+        return dict(re.findall(r"^(\w+)=(.*)$", path.read_text(), re.MULTILINE))
+
     unit, environment = read(UNIT), read(UNIT.with_name("quorate.env"))
     return Container("one.example.com", unit["ExecStart"].split(), environment, f"/var/lib/{unit['StateDirectory']}")
 

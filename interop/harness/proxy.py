@@ -49,7 +49,10 @@ class Proxy:
             return _close(client)
 
         self._sockets += [client, server]
-        wait_for_link = lambda: self._wait_for_link((client_port, self._ports[0]))
+
+        def wait_for_link():
+            return self._wait_for_link((client_port, self._ports[0]))
+
         for ends in ((client, server), (server, client)):
             threading.Thread(target=_forward, args=[*ends, wait_for_link], daemon=True).start()
 

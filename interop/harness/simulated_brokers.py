@@ -26,7 +26,10 @@ class SimulatedBrokers(threading.Thread):
         for broker in ids:
             # A new quorum rejects registrations until it has its metadata version.
             request = registration(quorum.cluster_id, broker, None, features)
-            register = lambda: self.call("BrokerRegistration", 4, request)
+
+            def register():
+                return self.call("BrokerRegistration", 4, request)
+
             response = wait_for_value(register, lambda it: not it["errorCode"], 30, f"registration of broker {broker}")
             self.epochs[broker] = response["brokerEpoch"]
             response = self.call("BrokerHeartbeat", 1, self._heartbeat(broker, self.epochs[broker]))

@@ -141,7 +141,10 @@ def run_suite(suite_class, context, selection, report):
                 report.fail(name, entry.expect, f"not run, because {broken[0]} failed", 0.0)
                 continue
             began = time.monotonic()
-            took = lambda: time.monotonic() - began
+
+            def took():
+                return time.monotonic() - began
+
             try:
                 actual = entry.method(suite)
                 report.ok(name, entry.expect, actual or "as expected", took())

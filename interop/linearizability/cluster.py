@@ -86,7 +86,10 @@ class StoreCluster:
 
     def replace_controller(self, node_id):
         """Stops a controller, and waits until a new one with an empty disk has taken its place among the voters."""
-        directory_of = lambda status: {voter["id"]: voter["directoryId"] for voter in status["voters"]}[node_id]
+
+        def directory_of(status):
+            return {voter["id"]: voter["directoryId"] for voter in status["voters"]}[node_id]
+
         old = directory_of(self.wait_for_quorum())
 
         self.controllers[node_id].terminate(WAIT_SECONDS)
@@ -96,7 +99,10 @@ class StoreCluster:
 
     def wait_for_quorum(self, fits=lambda status: True):
         """Waits for a leader that hears from three voters; returns the output of `quorate quorum status`."""
-        is_complete = lambda status: [voter["silent"] for voter in status["voters"]] == [False] * len(CONTROLLERS)
+
+        def is_complete(status):
+            return [voter["silent"] for voter in status["voters"]] == [False] * len(CONTROLLERS)
+
         return self._wait_for_status(lambda status: is_complete(status) and fits(status), "complete quorum")
 
     def wait_for_other_leader(self, node_id):
@@ -105,7 +111,10 @@ class StoreCluster:
     def command(self, *words):
         """Runs a command of the example until it succeeds; returns its standard output."""
         argv = ["sh", "-c", 'exec "$@" 2>>"$0"', self.context.log("commands"), *self._argv(words)]
-        attempt = lambda: run([str(word) for word in argv], WAIT_SECONDS)
+
+        def attempt():
+            return run([str(word) for word in argv], WAIT_SECONDS)
+
         return wait_for_value(attempt, lambda result: result[0] == 0, WAIT_SECONDS, f"success of {words}")[1].strip()
 
     def count_routes(self, name):
@@ -141,7 +150,9 @@ class StoreCluster:
         """Creates a store, and returns what the routes say about it."""
         self.command("create", name, shard_count)
 
-        find = lambda: re.search(rf"^{name} \d+/(\d+)/(\S+) ", self.command("routes"), re.MULTILINE)
+        def find():
+            return re.search(rf"^{name} \d+/(\d+)/(\S+) ", self.command("routes"), re.MULTILINE)
+
         route = wait_until(find, WAIT_SECONDS, f"route of {name}")
         check(int(route[1]) == shard_count, route[0])
         return Store(name, shard_count, route[2])
@@ -157,7 +168,9 @@ class StoreCluster:
             check(server.alive(), f"{server.name} has exited with the code {server.process.returncode}")
 
     def _run_brokers_command(self, verb):
-        attempt = lambda: run([str(self.context.quorate), "brokers", verb, "--bootstrap-controller", self.addresses])
+        def attempt():
+            return run([str(self.context.quorate), "brokers", verb, "--bootstrap-controller", self.addresses])
+
         wait_for_value(attempt, lambda result: result[0] == 0, WAIT_SECONDS, f"success of brokers {verb}")
 
     def _wait_for_status(self, fits, what):

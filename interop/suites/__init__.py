@@ -7,8 +7,9 @@ from .clients import ClientsSuite
 from .containers import ContainersSuite
 from .crashed_brokers import CrashedBrokersSuite
 from .crashes import CrashesSuite
-from .files import FilesSuite
 from .diverged_logs import DivergedLogsSuite
+from .files import FilesSuite
+from .flood import FloodSuite
 from .kubernetes import KubernetesSuite
 from .kubernetes_tenants import KubernetesTenantsSuite
 from .linearizability import LinearizabilitySuite
@@ -21,7 +22,6 @@ from .records import RecordsSuite
 from .recovery import RecoverySuite
 from .security import SecuritySuite
 from .site_files import SiteFilesSuite
-from .flood import FloodSuite
 from .static import StaticSuite
 from .status_page import StatusPageSuite
 from .tools import ToolsSuite

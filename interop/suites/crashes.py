@@ -4,9 +4,9 @@ import re
 import time
 
 from harness.controllers import in_parallel
+from harness.full_cluster import FullCluster, FullClusterSuite
 from harness.logs import last_offset
 from harness.procs import wait_for_value, wait_until
-from harness.full_cluster import FullCluster, FullClusterSuite
 from harness.steps import check, step
 
 VOTER = ("Leader", "Follower")

@@ -6,8 +6,8 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 from files.generate import Case, Files
-from files.sides import Quorate, StockKafka, make_stores
 from files.intended_differences import explanation
+from files.sides import Quorate, StockKafka, make_stores
 from harness.steps import check, step
 from verdicts.shrink import fewest
 

@@ -9,9 +9,9 @@ import time
 from collections import Counter
 
 from harness import wire
-from harness.stall_monitor import StallMonitor
 from harness.clusters import StockCluster
 from harness.procs import wait_for_value, wait_until
+from harness.stall_monitor import StallMonitor
 from harness.steps import check, step
 from harness.wire import Connection, api_versions, framed, header
 

@@ -50,7 +50,10 @@ class KubernetesTenantsSuite:
 
     def delete_tenant(self, name):
         self.administer(f"delete {name}")
-        topics = lambda: self.namespace.shell("kubectl exec $FIRST -- quorate topics list $CONNECT").split()
+
+        def topics():
+            return self.namespace.shell("kubectl exec $FIRST -- quorate topics list $CONNECT").split()
+
         wait_until(lambda: name not in topics(), WAIT_SECONDS, f"end of the deletion of {name}", every=2)
 
     def start_client(self, tenant):
@@ -110,9 +113,10 @@ class KubernetesTenantsSuite:
         check(key_file.read_text() != old_key, "the certificate has not changed")
 
         self.follow("restart")
-        are_reloaded = lambda: all(
-            ssl.get_server_certificate(it, timeout=10) in key_file.read_text() for it in addresses
-        )
+
+        def are_reloaded():
+            return all(ssl.get_server_certificate(it, timeout=10) in key_file.read_text() for it in addresses)
+
         wait_until(are_reloaded, WAIT_SECONDS, "new certificates of the running controllers", every=2)
         return f"{self.controllers.restart()}; {self.client.check_no_failure()}"
 
@@ -154,7 +158,10 @@ class KubernetesTenantsSuite:
             [bad] = self.wait_for_pods("worker", 4).keys() - good.keys()
 
             time.sleep(ROLLOUT_SECONDS)
-            log = lambda: self.namespace.try_shell(f"kubectl logs {bad}")[1]
+
+            def log():
+                return self.namespace.try_shell(f"kubectl logs {bad}")[1]
+
             wait_for_value(log, lambda text: cause in text, 60, f"{cause} in the log")
             pods = self.restart_counts("worker")
             check(pods.keys() == {bad, *good}, f"the rollout has gone on: {pods}")
@@ -175,7 +182,10 @@ class KubernetesTenantsSuite:
         check(client.write(), client.failures)
 
         self.administer("begin-restore restored")
-        describe = lambda: self.namespace.shell("kubectl exec $FIRST -- quorate topics describe restored $CONNECT")
+
+        def describe():
+            return self.namespace.shell("kubectl exec $FIRST -- quorate topics describe restored $CONNECT")
+
         wait_until(lambda: describe().count("stays closed") == 4, WAIT_SECONDS, "closed databases", every=3)
 
         self.administer("finish-restore restored")
@@ -201,7 +211,10 @@ class KubernetesTenantsSuite:
         self.controllers.check_waiting_for_restore()
         self.controllers.recover()
         late = newer[-1]
-        asks_for_adoption = lambda response: response[0] == 503 and b"adopt" in response[1]
+
+        def asks_for_adoption(response):
+            return response[0] == 503 and b"adopt" in response[1]
+
         wait_for_value(
             lambda: late.request("GET", late.acknowledged[0]), asks_for_adoption, 60, "advice to adopt the tenant"
         )
@@ -228,7 +241,10 @@ class KubernetesTenantsSuite:
 
         # Backpressure may refuse writes of this tenant.
         deadline = time.monotonic() + LARGE_TENANT_SECONDS
-        write = lambda _: wait_until(large.write, deadline - time.monotonic(), "acknowledged write")
+
+        def write(_):
+            return wait_until(large.write, deadline - time.monotonic(), "acknowledged write")
+
         with ThreadPoolExecutor(LARGE_TENANT_CONNECTIONS) as pool:
             list(pool.map(write, range(LARGE_VALUE_COUNT)))
         self.client.check_no_failure()
@@ -242,7 +258,10 @@ class KubernetesTenantsSuite:
         # With almost no time for a flush, the next worker has to replay the buffers.
         self.namespace.shell(f"kubectl delete pod --grace-period=1 {first}")
         [second] = self.scale(1)
-        is_healthy = lambda: self.namespace.try_shell("kubectl exec $FIRST -- quorate health $CONNECT")[0] == 0
+
+        def is_healthy():
+            return self.namespace.try_shell("kubectl exec $FIRST -- quorate health $CONNECT")[0] == 0
+
         wait_until(is_healthy, WAIT_SECONDS, "healthy cluster", every=5)
         self.client.take_failures()
 

@@ -98,7 +98,10 @@ class MixedSuite:
     def wait_for_quorate(self, command, code, phrase, through=None):
         """Runs a command of quorate until it ends with that code and prints the phrase; returns its output."""
         argv = [str(self.context.quorate), *command.split(), *self.quorum.controller_args(through)]
-        fits = lambda result: result[0] == code and phrase in result[1]
+
+        def fits(result):
+            return result[0] == code and phrase in result[1]
+
         return wait_for_value(lambda: run(argv), fits, 30, f"{phrase!r} from {command}")[1]
 
     # -- crashes ------------------------------------------------------------------------------

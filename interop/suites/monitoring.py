@@ -75,7 +75,9 @@ class MonitoringSuite:
         return text
 
     def leader(self):
-        is_active = lambda n: "_activecontrollercount 1\n" in self.metrics(n)
+        def is_active(n):
+            return "_activecontrollercount 1\n" in self.metrics(n)
+
         return wait_until(lambda: next(filter(is_active, self.running()), None), TIMEOUT_S, "active controller")
 
     def health(self):
@@ -177,7 +179,10 @@ class MonitoringSuite:
         self.router = self.start_program("router", router)
 
         self.prometheus = Prometheus(self.context, self.http.values(), [worker, router]).start()
-        ready = lambda: self.prometheus.query("quorate_ready == 1")
+
+        def ready():
+            return self.prometheus.query("quorate_ready == 1")
+
         wait_for_value(ready, lambda found: len(found) == 3, TIMEOUT_S, "three ready controllers")
 
     @step("promtool finds no error of format, and nothing in our own metrics", needs=["start"])
@@ -204,24 +209,28 @@ class MonitoringSuite:
         in_alerts.remove("quorate_worker_ejected")
 
         # A rate needs two scrapes.
-        missing = lambda: [
-            query for query in [*queries, *in_alerts, *STRIMZI_SERIES] if not self.prometheus.query(query)
-        ]
+        def missing():
+            return [query for query in [*queries, *in_alerts, *STRIMZI_SERIES] if not self.prometheus.query(query)]
+
         wait_for_value(missing, lambda found: not found, TIMEOUT_S, "series for all queries")
         return f"{len(queries)} queries, {len(in_alerts)} metrics of alerts, {len(STRIMZI_SERIES)} series"
 
     @step("Prometheus computes a median from each histogram of the controllers", needs=["start"])
     def histograms(self):
         # The quantile of an empty or malformed histogram is NaN, which the comparison drops.
-        missing = lambda: [
-            name for name in HISTOGRAMS if not self.prometheus.query(f"histogram_quantile(0.5, {name}_bucket) > 0")
-        ]
+        def missing():
+            return [
+                name for name in HISTOGRAMS if not self.prometheus.query(f"histogram_quantile(0.5, {name}_bucket) > 0")
+            ]
+
         wait_for_value(missing, lambda found: not found, TIMEOUT_S, "median of all histograms")
 
     @step("no alert fires, and neither quorate health nor a page names a problem", needs=["start"])
     def healthy(self):
         # The rules may have been evaluated before the first scrape.
-        states = lambda: {(rule["health"], rule["state"]) for rule in self.prometheus.rules()}
+        def states():
+            return {(rule["health"], rule["state"]) for rule in self.prometheus.rules()}
+
         wait_for_value(states, lambda found: found == {("ok", "inactive")}, TIMEOUT_S, "inactive rules")
         code, out = self.health()
         check(code == 0, out)
@@ -276,7 +285,10 @@ class MonitoringSuite:
     @step("an alert fires within 30 s when all controllers are dead", needs=["two_controllers_dead"])
     def all_controllers_dead(self):
         self.quorum.crash()
-        fires = lambda firing: "No controller can be scraped." in firing
+
+        def fires(firing):
+            return "No controller can be scraped." in firing
+
         wait_for_value(self.prometheus.firing_alerts, fires, NAMED_WITHIN_S, "alert")
 
     @step("the metrics of the worker and the router show that they are cut off", needs=["all_controllers_dead"])
@@ -291,5 +303,8 @@ class MonitoringSuite:
         self.prometheus.set_targets([])
         self.worker.kill()
         self.router.kill()
-        is_alone = lambda firing: firing == ["No controller can be scraped."]
+
+        def is_alone(firing):
+            return firing == ["No controller can be scraped."]
+
         wait_for_value(self.prometheus.firing_alerts, is_alone, TIMEOUT_S, "end of the alerts about single targets")

@@ -10,8 +10,8 @@ import time
 from pathlib import Path
 
 from harness.controllers import in_parallel
-from harness.procs import wait_for_value, wait_until
 from harness.full_cluster import FullCluster, FullClusterSuite
+from harness.procs import wait_for_value, wait_until
 from harness.runbook import STEP
 from harness.steps import Skipped, check, one_line, step
 

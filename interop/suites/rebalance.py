@@ -92,7 +92,10 @@ class RebalanceSuite(FullClusterSuite):
 
     def throttles(self):
         """The settings of all topics and running brokers that limit replication."""
-        describe = lambda kind: lambda: self.cluster.broker_tool("kafka-configs", "--entity-type", kind, "--describe")
+
+        def describe(kind):
+            return lambda: self.cluster.broker_tool("kafka-configs", "--entity-type", kind, "--describe")
+
         found = set()
         for line in "\n".join(in_parallel(describe("topics"), describe("brokers"))).splitlines():
             if not line.startswith(" "):
@@ -392,7 +395,9 @@ class RebalanceSuite(FullClusterSuite):
             "50MB",
             "--replace-after",
         ]
-        count = lambda replicas: sum(NEW_BROKER in on for on in replicas)
+
+        def count(replicas):
+            return sum(NEW_BROKER in on for on in replicas)
 
         def work():
             first = self.start_rebalance(*words, 600, "--controllers", self.cluster.reachable_controllers)
@@ -443,7 +448,9 @@ class RebalanceSuite(FullClusterSuite):
             "listener.name.sasl.plain.sasl.jaas.config": f'{PLAIN} required username="alice" password="wrong";',
         }
         words = ["--continuous", "--topics", "vault", "--interval", 1, "--timeout", 5, "--throttle", "50MB"]
-        is_repaired = lambda _, replicas: all(len(on) == 2 and set(on) <= {4, 5, 6} for on in replicas)
+
+        def is_repaired(_, replicas):
+            return all(len(on) == 2 and set(on) <= {4, 5, 6} for on in replicas)
 
         def work():
             self.cluster.start_brokers(CANNOT_FETCH, SILENT)
@@ -451,7 +458,10 @@ class RebalanceSuite(FullClusterSuite):
             # The broker dies while moves to the one that cannot fetch are in progress.
             admin = TopicAdmin(self.kafka, self.cluster.brokers)
             request = {"topics": [{"name": "vault"}], "allowAutoTopicCreation": False}
-            partitions = lambda: admin.call("Metadata", 9, request)["topics"][0]["partitions"]
+
+            def partitions():
+                return admin.call("Metadata", 9, request)["topics"][0]["partitions"]
+
             wait_until(lambda: any(CANNOT_FETCH in it["replicaNodes"] for it in partitions()), 90, "move that stalls")
             self.cluster.brokers[NEW_BROKER].server.kill()
 

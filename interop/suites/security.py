@@ -5,8 +5,8 @@ import ssl
 
 from harness.certs import Authority
 from harness.controllers import in_parallel
-from harness.procs import wait_for_value, wait_until
 from harness.full_cluster import FullCluster, FullClusterSuite
+from harness.procs import wait_for_value, wait_until
 from harness.steps import Skipped, check, one_line, step, without_traces
 from harness.stock import write_properties
 
@@ -174,7 +174,7 @@ class SecuritySuite(FullClusterSuite):
             lambda: self.attempt("alice", "vault", password="guess"),
         )
         check((alice.strip(), bob.strip(), carol.strip()) == ("", "", ""), f"{alice} {bob} {carol}")
-        check("_AUTHENTICATION" in wrong["errors"] and wrong["produce"] != None, wrong)  # noqa: E711
+        check("_AUTHENTICATION" in wrong["errors"] and wrong["produce"] is not None, wrong)
         admin = self.as_user("kafka-topics", "admin", "--list", mechanism="PLAIN")
         check({"vault", "public"} <= set(admin.split()), admin)
         return f"three see no topics, the super user all; a wrong password: {wrong['errors']}"

@@ -4,8 +4,8 @@ import re
 import time
 
 from harness.controllers import Controller, in_parallel
-from harness.procs import free_ports, wait_for_value, wait_until
 from harness.full_cluster import FullCluster, FullClusterSuite
+from harness.procs import free_ports, wait_for_value, wait_until
 from harness.steps import Skipped, check, one_line, step
 
 VOTER = ("Leader", "Follower")

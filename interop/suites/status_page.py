@@ -89,8 +89,11 @@ class StatusPageSuite:
     def add_broker(self, broker, rack, host):
         request = registration(self.quorum.cluster_id, broker, rack, self.features)
         request["listeners"][0]["host"] = host
+
         # A new quorum rejects registrations until it has loaded its metadata.
-        register = lambda: self.client.call("BrokerRegistration", 4, request)
+        def register():
+            return self.client.call("BrokerRegistration", 4, request)
+
         response = wait_for_value(
             register, lambda it: not it["errorCode"], TIMEOUT_S, f"registration of broker {broker}"
         )
@@ -193,7 +196,10 @@ class StatusPageSuite:
         self.save_screenshot("without-names")
 
         names = ["orders", "example.org", "rack-", "isHacked", "my.password", "127.0.0.1", self.quorum.cluster_id]
-        shown = lambda node_id: [name for name in names if name in json.dumps(self.status(node_id))]
+
+        def shown(node_id):
+            return [name for name in names if name in json.dumps(self.status(node_id))]
+
         check(shown(1) == names, f"with the setting only {shown(1)}")
         check(not shown(WITHOUT_NAMES), shown(WITHOUT_NAMES))
 
@@ -283,7 +289,10 @@ class StatusPageSuite:
         self.browser.open("about:blank")
         argv = [sys.executable, FLOOD, self.http[leader]]
         flood = self.context.server(Server("flood", argv, self.context.log("flood"))).start()
-        responses = lambda: int((flood.text().split() or [0])[-1])
+
+        def responses():
+            return int((flood.text().split() or [0])[-1])
+
         wait_until(responses, TIMEOUT_S, "responses to the flood")
 
         slowest, slowest_without, times, before = [], [], [], responses()

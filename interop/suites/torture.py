@@ -5,18 +5,18 @@ import signal
 import threading
 import time
 
-from harness.stall_monitor import StallMonitor
 from harness.controllers import CONTROLLERS, Controllers, in_parallel
 from harness.logs import last_offset
 from harness.procs import wait_until
 from harness.schema import Schemas
+from harness.stall_monitor import StallMonitor
 from harness.steps import Failed, check, step
 from torture.client import Client
 from torture.faults import Faults
+from torture.leader_monitor import LeaderMonitor
 from torture.load import Load
 from torture.machines import PORT, Machine, Switch, address_of
 from torture.replay import Replay
-from torture.leader_monitor import LeaderMonitor
 from verdicts.controller import SESSION_MS, SOFTWARE, is_not_controller, registration, supported_features
 
 BROKER = 101

@@ -193,7 +193,9 @@ class Values:
         return self.rng.choice([",", ", "]).join(self.rng.choice(names) for _ in range(self.rng.choice([0, 1, 2, 3])))
 
     def _leader_replication_throttled_replicas(self):
-        pair = lambda: f"{self.number('int', '[0,...]')}:{self.number('int', '[0,...]')}"  # noqa: E731
+        def pair():
+            return f"{self.number('int', '[0,...]')}:{self.number('int', '[0,...]')}"
+
         odd = [
             "",
             "*",
