@@ -26,9 +26,13 @@ full:
 check +names:
     .ci/run "$@"
 
-# Format the code.
+# Format the Rust and the Python code.
 fmt:
-    cargo fmt --all
+    cargo fmt --all && .ci/scripts --format
+
+# Check the Python code with ruff, and the shell scripts with ShellCheck.
+scripts:
+    .ci/scripts
 
 # Update the lists of public APIs.
 public-api:
