@@ -26,7 +26,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [rust, interop]
+        group: [analysis, testing, interop]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -39,11 +39,20 @@ jobs:
           distribution: temurin
           java-version: "17"
       - uses: actions/setup-go@v5
-        if: matrix.group == 'rust'
+        if: matrix.group == 'testing'
         with:
           go-version: stable
           cache-dependency-path: interop/linearizability/checker/go.sum
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.group }}
+          workspaces: |
+            .
+            examples/tenant_service
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      # The cache keeps only what cargo has built, so the tools that were installed here are incomplete.
+      - run: rm -rf target/ci/venv
       - run: .ci/run --no-skip ${{ matrix.group }}
       - uses: actions/upload-artifact@v4
         if: failure()
@@ -69,6 +78,9 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install ${{ env.RUSTUP_TOOLCHAIN }} --profile minimal
+      - uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: cargo build --locked ${{ matrix.targets }}
 
   mutants:

@@ -29,6 +29,14 @@ jobs:
           go-version: stable
           cache-dependency-path: interop/linearizability/checker/go.sum
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: Swatinem/rust-cache@v2
+        with:
+          workspaces: |
+            .
+            examples/tenant_service
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      # The cache keeps only what cargo has built, so the tools that were installed here are incomplete.
+      - run: rm -rf target/ci/venv
       - run: .ci/run --no-skip long
       - uses: actions/upload-artifact@v4
         if: failure()
