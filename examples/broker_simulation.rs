@@ -167,5 +167,5 @@ fn main() -> ExitCode {
 }
 
 #[cfg(test)]
-#[path = "tests/broker_simulation.rs"]
+#[path = "tests/unit/broker_simulation.rs"]
 mod tests;

@@ -208,5 +208,5 @@ async fn main() -> anyhow::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "tests/job_scheduler.rs"]
+#[path = "tests/unit/job_scheduler.rs"]
 mod tests;

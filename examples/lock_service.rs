@@ -153,5 +153,5 @@ async fn main() -> anyhow::Result<ExitCode> {
 }
 
 #[cfg(test)]
-#[path = "tests/lock_simulation.rs"]
+#[path = "tests/unit/lock_simulation.rs"]
 mod tests;

@@ -371,7 +371,7 @@ fn the_guide_to_managers_has_the_code_of_its_example() {
     assert!(blocks.collect::<Vec<_>>().join("\n") == code, "change both in the same way");
 
     let (_, test) = page.split_once("```rust,ignore\n").unwrap();
-    let tests = tree::read(&tree::root().join("examples/tests/job_scheduler.rs"));
+    let tests = tree::read(&tree::root().join("examples/tests/unit/job_scheduler.rs"));
     assert!(tests.contains(test.split("```").next().unwrap()), "the page's test is not there");
 }
 
@@ -392,14 +392,14 @@ fn assert_quotes(page: &str, files: &[PathBuf]) {
 #[test]
 fn the_guide_to_shards_quotes_its_example() {
     let mut files = tree::rust_files(&tree::root().join("examples/sharded_store"));
-    files.push("examples/tests/sharded_store.rs".into());
+    files.push("examples/tests/examples/sharded_store.rs".into());
     assert_quotes("docs/shards.md", &files);
 }
 
 #[test]
 fn the_guide_to_controllers_quotes_its_example() {
     let mut files = tree::rust_files(&tree::root().join("examples/composed"));
-    files.push("examples/tests/composed.rs".into());
+    files.push("examples/tests/examples/composed.rs".into());
     assert_quotes("docs/controller.md", &files);
 
     let example = tree::read(&tree::root().join("examples/composed/search.rs"));

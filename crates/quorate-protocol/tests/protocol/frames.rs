@@ -15,7 +15,7 @@ struct Exchange {
 }
 
 fn exchanges() -> Vec<Exchange> {
-    let lines = include_str!("data/frames.jsonl").lines();
+    let lines = include_str!("../data/frames.jsonl").lines();
     lines
         .map(|line| {
             let value: Value = serde_json::from_str(line).unwrap();
@@ -70,7 +70,7 @@ fn recorded_responses_round_trip() {
 
 #[test]
 fn the_body_is_found_in_every_version_of_every_api_of_kafka() {
-    let lines = include_str!("data/header-versions.txt").lines();
+    let lines = include_str!("../data/header-versions.txt").lines();
     for line in lines.filter(|line| !line.starts_with('#')) {
         let words: Vec<&str> = line.split(' ').collect();
         let api = ApiKey::from_code(words[0].parse().unwrap());

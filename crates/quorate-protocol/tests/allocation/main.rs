@@ -2,6 +2,7 @@
 //!
 //! The test counts all allocations of the process, so no other test may run in it.
 
+#[path = "../common/mod.rs"]
 mod common;
 
 use std::alloc::{GlobalAlloc, Layout, System};

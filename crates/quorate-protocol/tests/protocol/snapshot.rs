@@ -10,10 +10,10 @@ use quorate_protocol::snapshot::{
 use quorate_types::{ControlRecord, Epoch, KRaftVersion, VoterSet, WallTime};
 
 const FILES: [(&str, &[u8]); 4] = [
-    ("bootstrap", include_bytes!("data/disk/bootstrap.checkpoint")),
-    ("0-0", include_bytes!("data/disk/dynamic-0-0.checkpoint")),
-    ("487-3", include_bytes!("data/disk/dynamic-487-3.checkpoint")),
-    ("252-1", include_bytes!("data/disk/static-252-1.checkpoint")),
+    ("bootstrap", include_bytes!("../data/disk/bootstrap.checkpoint")),
+    ("0-0", include_bytes!("../data/disk/dynamic-0-0.checkpoint")),
+    ("487-3", include_bytes!("../data/disk/dynamic-487-3.checkpoint")),
+    ("252-1", include_bytes!("../data/disk/static-252-1.checkpoint")),
 ];
 
 fn entries(bytes: Bytes, chunk: usize) -> Result<Vec<SnapshotEntry>, SnapshotError> {

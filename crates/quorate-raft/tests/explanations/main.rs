@@ -5,11 +5,11 @@
 
 #![allow(dead_code, reason = "the fixtures are shared with the other tests")]
 
-#[path = "raft/disk.rs"]
+#[path = "../raft/disk.rs"]
 mod disk;
-#[path = "raft/node.rs"]
+#[path = "../raft/node.rs"]
 mod node;
-#[path = "raft/test_node.rs"]
+#[path = "../raft/test_node.rs"]
 mod test_node;
 
 use std::io::{self, Write};

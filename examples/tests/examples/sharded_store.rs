@@ -3,7 +3,7 @@
 
 #[allow(dead_code, reason = "only its manager and its store run here")]
 #[allow(clippy::duplicate_mod, reason = "the example of a rolling upgrade includes this one")]
-#[path = "../sharded_store/main.rs"]
+#[path = "../../sharded_store/main.rs"]
 mod example;
 
 use std::collections::BTreeMap;

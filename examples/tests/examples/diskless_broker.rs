@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods)] // The test waits.
 
 #[allow(dead_code, reason = "only its fence is tested")]
-#[path = "../diskless_broker/shared_log.rs"]
+#[path = "../../diskless_broker/shared_log.rs"]
 mod shared_log;
 
 use std::io::{BufRead, BufReader};
@@ -97,10 +97,10 @@ fn an_old_owner_can_neither_append_nor_open_again() {
 
 #[test]
 fn the_page_quotes_the_example() {
-    let page = include_str!("../../docs/diskless-broker.md");
+    let page = include_str!("../../../docs/diskless-broker.md");
     let code = [
-        include_str!("../diskless_broker/main.rs"),
-        include_str!("../diskless_broker/requests.rs"),
+        include_str!("../../diskless_broker/main.rs"),
+        include_str!("../../diskless_broker/requests.rs"),
     ];
 
     let blocks = page.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next());

@@ -4,6 +4,7 @@
 //! commas). Each line is a JSON object with `message`, `version` and `hex`. The test prints the number
 //! of vectors that round-trip byte for byte, and fails unless all do.
 
+#[path = "../common/mod.rs"]
 mod common;
 
 use std::process::ExitCode;

@@ -12,8 +12,8 @@ use quorate_types::{
     ControlRecord, Endpoint, Epoch, LeaderEpoch, NodeId, Offset, Voter, VoterSet, WallTime,
 };
 
-const LOG_FROM_0: &[u8] = include_bytes!("data/disk/static-0.log");
-const LOG_FROM_387: &[u8] = include_bytes!("data/disk/static-387.log");
+const LOG_FROM_0: &[u8] = include_bytes!("../data/disk/static-0.log");
+const LOG_FROM_387: &[u8] = include_bytes!("../data/disk/static-387.log");
 
 fn values(texts: &[&'static str]) -> Vec<Bytes> {
     texts.iter().map(|text| Bytes::from_static(text.as_bytes())).collect()

@@ -5,6 +5,7 @@
 #![cfg(target_os = "linux")]
 #![allow(clippy::disallowed_methods, reason = "the test runs in real time")]
 
+#[path = "../common/mod.rs"]
 mod common;
 
 use std::collections::VecDeque;

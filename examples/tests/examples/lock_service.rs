@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods)] // The test waits and measures time.
 
 #[allow(dead_code, reason = "only its tests run")]
-#[path = "../lock_service.rs"]
+#[path = "../../lock_service.rs"]
 mod example;
 
 use std::path::Path;

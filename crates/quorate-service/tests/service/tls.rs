@@ -10,12 +10,12 @@ use tempfile::TempDir;
 use crate::common::{Response, Words, peers, read_words};
 
 /// The authority of the nodes and a certificate of it.
-const NODE_CA: &[u8] = include_bytes!("../../quorate-runtime/tests/data/tls/ca.pem");
-const NODE_CERTIFICATE: &[u8] = include_bytes!("../../quorate-runtime/tests/data/tls/server.pem");
+const NODE_CA: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/ca.pem");
+const NODE_CERTIFICATE: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/server.pem");
 /// The authority of the clients and a certificate of it.
-const CLIENT_CA: &[u8] = include_bytes!("../../quorate-runtime/tests/data/tls/other-ca.pem");
+const CLIENT_CA: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/other-ca.pem");
 const CLIENT_CERTIFICATE: &[u8] =
-    include_bytes!("../../quorate-runtime/tests/data/tls/stranger.pem");
+    include_bytes!("../../../quorate-runtime/tests/data/tls/stranger.pem");
 
 fn tls_client(address: &str, authority: &[u8], key: Option<&[u8]>) -> Client<Words> {
     Client::new(address).with_client_security(ClientSecurity::from_pem(authority, key).unwrap())

@@ -1,7 +1,7 @@
 //! The placer and the manager of the example `composed`, in the suite and on real sockets and disks.
 
 #[allow(dead_code, reason = "the full node replaces the function that composes the controller")]
-#[path = "../composed/search.rs"]
+#[path = "../../composed/search.rs"]
 mod search;
 
 use std::net::TcpListener;

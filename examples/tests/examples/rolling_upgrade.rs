@@ -1,7 +1,7 @@
 //! The two versions of `rolling_upgrade` in `ManagerHarness`. The suite `upgrades` in `interop` runs them as processes.
 
 #[allow(dead_code, reason = "only its managers run here")]
-#[path = "../rolling_upgrade.rs"]
+#[path = "../../rolling_upgrade.rs"]
 mod example;
 
 use example::{plugins, v1, v2};

@@ -4,6 +4,7 @@ mod addresses;
 mod backup;
 mod bootstrap;
 mod cluster;
+#[path = "../common/mod.rs"]
 mod common;
 mod conformance;
 mod frozen_nodes;

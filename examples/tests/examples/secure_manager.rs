@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::{free_base_port, program};
 
-const GUIDE: &str = include_str!("../../docs/permissions.md");
+const GUIDE: &str = include_str!("../../../docs/permissions.md");
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The first code block of the guide in that language that contains a text.
@@ -98,7 +98,7 @@ impl Drop for Deployment {
 #[test]
 fn the_guide_has_the_code_of_its_example() {
     let unindent = |code: &str| Vec::from_iter(code.lines().map(str::trim)).join("\n");
-    let example = unindent(include_str!("../secure_manager.rs"));
+    let example = unindent(include_str!("../../secure_manager.rs"));
     for text in ["ControllerSpec", "ClientSecurity"] {
         let excerpt = unindent(code_block("rust,ignore", text));
         assert!(example.contains(&excerpt), "change both in the same way:\n{excerpt}");

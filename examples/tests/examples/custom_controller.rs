@@ -1,11 +1,11 @@
 //! The example `custom_controller` uses its placer and its policy, for brokers that connect to it.
 #![allow(clippy::disallowed_methods)] // The test waits.
 
-#[path = "../../crates/quorate/tests/nodes/dataless_broker.rs"]
+#[path = "../../../crates/quorate/tests/nodes/dataless_broker.rs"]
 mod dataless_broker;
 // Contains the tests of the placer.
 #[allow(dead_code)]
-#[path = "../custom_controller.rs"]
+#[path = "../../custom_controller.rs"]
 mod example;
 
 use std::fs;

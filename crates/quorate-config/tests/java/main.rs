@@ -57,7 +57,7 @@ fn compare_with_java(table: &str) {
 
 #[test]
 fn values_are_parsed_like_in_java() {
-    compare_with_java(include_str!("data/java-17.txt"));
+    compare_with_java(include_str!("../data/java-17.txt"));
     if let Ok(file) = std::env::var("JAVA_VERDICTS") {
         compare_with_java(&std::fs::read_to_string(file).unwrap());
     }

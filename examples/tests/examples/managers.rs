@@ -1,5 +1,5 @@
 //! The tests of the examples with a manager.
 
 #[allow(dead_code, reason = "only its tests run")]
-#[path = "../job_scheduler.rs"]
+#[path = "../../job_scheduler.rs"]
 mod job_scheduler;
