@@ -434,7 +434,7 @@ fn missing_paths_are_reported() {
 
 #[test]
 fn missing_cargo_targets_are_reported() {
-    let command = "cargo test -p quorate --test workspace --test vectors --example NAME";
+    let command = "cargo test -p quorate-lints --test workspace --test vectors --example NAME";
     assert_eq!(missing_cargo_targets(command), ["--test vectors"]);
     assert_eq!(missing_cargo_targets("cargo build -p quorate-gone"), ["-p quorate-gone"]);
     assert!(

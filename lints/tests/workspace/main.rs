@@ -1,6 +1,5 @@
 //! Tests of the whole workspace: dependencies, sources and documentation.
 
-mod compatibility;
 mod dependencies;
 mod documents;
 mod hidden_items;

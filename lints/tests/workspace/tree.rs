@@ -9,7 +9,7 @@ const GENERATED_DIRECTORIES: [&str; 5] = ["target", "book", "corpus", "artifacts
 /// The root of the workspace.
 pub fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.join("../..").canonicalize().expect("the workspace is two levels up")
+    here.join("..").canonicalize().expect("the workspace is one level up")
 }
 
 /// The directories of the crates, sorted by name.
@@ -27,7 +27,7 @@ pub fn crates() -> Vec<(String, PathBuf)> {
 /// The crates, and the packages `quorate-NAME` in the directories `NAME` beside them, which are not published.
 pub fn packages() -> Vec<(String, PathBuf)> {
     let others =
-        ["benches", "examples", "fuzz"].map(|it| (format!("quorate-{it}"), root().join(it)));
+        ["benches", "examples", "fuzz", "lints"].map(|it| (format!("quorate-{it}"), root().join(it)));
     crates().into_iter().chain(others.into_iter().filter(|(_, path)| path.exists())).collect()
 }
 

@@ -30,8 +30,6 @@ use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup::initial_raft_state;
 use quorate_sasl::Nonces;
 
-use crate::tree;
-
 /// The line before the table of APIs.
 const TABLE_MARKER: &str = "<!-- offered APIs -->";
 
@@ -190,7 +188,7 @@ fn the_listed_apis_are_supported() {
             "the table has one column for the versions of API {key}"
         );
     }
-    let listed = parse_api_table(&tree::read(&tree::root().join("docs/compatibility.md")));
+    let listed = parse_api_table(include_str!("../../../../docs/compatibility.md"));
     let expected = expected_rows(&controller, &broker);
     let rows = |table: &[[String; 4]]| -> BTreeSet<String> {
         let row = |row: &[String; 4]| format!("| {} |", row.join(" | "));
