@@ -9,17 +9,13 @@
 //! ```
 #![allow(clippy::disallowed_methods)] // This program waits and measures time.
 
-// The cluster of the tests.
-#[allow(dead_code)]
-#[path = "../../crates/quorate/tests/nodes/common.rs"]
-mod common;
-
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Parser;
+use quorate_test_support::{CLUSTER_ID, TIMEOUT, TcpQuorum, bind_free_port};
 use quorate_benches::duration_stats::DurationStats;
 use quorate_benches::is_measuring;
 use quorate_benches::quorum::{Quorum, create_topics_request};
@@ -27,8 +23,6 @@ use quorate_client::{Connection, ConnectionConfig};
 use quorate_service::prelude::*;
 use quorate_types::ErrorCode;
 use tokio::task::JoinSet;
-
-use crate::common::{CLUSTER_ID, TIMEOUT, TcpQuorum, bind_free_port};
 
 /// Compares the latency of acquiring a lock with that of creating a topic.
 #[derive(Debug, Parser)]

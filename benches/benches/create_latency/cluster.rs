@@ -1,20 +1,13 @@
 //! Three controllers and three brokers in one process.
 
-// The cluster of the tests.
-#[allow(dead_code)]
-#[path = "../../../crates/quorate/tests/nodes/common.rs"]
-mod common;
-
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use quorate_test_support::{DatalessBroker, TcpQuorum};
 use quorate::RunningController;
 use quorate_node::events::NodeEvent;
 use tokio::runtime::Runtime;
-
-use common::TcpQuorum;
-use common::dataless_broker::DatalessBroker;
 
 /// The running cluster.
 pub struct Cluster {

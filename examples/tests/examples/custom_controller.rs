@@ -1,8 +1,6 @@
 //! The example `custom_controller` uses its placer and its policy, for brokers that connect to it.
 #![allow(clippy::disallowed_methods)] // The test waits.
 
-#[path = "../../../crates/quorate/tests/nodes/dataless_broker.rs"]
-mod dataless_broker;
 // Contains the tests of the placer.
 #[allow(dead_code)]
 #[path = "../../custom_controller.rs"]
@@ -14,6 +12,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate_test_support::DatalessBroker;
 use quorate::{BrokerSpec, FormatOptions};
 use quorate_client::blocking::Connection;
 use quorate_node::io::Address;
@@ -24,8 +23,6 @@ use quorate_runtime::Clock;
 use quorate_types::{Endpoint, ErrorCode, NodeId};
 
 use crate::common::{ChildGuard, TIMEOUT, connect, free_base_port, program, send_create_topic};
-
-use self::dataless_broker::DatalessBroker;
 
 const CLUSTER_ID: &str = "mTGiFOYvQA-l7MVmesF4UQ";
 

@@ -294,7 +294,7 @@ fn every_file_has_a_module_doc_and_every_crate_an_example() {
 #[test]
 fn no_file_is_too_long() {
     let mut long = Vec::new();
-    for directory in ["crates", "examples", "benches"] {
+    for directory in ["crates", "examples", "benches", "lints", "test-support"] {
         for file in tree::rust_files(&tree::root().join(directory)) {
             let lines = tree::read(&file).lines().count();
             if lines > LINES_MAX {

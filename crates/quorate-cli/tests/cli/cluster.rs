@@ -6,13 +6,13 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quorate_test_support::DatalessBroker;
 use quorate::types::{Endpoint, NodeId};
 use quorate::{BrokerSpec, FormatOptions};
 use quorate_node::io::Address;
 use quorate_runtime::Clock;
 use serde_json::Value;
 
-use crate::dataless_broker::DatalessBroker;
 use crate::process::{run_quorate, wait_until};
 use crate::process_cluster::{CLUSTER_ID, ProcessCluster};
 

@@ -5,8 +5,6 @@ mod backup;
 mod cluster;
 mod damaged_files;
 mod data_dir;
-#[path = "../../../quorate/tests/nodes/dataless_broker.rs"]
-mod dataless_broker;
 mod deletion_proxy;
 mod dump;
 mod embedded_controller;

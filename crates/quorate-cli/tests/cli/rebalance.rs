@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_test_support::DatalessBroker;
 use quorate::kafka::Plugins;
 use quorate::metadata::MetadataImage;
 use quorate::placement::{
@@ -18,7 +19,6 @@ use quorate::{BrokerSpec, FormatOptions};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::dataless_broker::DatalessBroker;
 use crate::embedded_controller::EmbeddedController;
 use crate::process::{CommandLine, Process, free_port, wait_until};
 use crate::process_cluster::CLUSTER_ID;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_test_support::DatalessBroker;
 use quorate::shards::{
     CloseReason, Grant, RunningWorker, ShardError, ShardInfo, ShardOwner, WorkerSpec,
 };
@@ -16,7 +17,6 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::RwLock;
 
-use crate::dataless_broker::DatalessBroker;
 use crate::deletion_proxy::DeletionProxy;
 use crate::metrics::{metric_value, request};
 use crate::process::{CommandLine, Process, free_port, run_quorate, wait_until};

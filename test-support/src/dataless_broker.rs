@@ -1,6 +1,4 @@
-//! A broker whose replicas have no records, for tests that need brokers and produce nothing. The tests of the binary and
-//! of the examples use this file too.
-#![allow(dead_code, reason = "each test binary uses a part")]
+//! A broker whose replicas have no records, for tests that need brokers and produce nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -43,18 +41,22 @@ impl DatalessBroker {
         Ok(DatalessBroker(broker))
     }
 
+    /// The address for clients.
     pub fn address(&self) -> SocketAddr {
         self.0.address().expect("the broker has a listener")
     }
 
+    /// The latest metadata that the broker has published.
     pub fn metadata(&self) -> PublishedMetadata {
         self.0.metadata()
     }
 
+    /// Shuts the broker down gracefully.
     pub async fn shutdown(self) -> Result<(), NodeError> {
         self.0.shutdown().await
     }
 
+    /// Stops the broker without a graceful shutdown.
     pub fn crash(self) {
         self.0.crash();
     }

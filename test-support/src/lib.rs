@@ -1,0 +1,12 @@
+//! Clusters on real sockets, for the tests of several packages and for the benchmarks.
+//!
+//! This package is not published. The helpers for users are behind the feature `test-util` of
+//! `quorate`.
+#![forbid(unsafe_code)]
+#![allow(clippy::disallowed_methods)] // The helpers wait.
+
+mod dataless_broker;
+mod tcp_quorum;
+
+pub use dataless_broker::DatalessBroker;
+pub use tcp_quorum::*;
