@@ -2,3 +2,10 @@
 //! `Cargo.toml` build faster with `-p quorate-examples --no-default-features`.
 
 pub mod broker;
+
+// The store stays one program that a reader can copy. Its tests, `rolling_upgrade` and the
+// benchmarks use it from here.
+#[cfg(feature = "sharded-store")]
+#[allow(dead_code, missing_docs, reason = "it is a program, whose commands do not run here")]
+#[path = "sharded_store/main.rs"]
+pub mod sharded_store;

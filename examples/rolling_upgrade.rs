@@ -4,9 +4,6 @@
 //! Its manager stores the settings of a service, and version 2 adds the field `owner` to them. Its workers are those of
 //! `sharded_store`. A real program has one version at a time; here `--release` chooses it.
 
-#[allow(dead_code, reason = "only its worker runs here")]
-#[path = "sharded_store/main.rs"]
-mod sharded_store;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -19,6 +16,7 @@ use quorate::admin::AdminClient;
 use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
 use quorate::shards::WorkerSpec;
 use quorate::{ControllerSpec, NodeId};
+use quorate_examples::sharded_store;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -17,21 +17,21 @@ pub(super) const OPENED: Table<String, ()> = Table::new("opened");
 pub(super) const STORAGE: Table<(), StorageIdentity> = Table::new("storage");
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct StorageIdentity {
+pub struct StorageIdentity {
     pub(super) id: String,
     /// It tells the directory from a copy, whose data may be outdated.
     pub(super) path: PathBuf,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Files {
+pub struct Files {
     pub(super) prefix: String,
     /// It is added to the epoch of each grant. The grants of an adopted store start again at zero.
     pub(super) first_epoch: i64,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Request {
+pub enum Request {
     Create {
         name: String,
         shards: i32,
@@ -61,7 +61,7 @@ pub(crate) enum Request {
     BindStorage(StorageIdentity),
 }
 
-pub(crate) struct Catalog;
+pub struct Catalog;
 
 impl Manager for Catalog {
     type Request = Request;

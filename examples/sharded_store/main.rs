@@ -34,13 +34,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-pub(crate) use self::catalog::{Catalog, Request};
+pub use self::catalog::{Catalog, Request};
 use self::catalog::{Files, OPENED, STORAGE, files_of};
 use self::client::{REQUEST_TIMEOUT, send};
 use self::storage::{
     Description, Entry, ID_FILE, Log, description_of, read_first, to_line, tombstone_of,
 };
-pub(crate) use self::storage::{Directory, Storage};
+pub use self::storage::{Directory, Storage};
 
 // The worker.
 
@@ -49,32 +49,32 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of a worker, with variants to try what each costs.
 #[derive(Default, clap::Args)]
-pub(crate) struct StoreOptions {
+pub struct StoreOptions {
     /// Acknowledges writes from memory, and flushes them when a shard closes. A crash loses them, and a lease is required
     #[arg(long)]
-    pub(crate) buffer_writes: bool,
+    pub buffer_writes: bool,
     /// Responds without checking that it still owns the shard, so reads can be stale
     #[arg(long)]
-    pub(crate) without_confirmation: bool,
+    pub without_confirmation: bool,
     /// Makes each warm-up this much slower
     #[arg(long, default_value_t = 0)]
-    pub(crate) prepare_seconds: u64,
+    pub prepare_seconds: u64,
     /// Each shard's share of the worker's memory.
     #[arg(skip)]
-    pub(crate) max_shard_bytes: Option<usize>,
+    pub max_shard_bytes: Option<usize>,
     /// Records which shards have data. Programs that use the store without its manager have none.
     #[arg(skip)]
-    pub(crate) catalog: Option<ManagerClient<Catalog>>,
+    pub catalog: Option<ManagerClient<Catalog>>,
 }
 
-pub(crate) struct Store<S> {
+pub struct Store<S> {
     storage: Arc<S>,
     options: StoreOptions,
     /// What `prepare` has read.
     prepared: Mutex<BTreeMap<String, Log>>,
 }
 
-pub(crate) struct Shard {
+pub struct Shard {
     /// The store's name and the index.
     name: String,
     file: String,
@@ -85,7 +85,7 @@ pub(crate) struct Shard {
 }
 
 impl<S> Store<S> {
-    pub(crate) fn new(storage: Arc<S>, options: StoreOptions) -> Store<S> {
+    pub fn new(storage: Arc<S>, options: StoreOptions) -> Store<S> {
         Store { storage, options, prepared: Mutex::default() }
     }
 }
@@ -215,7 +215,7 @@ impl<S: Storage> Store<S> {
     }
 
     /// Returns the response. `NOT_OWNER` means that the client has to ask the new owner.
-    pub(crate) async fn get(&self, shard: &OpenShard<Shard>, key: &str) -> String {
+    pub async fn get(&self, shard: &OpenShard<Shard>, key: &str) -> String {
         let value = shard.log.lock().await.values.get(key).cloned();
 
         // The confirmation follows the read, because the process can be frozen between the two. "None" needs it too.
@@ -227,7 +227,7 @@ impl<S: Storage> Store<S> {
     }
 
     /// Returns the response. After an error it is not known whether the write has happened.
-    pub(crate) async fn put(
+    pub async fn put(
         &self,
         shard: &OpenShard<Shard>,
         key: &str,
@@ -336,7 +336,7 @@ fn find_shard<S: Storage>(
     worker.unconfirmed_shard(name, shard).map_err(|_| "NOT_OWNER".to_owned())
 }
 
-pub(crate) async fn run_worker(
+pub async fn run_worker(
     spec: WorkerSpec,
     address: &str,
     storage: impl Storage,
@@ -438,7 +438,7 @@ enum Command {
     GetLines { name: String },
 }
 
-pub(crate) async fn run_controller(spec: ControllerSpec) -> anyhow::Result<()> {
+pub async fn run_controller(spec: ControllerSpec) -> anyhow::Result<()> {
     let controller = spec.with_plugins(Plugins::default().with_manager(Catalog)).start().await?;
     tokio::select! {
         stop = stop_signal() => stop?,

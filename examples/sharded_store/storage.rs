@@ -20,9 +20,9 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Files that all workers reach. An append is durable when it returns, and never overlaps another one. A read uses
 /// no cache, and fails with `NotFound` if there is no such file.
-pub(crate) trait Storage: Send + Sync + 'static {
+pub trait Storage: Send + Sync + 'static {
     fn append(&self, file: &str, bytes: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
-    /// May stop at the end of any line after [`READ_BYTES`].
+    /// May stop at the end of any line after `READ_BYTES`.
     fn read(&self, file: &str, from: usize) -> impl Future<Output = io::Result<Vec<u8>>> + Send;
     fn exists(&self, file: &str) -> impl Future<Output = io::Result<bool>> + Send;
     /// Also succeeds if there is no such file.
@@ -154,7 +154,7 @@ impl Log {
 }
 
 /// A directory of a local file system, where appends of several processes do not overlap.
-pub(crate) struct Directory(pub(crate) PathBuf);
+pub struct Directory(pub PathBuf);
 
 impl Storage for Directory {
     async fn append(&self, file: &str, bytes: Vec<u8>) -> io::Result<()> {

@@ -1,10 +1,6 @@
 //! The sharded store: its manager in memory, its workers in the simulator, and its commands as processes.
 #![allow(clippy::disallowed_methods)] // The test waits.
 
-#[allow(dead_code, reason = "only its manager and its store run here")]
-#[allow(clippy::duplicate_mod, reason = "the example of a rolling upgrade includes this one")]
-#[path = "../../sharded_store/main.rs"]
-mod example;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,7 +11,7 @@ use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use example::{Catalog, Request, Storage, Store, StoreOptions};
+use quorate_examples::sharded_store::{Catalog, Request, Storage, Store, StoreOptions};
 use parking_lot::Mutex;
 use quorate::NodeId;
 use quorate::client::Client;

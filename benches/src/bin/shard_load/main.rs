@@ -13,9 +13,6 @@ mod clients;
 mod events;
 mod processes;
 mod scenarios;
-#[allow(dead_code, reason = "its commands are not used")]
-#[path = "../../../../examples/sharded_store/main.rs"]
-mod sharded_store;
 mod storage;
 
 use std::net::{SocketAddr, TcpListener};
@@ -24,11 +21,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
+use quorate_examples::sharded_store::{Directory, StoreOptions, run_controller, run_worker};
 use quorate::shards::WorkerSpec;
 use quorate::{ControllerSpec, NodeId};
 use tokio::runtime::Runtime;
 
-use crate::sharded_store::{Directory, StoreOptions, run_controller, run_worker};
 use crate::storage::{ColdReads, Memory};
 
 #[derive(Parser)]

@@ -10,6 +10,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use quorate_examples::sharded_store::{Catalog, Request};
 use quorate::admin::AdminClient;
 use quorate::client::Client;
 use quorate::manager::ManagerClient;
@@ -23,8 +24,6 @@ use quorate::protocol::messages::{
 };
 use quorate::shards::Routes;
 use tempfile::TempDir;
-
-use crate::sharded_store::{Catalog, Request};
 
 /// The port of a controller whose advertised port is that of a proxy.
 pub const PROXIED_PORT: u16 = 7201;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use quorate_examples::sharded_store::Request;
 use quorate::metadata::Features;
 use quorate::protocol::extensions::{Extension, ShardReports, WorkerRegistration};
 use quorate::protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
@@ -17,7 +18,6 @@ use tokio::time::sleep;
 
 use crate::clients::{Counts, Load, Router, SHARDS, STORE, get_request};
 use crate::processes::{Cluster, Setup, wait_until};
-use crate::sharded_store::Request;
 
 const WORKERS: usize = 5;
 const SECOND: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
-use crate::sharded_store::Storage;
+use quorate_examples::sharded_store::Storage;
 
 /// Delays each read of a whole file. That is the warm-up of a shard, in `prepare` or else in `open`.
 pub struct ColdReads<S> {
