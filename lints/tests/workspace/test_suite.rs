@@ -1,4 +1,6 @@
-//! Every test is compiled, and every slow test is run by CI.
+//! The tests have one layout, every test is compiled, and every slow test is run by CI.
+
+use std::path::{Path, PathBuf};
 
 use crate::tree;
 
@@ -20,29 +22,61 @@ fn slow_tests_have_the_prefix_by_which_ci_selects_them() {
     }
 }
 
-/// In a package with `autotests = false`, cargo silently ignores a file that nothing refers to.
-#[test]
-fn every_file_beside_a_main_file_of_tests_is_compiled() {
-    for (_, package) in tree::packages() {
-        let directory = package.join("tests");
-        let main = directory.join("main.rs");
-        if !main.exists() {
-            continue;
-        }
+/// The files that the `#[path]` attributes of a file refer to.
+fn path_attributes(file: &Path) -> Vec<PathBuf> {
+    let source = tree::read(file);
+    source
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("#[path = \"")?.strip_suffix("\"]"))
+        .map(|path| file.with_file_name(path).canonicalize().expect("the module exists"))
+        .collect()
+}
 
-        let modules = tree::read(&main);
+#[test]
+fn no_path_attribute_reaches_into_another_package() {
+    for (_, package) in tree::packages() {
+        for file in tree::rust_files(&package) {
+            assert!(
+                path_attributes(&file).iter().all(|module| module.starts_with(&package)),
+                "{}: share the code through a library, such as quorate-test-support",
+                tree::relative_path(&file)
+            );
+        }
+    }
+}
+
+#[test]
+fn every_test_program_has_a_directory_that_cargo_discovers() {
+    for (name, package) in tree::packages() {
         let manifest = tree::read(&package.join("Cargo.toml"));
-        let sources: String = tree::rust_files(&package).iter().map(|it| tree::read(it)).collect();
-        for file in tree::rust_files(&directory) {
-            if file == main || file.parent() != Some(&directory) {
+        assert!(!manifest.contains("autotests"), "{name} turns off the discovery of tests");
+
+        let tests = package.join("tests");
+        for file in tree::rust_files(&tests) {
+            let path = tree::relative_path(&file);
+            assert!(file.parent() != Some(&tests), "{path} belongs in a directory tests/NAME");
+        }
+    }
+}
+
+/// Cargo silently ignores a file that nothing refers to.
+#[test]
+fn every_file_in_the_directory_of_a_test_program_is_compiled() {
+    for (_, package) in tree::packages() {
+        let tests = package.join("tests");
+        let included: Vec<PathBuf> =
+            tree::rust_files(&package).iter().flat_map(|file| path_attributes(file)).collect();
+
+        for file in tree::rust_files(&tests) {
+            let main = file.with_file_name("main.rs");
+            let is_top_level = file.ancestors().nth(2) == Some(&tests);
+            if !is_top_level || file == main || included.contains(&file) {
                 continue;
             }
 
             let name = file.file_stem().unwrap().to_string_lossy();
-            let is_compiled = modules.contains(&format!("mod {name};"))
-                || manifest.contains(&format!("[[test]]\nname = \"{name}\""))
-                || sources.contains(&format!("#[path = \"tests/{name}.rs\"]"));
-            assert!(is_compiled, "{} lacks `mod {name};`", tree::relative_path(&main));
+            let is_declared = main.exists() && tree::read(&main).contains(&format!("mod {name};"));
+            assert!(is_declared, "no module includes {}", tree::relative_path(&file));
         }
     }
 }
