@@ -47,6 +47,16 @@ impl NodeSetting {
             config_type,
         }
     }
+
+    /// The name of the setting.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether the value was configured, and is not the node's default.
+    pub fn is_set(&self) -> bool {
+        self.is_set
+    }
 }
 
 /// The type of one of Kafka's keys, or of one for labels, marks and the balancer.
@@ -108,7 +118,12 @@ fn config_value_in_source(
         _ => match config_key(Scope::Node, name) {
             // Kafka describes no default of a quota.
             Some(config) if config.is_quota() => None,
-            Some(config) => config.default.map(str::to_string),
+            // The node's default can differ from Kafka's.
+            Some(config) => {
+                let mut own = context.described_settings.iter();
+                let own = own.find(|own| !own.is_set && own.name == name);
+                own.and_then(|own| own.value.as_deref()).or(config.default).map(str::to_string)
+            }
             None => context.described_settings.iter().find(|own| own.name == name)?.value.clone(),
         },
     }

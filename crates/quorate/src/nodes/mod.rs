@@ -17,9 +17,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::panic::resume_unwind;
 
+use quorate_kafka::configs::NodeSetting;
 use quorate_node::io::Address;
 use quorate_raft::Config;
-use quorate_runtime::StartError;
+use quorate_runtime::{Limits, StartError};
 use quorate_types::NodeId;
 
 pub use broker::{
@@ -64,6 +65,22 @@ pub(crate) fn check_derived_raft_fields(raft: &Config, node: NodeId) -> Result<(
     Err(StartError::invalid_config(format!(
         "{changed} is derived from the spec; leave it unchanged"
     )))
+}
+
+/// Makes DescribeConfigs report the size limit that applies before a SASL login. Its default is
+/// lower than Kafka's, and a program can change it without a properties file.
+fn describe_login_limit(settings: &mut Vec<NodeSetting>, limits: &Limits) {
+    const KEY: &str = "sasl.server.max.receive.size";
+    let is_in_file = settings.iter().any(|setting| setting.name() == KEY && setting.is_set());
+    settings.retain(|setting| setting.name() != KEY);
+
+    let default = Limits::default().max_login_frame_bytes;
+    settings.push(NodeSetting::new(KEY, Some(&default.to_string()), false, None));
+
+    let limit = limits.max_login_frame_bytes;
+    if is_in_file || limit != default {
+        settings.push(NodeSetting::new(KEY, Some(&limit.to_string()), true, None));
+    }
 }
 
 /// Runs work that blocks on a thread of the current runtime.

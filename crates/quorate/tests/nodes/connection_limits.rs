@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::common::*;
 use quorate::RunningController;
+use quorate::metadata::ConfigKind;
+use quorate::protocol::messages::DescribeConfigsRequest;
+use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
 use quorate::storage::vfs::MemVfs;
 use quorate::types::NodeId;
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
@@ -232,4 +235,36 @@ fn an_invalid_frame_length_is_reported() {
         "connection from 127.0.0.1 on CONTROLLER closed: the peer announced a frame of 1001 bytes; the \
          limit is 1000"
     );
+}
+
+#[test]
+fn controllers_and_brokers_describe_the_limit_that_applies_before_a_login() {
+    const STATIC_BROKER_CONFIG: i8 = 4;
+    const DEFAULT_CONFIG: i8 = 5;
+
+    let mut raised = Limits::default();
+    raised.max_login_frame_bytes = 20_000;
+    for (limits, value, source) in
+        [(Limits::default(), "8192", DEFAULT_CONFIG), (raised, "20000", STATIC_BROKER_CONFIG)]
+    {
+        let directory = tempfile::tempdir().unwrap();
+        let (cluster, _controller) = start_single_controller(limits);
+        let broker = cluster.start_broker(11, directory.path());
+
+        for (id, address) in [(1, cluster.address(NodeId(1))), (11, broker.address().to_string())] {
+            let resource = DescribeConfigsResource {
+                resource_type: ConfigKind::BROKER.0,
+                resource_name: id.to_string(),
+                configuration_keys: Some(vec!["sasl.server.max.receive.size".into()]),
+                ..Default::default()
+            };
+            let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+            let response = connect(&address).unwrap().send(&request).unwrap();
+
+            let config = &response.results[0].configs[0];
+            assert_eq!(config.value.as_deref(), Some(value), "node {id}");
+            assert_eq!(config.config_source, source, "node {id}");
+        }
+        broker.crash();
+    }
 }

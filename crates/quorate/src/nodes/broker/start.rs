@@ -34,7 +34,7 @@ use super::{BrokerSpec, RunningBroker};
 use crate::nodes::event_handler::log_broker_events;
 use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
-use crate::nodes::{LatestMetadata, RunningController, check_derived_raft_fields, run_blocking};
+use crate::nodes::{describe_login_limit, LatestMetadata, RunningController, check_derived_raft_fields, run_blocking};
 
 /// The timeout of the first registration: in effect none.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -411,6 +411,7 @@ impl BrokerSpec {
 
     fn set_security(&self, node: &mut BrokerNode) {
         let mut router = self.router.clone();
+        describe_login_limit(&mut router.described_settings, &self.limits);
         let sasl = self.listeners.iter().filter_map(|listener| {
             Some((listener.spec.endpoint.name.clone(), listener.spec.security.sasl.clone()?))
         });

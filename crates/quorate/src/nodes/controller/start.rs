@@ -41,7 +41,7 @@ use super::event_log::start_event_log;
 use super::{ControllerSpec, ListenerSpec, NODE_KIND};
 use crate::nodes::format::default_features;
 use crate::nodes::log_directories::DirectoryLock;
-use crate::nodes::{RunningController, check_derived_raft_fields, run_blocking};
+use crate::nodes::{describe_login_limit, RunningController, check_derived_raft_fields, run_blocking};
 
 impl ControllerSpec {
     /// Opens the listeners and the directory, and starts the controller on the current tokio runtime. It returns without
@@ -249,6 +249,7 @@ impl ControllerSpec {
     ) -> Result<ControllerParts, StartError> {
         let path = &self.metadata_log_dir;
         let mut settings = self.settings.clone();
+        describe_login_limit(&mut settings.described_settings, &self.limits);
         let invalid = |error| StartError::BootstrapRecords(Box::new(error));
         match startup::bootstrap_records(&*files.vfs, path).map_err(invalid)? {
             Some(records) => {
