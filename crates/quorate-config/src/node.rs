@@ -65,14 +65,23 @@ pub fn broker_config_synonyms(name: &str) -> Vec<&str> {
     names
 }
 
+/// The nodes for which a dynamic value is set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DynamicScope {
+    /// One broker or controller.
+    PerBroker,
+    /// All nodes, as their default.
+    ClusterWide,
+}
+
 /// Whether a dynamic value takes effect on nodes. Other values are stored as well, because only the
 /// broker that forwards a change checks it.
-pub fn dynamic_config_takes_effect(name: &str, value: &str, cluster_wide: bool) -> bool {
+pub fn dynamic_config_takes_effect(name: &str, value: &str, scope: DynamicScope) -> bool {
     let is_valid = |key: &ConfigKey| !key.is_dynamic() || is_valid_dynamic_value(key, value);
     if let Some(config) = node_key(name) {
         return match config.update_mode {
             UpdateMode::ReadOnly | UpdateMode::PerListener => false,
-            UpdateMode::PerBroker if cluster_wide => false,
+            UpdateMode::PerBroker if scope == DynamicScope::ClusterWide => false,
             _ => is_valid(config),
         };
     }
@@ -80,7 +89,7 @@ pub fn dynamic_config_takes_effect(name: &str, value: &str, cluster_wide: bool) 
     let Some(base) = strip_listener_prefix(name) else {
         return true;
     };
-    let is_allowed = !cluster_wide || CLUSTER_WIDE_LISTENER_CONFIGS.contains(&base);
+    let is_allowed = scope == DynamicScope::PerBroker || CLUSTER_WIDE_LISTENER_CONFIGS.contains(&base);
     is_allowed && node_key(base).is_none_or(is_valid)
 }
 
@@ -135,11 +144,11 @@ mod tests {
             ("listener.name.x.max.connections", "12", true, true),
         ] {
             assert_eq!(
-                dynamic_config_takes_effect(name, value, true),
+                dynamic_config_takes_effect(name, value, DynamicScope::ClusterWide),
                 cluster_wide,
                 "{name}={value}"
             );
-            assert_eq!(dynamic_config_takes_effect(name, value, false), for_one, "{name}={value}");
+            assert_eq!(dynamic_config_takes_effect(name, value, DynamicScope::PerBroker), for_one, "{name}={value}");
         }
     }
 
@@ -151,7 +160,7 @@ mod tests {
             ("config.providers", "c, a, c", "c,a"),
             ("config.providers", "c, ,a", "c,,a"),
         ] {
-            assert!(dynamic_config_takes_effect(name, value, false), "{name}={value}");
+            assert!(dynamic_config_takes_effect(name, value, DynamicScope::PerBroker), "{name}={value}");
             assert_eq!(described_value(node_key(name).unwrap(), value), described);
         }
     }

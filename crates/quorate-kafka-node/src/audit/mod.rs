@@ -30,7 +30,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_kafka::authorizer::{acl_operation_name, required_cluster_operation};
 use quorate_kafka::{Principal, RequestContext};
-use quorate_metadata::{AclOperation, MetadataImage, ResourceType};
+use quorate_metadata::{AclOperation, ConfigKind, MetadataImage, ResourceType};
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{ApiKey, Request, Response};
 use quorate_types::{ErrorCode, Secret};
@@ -141,6 +141,7 @@ pub struct AuditEvent {
     is_validation: bool,
     /// Whether the changes in the response may or may not be committed.
     is_uncommitted: bool,
+    has_changed_log_levels: bool,
     /// The number of entries in a request that alters quotas.
     quota_entries: usize,
     /// The metadata when the request arrived, if the request names topics by id or tokens by their secret.
@@ -195,6 +196,7 @@ impl AuditEvent {
             body: Bytes::new(),
             is_validation: false,
             is_uncommitted: false,
+            has_changed_log_levels: false,
             quota_entries: 0,
             metadata: None,
             token_key: None,
@@ -265,6 +267,7 @@ impl AuditEvent {
             _ => counts.add_result(self.result_of(ErrorCode::None)),
         }
         self.counts = counts;
+        self.has_changed_log_levels = self.has_altered(ConfigKind::BROKER_LOGGER);
 
         // Events may wait in a queue, and these parts can be much larger than the request.
         match &mut self.outcome {
@@ -295,6 +298,19 @@ impl AuditEvent {
         // The frame counts towards the node's memory limit, which a receiver that keeps events must not use up.
         self.body = Bytes::copy_from_slice(&self.body);
         true
+    }
+
+    /// Whether the response confirms a change to the configuration of a resource of this kind.
+    fn has_altered(&self, kind: ConfigKind) -> bool {
+        let results = match &self.outcome {
+            RequestOutcome::Responded(Response::AlterConfigs(it)) => &it.responses,
+            RequestOutcome::Responded(Response::IncrementalAlterConfigs(it)) => &it.responses,
+            _ => return false,
+        };
+        results.iter().any(|result| {
+            ConfigKind(result.resource_type) == kind
+                && self.result_of(result.error_code) == Some(AuditResult::Succeeded)
+        })
     }
 
     /// Whether the event would hold much memory for other things than changes, or has both changes and rejections.
@@ -352,7 +368,7 @@ impl AuditEvent {
         let items = self.items.take()?.into_iter();
         let (changed, rejected) = items.partition(|item| self.is_change(item.code));
         let counts = ResultCounts { succeeded: 0, unknown: 0, ..self.counts };
-        let rejections = AuditEvent { items: Some(rejected), counts, ..self.clone() };
+        let rejections = AuditEvent { items: Some(rejected), counts, has_changed_log_levels: false, ..self.clone() };
 
         self.items = Some(changed);
         self.omitted = ResultCounts::default();
@@ -386,6 +402,11 @@ impl AuditEvent {
     /// Whether the request has changed something, or may have.
     pub fn has_changes(&self) -> bool {
         self.counts.changes() > 0
+    }
+
+    /// Whether the request has changed the level of a logger, which may be that of the audit log.
+    pub fn has_changed_log_levels(&self) -> bool {
+        self.has_changed_log_levels
     }
 
     /// Whether the request or a part of it was denied.

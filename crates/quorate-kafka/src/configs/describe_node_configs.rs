@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::node::{
-    broker_config_synonyms, broker_config_type, described_value, dynamic_config_takes_effect,
+    DynamicScope, broker_config_synonyms, broker_config_type, described_value, dynamic_config_takes_effect,
 };
 use quorate_config::{ConfigType, Scope, config_key, config_keys, java};
 use quorate_controller::ApiError;
@@ -73,23 +73,22 @@ fn is_sensitive_type(config_type: Option<ConfigType>) -> bool {
 const UNKNOWN_CONFIG_TYPE: i8 = 0;
 
 /// The resource with the dynamic configurations of the cluster, or of the node that responds.
-fn broker_resource(context: &DescribeConfigsContext<'_>, cluster_wide: bool) -> ConfigResource {
-    if cluster_wide {
-        ConfigResource::cluster()
-    } else {
-        ConfigResource::new(ConfigKind::BROKER, context.node_id.to_string())
+fn broker_resource(context: &DescribeConfigsContext<'_>, scope: DynamicScope) -> ConfigResource {
+    match scope {
+DynamicScope::ClusterWide =>         ConfigResource::cluster(),
+DynamicScope::PerBroker =>         ConfigResource::new(ConfigKind::BROKER, context.node_id.to_string()),
     }
 }
 
 /// The dynamic values that take effect.
 fn effective_dynamic_configs<'a>(
     context: &DescribeConfigsContext<'a>,
-    cluster_wide: bool,
+    scope: DynamicScope,
 ) -> Vec<(&'a str, &'a str)> {
     let image = context.image;
-    let resource = broker_resource(context, cluster_wide);
+    let resource = broker_resource(context, scope);
     let entries = image.configs().entries(&resource);
-    entries.filter(|(name, value)| dynamic_config_takes_effect(name, value, cluster_wide)).collect()
+    entries.filter(|(name, value)| dynamic_config_takes_effect(name, value, scope)).collect()
 }
 
 /// The value in one source, under exactly this name.
@@ -98,13 +97,15 @@ fn config_value_in_source(
     name: &str,
     source: ConfigSource,
 ) -> Option<String> {
-    match source {
-        ConfigSource::DynamicBroker | ConfigSource::DynamicCluster => {
-            let cluster_wide = source == ConfigSource::DynamicCluster;
+    let dynamic_value = |scope| {
             let value =
-                context.image.configs().get(&broker_resource(context, cluster_wide), name)?;
-            dynamic_config_takes_effect(name, value, cluster_wide).then(|| value.to_string())
-        }
+                context.image.configs().get(&broker_resource(context, scope), name)?;
+            dynamic_config_takes_effect(name, value, scope).then(|| value.to_string())
+};
+
+    match source {
+        ConfigSource::DynamicBroker => dynamic_value(DynamicScope::PerBroker),
+        ConfigSource::DynamicCluster => dynamic_value(DynamicScope::ClusterWide),
 
         ConfigSource::StaticBroker => {
             let mut own = context.described_settings.iter();
@@ -167,7 +168,7 @@ pub(super) fn describe_node_configs(
 ) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
     let reject = |message: String| Err(ApiError::new(ErrorCode::InvalidRequest, message));
     if name.is_empty() {
-        let set = effective_dynamic_configs(context, true);
+        let set = effective_dynamic_configs(context, DynamicScope::ClusterWide);
         let described = set.into_iter().map(|(key, value)| {
             let mut synonyms = config_synonyms(context, key);
             synonyms.retain(|it| it.source == ConfigSource::DynamicCluster.to_wire());
@@ -194,9 +195,9 @@ pub(super) fn describe_node_configs(
     let mut keys: BTreeSet<&str> = own.keys().copied().collect();
     let listed = config_keys(Scope::Node).iter().filter(|it| !it.is_quota() && !it.is_internal);
     keys.extend(listed.map(|it| it.name));
-    for cluster_wide in [false, true] {
+    for scope in [DynamicScope::PerBroker, DynamicScope::ClusterWide] {
         keys.extend(
-            effective_dynamic_configs(context, cluster_wide).into_iter().map(|(key, _)| key),
+            effective_dynamic_configs(context, scope).into_iter().map(|(key, _)| key),
         );
     }
 

@@ -48,10 +48,10 @@ impl<'a> AclFilter<'a> {
     /// Checks that the numbers are known. The messages are Kafka's.
     pub(super) fn validate_filter(&self) -> Result<(), ApiError> {
         let reject = |message: &str| Err(ApiError::new(ErrorCode::InvalidRequest, message));
-        if !(1..=7).contains(&self.resource_type.0) || !(1..=4).contains(&self.pattern_type.0) {
+        if !self.resource_type.is_known() || !self.pattern_type.is_known() {
             return reject("Unknown patternFilter.");
         }
-        if !(1..=15).contains(&self.operation.0) || !(1..=3).contains(&self.permission.0) {
+        if !self.operation.is_known() || !self.permission.is_known() {
             return reject("Unknown entryFilter.");
         }
         Ok(())

@@ -23,7 +23,7 @@ use quorate_protocol::messages::{
 use quorate_types::ErrorCode;
 
 use super::acl_filter::AclFilter;
-use crate::authorizer::{CLUSTER_NAME, CidrRange, acl_operation_name};
+use crate::authorizer::{CLUSTER_NAME, CidrRange};
 use crate::controller::Proposal;
 use crate::record_builders::remove_acl_record;
 
@@ -149,23 +149,8 @@ fn validate_new_acl(creation: &AclCreation, version: MetadataVersion) -> Result<
         return reject("Invalid empty resource name".to_owned());
     }
 
-    // Only these of the invalid numbers have a name.
-    let enum_name = |code: i8| match code {
-        1 => "ANY",
-        2 => "MATCH",
-        _ => "UNKNOWN",
-    };
-    if !(2..=7).contains(&acl.resource_type.0) {
-        return reject(format!("Invalid resourceType {}", enum_name(acl.resource_type.0)));
-    }
-    if ![PatternType::LITERAL, PatternType::PREFIXED].contains(&acl.pattern_type) {
-        return reject(format!("Invalid patternType {}", enum_name(acl.pattern_type.0)));
-    }
-    if !(2..=15).contains(&acl.operation.0) {
-        return reject(format!("Invalid operation {}", acl_operation_name(acl.operation)));
-    }
-    if ![AclPermission::DENY, AclPermission::ALLOW].contains(&acl.permission) {
-        return reject(format!("Invalid permissionType {}", enum_name(acl.permission.0)));
+    if let Some(element) = invalid_element(&acl) {
+        return reject(format!("Invalid {element}"));
     }
 
     if !acl.principal.contains(':') {
@@ -198,6 +183,31 @@ fn validate_new_acl(creation: &AclCreation, version: MetadataVersion) -> Result<
         }
     }
     Ok(acl)
+}
+
+/// The first element that is unknown, or valid only in a filter, as Kafka's message names it.
+fn invalid_element(acl: &Acl) -> Option<&'static str> {
+    match acl.resource_type {
+        ResourceType::ANY => return Some("resourceType ANY"),
+        other if !other.is_known() => return Some("resourceType UNKNOWN"),
+        _ => {}
+    }
+    match acl.pattern_type {
+        PatternType::ANY => return Some("patternType ANY"),
+        PatternType::MATCH => return Some("patternType MATCH"),
+        other if !other.is_known() => return Some("patternType UNKNOWN"),
+        _ => {}
+    }
+    match acl.operation {
+        AclOperation::ANY => return Some("operation ANY"),
+        other if !other.is_known() => return Some("operation UNKNOWN"),
+        _ => {}
+    }
+    match acl.permission {
+        AclPermission::ANY => Some("permissionType ANY"),
+        other if !other.is_known() => Some("permissionType UNKNOWN"),
+        _ => None,
+    }
 }
 
 fn create_acl(proposal: &mut Proposal<'_>, acl: &Acl) -> Result<(), EarlyReturn> {

@@ -19,6 +19,11 @@ macro_rules! code {
 
         impl $name {
             $($(#[$const_doc])* pub const $const: $name = $name($code);)*
+
+            /// Whether this is one of the constants. A request can contain any number.
+            pub fn is_known(self) -> bool {
+                [$($name::$const),*].contains(&self)
+            }
         }
     };
 }

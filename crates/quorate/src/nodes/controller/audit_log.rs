@@ -165,16 +165,12 @@ fn log_events(events: &Receiver<QueuedEvent>, counts: &QueueCounts, clock: Clock
 fn log_event(queued: &QueuedEvent, limiter: &mut RejectionLimiter, now: MonoTime) {
     let &QueuedEvent { ref event, is_authorizer_enabled, is_audit_enabled } = queued;
     let principal = &event.client.principal;
-    let entries = event.entries();
 
-    // The request may have disabled the logger of its own changes.
-    let has_changed_levels = entries
-        .iter()
-        .any(|it| it.result == AuditResult::Succeeded && it.resource.starts_with("BrokerLogger:"));
-    for entry in &entries {
+    for entry in &event.entries() {
         let is_enabled = match entry.result {
             AuditResult::Denied(_) => is_authorizer_enabled,
-            _ => is_audit_enabled || has_changed_levels,
+            // The request may have disabled the logger of its own changes.
+            _ => is_audit_enabled || event.has_changed_log_levels(),
         };
         if is_enabled && limiter.allows_line(now, principal, event.api, entry.result) {
             log_entry(entry);
