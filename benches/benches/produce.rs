@@ -89,7 +89,7 @@ async fn start_cluster(parent: &Path) -> anyhow::Result<(Vec<RunningBroker>, Sha
             .with_listener(endpoint(LISTENER, 0), bind()?)
             .with_storage(Leaderships(sender.clone()))
             .with_served_api(ApiKey::Produce, 3..=12);
-        spec.replica_lag_time_max = Duration::from_secs(3600);
+        spec.max_replica_lag_time = Duration::from_secs(3600);
         let mut authorizer = AuthorizerConfig::default();
         authorizer.allow_everyone_if_no_acl_found = true;
         spec = spec.with_authorizer_config(authorizer);

@@ -22,7 +22,7 @@ use super::requests::RecordService;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Further connections are closed at once. A process may often open only 1,024 files, and the logs
 /// need some of them.
-const CONNECTIONS_MAX: usize = 500;
+const MAX_CONNECTIONS: usize = 500;
 /// The most topics and partitions in a request. Each costs far more memory than its bytes.
 const ENTRIES_MAX: usize = 100_000;
 
@@ -60,7 +60,7 @@ async fn accept_connections(service: &RecordService) {
     let mut tasks = JoinSet::new();
     while let Some(connection) = service.broker.accept().await {
         while tasks.try_join_next().is_some() {}
-        if tasks.len() < CONNECTIONS_MAX {
+        if tasks.len() < MAX_CONNECTIONS {
             tasks.spawn(serve_connection(service.clone(), connection));
         }
     }

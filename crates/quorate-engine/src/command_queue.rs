@@ -57,7 +57,7 @@ pub(crate) struct CommandQueue<C> {
     queues: [VecDeque<QueuedCommand<C>>; 3],
     /// What is left of each queue's quantum.
     remaining_quantums: [u32; 3],
-    queue_commands_max: usize,
+    max_queued_commands: usize,
 }
 
 impl<C> CommandQueue<C> {
@@ -66,14 +66,14 @@ impl<C> CommandQueue<C> {
         CommandQueue {
             queues: Priority::ALL.map(|_| VecDeque::new()),
             remaining_quantums: Priority::ALL.map(Priority::quantum),
-            queue_commands_max: queue_max,
+            max_queued_commands: queue_max,
         }
     }
 
     /// Appends a command, or returns it if the queue of its priority is full.
     pub fn push(&mut self, command: QueuedCommand<C>) -> Result<(), QueuedCommand<C>> {
         let queue = &mut self.queues[command.priority.index()];
-        if queue.len() >= self.queue_commands_max {
+        if queue.len() >= self.max_queued_commands {
             return Err(command);
         }
         queue.push_back(command);

@@ -52,7 +52,7 @@ pub trait CommandHandler: ReplicatedState {
     ) -> Result<Self::Response, EarlyReturn>;
 
     /// The size of a command, if commands differ much: for example the length of the request in bytes.
-    /// [`round_bytes_max`](crate::EngineConfig::round_bytes_max) limits the total in one round.
+    /// [`max_round_bytes`](crate::EngineConfig::max_round_bytes) limits the total in one round.
     fn command_size(command: &Self::Command) -> usize {
         let _ = command;
         0

@@ -71,7 +71,7 @@ impl<C: CommandHandler> Engine<C> {
             committed: AppliedState::new(),
             role: EngineRole::Standby,
             high_watermark: Offset::ZERO,
-            queue: CommandQueue::new(config.queue_commands_max),
+            queue: CommandQueue::new(config.max_queued_commands),
             pending_responses: PendingResponses::new(),
             outputs: VecDeque::new(),
             reported_stable_end: Offset::ZERO,
@@ -286,13 +286,13 @@ impl<C: CommandHandler> Engine<C> {
                     let expiry = self.queue.next_expiry();
                     return Some(expiry.map_or(until, |expiry| expiry.min(until)));
                 }
-                if self.pending_responses.len() >= self.config.pending_responses_max {
+                if self.pending_responses.len() >= self.config.max_pending_responses {
                     return self.queue.next_expiry();
                 }
 
                 let has_work = !leader.is_active
                     || !self.queue.is_empty()
-                    || leader.can_run_step(self.config.uncommitted_steps_max);
+                    || leader.can_run_step(self.config.max_uncommitted_steps);
                 if has_work { AT_ONCE } else { leader.next_task_due() }
             }
         }

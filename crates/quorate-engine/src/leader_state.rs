@@ -101,12 +101,12 @@ impl<C: CommandHandler> LeaderState<C> {
     }
 
     /// Whether a paused command may run its next step now.
-    pub fn can_run_step(&self, uncommitted_steps_max: usize) -> bool {
+    pub fn can_run_step(&self, max_uncommitted_steps: usize) -> bool {
         let steps = &self.uncommitted_steps;
         let are_slow = steps.front().zip(steps.back()).is_some_and(|(oldest, newest)| {
             newest.started_at.since(oldest.started_at) >= UNCOMMITTED_STEPS_SPAN_MAX
         });
-        !self.paused_jobs.is_empty() && steps.len() < uncommitted_steps_max.max(1) && !are_slow
+        !self.paused_jobs.is_empty() && steps.len() < max_uncommitted_steps.max(1) && !are_slow
     }
 
     /// Advances `committed` to the latest checkpoint before `high_watermark`.

@@ -16,7 +16,7 @@ pub struct MemoryLog<R> {
     /// The append time of the next batches.
     pub wall_time: WallTime,
     /// How many records one batch may have.
-    pub batch_records_max: usize,
+    pub max_batch_records: usize,
 }
 
 impl<R: Clone> MemoryLog<R> {
@@ -27,7 +27,7 @@ impl<R: Clone> MemoryLog<R> {
             epoch: Epoch(0),
             is_leader: false,
             wall_time: WallTime(0),
-            batch_records_max: usize::MAX,
+            max_batch_records: usize::MAX,
         }
     }
 
@@ -105,7 +105,7 @@ impl<R: Clone> Log<R> for MemoryLog<R> {
             return Err(LogAppendError::NotLeader);
         }
 
-        let is_too_large = |batch: &&[R]| batch.len() > self.batch_records_max;
+        let is_too_large = |batch: &&[R]| batch.len() > self.max_batch_records;
         if batches.iter().any(is_too_large) {
             return Err(LogAppendError::TooLarge);
         }

@@ -62,9 +62,9 @@ pub(crate) struct ProposalContext<'a, C: CommandHandler> {
     pub wall_time: WallTime,
     pub epoch: Epoch,
     /// Records in one batch.
-    pub batch_records_max: usize,
+    pub max_batch_records: usize,
     /// Records, or other work, after which a step should pause.
-    pub step_records_max: usize,
+    pub max_step_records: usize,
     /// The progress of the previous steps.
     pub progress: Option<&'a (dyn Any + Send)>,
 }
@@ -115,7 +115,7 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
             return Err(EARLY_RETURN);
         }
 
-        if !self.result.allow_split && self.result.records.len() >= self.context.batch_records_max {
+        if !self.result.allow_split && self.result.records.len() >= self.context.max_batch_records {
             self.result.early_return_reason = Some(EarlyReturnReason::TooLarge);
             return Err(EARLY_RETURN);
         }
@@ -142,13 +142,13 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     /// How many more records fit in the batch of an atomic proposal. Check this number to reject or split a large
     /// change before you add its records.
     pub fn remaining_batch_records(&self) -> usize {
-        self.context.batch_records_max.saturating_sub(self.result.records.len())
+        self.context.max_batch_records.saturating_sub(self.result.records.len())
     }
 
     /// How many more records, or units of other work, this step should have at most.
     pub fn remaining_budget(&self) -> usize {
         let done = self.result.records.len() + self.result.non_record_work;
-        self.context.step_records_max.saturating_sub(done)
+        self.context.max_step_records.saturating_sub(done)
     }
 
     /// Whether this step has used its budget and should [`pause`](Self::pause).

@@ -163,7 +163,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
     /// Whether too many responses are pending or the log is full.
     fn is_blocked(&mut self) -> bool {
-        if self.pending_responses.len() >= self.config.pending_responses_max {
+        if self.pending_responses.len() >= self.config.max_pending_responses {
             return true;
         }
 
@@ -180,7 +180,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
     fn run_jobs_of_round(&mut self, round: &mut RoundProgress<C>) -> Result<(), LeadershipLost> {
         // A command that starts in this round runs its second step in a later one.
-        let can_run_step = self.leader.can_run_step(self.config.uncommitted_steps_max);
+        let can_run_step = self.leader.can_run_step(self.config.max_uncommitted_steps);
 
         while let Some(kind) = self.next_job(round) {
             self.record_job_start(&kind);
@@ -206,11 +206,11 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         // The records of tasks do not count against commands: a task that has much to write in
         // every round would starve them.
         if round.is_over
-            || round.jobs >= self.config.round_commands_max
+            || round.jobs >= self.config.max_round_commands
             || round.records - round.task_records + round.dry_run_records
-                >= self.config.round_records_max
-            || round.bytes >= self.config.round_bytes_max
-            || self.pending_responses.len() >= self.config.pending_responses_max
+                >= self.config.max_round_records
+            || round.bytes >= self.config.max_round_bytes
+            || self.pending_responses.len() >= self.config.max_pending_responses
         {
             return None;
         }
@@ -219,7 +219,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         // steady stream of heartbeats must not delay it for ever.
         let can_run_task = self.queue.is_priority_empty(Priority::Heartbeat)
             || self.leader.is_task_overdue(self.now);
-        let has_room_for_task = round.records < self.config.round_records_max;
+        let has_room_for_task = round.records < self.config.max_round_records;
         if can_run_task
             && has_room_for_task
             && let Some(task) = self.leader.take_due_task(self.now)
@@ -320,13 +320,13 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             now: self.now,
             wall_time: self.wall_time,
             epoch: self.leader.epoch,
-            batch_records_max: self.config.batch_records_max,
-            step_records_max: self.config.step_records_max,
+            max_batch_records: self.config.max_batch_records,
+            max_step_records: self.config.max_step_records,
             progress: job.progress.as_deref(),
         };
         let mut result = ProposalResult::default();
         if job.progress.is_some() {
-            result.records.reserve(self.config.step_records_max.min(self.config.batch_records_max));
+            result.records.reserve(self.config.max_step_records.min(self.config.max_batch_records));
         }
         let mut proposal = Proposal::new(context, &mut result);
 
@@ -378,7 +378,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
         let mut batch_len = records.len();
         if proposal.allow_split {
-            batch_len = batch_len.min(self.config.batch_records_max.max(1));
+            batch_len = batch_len.min(self.config.max_batch_records.max(1));
         }
 
         // Only the log knows the encoded size of a batch. A rejected append changes nothing, so it

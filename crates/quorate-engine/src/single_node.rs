@@ -131,9 +131,9 @@ impl<C: CommandHandler> SingleNode<C> {
         self.advance_time_with_round_limit(Duration::ZERO, rounds_max);
 
         // No batch fits a limit of zero records.
-        let batch_records_max = std::mem::take(&mut self.log.batch_records_max);
+        let max_batch_records = std::mem::take(&mut self.log.max_batch_records);
         let response = self.execute_with_round_limit(command, rounds_max);
-        self.log.batch_records_max = batch_records_max;
+        self.log.max_batch_records = max_batch_records;
         response
     }
 

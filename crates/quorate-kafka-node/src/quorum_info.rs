@@ -10,7 +10,7 @@ use quorate_types::{Address, Endpoint, ErrorCode, NodeId};
 use crate::error_text;
 
 /// A voter is silent after this time without a fetch. One that runs fetches at least twice a second.
-pub const SILENCE_MIN: Duration = Duration::from_secs(3);
+pub const MIN_SILENCE: Duration = Duration::from_secs(3);
 
 /// A response that does not describe the quorum.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +89,7 @@ impl QuorumInfo {
 
     /// Whether the leader does not hear from a replica.
     pub fn is_silent(&self, replica: &ReplicaState) -> bool {
-        self.time_since_fetch(replica).is_none_or(|time| time >= SILENCE_MIN)
+        self.time_since_fetch(replica).is_none_or(|time| time >= MIN_SILENCE)
     }
 
     /// The leader's view of the voters.

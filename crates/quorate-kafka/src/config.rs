@@ -42,7 +42,7 @@ pub struct ControllerConfig {
     /// it excludes Kafka's own brokers and controllers from the cluster for good.
     pub shards_enable: bool,
     /// `quorate.program.level.max`: the highest [program level](ProgramLevels) of a controller whose plugins declare none.
-    pub program_level_max: i16,
+    pub max_program_level: i16,
     /// `broker.session.timeout.ms`: the time without a heartbeat after which a broker is fenced.
     pub broker_session_timeout: Duration,
     /// `broker.heartbeat.interval.ms`: a heartbeat may wait in the queue for half of it.
@@ -92,7 +92,7 @@ impl ControllerConfig {
             delete_topic_enable: true,
             protected_topics: None,
             shards_enable: false,
-            program_level_max: 1,
+            max_program_level: 1,
             broker_session_timeout: sessions.timeout,
             broker_heartbeat_interval: sessions.heartbeat_interval,
             fence_crashed_brokers: false,
@@ -123,7 +123,7 @@ impl ControllerConfig {
 
     /// The levels of the user's program that this controller supports.
     pub fn program_levels(&self) -> ProgramLevels {
-        let configured = || ProgramLevels::new(1..=self.program_level_max.max(1));
+        let configured = || ProgramLevels::new(1..=self.max_program_level.max(1));
         self.plugins.program_levels().unwrap_or_else(configured)
     }
 

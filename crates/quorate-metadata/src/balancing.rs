@@ -141,12 +141,12 @@ pub struct BalancerSettings {
     /// replaces can stop meanwhile, and its shards then move once. By default three seconds.
     pub fill_delay: Duration,
     /// `moves.max`: the most shards that move at a time. By default 1,024.
-    pub moves_max: usize,
+    pub max_moves: usize,
     /// `worker.moves.max`: the most shards that move to or from one worker at a time. By default 512. A plan starts no
     /// more, and its cost grows with the cluster, so this limits how fast a new worker of a large cluster is filled.
-    pub worker_moves_max: usize,
+    pub max_worker_moves: usize,
     /// `leader.moves.max`: the most leaders of replicated partitions that move in one interval. By default 100.
-    pub leader_moves_max: usize,
+    pub max_leader_moves: usize,
     /// `leader.return.enable`: whether it returns leaders to their preferred replicas gradually, in place of Kafka's
     /// periodic election. By default false.
     pub returns_leaders: bool,
@@ -160,9 +160,9 @@ impl Default for BalancerSettings {
             is_paused: false,
             interval: Duration::from_secs(1),
             fill_delay: Duration::from_secs(3),
-            moves_max: 1024,
-            worker_moves_max: 512,
-            leader_moves_max: 100,
+            max_moves: 1024,
+            max_worker_moves: 512,
+            max_leader_moves: 100,
             returns_leaders: false,
             leader_return_delay: Duration::from_secs(60),
         }
@@ -180,9 +180,9 @@ impl BalancerSettings {
             "paused" => self.is_paused = parse_boolean(value)?,
             "interval.ms" => self.interval = duration(10)?,
             "fill.delay.ms" => self.fill_delay = duration(0)?,
-            "moves.max" => self.moves_max = count()?,
-            "worker.moves.max" => self.worker_moves_max = count()?,
-            "leader.moves.max" => self.leader_moves_max = count()?,
+            "moves.max" => self.max_moves = count()?,
+            "worker.moves.max" => self.max_worker_moves = count()?,
+            "leader.moves.max" => self.max_leader_moves = count()?,
             "leader.return.enable" => self.returns_leaders = parse_boolean(value)?,
             "leader.return.delay.ms" => self.leader_return_delay = duration(0)?,
             _ => {

@@ -81,10 +81,10 @@ impl<K> Default for LineRateLimiter<K> {
 }
 
 impl<K: Ord + Clone> LineRateLimiter<K> {
-    /// Counts a line. Returns whether it is among the first `lines_max` of its interval.
-    pub fn allows_line(&mut self, now: MonoTime, key: K, lines_max: u32) -> bool {
+    /// Counts a line. Returns whether it is among the first `max_lines` of its interval.
+    pub fn allows_line(&mut self, now: MonoTime, key: K, max_lines: u32) -> bool {
         let interval = self.intervals.entry(key).or_insert(Interval::new(now));
-        let is_allowed = interval.logged < lines_max;
+        let is_allowed = interval.logged < max_lines;
         if is_allowed {
             interval.logged += 1;
         } else {
@@ -101,9 +101,9 @@ impl<K: Ord + Clone> LineRateLimiter<K> {
         interval.suppressed = interval.suppressed.saturating_add(count);
     }
 
-    /// Whether a line with this key leaves at most `keys_max` keys, or adds none.
-    pub fn has_room_for(&self, key: &K, keys_max: usize) -> bool {
-        self.intervals.len() < keys_max || self.intervals.contains_key(key)
+    /// Whether a line with this key leaves at most `max_keys` keys, or adds none.
+    pub fn has_room_for(&self, key: &K, max_keys: usize) -> bool {
+        self.intervals.len() < max_keys || self.intervals.contains_key(key)
     }
 
     /// Whether the interval of any key has ended.

@@ -87,7 +87,7 @@ impl<'a, C: Codec> QuorumLog<'a, C> {
     /// Joins consecutive batches up to the codec's limit.
     fn join_batches(&mut self) {
         // A record grows by up to two bytes in a longer batch, so joined batches stay well below the limit.
-        let joined_bytes_max = C::JOINED_BATCH_BYTES_MAX.min(MAX_BATCH_BYTES / 2);
+        let joined_bytes_max = C::MAX_JOINED_BATCH_BYTES.min(MAX_BATCH_BYTES / 2);
         self.batches.dedup_by(|next, joined| {
             let is_joined = joined.bytes + next.bytes <= joined_bytes_max;
             if is_joined {
@@ -271,7 +271,7 @@ mod tests {
         type Handler = Self;
         type SnapshotLoader = ();
 
-        const JOINED_BATCH_BYTES_MAX: usize = JOINED_BYTES;
+        const MAX_JOINED_BATCH_BYTES: usize = JOINED_BYTES;
 
         fn encode_record(record: &Bytes, sink: &mut impl Sink) -> Result<(), CodecError> {
             sink.put(record);

@@ -57,7 +57,7 @@ pub trait Codec {
 
     /// The batches of one round are joined up to about this size, because each batch costs work on every replica.
     /// With 0 each command has its own batch.
-    const JOINED_BATCH_BYTES_MAX: usize = 0;
+    const MAX_JOINED_BATCH_BYTES: usize = 0;
 
     /// Appends the encoded record, which has at least one byte, to `sink`.
     ///

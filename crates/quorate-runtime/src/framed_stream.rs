@@ -131,15 +131,15 @@ impl FramedStream {
     /// The next frame without its prefix, or `None` if the peer has closed the connection. It is cancel safe.
     ///
     /// # Errors
-    /// If the connection breaks; `InvalidData` if the frame is longer than `bytes_max`; `OutOfMemory` if the stream
+    /// If the connection breaks; `InvalidData` if the frame is longer than `max_bytes`; `OutOfMemory` if the stream
     /// must be dropped to free [memory](StreamMemory).
-    pub async fn read_frame(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+    pub async fn read_frame(&mut self, max_bytes: usize) -> io::Result<Option<Bytes>> {
         self.request = None;
         loop {
-            if let Some(frame) = peek_frame(&self.buffer, bytes_max)? {
+            if let Some(frame) = peek_frame(&self.buffer, max_bytes)? {
                 let reserving = async { Ok(self.memory.reserve(frame, self.can_replicate).await) };
                 self.request = unless_closed(&self.account, reserving).await?;
-                let frame = next_frame(&mut self.buffer, bytes_max);
+                let frame = next_frame(&mut self.buffer, max_bytes);
                 self.count_buffer();
                 return frame;
             }

@@ -216,7 +216,7 @@ impl SaslServer {
 
     /// Processes a frame in the state `Initial`.
     fn handle_initial_frame(&mut self, frame: &Bytes, config: &SaslConfig) -> AuthOutcome {
-        let mut reader = Reader::from_shared(frame).with_entries_max(ENTRIES_MAX);
+        let mut reader = Reader::from_shared(frame).with_max_entries(ENTRIES_MAX);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return close_outcome("a malformed request header");
         };
@@ -244,7 +244,7 @@ impl SaslServer {
             return AuthOutcome::Request;
         };
 
-        let mut reader = Reader::from_shared(frame).with_entries_max(ENTRIES_MAX);
+        let mut reader = Reader::from_shared(frame).with_max_entries(ENTRIES_MAX);
         let header = RequestHeader::read_from(&mut reader).ok();
         let handshake = header.filter(|it| ApiKey::from_code(it.api_key) == ApiKey::SaslHandshake);
         let may_reauthenticate = self
@@ -463,7 +463,7 @@ fn decode_message(
         return Ok((None, frame.clone()));
     }
 
-    let mut reader = Reader::from_shared(frame).with_entries_max(ENTRIES_MAX);
+    let mut reader = Reader::from_shared(frame).with_max_entries(ENTRIES_MAX);
     let Ok(header) = RequestHeader::read_from(&mut reader) else {
         return Err(Box::new(close_outcome("a malformed request header")));
     };

@@ -56,7 +56,7 @@ pub enum RequestError {
     Overloaded,
     /// The request, its records or its response are too large. The request had no effect.
     ///
-    /// A request may have 8 MiB, or [`StateMachine::REQUEST_BYTES_MAX`].
+    /// A request may have 8 MiB, or [`StateMachine::MAX_REQUEST_BYTES`].
     /// It may lead to 10,000 records, which may have 8 MiB together with the response,
     /// because the log stores that for retries. The response to a request without records may have 30 MiB.
     #[error(

@@ -17,7 +17,7 @@ use crate::client::{ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX, RequestError};
 use crate::completed_requests::ServiceRequestId;
 
 /// The largest request, as the service has encoded it.
-pub(crate) const REQUEST_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const MAX_REQUEST_BYTES: usize = 8 * 1024 * 1024;
 
 /// The bytes of a [`ServiceRequestData`] besides the largest payload.
 const SUBMIT_OVERHEAD_BYTES: usize = 27;
@@ -78,7 +78,7 @@ impl ClientRequest {
     /// `None` if the request is malformed.
     pub(crate) fn decode(bytes: Bytes) -> Option<ClientRequest> {
         let mut reader =
-            Reader::from_shared(&bytes).share_all_bytes().with_entries_max(UNKNOWN_TAGS_MAX);
+            Reader::from_shared(&bytes).share_all_bytes().with_max_entries(UNKNOWN_TAGS_MAX);
         let data = ServiceRequestData::decode(0, &mut reader).ok()?;
 
         match data.kind {
@@ -128,7 +128,7 @@ pub(crate) struct Attempt {
 impl RequestAttempts {
     pub(crate) fn new(request: ClientRequest) -> Result<RequestAttempts, RequestError> {
         match &request {
-            ClientRequest::Submit { request, .. } if request.len() > REQUEST_BYTES_MAX => {
+            ClientRequest::Submit { request, .. } if request.len() > MAX_REQUEST_BYTES => {
                 Err(RequestError::TooLarge)
             }
             _ => Ok(RequestAttempts {
@@ -288,7 +288,7 @@ impl RequestOrigin {
 
 /// Whether an Envelope has more than any [`Client`](crate::Client) sends.
 pub(crate) fn is_too_large(envelope: &EnvelopeRequest) -> bool {
-    envelope.request_data.len() > SUBMIT_OVERHEAD_BYTES + REQUEST_BYTES_MAX
+    envelope.request_data.len() > SUBMIT_OVERHEAD_BYTES + MAX_REQUEST_BYTES
 }
 
 /// The time limit of the attempt in an Envelope.
@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn the_largest_request_fits_and_one_more_byte_does_not() {
-        for (length, expected) in [(REQUEST_BYTES_MAX, false), (REQUEST_BYTES_MAX + 1, true)] {
+        for (length, expected) in [(MAX_REQUEST_BYTES, false), (MAX_REQUEST_BYTES + 1, true)] {
             let id = ServiceRequestId(7);
             let request = vec![0; length].into();
             let submit = ClientRequest::Submit { id, is_retry: false, request };

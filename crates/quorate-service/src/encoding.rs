@@ -32,7 +32,7 @@ impl<S: StateMachine> Codec for ServiceController<S> {
     type Handler = ServiceController<S>;
     type SnapshotLoader = SnapshotDecoder<S>;
 
-    const JOINED_BATCH_BYTES_MAX: usize = 64 * 1024;
+    const MAX_JOINED_BATCH_BYTES: usize = 64 * 1024;
 
     fn encode_record(record: &LogRecord, sink: &mut impl Sink) -> Result<(), CodecError> {
         write_log_record(record, sink);

@@ -112,7 +112,7 @@ impl<S: StateMachine> ServiceMember<S> {
         let NodeConfig { service, quorum, mut rng, dropper, on_handled, .. } = config;
         let controller = ServiceController { service, dropper, on_handled };
         let mut engine = EngineConfig::default();
-        engine.round_commands_max = ROUND_REQUESTS_MAX;
+        engine.max_round_commands = ROUND_REQUESTS_MAX;
         let client_id = quorum.raft.local.id.to_string();
         let backoff = quorum.raft.retry_backoff;
 
@@ -166,7 +166,7 @@ impl<S: StateMachine> ServiceMember<S> {
         };
 
         let mut reader =
-            Reader::from_shared(frame).share_all_bytes().with_entries_max(REQUEST_ENTRIES_MAX);
+            Reader::from_shared(frame).share_all_bytes().with_max_entries(REQUEST_ENTRIES_MAX);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return self.connections.close_connection(conn);
         };

@@ -46,7 +46,7 @@ pub trait StateMachine: Sized + Send + 'static {
     ///
     /// The leader decodes one request at a time. That can take ten times its size, and a hundred times with types like
     /// `serde_json::Value`. So set what your requests need, if you do not trust all clients.
-    const REQUEST_BYTES_MAX: usize = client_request::REQUEST_BYTES_MAX;
+    const MAX_REQUEST_BYTES: usize = client_request::MAX_REQUEST_BYTES;
 
     /// Applies a record. The result may depend on nothing but the state and the record.
     ///
@@ -439,7 +439,7 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
             None => false,
         };
 
-        if command.request.len() > S::REQUEST_BYTES_MAX {
+        if command.request.len() > S::MAX_REQUEST_BYTES {
             return Ok(Err(ErrorCode::MessageTooLarge));
         }
         let Ok(Ok(request)) = catch_panic(|| S::decode(&command.request)) else {

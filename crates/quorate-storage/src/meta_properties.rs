@@ -13,7 +13,7 @@ use crate::properties;
 use crate::vfs::{Vfs, replace_file};
 
 /// The maximum size of a valid file.
-const BYTES_MAX: u64 = 64 * 1024;
+const MAX_BYTES: u64 = 64 * 1024;
 
 /// The content of the file. Version 1 is written. In version 0, which is older than KRaft, every property is
 /// optional.
@@ -35,7 +35,7 @@ impl MetaProperties {
     /// [`StorageError::MissingMetaProperties`] or [`StorageError::NotFormatted`].
     pub fn read(vfs: &dyn Vfs, log_dir: &Path) -> Result<MetaProperties, StorageError> {
         let path = log_dir.join(META_PROPERTIES);
-        let bytes = match vfs.read_all(&path, BYTES_MAX) {
+        let bytes = match vfs.read_all(&path, MAX_BYTES) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Err(missing_properties_error(vfs, log_dir, path));
             }

@@ -44,7 +44,7 @@ pub struct EpochHistory {
 
 impl EpochHistory {
     /// The number of epochs that are kept. Each takes 16 bytes in a snapshot.
-    pub const EPOCHS_MAX: usize = 1_000;
+    pub const MAX_EPOCHS: usize = 1_000;
 
     /// The history in the header of a snapshot.
     pub fn of_snapshot(epochs: &[EpochStart], recoveries: &[RecoveryPoint]) -> EpochHistory {
@@ -63,7 +63,7 @@ impl EpochHistory {
             return;
         }
 
-        if self.starts.len() == EpochHistory::EPOCHS_MAX {
+        if self.starts.len() == EpochHistory::MAX_EPOCHS {
             self.starts.remove(0);
         }
         self.starts.push(start);
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn only_the_latest_epochs_are_kept() {
         let history: EpochHistory = (1..=1_500).map(|epoch| start(epoch, epoch.into())).collect();
-        assert_eq!(history.starts_before(Offset(i64::MAX)).len(), EpochHistory::EPOCHS_MAX);
+        assert_eq!(history.starts_before(Offset(i64::MAX)).len(), EpochHistory::MAX_EPOCHS);
         assert_eq!(history.start_of_epoch_at(Offset(500)), None);
         assert_eq!(history.start_of_epoch_at(Offset(501)), Some(start(501, 501)));
     }

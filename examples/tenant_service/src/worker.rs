@@ -102,7 +102,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         .with_address(address.to_string())
         .with_client_security(options.cluster.security()?)
         .with_max_shards(options.max_shards)
-        .with_concurrent_calls_max(CONCURRENT_CALLS)
+        .with_max_concurrent_calls(CONCURRENT_CALLS)
         .with_leave_timeout(Duration::from_secs(options.leave_seconds));
     if let Some(id) = &options.cluster.cluster_id {
         spec = spec.with_cluster_id(id);

@@ -18,7 +18,7 @@ pub struct ReplicaStorageConfig {
     /// not created again.
     pub has_offline_directory: bool,
     /// `replica.lag.time.max.ms`
-    pub replica_lag_time_max: Duration,
+    pub max_replica_lag_time: Duration,
     /// `min.insync.replicas`, unless the metadata sets it for the topic, the broker or the cluster.
     pub min_insync_replicas: usize,
     /// `inter.broker.listener.name`; `None` for the broker's first listener.
@@ -31,7 +31,7 @@ impl ReplicaStorageConfig {
         ReplicaStorageConfig {
             directories,
             has_offline_directory: false,
-            replica_lag_time_max: Duration::from_secs(30),
+            max_replica_lag_time: Duration::from_secs(30),
             min_insync_replicas: 1,
             inter_broker_listener: None,
         }

@@ -188,11 +188,11 @@ impl LocalReplicas {
 
     /// Removes followers that lag, and handles the notifications of the storage.
     pub(crate) fn tick(&mut self, now: MonoTime) {
-        let lag_max = self.config.replica_lag_time_max;
+        let max_lag = self.config.max_replica_lag_time;
         if self.phase == Phase::Running && self.next_lag_check.is_none_or(|at| at <= now) {
-            self.next_lag_check = Some(now + (lag_max / 2).max(Duration::from_millis(1)));
+            self.next_lag_check = Some(now + (max_lag / 2).max(Duration::from_millis(1)));
             for isr in self.replicas.values().filter_map(Replica::isr) {
-                isr.update(|isr| isr.remove_lagging_followers(now, lag_max));
+                isr.update(|isr| isr.remove_lagging_followers(now, max_lag));
             }
         }
 

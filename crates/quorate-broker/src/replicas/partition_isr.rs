@@ -332,9 +332,9 @@ impl PartitionIsr {
         self.on_follower_fetch(now, follower, broker_epoch, leader_epoch, offset)
     }
 
-    /// Proposes to remove the members that have lagged for more than `lag_max` (rule 6). Call it at
+    /// Proposes to remove the members that have lagged for more than `max_lag` (rule 6). Call it at
     /// intervals of about half that time.
-    pub fn remove_lagging_followers(&mut self, now: MonoTime, lag_max: Duration) {
+    pub fn remove_lagging_followers(&mut self, now: MonoTime, max_lag: Duration) {
         if self.phase != Phase::Leading {
             return;
         }
@@ -348,7 +348,7 @@ impl PartitionIsr {
                 follower.caught_up_at = Some(now);
             }
 
-            if follower.caught_up_at.is_none_or(|at| now.since(at) > lag_max) {
+            if follower.caught_up_at.is_none_or(|at| now.since(at) > max_lag) {
                 follower.is_keeping_up = false;
                 isr.retain(|member| *member != follower.id);
             }

@@ -26,7 +26,7 @@ struct Average {
 impl Average {
     fn with_measurement(self, load: u64) -> Average {
         let limit = if self.count == 0 { f64::MAX } else { SPIKE_FACTOR_MAX * (self.load + 1.0) };
-        let count = (self.count + 1).min(ShardLoad::COUNT_MAX);
+        let count = (self.count + 1).min(ShardLoad::MAX_COUNT);
         let change =
             ((load as f64).min(limit) - self.load) / f64::from(count.min(ShardLoad::WINDOW));
         Average { load: self.load + change, count }
@@ -62,7 +62,7 @@ impl MeasuredLoads {
         let rest = self.loads.range((self.last_sent.map_or(Unbounded, Excluded), Unbounded));
         let mut loads = Vec::new();
         for (id, average) in
-            rest.chain(&self.loads).take(self.unsent_count.min(ShardLoads::LOADS_MAX))
+            rest.chain(&self.loads).take(self.unsent_count.min(ShardLoads::MAX_LOADS))
         {
             loads.push(ShardLoad {
                 topic_id: id.topic.0,
@@ -133,7 +133,7 @@ mod tests {
 
         let mut measured = MeasuredLoads::default();
         let mut seen = BTreeSet::new();
-        for _ in 0..loads.len().div_ceil(ShardLoads::LOADS_MAX) {
+        for _ in 0..loads.len().div_ceil(ShardLoads::MAX_LOADS) {
             measured.add_measurement(loads.clone());
             let mut request = BrokerHeartbeatRequest::default();
             measured.add_to_heartbeat(&mut request);

@@ -76,8 +76,8 @@ impl LocalShards {
         LocalShards {
             worker,
             lease: Lease::new(clock, config.has_lease),
-            prepare_limit: ConcurrencyLimit::new(config.concurrent_calls_max),
-            call_limit: ConcurrencyLimit::new(config.concurrent_calls_max),
+            prepare_limit: ConcurrencyLimit::new(config.max_concurrent_calls),
+            call_limit: ConcurrencyLimit::new(config.max_concurrent_calls),
             config,
             epoch: None,
             has_passed_trial: false,
@@ -171,7 +171,7 @@ impl LocalShards {
         id: RequestNumber,
         request: &mut BrokerHeartbeatRequest,
     ) {
-        let reports = Vec::from_iter(self.reports.iter().take(ShardReports::REPORTS_MAX).cloned());
+        let reports = Vec::from_iter(self.reports.iter().take(ShardReports::MAX_REPORTS).cloned());
         self.heartbeat =
             Some(SentHeartbeat { id, sent_at: self.lease.now(), report_count: reports.len() });
         self.has_new_reports = false;

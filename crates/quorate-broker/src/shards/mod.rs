@@ -61,7 +61,7 @@ pub struct WorkerConfig {
     /// The most calls of `prepare` at a time, and the most other calls; 256 by default. They have separate limits,
     /// so that a shard that nobody serves never waits for a warm-up. A worker lowers a limit while calls time out, and
     /// raises it again when they succeed.
-    pub concurrent_calls_max: usize,
+    pub max_concurrent_calls: usize,
 }
 
 impl Default for WorkerConfig {
@@ -75,7 +75,7 @@ impl Default for WorkerConfig {
             call_timeout: Duration::from_secs(30),
             prepare_timeout: Duration::from_secs(120),
             leave_timeout: Duration::from_secs(25),
-            concurrent_calls_max: 256,
+            max_concurrent_calls: 256,
         }
     }
 }

@@ -54,7 +54,7 @@ impl Worker {
         let clock_ms = Arc::new(AtomicU64::new(0));
         let clock = clock_ms.clone();
         let clock = Arc::new(move || MonoTime(clock.load(Ordering::Relaxed).saturating_mul(1000)));
-        let config = WorkerConfig { concurrent_calls_max: calls_max, ..WorkerConfig::default() };
+        let config = WorkerConfig { max_concurrent_calls: calls_max, ..WorkerConfig::default() };
         let mut shards = LocalShards::new(ME, config, clock);
         shards.on_registered(BrokerEpoch(log.broker_epoch(ME.0)));
 

@@ -9,7 +9,7 @@ use quorate::protocol::messages::describe_quorum::ReplicaState;
 use quorate::protocol::messages::{DescribeQuorumRequest, UnregisterControllerRequest};
 use quorate::types::ErrorCode;
 use quorate_kafka_node::health::{HealthRequest, ProblemKind, quorum_problems};
-use quorate_kafka_node::quorum_info::{QuorumInfo, SILENCE_MIN, metadata_partition};
+use quorate_kafka_node::quorum_info::{QuorumInfo, MIN_SILENCE, metadata_partition};
 use serde::Serialize;
 
 use super::transfer_leader::TransferLeader;
@@ -106,7 +106,7 @@ fn unregister_controller(client: &ClientArgs, id: i32) -> anyhow::Result<()> {
 /// Prints the status. Returns whether the leader hears from all voters.
 fn show_status(query: &QueryArgs) -> anyhow::Result<bool> {
     // Right after an election, a voter that runs may not have fetched yet.
-    let deadline = Instant::now() + SILENCE_MIN;
+    let deadline = Instant::now() + MIN_SILENCE;
     let mut state = LeaderView::request_from_leader(&query.client)?;
     while state.partition.current_voters.iter().any(|voter| voter.last_fetch_timestamp < 0)
         && Instant::now() < deadline

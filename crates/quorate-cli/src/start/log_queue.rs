@@ -23,7 +23,7 @@ const AUDIT_BYTES_FACTOR: usize = 8;
 #[derive(Debug)]
 pub struct LogQueue {
     /// The size of the queued lines at most, without audit lines. A longer line is queued alone.
-    bytes_max: usize,
+    max_bytes: usize,
     state: Mutex<QueueState>,
     changed: Condvar,
 }
@@ -104,12 +104,12 @@ impl LogQueue {
     /// Starts the thread that writes to `output`. It flushes whenever the queue is empty. `report` makes the line for
     /// dropped lines.
     pub fn start(
-        bytes_max: usize,
+        max_bytes: usize,
         output: impl Write + Send + 'static,
         report: impl Fn(DroppedLines) -> String + Send + 'static,
     ) -> io::Result<Arc<LogQueue>> {
         let queue =
-            Arc::new(LogQueue { bytes_max, state: Mutex::default(), changed: Condvar::new() });
+            Arc::new(LogQueue { max_bytes, state: Mutex::default(), changed: Condvar::new() });
         let writer = queue.clone();
         thread::Builder::new()
             .name("log".into())
@@ -135,7 +135,7 @@ impl LogQueue {
         let queued = state.lines_mut(is_audit);
         queued.bytes += line.len();
         queued.lines.push_back((number, line));
-        state.shrink_to(is_audit, self.bytes_max * if is_audit { AUDIT_BYTES_FACTOR } else { 1 });
+        state.shrink_to(is_audit, self.max_bytes * if is_audit { AUDIT_BYTES_FACTOR } else { 1 });
         self.changed.notify_all();
     }
 

@@ -21,13 +21,13 @@ const BACKOFF_INITIAL: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetryPolicy {
     time_limit: Duration,
-    backoff_max: Duration,
+    max_backoff: Duration,
 }
 
 impl RetryPolicy {
-    /// No attempt begins after `time_limit`, which may be [`Duration::MAX`]. The pauses grow to about `backoff_max`.
-    pub const fn new(time_limit: Duration, backoff_max: Duration) -> RetryPolicy {
-        RetryPolicy { time_limit, backoff_max }
+    /// No attempt begins after `time_limit`, which may be [`Duration::MAX`]. The pauses grow to about `max_backoff`.
+    pub const fn new(time_limit: Duration, max_backoff: Duration) -> RetryPolicy {
+        RetryPolicy { time_limit, max_backoff }
     }
 
     /// Returns the first result that is not transient, or the last one. It does not interrupt an attempt.
@@ -69,7 +69,7 @@ impl RetryPolicy {
     /// Returns the pause after each failure, or `None` if the time would be over after it.
     fn pauses(self) -> impl FnMut() -> Option<Duration> {
         let started_at = Instant::now();
-        let mut backoff = Backoff::new(BACKOFF_INITIAL, self.backoff_max);
+        let mut backoff = Backoff::new(BACKOFF_INITIAL, self.max_backoff);
 
         // The jitter keeps the clients of a failed leader from returning all at once.
         let mut rng = Rng::new(getrandom::u64().unwrap_or_default());

@@ -46,7 +46,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let id = worker.id;
         let epoch = worker.epoch;
         let reports = ShardReports::find_in(&request.unknown_tags);
-        let reports = reports.filter(|it| it.reports.len() <= ShardReports::REPORTS_MAX);
+        let reports = reports.filter(|it| it.reports.len() <= ShardReports::MAX_REPORTS);
         let Some(ShardReports {
             reports,
             lacks_lease,

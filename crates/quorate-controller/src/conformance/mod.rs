@@ -138,7 +138,7 @@ impl<C: ControllerContext> ContextSuite<C> {
     ) -> Result<(), Violation<ContextProperty>> {
         // With such short steps, every fencing and election pauses.
         let mut limits = EngineConfig::default();
-        limits.step_records_max = 2;
+        limits.max_step_records = 2;
 
         let checked = catch_panic(|| {
             let controller = (self.new_controller)();

@@ -13,7 +13,7 @@ use crate::ApiError;
 pub const TABLES_DISABLED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
 /// The maximum size of an encoded request or response. It is handled in one piece, on the thread that Raft needs too.
-pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+pub const MAX_PAYLOAD_BYTES: usize = 1 << 20;
 
 /// Encodes a request for the manager `M` as a CallManager request.
 ///
@@ -79,9 +79,9 @@ pub(super) fn encode_response<M: Manager>(response: &M::Response) -> Result<Byte
 
 /// `kind` is "request" or "response".
 pub(super) fn check_payload_size(kind: &str, payload: &[u8]) -> Result<(), ApiError> {
-    if payload.len() > PAYLOAD_BYTES_MAX {
+    if payload.len() > MAX_PAYLOAD_BYTES {
         let message = format!(
-            "the {kind} has {} bytes, and the limit is {PAYLOAD_BYTES_MAX}; split it into several",
+            "the {kind} has {} bytes, and the limit is {MAX_PAYLOAD_BYTES}; split it into several",
             payload.len()
         );
         return Err(ApiError::new(ErrorCode::MessageTooLarge, message));

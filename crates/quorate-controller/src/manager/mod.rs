@@ -66,8 +66,8 @@
 //! |---|---|
 //! | the manager returns an error | that error |
 //! | the manager, its placer or its serde code panics | `UNKNOWN_SERVER_ERROR`; the controller logs the panic |
-//! | more than 10,000 records, or entries of more than [`TX_ENTRY_BYTES_MAX`] | `POLICY_VIOLATION` |
-//! | a request or a response of more than [`PAYLOAD_BYTES_MAX`] | `MESSAGE_TOO_LARGE` |
+//! | more than 10,000 records, or entries of more than [`MAX_TX_ENTRY_BYTES`] | `POLICY_VIOLATION` |
+//! | a request or a response of more than [`MAX_PAYLOAD_BYTES`] | `MESSAGE_TOO_LARGE` |
 //! | the request cannot be decoded | `INVALID_REQUEST` |
 
 pub(crate) mod dispatch;
@@ -86,8 +86,8 @@ use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
 pub(crate) use self::dispatch::{InstalledManager, handle_call, run_tick};
-pub use self::messages::{PAYLOAD_BYTES_MAX, decode_response, encode_request, is_transient};
-pub use self::tx::{TX_ENTRY_BYTES_MAX, TopicSpec, Tx};
+pub use self::messages::{MAX_PAYLOAD_BYTES, decode_response, encode_request, is_transient};
+pub use self::tx::{MAX_TX_ENTRY_BYTES, TopicSpec, Tx};
 pub use crate::ApiError;
 
 const DEFAULT_TICK_INTERVAL: Duration = Duration::from_secs(1);

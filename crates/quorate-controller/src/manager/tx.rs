@@ -26,7 +26,7 @@ use crate::{ApiError, ItemError};
 
 /// The maximum size of the entries that one [`Tx`] writes, with their keys and the names of their tables. It leaves
 /// half of a batch to other records.
-pub const TX_ENTRY_BYTES_MAX: usize = 4 << 20;
+pub const MAX_TX_ENTRY_BYTES: usize = 4 << 20;
 
 /// A topic to create.
 #[derive(Debug, Clone, PartialEq)]
@@ -243,9 +243,9 @@ impl Tx<'_> {
 
     /// Fails from the first entry on that has exceeded the limit.
     pub(super) fn check_entry_bytes(&self) -> Result<(), ApiError> {
-        if self.entry_bytes > TX_ENTRY_BYTES_MAX {
+        if self.entry_bytes > MAX_TX_ENTRY_BYTES {
             let message = format!(
-                "the entries of one request or tick exceed {TX_ENTRY_BYTES_MAX} bytes; write them in \
+                "the entries of one request or tick exceed {MAX_TX_ENTRY_BYTES} bytes; write them in \
                  several"
             );
             return Err(ApiError::new(ErrorCode::PolicyViolation, message));

@@ -103,7 +103,7 @@ pub use crate::partitions::topic_to_place::TopicToPlace;
 use crate::shards::ShardControlManager;
 
 /// The maximum number of partitions that one call creates, which is limited by the number of records in a batch.
-pub const NEW_PARTITIONS_MAX: i32 = 10_000;
+pub const MAX_NEW_PARTITIONS: i32 = 10_000;
 
 /// The replication manager of the controller `C`; see the [module](self). It has no state of its
 /// own, so create one where you need it.

@@ -10,7 +10,7 @@ use quorate_placement::{PlacementSpec, ReplicaPlacer, UsableBroker};
 use quorate_types::{DirectoryId, ErrorCode, NodeId};
 
 use super::change_builder::{directory_ids_to_wire, node_ids_from_wire, node_ids_to_wire};
-use super::{NEW_PARTITIONS_MAX, ReplicationControlManager};
+use super::{MAX_NEW_PARTITIONS, ReplicationControlManager};
 use crate::context::ControllerContext;
 use crate::error::ApiError;
 use crate::partitions::active_brokers::{ActiveBrokers, default_directory};
@@ -20,7 +20,7 @@ use crate::records::NewPartition;
 
 /// Rejects more partitions than one batch can have, before a placer allocates memory for them.
 pub(super) fn check_partition_count(count: i32) -> Result<(), ApiError> {
-    if count > NEW_PARTITIONS_MAX {
+    if count > MAX_NEW_PARTITIONS {
         let message = format!("{count} partitions are too many for one request");
         return Err(ApiError::new(ErrorCode::PolicyViolation, message));
     }

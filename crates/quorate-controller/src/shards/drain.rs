@@ -62,7 +62,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         drain.waits_for_trials &= !skips_trials;
 
         // A shard that has moved is no longer selected, so the first ones are those that move or are next.
-        let mut room = proposal.image().balancer_settings().worker_moves_max.max(1);
+        let mut room = proposal.image().balancer_settings().max_worker_moves.max(1);
         let mut next = Some(SelectionPosition::default());
         let mut staying_topic = None;
         while let Some(position) = next {

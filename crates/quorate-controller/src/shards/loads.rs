@@ -21,7 +21,7 @@ struct Average {
 impl Average {
     /// The average that one owner would have reported after the measurements of both.
     fn followed_by(self, later: Average) -> Average {
-        if later.count >= ShardLoad::COUNT_MAX {
+        if later.count >= ShardLoad::MAX_COUNT {
             return later;
         }
 
@@ -82,7 +82,7 @@ impl ReportedLoads {
         let worker = NodeId(request.broker_id);
         let reported = ShardLoads::find_in(&request.unknown_tags).unwrap_or_default();
 
-        for entry in reported.loads.iter().take(ShardLoads::LOADS_MAX) {
+        for entry in reported.loads.iter().take(ShardLoads::MAX_LOADS) {
             let id = PartitionId::new(TopicId(entry.topic_id), entry.index);
             if let Some(shard) = image.topics().partition(id).filter(|it| it.leader == Some(worker))
                 && let Ok(load) = u64::try_from(entry.load)
@@ -147,6 +147,6 @@ mod tests {
 
     #[test]
     fn a_false_load_of_an_earlier_owner_is_forgotten() {
-        assert_eq!(load_after(&[(0, 1 << 62, i16::MAX), (1, 100, ShardLoad::COUNT_MAX)]), 100);
+        assert_eq!(load_after(&[(0, 1 << 62, i16::MAX), (1, 100, ShardLoad::MAX_COUNT)]), 100);
     }
 }

@@ -141,7 +141,7 @@ pub trait LogUnderTest {
     fn commit(&mut self) -> Vec<DecodedBatch<Self::Record>>;
 }
 
-/// Each append is committed at once. [`MemoryLog::batch_records_max`] determines which batches are too large.
+/// Each append is committed at once. [`MemoryLog::max_batch_records`] determines which batches are too large.
 impl LogUnderTest for MemoryLog<u64> {
     type Record = u64;
 
@@ -155,10 +155,10 @@ impl LogUnderTest for MemoryLog<u64> {
 
     fn oversized_batch(&self) -> Option<Vec<u64>> {
         // Without a low limit an oversized batch would be too expensive to build.
-        if self.batch_records_max >= 10_000 {
+        if self.max_batch_records >= 10_000 {
             return None;
         }
-        Some(vec![0; self.batch_records_max + 1])
+        Some(vec![0; self.max_batch_records + 1])
     }
 
     fn become_leader(&mut self) -> (Epoch, Offset) {

@@ -53,7 +53,7 @@ fn an_atomic_command_with_too_many_records_is_rejected_alone() {
 #[test]
 fn a_batch_that_is_too_large_is_rejected_alone_or_split() {
     let mut node = TestNode::active();
-    node.log.inner.batch_records_max = 5;
+    node.log.inner.max_batch_records = 5;
     let first = node.submit(acquire("a", 1));
     let large = node.submit(acquire_all(6, 2, true));
     let cut = node.submit(acquire_all(12, 3, false));
@@ -115,7 +115,7 @@ fn commands_wait_while_the_log_is_full() {
 #[test]
 fn a_full_queue_does_not_affect_other_priorities() {
     let mut config = EngineConfig::default();
-    config.queue_commands_max = 2;
+    config.max_queued_commands = 2;
     let mut node = TestNode::with_config(config);
     node.submit(look("a"));
     node.submit(look("a"));
@@ -143,7 +143,7 @@ fn a_command_expires_only_in_the_queue() {
 #[test]
 fn no_command_is_handled_while_too_many_responses_are_pending() {
     let mut config = EngineConfig::default();
-    config.pending_responses_max = 2;
+    config.max_pending_responses = 2;
     let mut node = TestNode::with_config(config);
     for owner in 0..3 {
         node.submit(acquire(&format!("{owner}"), owner));
@@ -194,7 +194,7 @@ fn a_task_waits_while_the_log_is_full() {
 #[test]
 fn a_round_with_many_records_leaves_commands_for_the_next() {
     let mut config = EngineConfig::default();
-    config.round_records_max = 10;
+    config.max_round_records = 10;
     let mut node = TestNode::with_config(config);
     for owner in 1..=3 {
         node.submit(acquire_all(6, owner, true));
@@ -209,7 +209,7 @@ fn a_round_with_many_records_leaves_commands_for_the_next() {
 #[test]
 fn the_records_of_dry_runs_end_a_round_too() {
     let mut config = EngineConfig::default();
-    config.round_records_max = 2;
+    config.max_round_records = 2;
     let mut node = TestNode::with_config(config);
     for owner in 1..=3 {
         node.submit(Command::Probe { name: "a".into(), owner });
@@ -290,7 +290,7 @@ impl CommandHandler for SizedCommands {
 #[test]
 fn large_commands_are_spread_over_several_rounds() {
     let mut config = EngineConfig::default();
-    config.round_bytes_max = 10;
+    config.max_round_bytes = 10;
     let mut engine = Engine::new(SizedCommands, Rng::new(1), config);
     let mut log = MemoryLog::new();
     let (epoch, start) = log.become_leader();

@@ -88,10 +88,10 @@ struct EnginesOnOneLog {
 impl EnginesOnOneLog {
     fn new() -> EnginesOnOneLog {
         let mut config = EngineConfig::default();
-        config.batch_records_max = 4;
-        config.step_records_max = 2;
-        config.round_commands_max = 5;
-        config.queue_commands_max = 8;
+        config.max_batch_records = 4;
+        config.max_step_records = 2;
+        config.max_round_commands = 5;
+        config.max_queued_commands = 8;
         let node = |seed| Node {
             engine: Engine::new(LeaseService, Rng::new(seed), config.clone()),
             stable_end: Offset::ZERO,
@@ -108,7 +108,7 @@ impl EnginesOnOneLog {
             responses: BTreeMap::new(),
             new_responses: Vec::new(),
         };
-        cluster.log.batch_records_max = 3; // smaller than the engine's limit
+        cluster.log.max_batch_records = 3; // smaller than the engine's limit
         cluster.elect(0, 0);
         cluster
     }

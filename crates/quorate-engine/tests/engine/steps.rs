@@ -11,7 +11,7 @@ use crate::test_node::{TestNode, TestOutput, acquire, acquire_all, look, ok, rej
 /// A node whose steps have up to three records.
 fn node_with_small_steps() -> TestNode {
     let mut config = EngineConfig::default();
-    config.step_records_max = 3;
+    config.max_step_records = 3;
     TestNode::with_config(config)
 }
 
@@ -48,8 +48,8 @@ fn other_commands_run_between_the_steps_of_a_long_one() {
 #[test]
 fn the_number_of_uncommitted_steps_is_limited() {
     let mut config = EngineConfig::default();
-    config.step_records_max = 3;
-    config.uncommitted_steps_max = 2;
+    config.max_step_records = 3;
+    config.max_uncommitted_steps = 2;
     let mut node = TestNode::with_config(config);
     let long = node.submit(acquire_in_steps(1, 9));
     node.process();
@@ -202,8 +202,8 @@ fn a_task_in_steps_runs_once_at_a_time() {
 #[test]
 fn a_stream_of_heartbeats_does_not_delay_a_long_command() {
     let mut config = EngineConfig::default();
-    config.step_records_max = 3;
-    config.round_commands_max = 2;
+    config.max_step_records = 3;
+    config.max_round_commands = 2;
     let mut node = TestNode::with_config(config);
     let long = node.submit(acquire_in_steps(1, 9));
     node.process();

@@ -15,7 +15,7 @@ use crate::test_node::{TestNode, acquire, look};
 #[test]
 fn heartbeats_go_first_and_no_priority_starves() {
     let mut config = EngineConfig::default();
-    config.round_commands_max = 10;
+    config.max_round_commands = 10;
     let mut node = TestNode::with_config(config);
     let admin = node.submit_with_priority(Priority::Admin, look("a"));
     let cluster = node.submit_with_priority(Priority::Cluster, look("a"));
@@ -90,7 +90,7 @@ fn time_until_expiry(node: &mut TestNode) -> Duration {
 #[test]
 fn heartbeats_delay_a_task_for_a_bounded_time() {
     let mut config = EngineConfig::default();
-    config.round_commands_max = 4;
+    config.max_round_commands = 4;
     let mut node = TestNode::with_config(config);
     for _ in 0..2 {
         node.submit_with_priority(Priority::Heartbeat, acquire("a", 1));
@@ -200,7 +200,7 @@ impl CommandHandler for BusyTask {
         proposal: &mut Proposal<'_, Self>,
         (): (),
     ) -> Result<Option<Duration>, EarlyReturn> {
-        (0..EngineConfig::default().round_records_max).try_for_each(|_| proposal.push(0))?;
+        (0..EngineConfig::default().max_round_records).try_for_each(|_| proposal.push(0))?;
         Ok(Some(BUSY_INTERVAL))
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Any client can send a huge request that is rejected, and its event must not displace others in a queue. So such a
 //! request, and one that is partly rejected, is decoded at once, in linear time. Its event keeps only the entries: those
-//! of all changes, and of the first [`REJECTIONS_KEPT_MAX`] denials and failures. A large request that is rejected as a
+//! of all changes, and of the first [`MAX_KEPT_REJECTIONS`] denials and failures. A large request that is rejected as a
 //! whole is not decoded at all: it has one entry, for the cluster.
 //!
 //! There is no event for a request that only validates, unless it is denied, and none for a request that a controller
@@ -46,7 +46,7 @@ const NAME_BYTES_MAX: usize = 512;
 
 /// How many entries of denials a large request keeps, and how many of failures. The others are
 /// [counted](AuditEvent::omitted_denials).
-pub const REJECTIONS_KEPT_MAX: usize = 100;
+pub const MAX_KEPT_REJECTIONS: usize = 100;
 
 /// A larger request is kept only if it can have many changes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
@@ -318,9 +318,9 @@ impl AuditEvent {
         let changes = self.counts.changes();
         let rejections = self.counts.rejections();
         let is_padded = self.body.len() > BODY_BYTES_MAX
-            && changes <= REJECTIONS_KEPT_MAX
+            && changes <= MAX_KEPT_REJECTIONS
             && self.outcome != RequestOutcome::Unknown;
-        is_padded || rejections > REJECTIONS_KEPT_MAX || (changes > 0 && rejections > 0)
+        is_padded || rejections > MAX_KEPT_REJECTIONS || (changes > 0 && rejections > 0)
     }
 
     /// The item for the cluster, if the request is rejected regardless of its resources.
@@ -345,7 +345,7 @@ impl AuditEvent {
         // This runs on the event loop, which a client without permissions must not hold up.
         let (items, omitted) = match self.whole_rejection() {
             Some(item) if self.body.len() > BODY_BYTES_MAX => (vec![item], ResultCounts::default()),
-            _ => self.list_items(REJECTIONS_KEPT_MAX),
+            _ => self.list_items(MAX_KEPT_REJECTIONS),
         };
         self.items = Some(items);
         self.omitted = omitted;
@@ -470,12 +470,12 @@ impl AuditEvent {
         }
 
         // The parts of a quota's entity are cut already, and the first must not displace the second.
-        let bytes_max = match self.api {
+        let max_bytes = match self.api {
             ApiKey::AlterClientQuotas => details::LINE_BYTES_MAX,
             _ => NAME_BYTES_MAX,
         };
-        for item in items.iter_mut().filter(|item| item.resource.len() > bytes_max) {
-            item.resource = cut(&item.resource, bytes_max).into_owned();
+        for item in items.iter_mut().filter(|item| item.resource.len() > max_bytes) {
+            item.resource = cut(&item.resource, max_bytes).into_owned();
         }
         (items, filter.omitted())
     }
@@ -571,10 +571,10 @@ fn quote(text: &str) -> Cow<'_, str> {
 }
 
 /// The start of a text that is too long, followed by `...`.
-fn cut(text: &str, bytes_max: usize) -> Cow<'_, str> {
-    if text.len() <= bytes_max {
+fn cut(text: &str, max_bytes: usize) -> Cow<'_, str> {
+    if text.len() <= max_bytes {
         return text.into();
     }
-    let end = (0..=bytes_max).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let end = (0..=max_bytes).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
     format!("{}...", &text[..end]).into()
 }

@@ -79,8 +79,8 @@ impl RejectionLimiter {
 
         let is_denial = matches!(result, AuditResult::Denied(_));
         let key = self.key_of(principal, api, is_denial);
-        let lines_max = self.lines_max(&key);
-        self.lines.allows_line(now, key, lines_max)
+        let max_lines = self.max_lines(&key);
+        self.lines.allows_line(now, key, max_lines)
     }
 
     /// Counts rejections without entries. The lines of the same event come before.
@@ -106,7 +106,7 @@ impl RejectionLimiter {
         }
     }
 
-    fn lines_max(&self, key: &LimitKey) -> u32 {
+    fn max_lines(&self, key: &LimitKey) -> u32 {
         match key.source {
             Some((_, api)) if self.is_for_broker || !is_administrative(api) => REPEATED_LINES_MAX,
             _ => LINES_MAX,

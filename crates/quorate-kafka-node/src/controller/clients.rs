@@ -305,7 +305,7 @@ impl Clients {
         authorized.flatten().inspect_err(|error| self.reject_envelope(to, error)).ok()?;
 
         // The inner request shares the frame, so that it counts towards the memory limit while it is queued.
-        let mut reader = Reader::from_shared(body).share_all_bytes().with_entries_max(ENTRIES_MAX);
+        let mut reader = Reader::from_shared(body).share_all_bytes().with_max_entries(ENTRIES_MAX);
         let envelope = match EnvelopeRequest::decode(to.api_version(), &mut reader) {
             Ok(envelope) => envelope,
             Err(error) => {
@@ -407,7 +407,7 @@ impl Clients {
             .map_err(|reason| (ErrorCode::InvalidRequest, reason))?;
 
         // This reader copies. A value that shared the frame would hold it for as long as it stays in the metadata.
-        let mut reader = Reader::new(body).with_entries_max(limits.entries);
+        let mut reader = Reader::new(body).with_max_entries(limits.entries);
         let decoded = events
             .catch_panic(api, |_| Request::decode(api, to.api_version(), &mut reader))
             .map_err(|error| (error.code, format!("{api} cannot be decoded")))?;

@@ -29,7 +29,7 @@ use super::published_state::{ControllerView, PublishedState};
 use super::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
 use crate::health::{
-    EXAMPLES_MAX, HealthReport, HealthRequest, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
+    MAX_EXAMPLES, HealthReport, HealthRequest, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
     PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problem,
     broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
     quorum_problems, slow_controller_problems, split_brain_problem, storage_problems,
@@ -284,7 +284,7 @@ impl CheckedNode<'_> {
                 "Worker {id} counts, but has not passed its trial yet; `quorate shards move` can try it first."
             )
         };
-        probing.take(EXAMPLES_MAX).map(|it| note(it.id)).collect()
+        probing.take(MAX_EXAMPLES).map(|it| note(it.id)).collect()
     }
 
     fn finish_scan(
@@ -421,7 +421,7 @@ fn outage_notes(
     let inactive = broker_problems(image).into_iter().filter(|it| it.node != Some(without));
     let mut notes: Vec<String> = inactive.map(|problem| format!("{}.", problem.summary)).collect();
 
-    let silent = silent_brokers.into_iter().flatten().take(EXAMPLES_MAX);
+    let silent = silent_brokers.into_iter().flatten().take(MAX_EXAMPLES);
     notes.extend(silent.map(|id| match image.worker(*id) {
         Some(_) => {
             format!("Worker {id} has sent no heartbeat during this check, so it does not count.")

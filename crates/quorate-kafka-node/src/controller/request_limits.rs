@@ -133,7 +133,7 @@ impl RequestLimits {
                     && !is_broker() =>
             {
                 RequestLimits {
-                    bytes: NODE_REQUEST_BYTES_MAX + ShardReports::BYTES_MAX + ShardLoads::BYTES_MAX,
+                    bytes: NODE_REQUEST_BYTES_MAX + ShardReports::MAX_BYTES + ShardLoads::MAX_BYTES,
                     entries: 1_000,
                 }
             }

@@ -5,7 +5,7 @@ use quorate_metadata::MetadataImage;
 use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG};
 use quorate_types::NodeId;
 
-use super::{EXAMPLES_MAX, Problem, ProblemKind, format_count};
+use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count};
 
 /// The problem of a balancer whose last plan has failed. The reason can name topics, so it is there only with
 /// `shows_names`.
@@ -32,10 +32,10 @@ pub fn balancer_notes(
 
     let mut marked = Vec::from_iter(image.marked_brokers());
     marked.sort_unstable();
-    notes.extend(marked.iter().take(EXAMPLES_MAX).map(|(id, mark)| mark_note(image, *id, *mark)));
-    if marked.len() > EXAMPLES_MAX {
+    notes.extend(marked.iter().take(MAX_EXAMPLES).map(|(id, mark)| mark_note(image, *id, *mark)));
+    if marked.len() > MAX_EXAMPLES {
         let others =
-            format_count(marked.len() - EXAMPLES_MAX, "more broker has", "more brokers have");
+            format_count(marked.len() - MAX_EXAMPLES, "more broker has", "more brokers have");
         notes.push(format!("{others} a drain or demotion mark."));
     }
 

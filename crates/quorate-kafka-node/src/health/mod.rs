@@ -53,7 +53,7 @@ pub use self::versions::version_notes;
 pub const CERTIFICATE_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The largest number of brokers or partitions that are named for one kind of problem. The others are counted.
-pub const EXAMPLES_MAX: usize = 20;
+pub const MAX_EXAMPLES: usize = 20;
 
 /// The cause and the remedy for a controller whose requests get `CLUSTER_AUTHORIZATION_FAILED`. It has no names.
 pub const UNAUTHORIZED_HINT: &str = "its peers reject its principal; add the principal to super.users, or grant it ClusterAction on the cluster";
@@ -111,7 +111,7 @@ pub(crate) fn lookup_problem(
     })
 }
 
-/// The registered brokers that cannot lead partitions, and the ejected workers. At most [`EXAMPLES_MAX`] of each are named.
+/// The registered brokers that cannot lead partitions, and the ejected workers. At most [`MAX_EXAMPLES`] of each are named.
 /// A detail is text from a worker, and can name topics.
 pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
     // A worker that leaves still serves its shards. If they do not move, they are reported.
@@ -120,7 +120,7 @@ pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
         .filter(|it| it.fenced || (it.in_controlled_shutdown && it.worker.is_none()));
 
     let mut problems = Vec::new();
-    for broker in inactive.by_ref().take(EXAMPLES_MAX) {
+    for broker in inactive.by_ref().take(MAX_EXAMPLES) {
         let id = broker.id;
         let (kind, summary) = if let Some(worker) = &broker.worker {
             let remedy = if worker.is_ephemeral {

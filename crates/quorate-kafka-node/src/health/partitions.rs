@@ -14,7 +14,7 @@ use quorate_metadata::{ConfigKind, MetadataImage, Partition, Topic};
 use quorate_types::NodeId;
 
 use super::shards::{OverdueShards, ShardCheck, ShardHealth};
-use super::{EXAMPLES_MAX, Problem, ProblemKind, format_count};
+use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count};
 
 pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
@@ -90,14 +90,14 @@ impl fmt::Display for PartitionExample {
 pub struct PartitionList {
     /// Their number.
     pub count: usize,
-    /// The first [`EXAMPLES_MAX`] of them, by name and index.
+    /// The first [`MAX_EXAMPLES`] of them, by name and index.
     pub examples: Vec<PartitionExample>,
 }
 
 impl PartitionList {
     pub(super) fn add(&mut self, example: impl FnOnce() -> PartitionExample) {
         self.count += 1;
-        if self.examples.len() < EXAMPLES_MAX {
+        if self.examples.len() < MAX_EXAMPLES {
             self.examples.push(example());
         }
     }

@@ -29,7 +29,7 @@ use quorate_types::{MonoTime, NodeId, TopicId};
 
 use super::partitions::Outage;
 use super::problem::format_duration;
-use super::{EXAMPLES_MAX, PartitionExample, PartitionList, Problem, ProblemKind, format_count};
+use super::{MAX_EXAMPLES, PartitionExample, PartitionList, Problem, ProblemKind, format_count};
 
 /// A handover takes less. With the session of a dead owner before it, an outage is reported within a session and ten seconds.
 const UNSERVED_TIME_MAX: Duration = Duration::from_secs(8);
@@ -214,14 +214,14 @@ fn problem(
         .then(|| Problem { partitions: list.clone(), ..Problem::new(kind, None, summary) })
 }
 
-/// The workers that are ejected. At most [`EXAMPLES_MAX`] are named. A detail is text from the worker, and can name topics.
+/// The workers that are ejected. At most [`MAX_EXAMPLES`] are named. A detail is text from the worker, and can name topics.
 pub(super) fn ejection_problems(image: &MetadataImage) -> Vec<Problem> {
     let unfenced =
         image.ejected_workers().filter(|id| image.broker(*id).is_some_and(|it| !it.fenced));
     let mut ejected = unfenced.filter_map(|id| Some((id, image.worker_ejection(id)?)));
 
     let mut problems = Vec::new();
-    for (id, ejection) in ejected.by_ref().take(EXAMPLES_MAX) {
+    for (id, ejection) in ejected.by_ref().take(MAX_EXAMPLES) {
         let remedy = match ejection.cause {
             EjectionCause::CrashLoop => CRASH_LOOP_ADVICE,
             EjectionCause::NoLease => NO_LEASE_ADVICE,

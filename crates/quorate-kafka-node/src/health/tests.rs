@@ -147,7 +147,7 @@ fn steps_of_any_size_count_each_partition_once_and_name_few() {
     let whole = PartitionHealth::scan(&image.0, 2, OverdueShards::default());
     let counts = [&whole.offline, &whole.below_min_isr, &whole.under_replicated].map(|it| it.count);
     assert_eq!(counts, [7, 30, 5]);
-    assert_eq!(whole.below_min_isr.examples.len(), EXAMPLES_MAX);
+    assert_eq!(whole.below_min_isr.examples.len(), MAX_EXAMPLES);
     let first = whole.offline.examples[0].to_string();
     assert_eq!(first, "a-0: leader none, replicas 1,2, ISR none, minimum ISR 2");
 
@@ -163,9 +163,9 @@ fn many_fenced_brokers_are_counted() {
     let mut image = Image::new();
     (10..35).for_each(|id| image.register_broker(id, true));
     let problems = broker_problems(&image.0);
-    assert_eq!(problems.len(), EXAMPLES_MAX + 1);
+    assert_eq!(problems.len(), MAX_EXAMPLES + 1);
     assert!(problems[0].summary.starts_with("Broker 10 is fenced"));
-    assert!(problems[EXAMPLES_MAX].summary.starts_with("5 more brokers"));
+    assert!(problems[MAX_EXAMPLES].summary.starts_with("5 more brokers"));
 }
 
 #[test]

@@ -214,9 +214,9 @@ impl BalancerState {
 
         let conditions = Conditions {
             limits: MoveLimits {
-                moves_max: settings.moves_max,
-                worker_moves_max: settings.worker_moves_max,
-                leader_moves_max: if is_leader_round { settings.leader_moves_max } else { 0 },
+                max_moves: settings.max_moves,
+                max_worker_moves: settings.max_worker_moves,
+                max_leader_moves: if is_leader_round { settings.max_leader_moves } else { 0 },
             },
             has_partitions: moves_leaders && is_leader_round,
             is_balancing: self.is_balancing,

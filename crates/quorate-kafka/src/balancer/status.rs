@@ -8,7 +8,7 @@ use quorate_metadata::MetadataImage;
 use quorate_placement::balancer::Move;
 
 /// The moves of a plan that an event names. The others are counted.
-const EXAMPLES_MAX: usize = 8;
+const MAX_EXAMPLES: usize = 8;
 
 /// The state of the balancer on the active controller. The counts begin with its leadership.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub enum BalancerEvent {
 impl BalancerEvent {
     pub(super) fn for_moves(image: &MetadataImage, moves: &[Move]) -> Option<BalancerEvent> {
         let named = |it: &Move| Some((image.topics().by_id(it.topic)?.name().to_string(), *it));
-        let examples = moves.iter().filter_map(named).take(EXAMPLES_MAX).collect();
+        let examples = moves.iter().filter_map(named).take(MAX_EXAMPLES).collect();
         (!moves.is_empty()).then_some(BalancerEvent::MovesStarted { count: moves.len(), examples })
     }
 }

@@ -324,7 +324,7 @@ impl<M: Manager> ManagerHarness<M> {
                 topic_id: id.topic.0,
                 index: id.index,
                 load: load as i64,
-                measurement_count: ShardLoad::COUNT_MAX,
+                measurement_count: ShardLoad::MAX_COUNT,
                 ..Default::default()
             };
             (known.get(id) != Some(load)).then_some(entry)
@@ -332,7 +332,7 @@ impl<M: Manager> ManagerHarness<M> {
 
         let mut loads = Vec::from_iter(due);
         let shard_count = i32::try_from(loads.len()).unwrap_or(i32::MAX);
-        loads.truncate(ShardLoads::LOADS_MAX);
+        loads.truncate(ShardLoads::MAX_LOADS);
         ShardLoads { shard_count, loads, ..Default::default() }
     }
 
@@ -390,7 +390,7 @@ fn due_reports(image: &MetadataImage, worker: NodeId) -> Vec<ShardReport> {
             ..Default::default()
         })
     });
-    reports.take(ShardReports::REPORTS_MAX).collect()
+    reports.take(ShardReports::MAX_REPORTS).collect()
 }
 
 impl<M> fmt::Debug for ManagerHarness<M> {

@@ -32,7 +32,7 @@ impl SlowQuorum {
         let mut config = ControllerConfig::new(NodeId(100), CLUSTER_ID);
         config.max_idle_interval = None;
         let mut limits = EngineConfig::default();
-        limits.step_records_max = 2;
+        limits.max_step_records = 2;
         let engine = Engine::new(KafkaController::new(config), Rng::new(1), limits);
         let mut quorum = SlowQuorum { engine, log: log.clone(), last_id: 0 };
 

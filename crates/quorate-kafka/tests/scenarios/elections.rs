@@ -246,7 +246,7 @@ fn elections_for_unknown_partitions_are_rejected() {
 #[test]
 fn leaders_move_back_to_the_preferred_replicas_in_steps() {
     let mut limits = EngineConfig::default();
-    limits.step_records_max = 2;
+    limits.max_step_records = 2;
     let mut cluster = TestController::with_engine_limits(limits, |config| {
         config.leader_imbalance_check_interval = Some(Duration::from_secs(5));
     });

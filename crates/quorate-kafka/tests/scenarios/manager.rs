@@ -139,7 +139,7 @@ fn a_request_sees_its_own_changes_and_entries_go_with_their_topic() {
 fn every_mistake_costs_one_request_and_changes_nothing() {
     let mut cluster = harness(|tx, request| {
         create(tx, request)?;
-        let text = "x".repeat(PAYLOAD_BYTES_MAX - 2);
+        let text = "x".repeat(MAX_PAYLOAD_BYTES - 2);
         match request {
             "error" => return Err(ErrorCode::InvalidRecord.into()),
             "no-code" => return Err(ErrorCode::None.into()),
@@ -249,7 +249,7 @@ fn invalid_requests_do_not_reach_the_manager() {
             ErrorCode::InvalidRequest
         );
     }
-    let large = vec![b' '; PAYLOAD_BYTES_MAX + 1];
+    let large = vec![b' '; MAX_PAYLOAD_BYTES + 1];
     assert_eq!(call_raw(&mut cluster, large).error_code, ErrorCode::MessageTooLarge);
     assert_eq!(call_raw(&mut TestController::new(), "5").error_code, ErrorCode::UnsupportedVersion);
 }
@@ -473,7 +473,7 @@ fn a_failing_tick_writes_nothing_backs_off_and_does_not_stop_fencing() {
             }
         });
         let mut limits = quorate_engine::EngineConfig::default();
-        limits.batch_records_max = 20;
+        limits.max_batch_records = 20;
         let mut cluster = TestController::with_engine_limits(limits, |config| {
             config.plugins = Plugins::default().with_manager(manager);
         });

@@ -17,7 +17,7 @@ use crate::cluster::{TestController, fixed_uuid, placed_topic};
 /// A cluster with this maximum number of records in a step.
 fn cluster_with_step_size(records: usize) -> TestController {
     let mut limits = EngineConfig::default();
-    limits.step_records_max = records;
+    limits.max_step_records = records;
     TestController::with_engine_limits(limits, |_| {})
 }
 

@@ -414,7 +414,7 @@ proptest! {
         events in proptest::collection::vec(any_event(BROKER_COUNT, TOPIC_NAMES.len()), 1..120)
     ) {
         let mut limits = EngineConfig::default();
-        limits.step_records_max = 1;
+        limits.max_step_records = 1;
         run_events(start_brokers_with_two_directories(TestController::at_metadata_version_with_limits(version, limits), BROKER_COUNT), events, start_event);
     }
 }

@@ -161,7 +161,7 @@ impl DiscoveryNode {
             return;
         }
 
-        let mut reader = Reader::from_shared(frame).with_entries_max(ENTRIES_MAX);
+        let mut reader = Reader::from_shared(frame).with_max_entries(ENTRIES_MAX);
         let Ok(header) = RequestHeader::read_from(&mut reader) else {
             return self.connections.close_connection(conn);
         };

@@ -27,7 +27,7 @@ use crate::quorum::KRAFT_VERSIONS;
 pub(crate) const INITIAL_VOTERS_FILE: &str = "initial-voters";
 
 /// The maximum size of the file. The voters of a status need less than three times their bytes as text.
-const BYTES_MAX: usize = 3 * BootstrapStatusResponse::BYTES_MAX;
+const MAX_BYTES: usize = 3 * BootstrapStatusResponse::MAX_BYTES;
 
 /// The first voters of a cluster, each with its address and its directory.
 pub type InitialVoters = BTreeMap<NodeId, (Address, DirectoryId)>;
@@ -83,7 +83,7 @@ impl ClusterBootstrap {
         cluster_id: &str,
     ) -> Result<ClusterBootstrap, StorageError> {
         let path = log_dir.join(INITIAL_VOTERS_FILE);
-        let bytes = vfs.read_all(&path, BYTES_MAX as u64).map_err(io_error("read", &path))?;
+        let bytes = vfs.read_all(&path, MAX_BYTES as u64).map_err(io_error("read", &path))?;
         match str::from_utf8(&bytes).ok().and_then(parse_initial_voters) {
             Some(initial_voters) => {
                 Ok(ClusterBootstrap { cluster_id: cluster_id.to_owned(), initial_voters })

@@ -112,8 +112,8 @@ impl<'a> MoveChecker<'a> {
         }
 
         let is_busy =
-            |id| self.worker_moves.get(&id).copied().unwrap_or(0) >= self.limits.worker_moves_max;
-        if self.shard_moves >= self.limits.moves_max || is_busy(from) || is_busy(to) {
+            |id| self.worker_moves.get(&id).copied().unwrap_or(0) >= self.limits.max_worker_moves;
+        if self.shard_moves >= self.limits.max_moves || is_busy(from) || is_busy(to) {
             return Err(InvalidMove::OverLimit);
         }
 
@@ -140,7 +140,7 @@ impl<'a> MoveChecker<'a> {
         if !partition.is_in_sync(next.to) {
             return Err(InvalidMove::NotInSync);
         }
-        if self.leader_moves >= self.limits.leader_moves_max {
+        if self.leader_moves >= self.limits.max_leader_moves {
             return Err(InvalidMove::OverLimit);
         }
 

@@ -43,7 +43,7 @@ struct LeaderMoves<'a> {
     view: &'a ClusterView<'a>,
     brokers: BTreeMap<NodeId, &'a BrokerView>,
     moves: Vec<Move>,
-    moves_max: usize,
+    max_moves: usize,
 }
 
 impl<'a> LeaderMoves<'a> {
@@ -53,7 +53,7 @@ impl<'a> LeaderMoves<'a> {
             view,
             brokers: brokers.collect(),
             moves: Vec::new(),
-            moves_max: limits.leader_moves_max,
+            max_moves: limits.max_leader_moves,
         }
     }
 
@@ -93,7 +93,7 @@ impl<'a> LeaderMoves<'a> {
             }
             if !partition.replicas.iter().any(|id| self.candidate(partition, *id).is_some()) {
                 stuck.push((topic, partition));
-            } else if self.moves.len() < self.moves_max
+            } else if self.moves.len() < self.max_moves
                 && let Some(to) = self.choose_leader(topic, partition, &leader_counts)
             {
                 *leader_counts.entry(to).or_default() += 1;
@@ -141,7 +141,7 @@ impl<'a> LeaderMoves<'a> {
             return;
         };
         for (topic, partition) in self.view.partitions() {
-            if self.moves.len() >= self.moves_max {
+            if self.moves.len() >= self.max_moves {
                 return;
             }
             // The partitions of a leaving broker have their moves already.

@@ -101,15 +101,15 @@ impl MoveReason {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MoveLimits {
     /// The most shards that move at a time, including those in flight.
-    pub moves_max: usize,
+    pub max_moves: usize,
     /// The most shards that move to or from one worker at a time, including those in flight.
-    pub worker_moves_max: usize,
+    pub max_worker_moves: usize,
     /// The most leaders of replicated partitions that move in one round.
-    pub leader_moves_max: usize,
+    pub max_leader_moves: usize,
 }
 
 impl Default for MoveLimits {
     fn default() -> MoveLimits {
-        MoveLimits { moves_max: 1024, worker_moves_max: 512, leader_moves_max: 100 }
+        MoveLimits { max_moves: 1024, max_worker_moves: 512, max_leader_moves: 100 }
     }
 }

@@ -225,10 +225,10 @@ impl<'a> Shards<'a> {
             RebalanceOptions { measure: Measure::Bytes, rules: Some(rules), ..Default::default() };
         let planner = Planner::new(&workers, options);
 
-        let moves_max = limits.moves_max.saturating_add(SPARE_MOVES);
+        let max_moves = limits.max_moves.saturating_add(SPARE_MOVES);
         let mut replicas = ReplicaBalancer::new(&planner, &self.partitions);
         replicas.ignore_means();
-        replicas.limit_moves(moves_max);
+        replicas.limit_moves(max_moves);
 
         // A worker that fills up during this plan is left out of the next one.
         let full = self.view.shard_room().into_iter().filter(|(_, room)| *room == 0);
@@ -246,12 +246,12 @@ impl<'a> Shards<'a> {
             }
             if !self.view.is_balancing {
                 replicas.set_tolerance(START);
-                replicas.limit_moves(moves_max.min(necessary + 1));
+                replicas.limit_moves(max_moves.min(necessary + 1));
                 replicas.balance_loads();
             }
             if self.view.is_balancing || replicas.moves().len() > necessary {
                 replicas.set_tolerance(STOP);
-                replicas.limit_moves(moves_max);
+                replicas.limit_moves(max_moves);
                 replicas.balance_loads();
             }
             plan.is_balancing = replicas.moves().len() > necessary;

@@ -91,7 +91,7 @@ pub struct RebalanceOptions<'a> {
     pub rules: Option<PlacementRules<'a>>,
     /// Ends a plan for [`Goal::Totals`] after about this many moves of replicas and leaders, which saves time in a
     /// large cluster. Drains are always complete. `None` means no limit.
-    pub moves_max: Option<usize>,
+    pub max_moves: Option<usize>,
 }
 
 /// A partition that cannot leave a removed broker.
@@ -177,7 +177,7 @@ pub fn rebalance(
     let mut partitions = partitions.to_vec();
     match options.goal {
         Goal::Totals => {
-            planner.balance_totals(&mut partitions, options.moves_max.unwrap_or(usize::MAX))?
+            planner.balance_totals(&mut partitions, options.max_moves.unwrap_or(usize::MAX))?
         }
         Goal::EachTopic => {
             let topics = movable_topics(&partitions);
@@ -254,12 +254,12 @@ impl<'a> Planner<'a> {
     fn balance_totals(
         &self,
         partitions: &mut [AssignedPartition],
-        moves_max: usize,
+        max_moves: usize,
     ) -> Result<(), RebalanceError> {
         let mut replicas = ReplicaBalancer::new(self, partitions);
-        replicas.limit_moves(moves_max);
+        replicas.limit_moves(max_moves);
         replicas.repair_and_balance()?;
-        let mut moves_left = moves_max.saturating_sub(replicas.moves().len());
+        let mut moves_left = max_moves.saturating_sub(replicas.moves().len());
         self.apply(partitions, replicas.into_changed_partitions());
 
         for step in self.leader_steps(partitions) {

@@ -288,7 +288,7 @@ fn time_of_the_next_moves_for_a_million_partitions() {
                 is_movable: true,
             }));
             let mut options = RebalanceOptions::default();
-            options.moves_max = Some(1000);
+            options.max_moves = Some(1000);
             let planned = rebalance(brokers, &partitions, options).unwrap();
             partitions.iter().zip(planned).filter(|(old, new)| old.replicas != *new).count()
         });
@@ -335,7 +335,7 @@ fn time_of_the_next_moves_for_a_million_partitions() {
             nodes[..2].iter_mut().for_each(|it| it.state = BrokerAvailability::Demoted);
             let view = ClusterView::new(nodes, topics.collect(), &LabelPlacer);
             let limits =
-                MoveLimits { moves_max: 1000, worker_moves_max: 1000, leader_moves_max: 1000 };
+                MoveLimits { max_moves: 1000, max_worker_moves: 1000, max_leader_moves: 1000 };
             DefaultBalancer.next_moves(&view, &limits).moves.len()
         });
     }

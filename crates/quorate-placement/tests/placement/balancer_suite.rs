@@ -130,7 +130,7 @@ fn a_drain_only_stops_new_work() {
 fn a_drain_ignores_the_limits() {
     assert_caught(Property::Limits, |view, mut limits| {
         if view.brokers.iter().any(|it| it.state.is_leaving()) {
-            limits.leader_moves_max = 1000;
+            limits.max_leader_moves = 1000;
         }
         DefaultBalancer.next_moves(&view, &limits)
     });

@@ -103,7 +103,7 @@ pub enum DecodeErrorKind {
         /// The largest possible count.
         max: usize,
     },
-    /// The frame has more entries than the [reader's limit](super::Reader::with_entries_max).
+    /// The frame has more entries than the [reader's limit](super::Reader::with_max_entries).
     #[error("more than {max} entries")]
     TooManyEntries {
         /// The limit.

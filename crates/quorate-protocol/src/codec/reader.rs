@@ -41,7 +41,7 @@ pub struct Reader<'a> {
     end: usize,
     budget: usize,
     entry_count: usize,
-    entries_max: usize,
+    max_entries: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -55,7 +55,7 @@ impl<'a> Reader<'a> {
             end: frame.len(),
             budget: frame.len().saturating_mul(MAX_AMPLIFICATION).saturating_add(BASE_BUDGET),
             entry_count: 0,
-            entries_max: usize::MAX,
+            max_entries: usize::MAX,
         }
     }
 
@@ -74,8 +74,8 @@ impl<'a> Reader<'a> {
     /// Limits the entries of the frame: the strings and structs in its arrays, and its unknown tagged fields. The time
     /// and the memory that a request costs follow from their number rather than from its size.
     #[must_use]
-    pub fn with_entries_max(self, entries_max: usize) -> Reader<'a> {
-        Reader { entries_max, ..self }
+    pub fn with_max_entries(self, max_entries: usize) -> Reader<'a> {
+        Reader { max_entries, ..self }
     }
 
     /// The number of remaining bytes.
@@ -319,8 +319,8 @@ impl<'a> Reader<'a> {
     #[inline]
     fn count_entries(&mut self, count: usize) -> Result<(), DecodeError> {
         self.entry_count = self.entry_count.saturating_add(count);
-        if self.entry_count > self.entries_max {
-            return Err(self.error(DecodeErrorKind::TooManyEntries { max: self.entries_max }));
+        if self.entry_count > self.max_entries {
+            return Err(self.error(DecodeErrorKind::TooManyEntries { max: self.max_entries }));
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use crate::codec::{Fields, Message, UnknownTags};
 pub struct ShardLoads {
     /// The number of shards in a whole round, so that a new controller knows when it has all loads.
     pub shard_count: i32,
-    /// At most [`LOADS_MAX`](Self::LOADS_MAX) loads.
+    /// At most [`MAX_LOADS`](Self::MAX_LOADS) loads.
     pub loads: Vec<ShardLoad>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
@@ -19,12 +19,12 @@ pub struct ShardLoads {
 
 impl ShardLoads {
     /// The most loads in one heartbeat. The controller handles them in one step, while other heartbeats wait.
-    pub const LOADS_MAX: usize = 1024;
+    pub const MAX_LOADS: usize = 1024;
 }
 
 impl Extension for ShardLoads {
     const TAG: u32 = 10_011;
-    const BYTES_MAX: usize = ShardLoads::LOADS_MAX * 32;
+    const MAX_BYTES: usize = ShardLoads::MAX_LOADS * 32;
 }
 
 /// The load of one shard.
@@ -36,7 +36,7 @@ pub struct ShardLoad {
     pub index: i32,
     /// Its average load on this owner, in thousandths of a unit that all workers share; not negative.
     pub load: i64,
-    /// The number of measurements in that average, one for each second; at most [`COUNT_MAX`](Self::COUNT_MAX).
+    /// The number of measurements in that average, one for each second; at most [`MAX_COUNT`](Self::MAX_COUNT).
     pub measurement_count: i16,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
@@ -50,7 +50,7 @@ impl ShardLoad {
     pub const WINDOW: i16 = 60;
 
     /// With this many measurements, those of earlier owners no longer count.
-    pub const COUNT_MAX: i16 = 3 * ShardLoad::WINDOW;
+    pub const MAX_COUNT: i16 = 3 * ShardLoad::WINDOW;
 }
 
 /// The labels and the weight that a broker or worker sets for itself, in the request BrokerRegistration. The controller
@@ -68,5 +68,5 @@ pub struct BrokerLabels {
 
 impl Extension for BrokerLabels {
     const TAG: u32 = 10_012;
-    const BYTES_MAX: usize = 8 * 1024;
+    const MAX_BYTES: usize = 8 * 1024;
 }

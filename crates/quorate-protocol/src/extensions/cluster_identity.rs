@@ -26,5 +26,5 @@ impl ClusterIdentity {
 
 impl Extension for ClusterIdentity {
     const TAG: u32 = 10_013;
-    const BYTES_MAX: usize = 4096;
+    const MAX_BYTES: usize = 4096;
 }

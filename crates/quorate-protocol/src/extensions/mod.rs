@@ -73,7 +73,7 @@ pub trait Extension: Message {
     const TAG: u32;
 
     /// A larger field is ignored.
-    const BYTES_MAX: usize = usize::MAX;
+    const MAX_BYTES: usize = usize::MAX;
 
     /// Adds the field. A message with a string that is too long for Kafka's format is left out.
     fn add_to(&self, tags: &mut UnknownTags) {
@@ -85,7 +85,7 @@ pub trait Extension: Message {
     /// The message, if there is a valid one. A field of another form is not ours, and is ignored.
     fn find_in(tags: &UnknownTags) -> Option<Self> {
         let field = tags.as_slice().iter().find(|field| field.tag == Self::TAG)?;
-        if field.data.len() > Self::BYTES_MAX {
+        if field.data.len() > Self::MAX_BYTES {
             return None;
         }
 
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_field_beyond_its_limit_is_ignored() {
-        for (length, is_found) in [(100, true), (BootstrapStatusResponse::BYTES_MAX, false)] {
+        for (length, is_found) in [(100, true), (BootstrapStatusResponse::MAX_BYTES, false)] {
             let mut tags = UnknownTags::default();
             let name = "x".repeat(length);
             BootstrapStatusResponse { name, ..Default::default() }.add_to(&mut tags);

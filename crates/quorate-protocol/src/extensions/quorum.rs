@@ -19,7 +19,7 @@ pub struct BootstrapStatusRequest {
 
 impl Extension for BootstrapStatusRequest {
     const TAG: u32 = 10_000;
-    const BYTES_MAX: usize = BootstrapStatusResponse::BYTES_MAX;
+    const MAX_BYTES: usize = BootstrapStatusResponse::MAX_BYTES;
 }
 
 /// The identity of a node, and the state of its directory.
@@ -60,7 +60,7 @@ impl BootstrapStatusResponse {
 impl Extension for BootstrapStatusResponse {
     const TAG: u32 = 10_000;
     // The receiver logs parts of the status, and saves the initial voters.
-    const BYTES_MAX: usize = 16 * 1024;
+    const MAX_BYTES: usize = 16 * 1024;
 }
 
 /// A peer or an initial voter.
@@ -97,7 +97,7 @@ pub struct VoterReplacement {
 impl Extension for VoterReplacement {
     const TAG: u32 = 10_004;
     // It has a few endpoints, which the leader writes to the log.
-    const BYTES_MAX: usize = 16 * 1024;
+    const MAX_BYTES: usize = 16 * 1024;
 }
 
 /// The last disaster recovery of the log of a node that responds with an error.

@@ -56,7 +56,7 @@ pub struct AttemptTimeout {
 
 impl Extension for AttemptTimeout {
     const TAG: u32 = 10_006;
-    const BYTES_MAX: usize = 1024;
+    const MAX_BYTES: usize = 1024;
 }
 
 /// Tells a client that the response has passed a node which does not lead.

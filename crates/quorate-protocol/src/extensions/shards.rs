@@ -30,7 +30,7 @@ pub struct WorkerRegistration {
 
 impl Extension for WorkerRegistration {
     const TAG: u32 = 10_008;
-    const BYTES_MAX: usize = 16 * 1024;
+    const MAX_BYTES: usize = 16 * 1024;
 }
 
 /// A label of a worker.
@@ -60,7 +60,7 @@ impl Extension for SingleOwnerTopic {
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct ShardReports {
-    /// At most [`REPORTS_MAX`](Self::REPORTS_MAX) reports, in the order in which they were made.
+    /// At most [`MAX_REPORTS`](Self::MAX_REPORTS) reports, in the order in which they were made.
     pub reports: Vec<ShardReport>,
     /// Whether the worker needs a lease and has none, so that it serves no shard unless its storage confirms it.
     pub lacks_lease: bool,
@@ -78,12 +78,12 @@ pub struct ShardReports {
 
 impl ShardReports {
     /// The most reports in one heartbeat. The controller handles them in one step, while other heartbeats wait.
-    pub const REPORTS_MAX: usize = 256;
+    pub const MAX_REPORTS: usize = 256;
 }
 
 impl Extension for ShardReports {
     const TAG: u32 = 10_010;
-    const BYTES_MAX: usize = ShardReports::REPORTS_MAX * (ShardReport::REASON_BYTES_MAX + 64);
+    const MAX_BYTES: usize = ShardReports::MAX_REPORTS * (ShardReport::MAX_REASON_BYTES + 64);
 }
 
 /// The result of one step of a worker.
@@ -120,11 +120,11 @@ impl ShardReport {
     pub const OPENING: i8 = 6;
 
     /// The longest reason, in bytes.
-    pub const REASON_BYTES_MAX: usize = 192;
+    pub const MAX_REASON_BYTES: usize = 192;
 
     /// The start of `reason` that fits into a report.
     pub fn shorten_reason(reason: &str) -> &str {
-        let end = (0..=Self::REASON_BYTES_MAX).rfind(|end| reason.is_char_boundary(*end));
+        let end = (0..=Self::MAX_REASON_BYTES).rfind(|end| reason.is_char_boundary(*end));
         &reason[..end.unwrap_or(0)]
     }
 }
@@ -145,7 +145,7 @@ pub struct LeaseRenewal {
 
 impl Extension for LeaseRenewal {
     const TAG: u32 = 10_010;
-    const BYTES_MAX: usize = 1024;
+    const MAX_BYTES: usize = 1024;
 }
 
 /// The workers that keep asking a standby for the leader. The standby sends it with its Fetch.
@@ -160,7 +160,7 @@ pub struct SearchingWorkers {
 
 impl Extension for SearchingWorkers {
     const TAG: u32 = 10_014;
-    const BYTES_MAX: usize = 256 * 1024;
+    const MAX_BYTES: usize = 256 * 1024;
 }
 
 /// Why a shard is not open. It is the value of an entry in the table `quorate:shard-failures`.

@@ -19,7 +19,7 @@ use super::progress_stream::ProgressStream;
 use super::{Content, responses};
 
 /// The maximum number of connections of an [`HttpServer`](super::HttpServer). Each needs a file descriptor.
-pub const CONNECTIONS_MAX: usize = 256;
+pub const MAX_CONNECTIONS: usize = 256;
 
 /// At most this many connections are accepted in each [`ACCEPT_INTERVAL`]. So a flood cannot use up the CPU quota of a
 /// container, and every connection has more than 50 ms before newer ones replace it.
@@ -61,7 +61,7 @@ pub(super) async fn accept_connections(socket: TcpListener, content: &Arc<Conten
 
             // If the new connection had to wait, idle ones could make a probe fail and get the node killed.
             open.retain(|it| !it.task.is_finished());
-            if open.len() >= CONNECTIONS_MAX {
+            if open.len() >= MAX_CONNECTIONS {
                 evict_connection(&mut open);
             }
 
@@ -76,7 +76,7 @@ pub(super) async fn accept_connections(socket: TcpListener, content: &Arc<Conten
 /// Closes the oldest connection without a complete request, so that a scrape can wait for its response. The newer half
 /// is exempt, because its requests may not have been read yet. If there is no such connection, it closes the oldest.
 fn evict_connection(open: &mut VecDeque<OpenConnection>) {
-    let mut older = open.iter().take(CONNECTIONS_MAX / 2);
+    let mut older = open.iter().take(MAX_CONNECTIONS / 2);
     let idle = older.position(|it| !it.has_request.load(Ordering::Relaxed));
     if let Some(evicted) = open.remove(idle.unwrap_or(0)) {
         evicted.task.abort();

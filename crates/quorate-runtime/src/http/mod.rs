@@ -56,7 +56,7 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
-pub use self::connections::CONNECTIONS_MAX;
+pub use self::connections::MAX_CONNECTIONS;
 use self::sampler::Sampler;
 use self::shared_body::SharedBody;
 use crate::bind::{SocketOptions, bind_listener};

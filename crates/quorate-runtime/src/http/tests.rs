@@ -196,12 +196,12 @@ fn idle_connections_and_a_slow_status_do_not_lock_probes_out() {
     let _looking = send(&server, "GET /status.json HTTP/1.1\r\n\r\n");
     wait_until(|| controls.status_count.load(Ordering::SeqCst) == 1);
 
-    let mut idle: Vec<_> = (0..CONNECTIONS_MAX + 20).map(|_| send(&server, "GET /li")).collect();
+    let mut idle: Vec<_> = (0..MAX_CONNECTIONS + 20).map(|_| send(&server, "GET /li")).collect();
     assert_eq!(get(&server, "/livez").0, 200);
 
     // The probe did not wait for their timeout: the oldest were closed for it, and a later one is still served.
     assert!(!idle[0].read(&mut [0]).is_ok_and(|count| count > 0));
-    let later = &mut idle[CONNECTIONS_MAX - 20];
+    let later = &mut idle[MAX_CONNECTIONS - 20];
     let mut response = String::new();
     later.write_all(b"vez HTTP/1.1\r\n\r\n").unwrap();
     later.read_to_string(&mut response).unwrap();
@@ -216,7 +216,7 @@ fn idle_connections_do_not_replace_a_request_that_waits_for_its_response() {
     wait_until(|| controls.status_count.load(Ordering::SeqCst) == 1);
 
     // The response to the probe shows that all connections before it were accepted.
-    let _idle: Vec<_> = (0..CONNECTIONS_MAX + 20).map(|_| send(&server, "GET /li")).collect();
+    let _idle: Vec<_> = (0..MAX_CONNECTIONS + 20).map(|_| send(&server, "GET /li")).collect();
     assert_eq!(get(&server, "/livez").0, 200);
 
     drop(slow);

@@ -39,7 +39,7 @@ impl StateMachine for Zeros {
     type Request = Work;
     type Response = usize;
 
-    const REQUEST_BYTES_MAX: usize = 2 * MIB;
+    const MAX_REQUEST_BYTES: usize = 2 * MIB;
 
     fn apply(count: &mut usize, _: &usize) {
         *count += 1;
@@ -291,7 +291,7 @@ fn every_node_refuses_a_request_above_the_limit_without_decoding_it() {
     with_cluster(|mut cluster| {
         for id in 1..=3 {
             cluster.send(NodeId(id), Work::Append(1), 8 * MIB);
-            cluster.send(NodeId(id), Work::Append(1), Zeros::REQUEST_BYTES_MAX);
+            cluster.send(NodeId(id), Work::Append(1), Zeros::MAX_REQUEST_BYTES);
         }
         cluster.run_for(SECOND);
         assert_eq!(cluster.take_responses(), [ErrorCode::MessageTooLarge; 6]);

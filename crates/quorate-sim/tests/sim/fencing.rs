@@ -22,12 +22,12 @@ const RECORDS_PER_STEP: usize = 4;
 
 /// Six brokers in three racks, each with so many replicas that fencing it takes longer than the
 /// fetch timeout. All clients are stopped.
-fn large_cluster(seed: u64, step_records_max: usize) -> Simulation<KafkaCluster> {
+fn large_cluster(seed: u64, max_step_records: usize) -> Simulation<KafkaCluster> {
     let ms = Duration::from_millis;
     let mut rng = Rng::new(seed);
     let mut config = EngineConfig::default();
-    config.round_records_max = RECORDS_PER_STEP;
-    config.step_records_max = step_records_max;
+    config.max_round_records = RECORDS_PER_STEP;
+    config.max_step_records = max_step_records;
     let spec = ClusterSpec {
         clients: (101..109).map(NodeId).collect(),
         timing: Timing {

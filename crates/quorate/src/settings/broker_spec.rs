@@ -108,7 +108,7 @@ fn apply_broker_settings(spec: &mut BrokerSpec, settings: &Settings) {
     spec.rack = settings.text_value("broker.rack").map(str::to_owned);
     spec.heartbeat_interval = timeout_value(settings, "broker.heartbeat.interval.ms");
     spec.directory_failure_timeout = timeout_value(settings, "log.dir.failure.timeout.ms");
-    spec.replica_lag_time_max = timeout_value(settings, "replica.lag.time.max.ms");
+    spec.max_replica_lag_time = timeout_value(settings, "replica.lag.time.max.ms");
 
     let cache = &mut spec.metadata_cache;
     cache.auto_create_topics = settings.boolean_value("auto.create.topics.enable");

@@ -126,7 +126,7 @@ fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
     controller.delete_topic_enable = settings.boolean_value("delete.topic.enable");
     controller.shards_enable = settings.boolean_value("quorate.shards.enable");
     let level_max = settings.integer_value("quorate.program.level.max");
-    set_if_some(&mut controller.program_level_max, level_max);
+    set_if_some(&mut controller.max_program_level, level_max);
 
     controller.broker_session_timeout = timeout_value(settings, "broker.session.timeout.ms");
     controller.broker_heartbeat_interval = timeout_value(settings, "broker.heartbeat.interval.ms");

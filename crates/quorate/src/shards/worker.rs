@@ -147,8 +147,8 @@ impl WorkerSpec {
     }
 
     /// Sets how many shards are prepared at a time, and how many are opened or closed; 256 each by default.
-    pub fn with_concurrent_calls_max(mut self, count: usize) -> WorkerSpec {
-        self.config.concurrent_calls_max = count;
+    pub fn with_max_concurrent_calls(mut self, count: usize) -> WorkerSpec {
+        self.config.max_concurrent_calls = count;
         self
     }
 
@@ -236,11 +236,11 @@ impl WorkerSpec {
         }
 
         // The rest of the limit is for the listeners and features in the same request.
-        let bytes_max = WorkerRegistration::BYTES_MAX / 2;
+        let max_bytes = WorkerRegistration::MAX_BYTES / 2;
         let encoded = WorkerRegistration::from(&self.config).to_bytes(0);
-        if !encoded.is_ok_and(|bytes| bytes.len() <= bytes_max) {
+        if !encoded.is_ok_and(|bytes| bytes.len() <= max_bytes) {
             return Err(StartError::invalid_config(format!(
-                "the address and the labels of the worker exceed {bytes_max} bytes"
+                "the address and the labels of the worker exceed {max_bytes} bytes"
             )));
         }
         self.broker.check_labels()

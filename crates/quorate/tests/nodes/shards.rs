@@ -156,7 +156,7 @@ impl ShardController {
         calls_max: usize,
     ) -> RunningWorker<Recorder> {
         let spec = WorkerSpec::new(&self.controller.address).unwrap().with_address("a");
-        let spec = spec.with_leave_timeout(LEAVE_TIMEOUT).with_concurrent_calls_max(calls_max);
+        let spec = spec.with_leave_timeout(LEAVE_TIMEOUT).with_max_concurrent_calls(calls_max);
         spec.start(Recorder { name: "a", calls: self.calls.clone(), fault }).await.unwrap()
     }
 

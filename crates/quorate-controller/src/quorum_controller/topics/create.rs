@@ -26,7 +26,7 @@ use quorate_types::{ErrorCode, METADATA_TOPIC};
 use super::UniqueAndDuplicates;
 use crate::quorum_controller::extension::{ControllerExtension, MutationQuota};
 use crate::quorum_controller::wiring::replication;
-use crate::replication::{NEW_PARTITIONS_MAX, TopicPlan, check_new_topic_name, new_topic_configs};
+use crate::replication::{MAX_NEW_PARTITIONS, TopicPlan, check_new_topic_name, new_topic_configs};
 use crate::{ApiError, ItemError};
 
 /// Handles CreateTopics.
@@ -51,7 +51,7 @@ pub(crate) fn create_topics<C: ControllerExtension>(
     let wanted: Vec<&CreatableTopic> = request.topics.iter().filter(is_wanted).collect();
 
     // The request is one batch. This rejects a larger one before any replicas are placed.
-    if count_partitions(controller, &wanted) > i64::from(NEW_PARTITIONS_MAX) {
+    if count_partitions(controller, &wanted) > i64::from(MAX_NEW_PARTITIONS) {
         let message = "Excessively large number of partitions per request.";
         let error = ApiError::new(ErrorCode::PolicyViolation, message);
         return Ok(create_topics_error_response(request, &error));

@@ -7,7 +7,7 @@ use quorate_types::{Epoch, Offset};
 mod memory_log {
     quorate_engine::log_tests!({
         let mut log = quorate_engine::MemoryLog::<u64>::new();
-        log.batch_records_max = 10;
+        log.max_batch_records = 10;
         log
     });
 }
@@ -64,7 +64,7 @@ struct FaultyLog {
 impl FaultyLog {
     fn new(fault: Fault) -> FaultyLog {
         let mut inner = MemoryLog::new();
-        inner.batch_records_max = 10;
+        inner.max_batch_records = 10;
         FaultyLog { inner, fault, unflushed: 0, uncommitted_appends: 0, has_refused: false }
     }
 }

@@ -78,10 +78,10 @@ impl ClientRequest {
         let is_of_follower = self.api() == ApiKey::Fetch
             && self.frame.len() > ENTRIES_MAX
             && self.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION);
-        let entries_max = if is_of_follower { usize::MAX } else { ENTRIES_MAX };
+        let max_entries = if is_of_follower { usize::MAX } else { ENTRIES_MAX };
 
         let body = self.body();
-        let mut reader = Reader::from_shared(&body).with_entries_max(entries_max);
+        let mut reader = Reader::from_shared(&body).with_max_entries(max_entries);
         Request::decode(self.api(), self.version(), &mut reader)
     }
 

@@ -78,14 +78,14 @@ pub enum SessionError {
         version: i16,
     },
     /// The request is too large for its API.
-    #[error("{api} of {bytes} bytes exceeds the limit of {bytes_max}")]
+    #[error("{api} of {bytes} bytes exceeds the limit of {max_bytes}")]
     TooLarge {
         /// The API.
         api: ApiKey,
         /// The size of the request.
         bytes: usize,
         /// The limit.
-        bytes_max: usize,
+        max_bytes: usize,
     },
     /// The client has not logged in, or its login has failed or expired.
     #[error("not authenticated: {0}")]
@@ -189,9 +189,9 @@ impl ClientSession {
         }
 
         let bytes = frame.len();
-        let bytes_max = request_bytes_max(api);
-        if bytes > bytes_max {
-            return Err(SessionError::TooLarge { api, bytes, bytes_max });
+        let max_bytes = request_bytes_max(api);
+        if bytes > max_bytes {
+            return Err(SessionError::TooLarge { api, bytes, max_bytes });
         }
 
         let client = self.client.clone();

@@ -112,9 +112,9 @@ impl Case {
 
         // At least 2, so that there is room beside a move that hangs.
         let limits = MoveLimits {
-            moves_max: 2 + rng.index(30),
-            worker_moves_max: 2 + rng.index(15),
-            leader_moves_max: 1 + rng.index(5),
+            max_moves: 2 + rng.index(30),
+            max_worker_moves: 2 + rng.index(15),
+            max_leader_moves: 1 + rng.index(5),
         };
         Case { seed: rng.next_u64(), limits, workers, shards, partitions, events }
     }

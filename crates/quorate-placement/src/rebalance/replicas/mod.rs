@@ -51,7 +51,7 @@ pub(crate) struct ReplicaBalancer<'a> {
     /// The moves so far, in their order.
     moves: Vec<ReplicaMove>,
     /// With this many moves, only drains go on.
-    moves_max: usize,
+    max_moves: usize,
     /// The violations that partitions with a replica on a removed broker had, by their index.
     violations_before_drain: BTreeMap<usize, u32>,
     /// The partitions whose drain would raise their violations.
@@ -105,7 +105,7 @@ impl<'a> ReplicaBalancer<'a> {
             partitions: Vec::new(),
             has_moved: Vec::new(),
             moves: Vec::new(),
-            moves_max: usize::MAX,
+            max_moves: usize::MAX,
             violations_before_drain: BTreeMap::new(),
             undrainable: Vec::new(),
             may_leave_rack: vec![false; ids.len()],
@@ -224,8 +224,8 @@ impl<'a> ReplicaBalancer<'a> {
     }
 
     /// Ends the plan when it has this many moves. Drains go on.
-    pub(crate) fn limit_moves(&mut self, moves_max: usize) {
-        self.moves_max = moves_max;
+    pub(crate) fn limit_moves(&mut self, max_moves: usize) {
+        self.max_moves = max_moves;
     }
 
     pub(crate) fn set_tolerance(&mut self, tolerance: Tolerance) {
@@ -543,7 +543,7 @@ impl BalanceLoads for ReplicaBalancer<'_> {
     }
 
     fn has_moves_left(&self) -> bool {
-        self.moves.len() < self.moves_max
+        self.moves.len() < self.max_moves
     }
 
     fn relieve_broker(&mut self, from: usize) -> Result<(), Vec<usize>> {

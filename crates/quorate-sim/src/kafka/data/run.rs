@@ -97,12 +97,12 @@ fn random_spec(rng: &mut Rng) -> ClusterSpec {
     spec.controllers.truncate(spec.initial_voter_count);
 
     // Followers leave the ISR by their lag in some runs, and mostly by fencing in the others.
-    let replica_lag_time_max = spec.session_timeout * [1, 2, 10][rng.index(3)] / 3;
+    let max_replica_lag_time = spec.session_timeout * [1, 2, 10][rng.index(3)] / 3;
     for (id, first) in &spec.brokers {
         let directories =
             vec![(*first, "/first".into()), (DirectoryId(rng.uuid()), "/second".into())];
         let mut config = ReplicaStorageConfig::new(directories);
-        config.replica_lag_time_max = replica_lag_time_max;
+        config.max_replica_lag_time = max_replica_lag_time;
         spec.storages.insert(*id, config);
     }
     spec

@@ -115,7 +115,7 @@ fn random_spec(rng: &mut Rng, options: RunOptions) -> ClusterSpec {
     spec.has_shards = true;
 
     // With short steps, a heartbeat can arrive while its worker is being fenced.
-    spec.engine.step_records_max = [2, spec.engine.step_records_max][rng.index(2)];
+    spec.engine.max_step_records = [2, spec.engine.max_step_records][rng.index(2)];
 
     // A deposed controller can renew a lease only while it writes nothing, and until it notices.
     if rng.one_in(4) {
@@ -472,7 +472,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         config.prepare_timeout = self.options.call_timeout;
         config.is_ephemeral = is_ephemeral;
         if !self.has_default_concurrency {
-            config.concurrent_calls_max = [1, 3, config.concurrent_calls_max][nodes.rng.index(3)];
+            config.max_concurrent_calls = [1, 3, config.max_concurrent_calls][nodes.rng.index(3)];
         }
         // The liveness phase has bounds for handovers that are not cut short.
         if !self.options.has_liveness_phase && nodes.rng.one_in(2) {

@@ -128,7 +128,7 @@ impl ClientConnection {
         let timeout = self.broker.limits.idle_timeout;
         let progress = stream.progress().clone();
         loop {
-            let reading = stream.read_frame(session.frame_bytes_max());
+            let reading = stream.read_frame(session.max_frame_bytes());
             let Some(frame) = with_timeout(timeout, &progress, reading).await? else {
                 return Ok(None);
             };
@@ -182,7 +182,7 @@ impl ClientConnection {
 /// Answers frames until the client has logged in, if it has to. Returns `false` if the connection ends first.
 async fn log_in(stream: &mut FramedStream, session: &mut Session) -> Result<bool, BoxError> {
     while !session.is_authenticated() {
-        let Some(frame) = stream.read_frame(session.frame_bytes_max()).await? else {
+        let Some(frame) = stream.read_frame(session.max_frame_bytes()).await? else {
             return Ok(false);
         };
         match session.route(frame).await? {

@@ -64,7 +64,7 @@ impl Session {
     }
 
     /// The size of the largest frame to accept next. It is small until the client has logged in.
-    pub fn frame_bytes_max(&self) -> usize {
+    pub fn max_frame_bytes(&self) -> usize {
         if self.client.is_authenticated() {
             self.broker.limits.max_frame_bytes
         } else {

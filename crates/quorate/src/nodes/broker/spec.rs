@@ -97,7 +97,7 @@ pub struct BrokerSpec {
     /// `log.dir.failure.timeout.ms`: the broker stops if it cannot report a failed directory within this time.
     pub directory_failure_timeout: Duration,
     /// `replica.lag.time.max.ms`
-    pub replica_lag_time_max: Duration,
+    pub max_replica_lag_time: Duration,
     /// Settings of the metadata cache, which client requests are answered from.
     pub metadata_cache: MetadataCacheConfig,
     /// The defaults of topics by Kafka's keys for brokers, such as `min.insync.replicas`. `num.partitions` and
@@ -183,7 +183,7 @@ impl BrokerSpec {
             heartbeat_interval: Duration::from_secs(2),
             shutdown_timeout: Duration::from_secs(300),
             directory_failure_timeout: Duration::from_secs(30),
-            replica_lag_time_max: Duration::from_secs(30),
+            max_replica_lag_time: Duration::from_secs(30),
 
             metadata_cache: MetadataCacheConfig::default(),
             topic_defaults: BTreeMap::new(),

@@ -182,7 +182,7 @@ impl BrokerSpec {
         let min_insync_replicas = self.min_insync_replicas()?;
         let previous_epoch = read_previous_broker_epoch(&OsVfs, &self.log_dirs);
         let mut storage_config = ReplicaStorageConfig::new(directories);
-        storage_config.replica_lag_time_max = self.replica_lag_time_max;
+        storage_config.max_replica_lag_time = self.max_replica_lag_time;
         storage_config.min_insync_replicas = min_insync_replicas;
         storage_config.has_offline_directory = !offline.is_empty();
         let mut rng = os_seeded_rng();

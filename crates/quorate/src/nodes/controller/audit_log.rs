@@ -60,11 +60,11 @@ impl QueueCounts {
 
     /// Returns whether an event may be queued, and counts it either way.
     fn admit(&self, bytes: usize, has_changes: bool) -> bool {
-        let (bytes_max, dropped) = match has_changes {
+        let (max_bytes, dropped) = match has_changes {
             true => (QUEUED_BYTES_FOR_CHANGES, &self.dropped_changes),
             false => (QUEUED_BYTES_FOR_REJECTIONS, &self.dropped_rejections),
         };
-        if self.bytes(has_changes).load(Ordering::Relaxed) >= bytes_max {
+        if self.bytes(has_changes).load(Ordering::Relaxed) >= max_bytes {
             dropped.fetch_add(1, Ordering::Relaxed);
             return false;
         }
