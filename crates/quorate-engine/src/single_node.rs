@@ -35,12 +35,20 @@ use crate::output::{CommandError, CommandId, EngineError, EngineOutput};
 /// #     type SoftState = MonoTime;
 /// #     type Task = ();
 /// #     fn new_soft_state(&self, _: &u64, now: MonoTime) -> MonoTime { now }
-/// #     fn handle(&self, proposal: &mut Proposal<'_, Self>, more: &u64) -> Result<u64, EarlyReturn> {
+/// #     fn handle(
+/// #         &self,
+/// #         proposal: &mut Proposal<'_, Self>,
+/// #         more: &u64,
+/// #     ) -> Result<u64, EarlyReturn> {
 /// #         proposal.push(*more)?;
 /// #         Ok(*proposal.state())
 /// #     }
 /// #     fn tasks(&self) -> Vec<((), Duration)> { vec![((), Duration::from_secs(1))] }
-/// #     fn run_task(&self, proposal: &mut Proposal<'_, Self>, _: ()) -> Result<Option<Duration>, EarlyReturn> {
+/// #     fn run_task(
+/// #         &self,
+/// #         proposal: &mut Proposal<'_, Self>,
+/// #         _: (),
+/// #     ) -> Result<Option<Duration>, EarlyReturn> {
 /// #         proposal.push(1)?;
 /// #         Ok(Some(Duration::from_secs(1)))
 /// #     }

@@ -19,7 +19,11 @@ use crate::{InvalidRecord, InvalidRecordKind, MetadataImage, Partition, Partitio
 /// use quorate_protocol::records::{RemoveTopicRecord, TopicRecord, VersionedRecord};
 /// use quorate_types::{Offset, Uuid};
 ///
-/// let topic = TopicRecord { name: "foo".into(), topic_id: Uuid::from_bytes([7; 16]), ..Default::default() };
+/// let topic = TopicRecord {
+///     name: "foo".into(),
+///     topic_id: Uuid::from_bytes([7; 16]),
+///     ..Default::default()
+/// };
 /// let mut image = MetadataImage::default();
 /// MetadataStateMachine::apply(&mut image, &VersionedRecord::new(0, topic), Offset(0))?;
 /// assert!(image.topics().by_name("foo").is_some());

@@ -48,7 +48,9 @@
 //!
 //!     fn handle(&mut self, _: Now, input: NodeInput) {
 //!         match input {
-//!             NodeInput::Frame { conn, frame } => self.0.push_back(NodeOutput::Send { conn, frame }),
+//!             NodeInput::Frame { conn, frame } => {
+//!                 self.0.push_back(NodeOutput::Send { conn, frame })
+//!             }
 //!             NodeInput::Shutdown => self.0.push_back(NodeOutput::Stopped { fault: None }),
 //!             _ => {}
 //!         }

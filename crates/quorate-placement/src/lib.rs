@@ -39,13 +39,16 @@
 //!         let replicas = spec.validate(brokers)?;
 //!         let mut sorted = brokers.to_vec();
 //!         sorted.sort_by_key(|broker| (broker.fenced, broker.replica_count, broker.id));
-//!         let fewest: Vec<NodeId> = sorted.iter().map(|broker| broker.id).take(replicas).collect();
+//!         let fewest: Vec<NodeId> =
+//!             sorted.iter().map(|broker| broker.id).take(replicas).collect();
 //!         Ok((0..spec.partitions).map(|_| fewest.clone()).collect())
 //!     }
 //! }
 //!
-//! PlacerSuite::new().required_only().check(&FewestReplicas).unwrap(); // a controller accepts its results
-//! let violation = conformance::check(&FewestReplicas).unwrap_err(); // but they are not distributed among racks
+//! // A controller accepts its results.
+//! PlacerSuite::new().required_only().check(&FewestReplicas).unwrap();
+//! // But they are not distributed among racks.
+//! let violation = conformance::check(&FewestReplicas).unwrap_err();
 //! assert_eq!(violation.property, PlacerProperty::RackSpread);
 //! ```
 #![forbid(unsafe_code)]

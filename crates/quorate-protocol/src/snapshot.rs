@@ -12,7 +12,8 @@
 //! use quorate_protocol::snapshot::{SnapshotEntry, SnapshotHeader, SnapshotReader, SnapshotWriter};
 //! use quorate_types::{Epoch, WallTime};
 //!
-//! let header = SnapshotHeader { last_contained_log_timestamp: WallTime(7), ..SnapshotHeader::default() };
+//! let header =
+//!     SnapshotHeader { last_contained_log_timestamp: WallTime(7), ..SnapshotHeader::default() };
 //! let (mut writer, file) = SnapshotWriter::new(Epoch(3), &header, WallTime(9))?;
 //! let mut file = file.to_vec();
 //! file.extend(writer.encode_data_batch(WallTime(9), &[Bytes::from_static(b"record")])?);
@@ -21,7 +22,8 @@
 //! let mut reader = SnapshotReader::new();
 //! reader.feed(Bytes::from(file));
 //! assert_eq!(reader.next_entry()?, Some(SnapshotEntry::Header(header)));
-//! assert!(matches!(reader.next_entry()?, Some(SnapshotEntry::Data(batch)) if batch.record_count() == 1));
+//! let entry = reader.next_entry()?;
+//! assert!(matches!(entry, Some(SnapshotEntry::Data(batch)) if batch.record_count() == 1));
 //! assert_eq!(reader.next_entry()?, Some(SnapshotEntry::Footer));
 //! assert!(reader.is_complete());
 //! # Ok::<(), quorate_protocol::snapshot::SnapshotError>(())

@@ -119,7 +119,8 @@
 //! ```
 //! use std::collections::{BTreeMap, VecDeque};
 //! use quorate_raft::{
-//!     RaftBatch, Config, Destination, DiskOp, RaftInput, RaftOutput, PersistentState, Raft, RequestId, Role,
+//!     RaftBatch, Config, Destination, DiskOp, RaftInput, RaftOutput, PersistentState, Raft,
+//!     RequestId, Role,
 //! };
 //! use quorate_types::{MonoTime, NodeId, Offset, ReplicaKey, Rng, VoterSet};
 //!
@@ -156,7 +157,9 @@
 //!                     }
 //!                     inputs.push_back((*id, RaftInput::Durable { upto: seq }));
 //!                 }
-//!                 RaftOutput::SendRequest { call, to: Destination::Node { id: to, .. }, body, .. } => {
+//!                 RaftOutput::SendRequest {
+//!                     call, to: Destination::Node { id: to, .. }, body, ..
+//!                 } => {
 //!                     let from = RequestId(callers.len() as u64);
 //!                     callers.insert(from, (*id, call));
 //!                     inputs.push_back((to, RaftInput::Request { from, body }));
@@ -164,10 +167,11 @@
 //!                 RaftOutput::SendResponse { to, body } => {
 //!                     let (caller, call) = callers[&to];
 //!                     let read_log = |range: std::ops::Range<Offset>| {
-//!                         log.iter().filter(|batch| range.contains(&batch.base)).cloned().collect()
+//!                         log.iter().filter(|it| range.contains(&it.base)).cloned().collect()
 //!                     };
 //!                     let response = body.into_peer_response(read_log, |_| (0, "")).unwrap();
-//!                     inputs.push_back((caller, RaftInput::Response { call, result: Ok(response) }));
+//!                     let input = RaftInput::Response { call, result: Ok(response) };
+//!                     inputs.push_back((caller, input));
 //!                 }
 //!                 RaftOutput::HighWatermark(end) => {
 //!                     committed.insert(*id, end);
@@ -182,7 +186,8 @@
 //!             appended = true;
 //!             let epoch = raft.epoch();
 //!             let base = raft.log_end();
-//!             raft.append(now, epoch, base, vec![RaftBatch::data(base, 10, epoch, "ten records")])?;
+//!             let batch = RaftBatch::data(base, 10, epoch, "ten records");
+//!             raft.append(now, epoch, base, vec![batch])?;
 //!         }
 //!     }
 //!

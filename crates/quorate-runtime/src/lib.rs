@@ -55,7 +55,9 @@
 //!
 //!     fn handle(&mut self, _: Now, input: NodeInput) {
 //!         match input {
-//!             NodeInput::Frame { conn, frame } => self.0.push_back(NodeOutput::Send { conn, frame }),
+//!             NodeInput::Frame { conn, frame } => {
+//!                 self.0.push_back(NodeOutput::Send { conn, frame })
+//!             }
 //!             NodeInput::Shutdown => self.0.push_back(NodeOutput::Stopped { fault: None }),
 //!             _ => {}
 //!         }
@@ -70,9 +72,11 @@
 //! }
 //!
 //! let listener = TcpListener::bind("127.0.0.1:0")?;
-//! let (log, _) = MetadataLog::open(Arc::new(MemVfs::new()), Path::new("/"), LogConfig::default())?;
+//! let (log, _) =
+//!     MetadataLog::open(Arc::new(MemVfs::new()), Path::new("/"), LogConfig::default())?;
 //! let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-//! let runtime = RuntimeConfig { tokio: tokio.handle(), clock: Clock::new(), limits: Limits::default() };
+//! let runtime =
+//!     RuntimeConfig { tokio: tokio.handle(), clock: Clock::new(), limits: Limits::default() };
 //! let node = NodeHandle::start(
 //!     "echo",
 //!     Echo::default(),

@@ -25,8 +25,10 @@
 //!
 //! let mut client = ScramClient::new(hash, &credentials, "client-nonce".into());
 //! let first = ClientFirstMessage::parse(&client.first_message()).expect("the message is valid");
-//! let server = ScramServer::new(hash, &first, &stored, "server-nonce").expect("the credential is valid");
-//! let proof = client.final_message(&server.first_message(), &credentials).expect("the message is valid");
+//! let server =
+//!     ScramServer::new(hash, &first, &stored, "server-nonce").expect("the credential is valid");
+//! let proof =
+//!     client.final_message(&server.first_message(), &credentials).expect("the message is valid");
 //! let last = server.verify_client(&proof).expect("the password is correct");
 //! assert!(client.verify_server(&last));
 //! ```

@@ -44,7 +44,8 @@
 //! # let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
 //! # let peers = format!("1@127.0.0.1:{port}");
 //! # tokio::runtime::Runtime::new()?.block_on(async {
-//! // Usually there are three nodes, such as "1@a:7101,2@b:7101,3@c:7101", which bootstrap the service together.
+//! // Usually there are three nodes, such as "1@a:7101,2@b:7101,3@c:7101", which bootstrap the
+//! // service together.
 //! // A single one has to be told to.
 //! let peers: Peers = peers.parse()?;
 //! let spec = ServiceSpec::new(Counter, NodeId(1), directory.path(), &peers);

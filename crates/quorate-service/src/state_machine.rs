@@ -122,7 +122,11 @@ pub trait StateMachine: Sized + Send + 'static {
     /// #         std::iter::once(count)
     /// #     }
     /// #
-    /// #     fn handle(&self, changes: &mut Changes<'_, Self>, change: &i64) -> Result<i64, EarlyReturn> {
+    /// #     fn handle(
+    /// #         &self,
+    /// #         changes: &mut Changes<'_, Self>,
+    /// #         change: &i64,
+    /// #     ) -> Result<i64, EarlyReturn> {
     /// #         changes.push(*change)?;
     /// #         Ok(*changes.state())
     /// #     }

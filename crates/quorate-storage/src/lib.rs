@@ -35,8 +35,10 @@
 //! use quorate_types::{Epoch, Offset, WallTime};
 //!
 //! let disk = MemVfs::new();
-//! let open = || MetadataLog::open(Arc::new(disk.clone()), Path::new("/data"), LogConfig::default());
-//! let batch = |base| encode_data_batch(Offset(base), Epoch(1), WallTime(7), &[Bytes::from("value")]);
+//! let open =
+//!     || MetadataLog::open(Arc::new(disk.clone()), Path::new("/data"), LogConfig::default());
+//! let batch =
+//!     |base| encode_data_batch(Offset(base), Epoch(1), WallTime(7), &[Bytes::from("value")]);
 //!
 //! let (mut log, _) = open()?;
 //! log.append(&[batch(0)?, batch(1)?])?;

@@ -1,7 +1,7 @@
 //! A key-value service for many tenants: the program of `docs/tenant-service.md`, which takes it to production.
 //!
 //! ```text
-//! client ── HTTP ──► router ── HTTP ──► worker ──► a SlateDB database for each shard, in an object store
+//! client ── HTTP ──► router ── HTTP ──► worker ──► one SlateDB per shard, in an object store
 //!                       └── controllers ──┘
 //! ```
 

@@ -1,9 +1,12 @@
 //! Runs `examples/sharded_store/main.rs` as processes under load and faults, and checks each read for linearizability.
 //!
 //! ```sh
-//! cargo run --release -p quorate-benches --bin shard_load            # all scenarios, about three minutes
-//! cargo run --release -p quorate-benches --bin shard_load -- kill    # those whose name contains the word
-//! cargo run --release -p quorate-benches --bin shard_load -- events --jobs 6    # the events with broken workers, about twenty minutes
+//! # All scenarios, about three minutes:
+//! cargo run --release -p quorate-benches --bin shard_load
+//! # Those whose name contains the word:
+//! cargo run --release -p quorate-benches --bin shard_load -- kill
+//! # The events with broken workers, about twenty minutes:
+//! cargo run --release -p quorate-benches --bin shard_load -- events --jobs 6
 //! ```
 //!
 //! Partitions need root, `unshare` and `ip`. The exit code is 1 if a goal is missed.

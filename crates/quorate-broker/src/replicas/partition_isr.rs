@@ -70,7 +70,8 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// isr.on_append(Offset(10));
 /// assert_eq!(isr.is_committed(Offset(10)), Ok(false));
 ///
-/// isr.on_follower_fetch(MonoTime::ZERO, follower, BrokerEpoch(7), isr.leader_epoch(), Offset(10))?;
+/// let epoch = isr.leader_epoch();
+/// isr.on_follower_fetch(MonoTime::ZERO, follower, BrokerEpoch(7), epoch, Offset(10))?;
 /// assert_eq!(isr.is_committed(Offset(10)), Ok(true));
 /// # Ok::<(), quorate_types::ErrorCode>(())
 /// ```

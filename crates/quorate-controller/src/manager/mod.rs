@@ -11,7 +11,9 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use quorate_controller::manager::{ApiError, Manager, Table, Tx, decode_response, encode_request};
+//! use quorate_controller::manager::{
+//!     ApiError, Manager, Table, Tx, decode_response, encode_request,
+//! };
 //! use quorate_controller::{ControllerCommand, QuorumController};
 //! use quorate_engine::SingleNode;
 //!

@@ -29,7 +29,11 @@
 //! #     type SoftState = ();
 //! #     type Task = ();
 //! #     fn new_soft_state(&self, _: &u64, _: MonoTime) {}
-//! #     fn handle(&self, proposal: &mut Proposal<'_, Self>, more: &u64) -> Result<u64, EarlyReturn> {
+//! #     fn handle(
+//! #         &self,
+//! #         proposal: &mut Proposal<'_, Self>,
+//! #         more: &u64,
+//! #     ) -> Result<u64, EarlyReturn> {
 //! #         assert!(*more <= self.limit);
 //! #         proposal.push(*more)?;
 //! #         Ok(*proposal.state())

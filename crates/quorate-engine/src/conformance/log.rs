@@ -17,7 +17,12 @@
 //!         self.0.end()
 //!     }
 //!
-//!     fn append(&mut self, epoch: Epoch, _: Offset, new: &[&[u64]]) -> Result<(), LogAppendError> {
+//!     fn append(
+//!         &mut self,
+//!         epoch: Epoch,
+//!         _: Offset,
+//!         new: &[&[u64]],
+//!     ) -> Result<(), LogAppendError> {
 //!         self.0.append(epoch, self.0.end(), new)
 //!     }
 //!

@@ -34,7 +34,8 @@ impl Display for MetricKind {
 /// use quorate_node::metrics::{MetricKind, PrometheusText};
 ///
 /// let mut text = PrometheusText::default();
-/// text.begin_metric("process_cpu_seconds_total", MetricKind::Counter, "CPU time used, in seconds.");
+/// let help = "CPU time used, in seconds.";
+/// text.begin_metric("process_cpu_seconds_total", MetricKind::Counter, help);
 /// text.write_sample("", &[], 1.5);
 /// let expected = "\
 /// ## HELP process_cpu_seconds_total CPU time used, in seconds.

@@ -76,7 +76,8 @@ impl RecoveryMargins {
 /// use quorate_node::recovery::{RecoveryPlan, SourceSummary};
 /// use quorate_types::{Epoch, OffsetAndEpoch, WallTime};
 ///
-/// let log = |offset| SourceSummary { end: OffsetAndEpoch::new(offset, 5), ..SourceSummary::default() };
+/// let log =
+///     |offset| SourceSummary { end: OffsetAndEpoch::new(offset, 5), ..SourceSummary::default() };
 /// let plan = RecoveryPlan::new(&[log(90), log(95)], WallTime(0))?;
 /// assert_eq!((plan.chosen, plan.point.start.epoch), (1, Epoch(1_005)));
 /// # Ok::<(), quorate_node::recovery::RecoverError>(())

@@ -12,7 +12,9 @@
 //!
 //! use quorate::ControllerSpec;
 //! use quorate::admin::AdminClient;
-//! use quorate::shards::{CloseReason, Grant, Routes, ShardError, ShardInfo, ShardOwner, WorkerSpec};
+//! use quorate::shards::{
+//!     CloseReason, Grant, Routes, ShardError, ShardInfo, ShardOwner, WorkerSpec,
+//! };
 //!
 //! struct Counters;
 //!
@@ -33,9 +35,11 @@
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let directory = tempfile::tempdir()?;
-//! let controller = ControllerSpec::standalone(directory.path(), "127.0.0.1:0")?.with_shards().start().await?;
+//! let controller =
+//!     ControllerSpec::standalone(directory.path(), "127.0.0.1:0")?.with_shards().start().await?;
 //! let controllers = controller.address().to_string();
-//! let worker = WorkerSpec::new(&controllers)?.with_address("10.0.0.7:7000").start(Counters).await?;
+//! let worker =
+//!     WorkerSpec::new(&controllers)?.with_address("10.0.0.7:7000").start(Counters).await?;
 //!
 //! AdminClient::new(&controllers)?.create_single_owner_topic("visits", 8).await?;
 //! let routes = Routes::follow(&controllers).await?;

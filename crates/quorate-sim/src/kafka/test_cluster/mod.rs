@@ -12,8 +12,10 @@
 //!
 //! let (mut cluster, active) = TestCluster::running(3, 1);
 //! let name = "orders".to_owned();
-//! let topic = CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };
-//! let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 5000, ..Default::default() };
+//! let topic =
+//!     CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };
+//! let request =
+//!     CreateTopicsRequest { topics: vec![topic], timeout_ms: 5000, ..Default::default() };
 //! cluster.call(broker(1), &request.into()).expect("the broker responds");
 //!
 //! cluster.kill(active);
@@ -21,7 +23,8 @@
 //! assert!(cluster.has_topic(next, "orders"));
 //!
 //! cluster.start(active);
-//! assert!(cluster.run_until(Duration::from_secs(5), |cluster| cluster.has_topic(active, "orders")));
+//! let timeout = Duration::from_secs(5);
+//! assert!(cluster.run_until(timeout, |cluster| cluster.has_topic(active, "orders")));
 //! ```
 //!
 //! To test your own manager and storage, begin with [`TestCluster::formatted`], and use

@@ -47,7 +47,9 @@ pub struct BrokerListener {
 /// # use quorate::broker::replicas::ReplicaStorage;
 /// # use quorate::protocol::messages::{Request, Response};
 /// # async fn handle(_: &quorate::ClientRequest, _: Request) -> Response { unreachable!() }
-/// # async fn run(storage: impl ReplicaStorage + 'static) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn run(
+/// #     storage: impl ReplicaStorage + 'static,
+/// # ) -> Result<(), Box<dyn std::error::Error>> {
 /// use quorate::BrokerSpec;
 /// use quorate::protocol::messages::ApiKey;
 /// use quorate::types::{Endpoint, NodeId};
