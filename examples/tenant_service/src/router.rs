@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, to_bytes};
@@ -10,6 +9,7 @@ use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use prometheus::{IntCounter, Registry, TextEncoder};
 use quorate::metadata::check_topic_name;
 use quorate::shards::{Route, RouteError, Routes};
 use quorate::types::TopicId;
@@ -57,8 +57,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         routes,
         client,
         admission: Admission::new(),
-        requests: 0.into(),
-        failures: 0.into(),
+        metrics: Metrics::new()?,
     };
     println!("router at {}", listener.local_addr()?);
 
@@ -77,8 +76,7 @@ struct Forwarder {
     routes: Routes,
     client: reqwest::Client,
     admission: Admission,
-    requests: AtomicU64,
-    failures: AtomicU64,
+    metrics: Metrics,
 }
 
 type Shared = State<Arc<Forwarder>>;
@@ -111,8 +109,10 @@ async fn handle(
     }
 
     let response = forwarder.receive(method, tenant, key, body).await;
-    forwarder.requests.fetch_add(1, Ordering::Relaxed);
-    forwarder.failures.fetch_add(response.status().is_server_error().into(), Ordering::Relaxed);
+    forwarder.metrics.requests.inc();
+    if response.status().is_server_error() {
+        forwarder.metrics.failures.inc();
+    }
     response
 }
 
@@ -262,13 +262,30 @@ fn too_large(max_bytes: usize) -> Response {
         .into_response()
 }
 
-async fn metrics(State(forwarder): Shared) -> String {
-    let mut text = forwarder.routes.status().await.to_prometheus();
-    for (name, counter) in [
-        ("tenant_service_requests_total", &forwarder.requests),
-        ("tenant_service_failures_total", &forwarder.failures),
-    ] {
-        text += &format!("# TYPE {name} counter\n{name} {}\n", counter.load(Ordering::Relaxed));
+/// The router's own metrics.
+struct Metrics {
+    registry: Registry,
+    requests: IntCounter,
+    failures: IntCounter,
+}
+
+impl Metrics {
+    fn new() -> prometheus::Result<Metrics> {
+        let requests = IntCounter::new("tenant_service_requests_total", "Requests for keys.")?;
+        let failures = IntCounter::new("tenant_service_failures_total", "Responses with a 5xx status.")?;
+
+        let registry = Registry::new();
+        registry.register(Box::new(requests.clone()))?;
+        registry.register(Box::new(failures.clone()))?;
+        Ok(Metrics { registry, requests, failures })
     }
-    text
+}
+
+/// quorate reports its metrics in Prometheus's text format, so the router can append its own.
+async fn metrics(State(forwarder): Shared) -> Response {
+    let mut text = forwarder.routes.status().await.to_prometheus();
+    match TextEncoder::new().encode_utf8(&forwarder.metrics.registry.gather(), &mut text) {
+        Ok(()) => text.into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
 }
