@@ -4,7 +4,6 @@
 //! Its manager stores the settings of a service, and version 2 adds the field `owner` to them. Its workers are those of
 //! `sharded_store`. A real program has one version at a time; here `--release` chooses it.
 
-
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;

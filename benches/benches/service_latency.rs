@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Parser;
-use quorate_test_support::{CLUSTER_ID, TIMEOUT, TcpQuorum, bind_free_port};
 use quorate_benches::duration_stats::DurationStats;
 use quorate_benches::is_measuring;
 use quorate_benches::quorum::{Quorum, create_topics_request};
 use quorate_client::{Connection, ConnectionConfig};
 use quorate_service::prelude::*;
+use quorate_test_support::{CLUSTER_ID, TIMEOUT, TcpQuorum, bind_free_port};
 use quorate_types::ErrorCode;
 use tokio::task::JoinSet;
 

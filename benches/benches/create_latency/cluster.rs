@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use quorate_test_support::{DatalessBroker, TcpQuorum};
 use quorate::RunningController;
 use quorate_node::events::NodeEvent;
+use quorate_test_support::{DatalessBroker, TcpQuorum};
 use tokio::runtime::Runtime;
 
 /// The running cluster.

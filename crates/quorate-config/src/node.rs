@@ -89,7 +89,8 @@ pub fn dynamic_config_takes_effect(name: &str, value: &str, scope: DynamicScope)
     let Some(base) = strip_listener_prefix(name) else {
         return true;
     };
-    let is_allowed = scope == DynamicScope::PerBroker || CLUSTER_WIDE_LISTENER_CONFIGS.contains(&base);
+    let is_allowed =
+        scope == DynamicScope::PerBroker || CLUSTER_WIDE_LISTENER_CONFIGS.contains(&base);
     is_allowed && node_key(base).is_none_or(is_valid)
 }
 
@@ -148,7 +149,11 @@ mod tests {
                 cluster_wide,
                 "{name}={value}"
             );
-            assert_eq!(dynamic_config_takes_effect(name, value, DynamicScope::PerBroker), for_one, "{name}={value}");
+            assert_eq!(
+                dynamic_config_takes_effect(name, value, DynamicScope::PerBroker),
+                for_one,
+                "{name}={value}"
+            );
         }
     }
 
@@ -160,7 +165,10 @@ mod tests {
             ("config.providers", "c, a, c", "c,a"),
             ("config.providers", "c, ,a", "c,,a"),
         ] {
-            assert!(dynamic_config_takes_effect(name, value, DynamicScope::PerBroker), "{name}={value}");
+            assert!(
+                dynamic_config_takes_effect(name, value, DynamicScope::PerBroker),
+                "{name}={value}"
+            );
             assert_eq!(described_value(node_key(name).unwrap(), value), described);
         }
     }

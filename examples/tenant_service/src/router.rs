@@ -53,12 +53,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(ATTEMPT_TIMEOUT)
         .build()?;
-    let forwarder = Forwarder {
-        routes,
-        client,
-        admission: Admission::new(),
-        metrics: Metrics::new()?,
-    };
+    let forwarder =
+        Forwarder { routes, client, admission: Admission::new(), metrics: Metrics::new()? };
     println!("router at {}", listener.local_addr()?);
 
     let is_running = async |State(it): Shared| probe(it.routes.status().await.is_running);
@@ -272,7 +268,8 @@ struct Metrics {
 impl Metrics {
     fn new() -> prometheus::Result<Metrics> {
         let requests = IntCounter::new("tenant_service_requests_total", "Requests for keys.")?;
-        let failures = IntCounter::new("tenant_service_failures_total", "Responses with a 5xx status.")?;
+        let failures =
+            IntCounter::new("tenant_service_failures_total", "Responses with a 5xx status.")?;
 
         let registry = Registry::new();
         registry.register(Box::new(requests.clone()))?;

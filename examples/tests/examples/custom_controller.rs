@@ -12,7 +12,6 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_test_support::DatalessBroker;
 use quorate::{BrokerSpec, FormatOptions};
 use quorate_client::blocking::Connection;
 use quorate_node::io::Address;
@@ -20,6 +19,7 @@ use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, Crea
 use quorate_protocol::messages::metadata::MetadataRequestTopic;
 use quorate_protocol::messages::{MetadataRequest, MetadataResponse};
 use quorate_runtime::Clock;
+use quorate_test_support::DatalessBroker;
 use quorate_types::{Endpoint, ErrorCode, NodeId};
 
 use crate::common::{ChildGuard, TIMEOUT, connect, free_base_port, program, send_create_topic};

@@ -1,7 +1,6 @@
 //! The sharded store: its manager in memory, its workers in the simulator, and its commands as processes.
 #![allow(clippy::disallowed_methods)] // The test waits.
 
-
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
@@ -11,7 +10,6 @@ use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_examples::sharded_store::{Catalog, Request, Storage, Store, StoreOptions};
 use parking_lot::Mutex;
 use quorate::NodeId;
 use quorate::client::Client;
@@ -20,6 +18,7 @@ use quorate::protocol::messages::DescribeQuorumRequest;
 use quorate::protocol::messages::describe_quorum::RequestTopicData;
 use quorate::shards::{ShardError, ShardPhase};
 use quorate::types::TopicId;
+use quorate_examples::sharded_store::{Catalog, Request, Storage, Store, StoreOptions};
 use quorate_sim::kafka::RunOptions;
 use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};
 use tempfile::TempDir;

@@ -26,8 +26,8 @@ pub fn crates() -> Vec<(String, PathBuf)> {
 
 /// The crates, and the packages `quorate-NAME` in the directories `NAME` beside them, which are not published.
 pub fn packages() -> Vec<(String, PathBuf)> {
-    let others =
-        ["benches", "examples", "fuzz", "lints", "test-support"].map(|it| (format!("quorate-{it}"), root().join(it)));
+    let others = ["benches", "examples", "fuzz", "lints", "test-support"]
+        .map(|it| (format!("quorate-{it}"), root().join(it)));
     crates().into_iter().chain(others.into_iter().filter(|(_, path)| path.exists())).collect()
 }
 

@@ -24,9 +24,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use quorate_examples::sharded_store::{Directory, StoreOptions, run_controller, run_worker};
 use quorate::shards::WorkerSpec;
 use quorate::{ControllerSpec, NodeId};
+use quorate_examples::sharded_store::{Directory, StoreOptions, run_controller, run_worker};
 use tokio::runtime::Runtime;
 
 use crate::storage::{ColdReads, Memory};

@@ -10,7 +10,6 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use quorate_examples::sharded_store::{Catalog, Request};
 use quorate::admin::AdminClient;
 use quorate::client::Client;
 use quorate::manager::ManagerClient;
@@ -23,6 +22,7 @@ use quorate::protocol::messages::{
     DescribeClusterRequest, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use quorate::shards::Routes;
+use quorate_examples::sharded_store::{Catalog, Request};
 use tempfile::TempDir;
 
 /// The port of a controller whose advertised port is that of a proxy.

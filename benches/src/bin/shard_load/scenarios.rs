@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use quorate_examples::sharded_store::Request;
 use quorate::metadata::Features;
 use quorate::protocol::extensions::{Extension, ShardReports, WorkerRegistration};
 use quorate::protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
@@ -14,6 +13,7 @@ use quorate::protocol::records::Feature;
 use quorate::shards::Route;
 use quorate::types::Rng;
 use quorate_benches::duration_stats::{DurationStats, Millis};
+use quorate_examples::sharded_store::Request;
 use tokio::time::sleep;
 
 use crate::clients::{Counts, Load, Router, SHARDS, STORE, get_request};

@@ -9,7 +9,7 @@ use quorate::protocol::messages::describe_quorum::ReplicaState;
 use quorate::protocol::messages::{DescribeQuorumRequest, UnregisterControllerRequest};
 use quorate::types::ErrorCode;
 use quorate_kafka_node::health::{HealthRequest, ProblemKind, quorum_problems};
-use quorate_kafka_node::quorum_info::{QuorumInfo, MIN_SILENCE, metadata_partition};
+use quorate_kafka_node::quorum_info::{MIN_SILENCE, QuorumInfo, metadata_partition};
 use serde::Serialize;
 
 use super::transfer_leader::TransferLeader;

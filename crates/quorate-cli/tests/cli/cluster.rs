@@ -6,11 +6,11 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_test_support::DatalessBroker;
 use quorate::types::{Endpoint, NodeId};
 use quorate::{BrokerSpec, FormatOptions};
 use quorate_node::io::Address;
 use quorate_runtime::Clock;
+use quorate_test_support::DatalessBroker;
 use serde_json::Value;
 
 use crate::process::{run_quorate, wait_until};

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_test_support::DatalessBroker;
 use quorate::kafka::Plugins;
 use quorate::metadata::MetadataImage;
 use quorate::placement::{
@@ -16,6 +15,7 @@ use quorate::placement::{
 };
 use quorate::types::{Endpoint, NodeId, Rng, WallTime};
 use quorate::{BrokerSpec, FormatOptions};
+use quorate_test_support::DatalessBroker;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

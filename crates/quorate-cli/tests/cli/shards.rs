@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_test_support::DatalessBroker;
 use quorate::shards::{
     CloseReason, Grant, RunningWorker, ShardError, ShardInfo, ShardOwner, WorkerSpec,
 };
 use quorate::types::{Endpoint, NodeId, WallTime};
 use quorate::{BrokerSpec, FormatOptions};
+use quorate_test_support::DatalessBroker;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;

@@ -368,7 +368,12 @@ impl AuditEvent {
         let items = self.items.take()?.into_iter();
         let (changed, rejected) = items.partition(|item| self.is_change(item.code));
         let counts = ResultCounts { succeeded: 0, unknown: 0, ..self.counts };
-        let rejections = AuditEvent { items: Some(rejected), counts, has_changed_log_levels: false, ..self.clone() };
+        let rejections = AuditEvent {
+            items: Some(rejected),
+            counts,
+            has_changed_log_levels: false,
+            ..self.clone()
+        };
 
         self.items = Some(changed);
         self.omitted = ResultCounts::default();

@@ -29,7 +29,7 @@ use super::published_state::{ControllerView, PublishedState};
 use super::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
 use crate::health::{
-    MAX_EXAMPLES, HealthReport, HealthRequest, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
+    HealthReport, HealthRequest, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
     PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problem,
     broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
     quorum_problems, slow_controller_problems, split_brain_problem, storage_problems,

@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::node::{
-    DynamicScope, broker_config_synonyms, broker_config_type, described_value, dynamic_config_takes_effect,
+    DynamicScope, broker_config_synonyms, broker_config_type, described_value,
+    dynamic_config_takes_effect,
 };
 use quorate_config::{ConfigType, Scope, config_key, config_keys, java};
 use quorate_controller::ApiError;
@@ -75,8 +76,10 @@ const UNKNOWN_CONFIG_TYPE: i8 = 0;
 /// The resource with the dynamic configurations of the cluster, or of the node that responds.
 fn broker_resource(context: &DescribeConfigsContext<'_>, scope: DynamicScope) -> ConfigResource {
     match scope {
-DynamicScope::ClusterWide =>         ConfigResource::cluster(),
-DynamicScope::PerBroker =>         ConfigResource::new(ConfigKind::BROKER, context.node_id.to_string()),
+        DynamicScope::ClusterWide => ConfigResource::cluster(),
+        DynamicScope::PerBroker => {
+            ConfigResource::new(ConfigKind::BROKER, context.node_id.to_string())
+        }
     }
 }
 
@@ -98,10 +101,9 @@ fn config_value_in_source(
     source: ConfigSource,
 ) -> Option<String> {
     let dynamic_value = |scope| {
-            let value =
-                context.image.configs().get(&broker_resource(context, scope), name)?;
-            dynamic_config_takes_effect(name, value, scope).then(|| value.to_string())
-};
+        let value = context.image.configs().get(&broker_resource(context, scope), name)?;
+        dynamic_config_takes_effect(name, value, scope).then(|| value.to_string())
+    };
 
     match source {
         ConfigSource::DynamicBroker => dynamic_value(DynamicScope::PerBroker),
@@ -196,9 +198,7 @@ pub(super) fn describe_node_configs(
     let listed = config_keys(Scope::Node).iter().filter(|it| !it.is_quota() && !it.is_internal);
     keys.extend(listed.map(|it| it.name));
     for scope in [DynamicScope::PerBroker, DynamicScope::ClusterWide] {
-        keys.extend(
-            effective_dynamic_configs(context, scope).into_iter().map(|(key, _)| key),
-        );
+        keys.extend(effective_dynamic_configs(context, scope).into_iter().map(|(key, _)| key));
     }
 
     let described = keys.into_iter().map(|key| {

@@ -6,7 +6,7 @@ mod harness;
 
 pub use quorate_config::{ConfigKey, ConfigType, Validator};
 pub use quorate_controller::manager::{
-    ApiError, ErrorCode, Manager, MAX_PAYLOAD_BYTES, RawManager, MAX_TX_ENTRY_BYTES, Table,
+    ApiError, ErrorCode, MAX_PAYLOAD_BYTES, MAX_TX_ENTRY_BYTES, Manager, RawManager, Table,
     TopicSpec, Tx, decode_response, encode_request, is_transient,
 };
 

@@ -11,7 +11,8 @@ use crate::common::{Response, Words, peers, read_words};
 
 /// The authority of the nodes and a certificate of it.
 const NODE_CA: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/ca.pem");
-const NODE_CERTIFICATE: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/server.pem");
+const NODE_CERTIFICATE: &[u8] =
+    include_bytes!("../../../quorate-runtime/tests/data/tls/server.pem");
 /// The authority of the clients and a certificate of it.
 const CLIENT_CA: &[u8] = include_bytes!("../../../quorate-runtime/tests/data/tls/other-ca.pem");
 const CLIENT_CERTIFICATE: &[u8] =

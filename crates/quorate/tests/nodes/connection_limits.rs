@@ -258,7 +258,8 @@ fn controllers_and_brokers_describe_the_limit_that_applies_before_a_login() {
                 configuration_keys: Some(vec!["sasl.server.max.receive.size".into()]),
                 ..Default::default()
             };
-            let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+            let request =
+                DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
             let response = connect(&address).unwrap().send(&request).unwrap();
 
             let config = &response.results[0].configs[0];

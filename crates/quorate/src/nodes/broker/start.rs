@@ -34,7 +34,10 @@ use super::{BrokerSpec, RunningBroker};
 use crate::nodes::event_handler::log_broker_events;
 use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
-use crate::nodes::{describe_login_limit, LatestMetadata, RunningController, check_derived_raft_fields, run_blocking};
+use crate::nodes::{
+    LatestMetadata, RunningController, check_derived_raft_fields, describe_login_limit,
+    run_blocking,
+};
 
 /// The timeout of the first registration: in effect none.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);

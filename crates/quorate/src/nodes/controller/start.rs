@@ -41,7 +41,9 @@ use super::event_log::start_event_log;
 use super::{ControllerSpec, ListenerSpec, NODE_KIND};
 use crate::nodes::format::default_features;
 use crate::nodes::log_directories::DirectoryLock;
-use crate::nodes::{describe_login_limit, RunningController, check_derived_raft_fields, run_blocking};
+use crate::nodes::{
+    RunningController, check_derived_raft_fields, describe_login_limit, run_blocking,
+};
 
 impl ControllerSpec {
     /// Opens the listeners and the directory, and starts the controller on the current tokio runtime. It returns without
