@@ -6,6 +6,6 @@ pub mod broker;
 // The store stays one program that a reader can copy. Its tests, `rolling_upgrade` and the
 // benchmarks use it from here.
 #[cfg(feature = "sharded-store")]
-#[allow(dead_code, missing_docs, reason = "it is a program, whose commands do not run here")]
+#[allow(dead_code, reason = "its commands do not run here")]
 #[path = "sharded_store/main.rs"]
 pub mod sharded_store;

@@ -4,6 +4,7 @@
 //! handover and the placement are the library's. A store keeps its number of shards: nothing here moves keys between them.
 //!
 //! While the controllers are down, a worker confirms with the file that it still owns a shard, and keeps serving.
+#![allow(missing_docs, reason = "items are public only for the tests and benchmarks")]
 
 mod admin;
 mod catalog;

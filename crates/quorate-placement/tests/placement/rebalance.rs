@@ -404,7 +404,12 @@ fn no_plan_moves_more_replicas_than_necessary() {
     }
 }
 
-/// Prints how long plans take: `cargo test --release -p quorate-placement --test placement -- --ignored --nocapture rebalance::`
+/// Prints how long plans take:
+///
+/// ```sh
+/// cargo test --release -p quorate-placement --test placement -- \
+///     --ignored --nocapture rebalance::
+/// ```
 #[test]
 #[ignore = "measures time"]
 #[allow(clippy::disallowed_methods)]
