@@ -75,7 +75,7 @@ pub enum IsrErrorAction {
 
 impl IsrErrorAction {
     /// The reaction to an error.
-    pub fn for_error(error: ErrorCode) -> IsrErrorAction {
+    pub(crate) fn for_error(error: ErrorCode) -> IsrErrorAction {
         match error {
             ErrorCode::IneligibleReplica | ErrorCode::OperationNotAttempted => {
                 IsrErrorAction::Revert

@@ -49,13 +49,13 @@ pub struct ConfigKey {
     /// The default, if there is one.
     pub default: Option<&'static str>,
     /// The accepted values.
-    pub validator: Validator,
+    pub(crate) validator: Validator,
     /// Whether it is described only if it is set.
     pub is_internal: bool,
     /// The node settings that are its defaults, in order of precedence.
     pub synonyms: &'static [ConfigSynonym],
     /// How a key of nodes can be changed while they run. It has no meaning in other scopes.
-    pub update_mode: UpdateMode,
+    pub(crate) update_mode: UpdateMode,
     /// Whether a node applies the validator to a dynamic value, too.
     pub(crate) is_checked_if_dynamic: bool,
 }

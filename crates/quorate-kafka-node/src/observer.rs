@@ -115,7 +115,7 @@ impl ObserverNode {
     }
 
     /// The quorum, for inspection.
-    pub fn quorum(&self) -> &Quorum {
+    pub(crate) fn quorum(&self) -> &Quorum {
         &self.quorum
     }
 

@@ -81,7 +81,7 @@ impl QuorumInfo {
     }
 
     /// The time since the last fetch of a replica; `None` if it has not fetched from this leader.
-    pub fn time_since_fetch(&self, replica: &ReplicaState) -> Option<Duration> {
+    pub(crate) fn time_since_fetch(&self, replica: &ReplicaState) -> Option<Duration> {
         let fetched_at = Some(replica.last_fetch_timestamp).filter(|at| *at >= 0)?;
         let millis = self.leader_timestamp()? - fetched_at;
         Some(Duration::from_millis(millis.try_into().unwrap_or(0)))

@@ -66,7 +66,7 @@ impl KafkaController {
     }
 
     /// Resolves topic configurations as this controller sees them.
-    pub fn topic_config_resolver<'a>(
+    pub(crate) fn topic_config_resolver<'a>(
         &'a self,
         image: &'a MetadataImage,
     ) -> TopicConfigResolver<'a> {

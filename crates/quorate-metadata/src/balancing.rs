@@ -23,7 +23,7 @@ pub const WEIGHT_CONFIG: &str = "quorate.weight";
 /// The [`BrokerMark`] of one broker: `drain` or `demote`.
 pub const MARK_CONFIG: &str = "quorate.mark";
 /// The keys that operators set for one broker. They outlive its registration, unless an operator removes that.
-pub const OPERATOR_CONFIGS: [&str; 3] = [LABELS_CONFIG, WEIGHT_CONFIG, MARK_CONFIG];
+pub(crate) const OPERATOR_CONFIGS: [&str; 3] = [LABELS_CONFIG, WEIGHT_CONFIG, MARK_CONFIG];
 
 /// The labels in the last registration of a broker. The controller sets this key.
 pub const REGISTERED_LABELS_CONFIG: &str = "quorate.registered.labels";
@@ -82,7 +82,7 @@ impl BrokerMark {
     }
 
     /// The mark with that [name](Self::name).
-    pub fn from_name(name: &str) -> Option<BrokerMark> {
+    pub(crate) fn from_name(name: &str) -> Option<BrokerMark> {
         [BrokerMark::Demote, BrokerMark::Drain].into_iter().find(|mark| mark.name() == name.trim())
     }
 }

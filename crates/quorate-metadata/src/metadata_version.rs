@@ -120,7 +120,7 @@ impl MetadataVersion {
     }
 
     /// The version of RegisterBroker records.
-    pub fn register_broker_record_version(self) -> i16 {
+    pub(crate) fn register_broker_record_version(self) -> i16 {
         if self.has_cordoned_directories() {
             4
         } else if self.has_directories() {
@@ -133,7 +133,7 @@ impl MetadataVersion {
     }
 
     /// The version of BrokerRegistrationChange records.
-    pub fn broker_registration_change_record_version(self) -> i16 {
+    pub(crate) fn broker_registration_change_record_version(self) -> i16 {
         if self.has_cordoned_directories() {
             3
         } else if self.has_directories() {
@@ -144,7 +144,7 @@ impl MetadataVersion {
     }
 
     /// The version of Partition records.
-    pub fn partition_record_version(self) -> i16 {
+    pub(crate) fn partition_record_version(self) -> i16 {
         if self.has_elr() {
             2
         } else if self.has_directories() {
@@ -155,12 +155,12 @@ impl MetadataVersion {
     }
 
     /// The version of PartitionChange records.
-    pub fn partition_change_record_version(self) -> i16 {
+    pub(crate) fn partition_change_record_version(self) -> i16 {
         self.partition_record_version()
     }
 
     /// The version in which `record` must be encoded at this `metadata.version`.
-    pub fn record_version(self, record: &MetadataRecord) -> i16 {
+    pub(crate) fn record_version(self, record: &MetadataRecord) -> i16 {
         match record {
             MetadataRecord::RegisterBroker(_) => self.register_broker_record_version(),
             MetadataRecord::BrokerRegistrationChange(_) => {

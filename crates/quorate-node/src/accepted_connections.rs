@@ -119,7 +119,7 @@ impl AcceptedConnections {
     }
 
     /// The client of a connection has authenticated, so it may send larger frames.
-    pub fn set_authenticated(&mut self, conn: ConnId) {
+    pub(crate) fn set_authenticated(&mut self, conn: ConnId) {
         self.outputs.push(NodeOutput::Authenticated { conn });
     }
 

@@ -204,7 +204,7 @@ impl ConnectionPool {
     }
 
     /// Sets the client id of connections to new addresses.
-    pub fn set_client_id(&mut self, client_id: String) {
+    pub(crate) fn set_client_id(&mut self, client_id: String) {
         self.client_id = client_id;
     }
 
@@ -277,7 +277,7 @@ impl ConnectionPool {
     }
 
     /// The current connection to that address, established or not.
-    pub fn connection(&self, address: &Address) -> Option<ConnId> {
+    pub(crate) fn connection(&self, address: &Address) -> Option<ConnId> {
         self.connections.get(address)?.conn()
     }
 

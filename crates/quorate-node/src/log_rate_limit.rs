@@ -112,7 +112,7 @@ impl<K: Ord + Clone> LineRateLimiter<K> {
     }
 
     /// Removes the intervals that have ended. Returns their numbers of suppressed lines, except for zeros.
-    pub fn take_ended(&mut self, now: MonoTime) -> Vec<(K, u32)> {
+    pub(crate) fn take_ended(&mut self, now: MonoTime) -> Vec<(K, u32)> {
         self.take_if(|interval| interval.has_ended(now))
     }
 

@@ -28,7 +28,7 @@ pub enum PlainError {
 }
 
 /// The client's message.
-pub fn client_message(credentials: &Credentials) -> Vec<u8> {
+pub(crate) fn client_message(credentials: &Credentials) -> Vec<u8> {
     let password = credentials.password.expose();
     format!("\0{}\0{password}", credentials.username).into_bytes()
 }
@@ -37,7 +37,7 @@ pub fn client_message(credentials: &Credentials) -> Vec<u8> {
 ///
 /// # Errors
 /// If the message is malformed, or its credentials are wrong.
-pub fn verify_client_message(
+pub(crate) fn verify_client_message(
     message: &[u8],
     users: &BTreeMap<String, Secret>,
 ) -> Result<String, PlainError> {

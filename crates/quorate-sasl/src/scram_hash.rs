@@ -37,7 +37,7 @@ impl ScramHash {
     }
 
     /// H(bytes)
-    pub fn hash(self, bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn hash(self, bytes: &[u8]) -> Vec<u8> {
         match self {
             ScramHash::Sha256 => Sha256::digest(bytes).to_vec(),
             ScramHash::Sha512 => Sha512::digest(bytes).to_vec(),

@@ -55,7 +55,7 @@ impl FormatSpec {
 
     /// The records of `bootstrap.checkpoint`: `metadata.version`, the other features above level 0 by name,
     /// and the other records. `kraft.version` is a control record and not among them.
-    pub fn bootstrap_records(&self) -> Vec<VersionedRecord> {
+    pub(crate) fn bootstrap_records(&self) -> Vec<VersionedRecord> {
         let mut features: Vec<&(String, i16)> = self
             .features
             .iter()

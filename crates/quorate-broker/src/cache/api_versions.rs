@@ -58,7 +58,7 @@ impl ApiVersionManager {
     }
 
     /// The key and the versions of each API that clients may use, in the order of the keys.
-    pub fn offered_apis(&self) -> impl Iterator<Item = (i16, VersionRange)> + '_ {
+    pub(crate) fn offered_apis(&self) -> impl Iterator<Item = (i16, VersionRange)> + '_ {
         self.broker_apis.keys().filter_map(|key| Some((*key, self.offered_versions(*key)?)))
     }
 

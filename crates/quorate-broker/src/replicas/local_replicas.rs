@@ -126,7 +126,7 @@ impl LocalReplicas {
     }
 
     /// Whether the partition has a replica on this broker.
-    pub fn has_replica(&self, partition: PartitionId) -> bool {
+    pub(crate) fn has_replica(&self, partition: PartitionId) -> bool {
         self.replicas.contains_key(&partition)
     }
 

@@ -140,7 +140,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     ///
     /// # Errors
     /// If the broker still has replicas or shards.
-    pub fn unregister_drained_broker(
+    pub(crate) fn unregister_drained_broker(
         &self,
         proposal: &mut Proposal<'_, C>,
         id: NodeId,

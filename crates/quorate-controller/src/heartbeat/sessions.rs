@@ -89,7 +89,7 @@ pub struct BrokerHeartbeatState {
     /// The last offset that the broker has applied, as it reports.
     pub applied_offset: Option<Offset>,
     /// The last offset of the records that started the controlled shutdown.
-    pub controlled_shutdown_offset: Option<Offset>,
+    pub(crate) controlled_shutdown_offset: Option<Offset>,
     /// Why this controller has last fenced it, if it has.
     pub fence_reason: Option<FenceReason>,
     /// The length of its session. That of a worker is in its registration.
@@ -320,7 +320,7 @@ impl BrokerHeartbeatManager {
     /// Whether a broker is likely to be fenced soon: half of its session timeout has passed without a heartbeat, it has
     /// disconnected, or it may have crashed. A broker without a session is also overdue, and so is a
     /// worker that has lagged behind the log for that long.
-    pub fn is_overdue(&self, id: NodeId, now: MonoTime) -> bool {
+    pub(crate) fn is_overdue(&self, id: NodeId, now: MonoTime) -> bool {
         let is_on_time = |state: &BrokerHeartbeatState| {
             !state.is_disconnected
                 && state.crash.is_none()
@@ -334,12 +334,12 @@ impl BrokerHeartbeatManager {
     }
 
     /// Removes the broker.
-    pub fn on_broker_unregistered(&mut self, id: NodeId) {
+    pub(crate) fn on_broker_unregistered(&mut self, id: NodeId) {
         self.brokers.remove(&id);
     }
 
     /// Records that the broker was fenced. An expired session ends, an active one continues.
-    pub fn on_broker_fenced(&mut self, id: NodeId, now: MonoTime) {
+    pub(crate) fn on_broker_fenced(&mut self, id: NodeId, now: MonoTime) {
         let Some(state) = self.brokers.get_mut(&id) else {
             return;
         };
@@ -359,7 +359,7 @@ impl BrokerHeartbeatManager {
     }
 
     /// Records that a controlled shutdown has started, with records up to `last`.
-    pub fn on_controlled_shutdown(&mut self, id: NodeId, last: Offset) {
+    pub(crate) fn on_controlled_shutdown(&mut self, id: NodeId, last: Offset) {
         if let Some(state) = self.brokers.get_mut(&id) {
             state.controlled_shutdown_offset.get_or_insert(last);
         }
@@ -393,7 +393,7 @@ impl BrokerHeartbeatManager {
     /// Call this before each check for expired sessions. If the last check is more than two check
     /// intervals ago, this node was stalled and heartbeats may be in its queue, so every session
     /// continues for at least two heartbeat intervals.
-    pub fn extend_sessions_after_stall(&mut self, now: MonoTime) {
+    pub(crate) fn extend_sessions_after_stall(&mut self, now: MonoTime) {
         if now.since(self.last_expiry_check) > self.config.check_interval() * 2 {
             let grace = self.config.heartbeat_interval * 2;
             for state in self.brokers.values_mut() {
@@ -423,13 +423,13 @@ impl BrokerHeartbeatManager {
     }
 
     /// The time until the next session can expire.
-    pub fn next_session_expiry(&self, now: MonoTime) -> Option<Duration> {
+    pub(crate) fn next_session_expiry(&self, now: MonoTime) -> Option<Duration> {
         let ends = self.brokers.values().filter_map(BrokerHeartbeatState::session_end);
         ends.min().map(|end| end.since(now))
     }
 
     /// The time until the next check for expired sessions.
-    pub fn next_check_delay(&self, now: MonoTime) -> Duration {
+    pub(crate) fn next_check_delay(&self, now: MonoTime) -> Duration {
         let interval = self.config.check_interval();
         match self.next_session_expiry(now) {
             // A session expires when its timeout is exceeded, not when it is reached.
@@ -440,7 +440,7 @@ impl BrokerHeartbeatManager {
 
     /// The state that the sender of a heartbeat should have next. Record the heartbeat first. A
     /// broker that is not registered is fenced.
-    pub fn next_control_state(
+    pub(crate) fn next_control_state(
         &self,
         image: &MetadataImage,
         request: &BrokerHeartbeatRequest,
@@ -461,7 +461,7 @@ impl BrokerHeartbeatManager {
     }
 
     /// The control state of a broker. `fenced` is the state in its registration.
-    pub fn broker_control_state(&self, id: NodeId, fenced: bool) -> BrokerControlState {
+    pub(crate) fn broker_control_state(&self, id: NodeId, fenced: bool) -> BrokerControlState {
         let is_shutting_down =
             self.brokers.get(&id).is_some_and(|state| state.controlled_shutdown_offset.is_some());
         match (fenced, is_shutting_down) {
@@ -473,7 +473,7 @@ impl BrokerHeartbeatManager {
 
     /// Whether all other active brokers have applied the records that started the broker's
     /// controlled shutdown.
-    pub fn other_brokers_caught_up(&self, image: &MetadataImage, id: NodeId) -> bool {
+    pub(crate) fn other_brokers_caught_up(&self, image: &MetadataImage, id: NodeId) -> bool {
         // Every heartbeat asks this, and must not cost a pass over all brokers.
         let Some(offset) = self.brokers.get(&id).and_then(|state| state.controlled_shutdown_offset)
         else {

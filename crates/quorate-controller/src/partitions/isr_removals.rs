@@ -87,7 +87,7 @@ impl IsrRemovals {
     }
 
     /// Whether the broker is being removed from the ISRs.
-    pub fn is_leaving_isrs(&self, broker: NodeId) -> bool {
+    pub(crate) fn is_leaving_isrs(&self, broker: NodeId) -> bool {
         self.brokers.contains_key(&broker)
     }
 

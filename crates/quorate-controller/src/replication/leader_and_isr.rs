@@ -65,7 +65,7 @@ pub(super) struct PartitionChangeCache {
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Elects leaders of as many leaderless partitions as this step allows. Returns the position for
     /// the next step, if there are more.
-    pub fn elect_missing_leaders(
+    pub(crate) fn elect_missing_leaders(
         &self,
         proposal: &mut Proposal<'_, C>,
         from: SelectionPosition,

@@ -105,7 +105,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// # Errors
     /// If the partition does not exist, the replicas are invalid or violate more rules of the placer than the present
     /// ones, or there is nothing to cancel.
-    pub fn reassign_partition(
+    pub(crate) fn reassign_partition(
         &self,
         proposal: &mut Proposal<'_, C>,
         topic: &str,

@@ -35,7 +35,7 @@ pub enum ConfigSource {
 
 impl ConfigSource {
     /// The number of the source in responses.
-    pub const fn to_wire(self) -> i8 {
+    pub(crate) const fn to_wire(self) -> i8 {
         self as i8
     }
 }
@@ -120,13 +120,13 @@ impl<'a> TopicConfigResolver<'a> {
     }
 
     /// The effective `min.insync.replicas`.
-    pub fn min_insync_replicas(&self, topic: &str) -> usize {
+    pub(crate) fn min_insync_replicas(&self, topic: &str) -> usize {
         let value = self.effective_value(topic, MIN_INSYNC_REPLICAS);
         value.and_then(|value| java::parse_int(&value)?.try_into().ok()).unwrap_or(1)
     }
 
     /// Whether a replica outside the ISR may become leader.
-    pub fn is_unclean_election_enabled(&self, topic: &str) -> bool {
+    pub(crate) fn is_unclean_election_enabled(&self, topic: &str) -> bool {
         let value = self.effective_value(topic, UNCLEAN_LEADER_ELECTION);
         value.and_then(|value| java::parse_boolean(&value)).unwrap_or(false)
     }

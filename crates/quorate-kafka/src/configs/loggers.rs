@@ -49,7 +49,7 @@ impl LogLevel {
     ];
 
     /// Parses the name of a level, in upper case.
-    pub fn from_name(name: &str) -> Option<LogLevel> {
+    pub(crate) fn from_name(name: &str) -> Option<LogLevel> {
         let found = LogLevel::LEVEL_NAMES.iter().find(|(known, _)| *known == name);
         found.map(|(_, level)| *level)
     }

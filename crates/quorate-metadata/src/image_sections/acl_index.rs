@@ -224,7 +224,7 @@ impl Acls {
     }
 
     /// The entries of a pattern for exactly that principal.
-    pub fn for_principal<'a>(
+    pub(crate) fn for_principal<'a>(
         &'a self,
         resource_type: ResourceType,
         pattern_type: PatternType,

@@ -55,7 +55,10 @@ fn join_names(lost: &[UnsupportedMetadata]) -> String {
 
 impl MetadataImage {
     /// The parts of the image that the version does not support.
-    pub fn unsupported_metadata(&self, version: MetadataVersion) -> Vec<UnsupportedMetadata> {
+    pub(crate) fn unsupported_metadata(
+        &self,
+        version: MetadataVersion,
+    ) -> Vec<UnsupportedMetadata> {
         let replica_directories = || {
             self.topics().iter().any(|topic| {
                 topic.partitions().any(|(_, partition)| {

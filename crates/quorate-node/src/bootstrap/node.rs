@@ -101,7 +101,7 @@ impl DiscoveryNode {
     }
 
     /// The status of this node.
-    pub fn status(&self) -> &NodeStatus {
+    pub(crate) fn status(&self) -> &NodeStatus {
         self.discovery.status()
     }
 

@@ -43,7 +43,7 @@ pub struct ClusterBootstrap {
 
 impl ClusterBootstrap {
     /// Whether this node with this directory is one of the first voters.
-    pub fn has_initial_voter(&self, key: ReplicaKey) -> bool {
+    pub(crate) fn has_initial_voter(&self, key: ReplicaKey) -> bool {
         self.initial_voters
             .get(&key.id)
             .is_some_and(|(_, directory)| Some(*directory) == key.directory)

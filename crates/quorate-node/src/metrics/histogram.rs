@@ -39,7 +39,7 @@ impl Histogram {
     }
 
     /// The number of recorded durations.
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
@@ -49,7 +49,7 @@ impl Histogram {
     }
 
     /// The upper bounds in ascending order, each with the number of durations that do not exceed it.
-    pub fn buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
         BOUNDS.into_iter().zip(self.counts).scan(0, |total, (bound, count)| {
             *total += count;
             Some((bound, *total))

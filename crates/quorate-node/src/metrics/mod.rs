@@ -245,13 +245,13 @@ impl fmt::Display for Readiness {
 #[non_exhaustive]
 pub struct ChannelMetrics {
     /// The number of requests sent.
-    pub request_count: u64,
+    pub(crate) request_count: u64,
     /// The number of responses received.
-    pub response_count: u64,
+    pub(crate) response_count: u64,
     /// The size of the requests.
-    pub outgoing_bytes: u64,
+    pub(crate) outgoing_bytes: u64,
     /// The size of the responses.
-    pub incoming_bytes: u64,
+    pub(crate) incoming_bytes: u64,
 }
 
 impl ChannelMetrics {

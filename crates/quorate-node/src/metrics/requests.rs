@@ -16,7 +16,7 @@ pub struct RequestMetrics {
     /// The API.
     pub api: ApiKey,
     /// The number of requests by version, without unused versions.
-    pub by_version: Vec<(i16, u64)>,
+    pub(crate) by_version: Vec<(i16, u64)>,
     /// The total number of requests.
     pub count: u64,
     /// The time from the receipt of a request to its response.

@@ -81,7 +81,7 @@ impl WindowedStat {
     }
 
     /// The sum per second, over at least one window.
-    pub fn per_second(&self, now: MonoTime) -> f64 {
+    pub(crate) fn per_second(&self, now: MonoTime) -> f64 {
         let sum: f64 = self.recent_windows(now).map(|sample| sample.sum).sum();
         let start = self.recent_windows(now).map(|sample| sample.start).min();
         let time = start.map_or(WINDOW, |start| now.since(start).max(WINDOW));

@@ -303,7 +303,7 @@ impl Quorum {
     }
 
     /// Whether there are no events.
-    pub fn has_no_events(&self) -> bool {
+    pub(crate) fn has_no_events(&self) -> bool {
         self.events.is_empty()
     }
 
@@ -329,7 +329,7 @@ impl Quorum {
     }
 
     /// Resigns as the leader of `epoch`.
-    pub fn resign(&mut self, now: Now, epoch: Epoch) {
+    pub(crate) fn resign(&mut self, now: Now, epoch: Epoch) {
         self.step_raft(now, RaftInput::Resign { epoch });
     }
 
@@ -344,7 +344,7 @@ impl Quorum {
     ///
     /// # Errors
     /// Nothing was appended; see [`QuorumAppendError`].
-    pub fn append(
+    pub(crate) fn append(
         &mut self,
         now: Now,
         epoch: Epoch,

@@ -69,7 +69,7 @@ impl CatchUp {
 
 impl Quorum {
     /// Whether this node has a live leader, has caught up with it, and is not joining the voters.
-    pub fn readiness(&self, now: MonoTime) -> Readiness {
+    pub(crate) fn readiness(&self, now: MonoTime) -> Readiness {
         match self.live_high_watermark(now) {
             None if self.raft.role() == Role::Follower && self.is_receiving(now) => {
                 Readiness::CatchingUp

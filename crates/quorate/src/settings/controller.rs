@@ -95,7 +95,7 @@ impl ControllerSettings {
     }
 
     /// The names of its listeners.
-    pub fn listener_names(&self) -> Vec<String> {
+    pub(crate) fn listener_names(&self) -> Vec<String> {
         self.listeners.iter().map(|listener| listener.endpoint.name.clone()).collect()
     }
 }

@@ -24,7 +24,7 @@ pub struct ListenerSettings {
     /// The name and the advertised address. The port is 0 if the system chooses it.
     pub endpoint: Endpoint,
     /// Whether it is in `advertised.listeners`.
-    pub is_advertised: bool,
+    pub(crate) is_advertised: bool,
     /// Whether the advertised host is configured; otherwise it is the name of this machine.
     pub has_configured_host: bool,
     /// The security protocol.

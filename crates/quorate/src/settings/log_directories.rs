@@ -20,7 +20,7 @@ impl ControllerSettings {
     ///
     /// # Errors
     /// If one cannot be read or belongs to others, or if the metadata log is in another than the configured one.
-    pub fn check_log_directories(&self) -> Result<String, SettingsError> {
+    pub(crate) fn check_log_directories(&self) -> Result<String, SettingsError> {
         let cluster_id = read_cluster_id(&self.metadata_log_dir)?;
 
         // Unlike a broker, a controller does not start with a directory that is offline.
@@ -38,7 +38,10 @@ impl ControllerSettings {
     /// # Errors
     /// Also if `CLUSTER_ID` is not the id in the directories, or if an empty controller has no other initial voters to ask.
     /// Nothing is formatted then.
-    pub fn prepare_log_directories(&self, settings: &Settings) -> Result<String, SettingsError> {
+    pub(crate) fn prepare_log_directories(
+        &self,
+        settings: &Settings,
+    ) -> Result<String, SettingsError> {
         let mut formatted = Vec::new();
         let mut empty = Vec::new();
         let mut stored_id = None;
