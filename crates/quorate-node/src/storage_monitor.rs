@@ -14,7 +14,7 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use quorate_raft::Role;
+use quorate_raft::{RaftInput, Role};
 use quorate_types::{MonoTime, Offset};
 
 use crate::disk::{DiskDone, DiskJob, DiskJobError, FileCheck};
@@ -42,6 +42,8 @@ pub struct StorageMonitor {
     reported_fault: Option<String>,
     has_reported_nearly_full: bool,
     has_reported_slow_disk: bool,
+    /// What Raft knows of the slow disk.
+    reported_sync_time: Duration,
 }
 
 /// The job that a disk thread has to return.
@@ -83,6 +85,7 @@ impl StorageMonitor {
             reported_fault: None,
             has_reported_nearly_full: false,
             has_reported_slow_disk: false,
+            reported_sync_time: Duration::ZERO,
         }
     }
 
@@ -123,6 +126,11 @@ impl StorageMonitor {
     /// Submits the checks that are due. Jobs and warnings become outputs and events of the quorum.
     pub fn tick(&mut self, now: Now, quorum: &mut Quorum) {
         quorum.sync_timer.tick(now.mono);
+        let sync_time = quorum.sync_timer.slow_sync_duration().unwrap_or_default();
+        if std::mem::replace(&mut self.reported_sync_time, sync_time) != sync_time {
+            quorum.step_raft(now, RaftInput::SlowDisk { sync_time });
+        }
+
         if now.mono < self.next_check_at {
             return;
         }

@@ -458,7 +458,7 @@ impl<P> Raft<P> {
             _ if self.is_suspended() => None,
             // During a shutdown it sends EndQuorumEpoch until there is a new epoch or it stops.
             RoleState::Resigned(_) if self.shutdown_deadline.is_some() => None,
-            _ => Some(self.role_deadline),
+            _ => Some(self.role_deadline + self.time_for_slow_disks()),
         }
     }
 
@@ -477,18 +477,18 @@ impl<P> Raft<P> {
         // clients waiting (Ongaro's thesis, 6.2), and its remaining followers would deny their
         // votes to a successor. The same holds if its disk hangs, because commits wait for that
         // disk.
-        let check_quorum_at = self.role_deadline.max(grace_end);
-        let Some(pending_since) = self.disk.oldest_pending_since() else {
-            return Some(check_quorum_at);
-        };
-        Some(check_quorum_at.min(pending_since + self.config.check_quorum_timeout()))
+        let mut resign_at = self.role_deadline.max(grace_end);
+        if let Some(pending_since) = self.disk.oldest_pending_since() {
+            resign_at = resign_at.min(pending_since + self.config.check_quorum_timeout());
+        }
+        Some(resign_at + self.time_for_slow_disks())
     }
 
     /// The reason why [`resignation_timeout`](Self::resignation_timeout) has passed.
     fn resignation_reason(&self) -> &'static str {
         if self.shutdown_deadline.is_some() {
             "this node shuts down"
-        } else if self.now >= self.role_deadline {
+        } else if self.now >= self.role_deadline + self.time_for_slow_disks() {
             "no majority has fetched within the check-quorum timeout"
         } else {
             "a disk operation has not finished within the check-quorum timeout"

@@ -104,6 +104,12 @@ pub enum RaftInput<P> {
         /// The peer.
         node: NodeId,
     },
+    /// This node's disk stays slow, so the timeouts must leave time for some syncs. This input is
+    /// optional. Do not report a single stall, or a disk that hangs.
+    SlowDisk {
+        /// How long one sync takes; zero when the disk is no longer slow.
+        sync_time: Duration,
+    },
     /// The process of a peer is gone: its connection was closed *and* a new one was refused.
     PeerDown {
         /// The peer.

@@ -96,6 +96,7 @@
 //! - [`rpc::Request::TransferLeader`] makes the leader resign in favour of a voter that has replicated the leader's
 //!   whole log.
 //! - A response that arrives slowly ([`RaftInput::Receiving`]) postpones elections for a limited time.
+//! - A slow disk ([`RaftInput::SlowDisk`]) and repeatedly failed campaigns lengthen the timeouts.
 //! - Of two voters that send pre-votes at the same time, the one with the larger id gives way.
 //! - The voters learn of a commit a moment later, so that the next records can travel with that news.
 //! - If a fetch response contains a damaged batch, the valid batches before that batch are still used.
@@ -229,6 +230,7 @@ mod request_manager;
 mod responses;
 mod role;
 pub mod rpc;
+mod slow_disks;
 mod slow_links;
 mod snapshot;
 mod voter_change_errors;

@@ -6,6 +6,7 @@
 //! needs it.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use quorate_types::{
     Endpoint, Epoch, ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng,
@@ -62,6 +63,8 @@ pub struct Raft<P> {
     pub(crate) gone_leader_epoch: Option<Epoch>,
     /// The epoch in which this node has ended its campaign to break a tie.
     pub(crate) yielded_epoch: Option<Epoch>,
+    /// How long a sync takes while the disk is slow, and otherwise zero.
+    pub(crate) slow_sync_time: Duration,
     /// The snapshot that is about to replace the log.
     pub(crate) installing: Option<OffsetAndEpoch>,
     /// The snapshot that a Prospective voter was fetching, and from which leader.
@@ -123,6 +126,7 @@ impl<P> Raft<P> {
             high_watermark: None,
             gone_leader_epoch: None,
             yielded_epoch: None,
+            slow_sync_time: Duration::ZERO,
             installing: None,
             paused_snapshot: None,
             shutdown_deadline: None,
@@ -165,6 +169,7 @@ impl<P> Raft<P> {
             RaftInput::Tick => {}
             RaftInput::Response { call, result } => self.on_response(call, result),
             RaftInput::Receiving { node } => self.on_receiving(node),
+            RaftInput::SlowDisk { sync_time } => self.slow_sync_time = sync_time,
             RaftInput::PeerDown { node } => self.on_peer_down(node),
             RaftInput::Durable { upto } => self.on_durable(upto),
             RaftInput::DiskFailed { seq } => self.fail_permanently(FatalError::Disk { seq }),

@@ -112,7 +112,7 @@ fn slow_work_completes_over_narrow_links_and_beside_slow_disks() {
     options.has_slowness_phase = true;
 
     // One seed for each fault.
-    for seed in 0..7 {
+    for seed in 0..9 {
         let report = run(seed, options, Counters::default());
         assert!(report.violation.is_none(), "{report}");
     }

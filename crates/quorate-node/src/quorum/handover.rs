@@ -32,8 +32,8 @@ const SLOW_APPEND_RATIO: u32 = 4;
 const SLOW_APPEND_COUNT: u32 = 3;
 const SLOW_APPENDS_TOTAL: Duration = Duration::from_secs(4);
 
-/// No peer's request has this id, so the response to it is dropped.
-const OWN_REQUEST: RequestId = RequestId(u64::MAX);
+/// The id of this node's own request for a transfer. No peer's request has it.
+pub(super) const OWN_REQUEST: RequestId = RequestId(u64::MAX);
 
 /// The recent changes of leader.
 #[derive(Debug, Default)]
@@ -113,7 +113,9 @@ impl Quorum {
             return;
         }
 
-        match self.handover_cooldown.transfer_started_at {
+        // The failure of a transfer long ago says nothing about the next one.
+        let started_at = self.handover_cooldown.transfer_started_at;
+        match started_at.filter(|at| now.mono.since(*at) < OUTAGE_COOLDOWN_MAX) {
             None => {
                 self.handover_cooldown.transfer_started_at = Some(now.mono);
                 self.warn(format!(
@@ -130,6 +132,13 @@ impl Quorum {
                 self.resign(now, self.raft.epoch());
             }
             Some(_) => {}
+        }
+    }
+
+    pub(super) fn on_own_transfer_ended(&mut self, response: &rpc::TransferLeaderResponse) {
+        if !response.error.is_none() {
+            let reason = response.message.clone().unwrap_or_else(|| response.error.to_string());
+            self.warn(format!("the transfer of the leadership has failed: {reason}"));
         }
     }
 

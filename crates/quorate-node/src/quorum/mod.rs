@@ -485,7 +485,7 @@ impl Quorum {
     }
 
     /// Passes an input to Raft and processes the outputs.
-    fn step_raft(&mut self, now: Now, input: RaftInput<Bytes>) {
+    pub(crate) fn step_raft(&mut self, now: Now, input: RaftInput<Bytes>) {
         self.raft.handle(now.mono, input);
         self.process_raft_outputs(now);
     }

@@ -13,6 +13,7 @@ use quorate_types::{Endpoint, ErrorCode, METADATA_TOPIC, NodeId, Offset, OffsetA
 use super::conversions::{
     concat_batches, default_error_message, directory_to_wire, endpoints_to_wire, pick_endpoint,
 };
+use super::handover::OWN_REQUEST;
 use super::response_budget::UnreadResponse;
 use super::{PendingRead, Quorum};
 use crate::batch_cache::EncodedBatch;
@@ -66,6 +67,10 @@ impl Quorum {
 
     /// Sends a response of Raft.
     pub(super) fn send_response(&mut self, now: Now, to: RequestId, mut response: rpc::Response) {
+        if let (OWN_REQUEST, rpc::Response::TransferLeader(response)) = (to, &response) {
+            return self.on_own_transfer_ended(response);
+        }
+
         // The request may have been cancelled.
         let Some(request) = self.pending_requests.get(&to).cloned() else {
             return;

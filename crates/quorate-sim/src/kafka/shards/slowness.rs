@@ -48,10 +48,14 @@ enum Fault {
     AllDisksSlow,
     /// The workers reach only the standbys.
     CutFromLeader,
+    /// The leader dies while all disks are slow.
+    FailoverOnSlowDisks,
+    /// The leader dies, and its successor needs the vote of a node with a slow disk.
+    FailoverWithSlowVoter,
 }
 
 /// Each fault, the changes of leader that it calls for, and the longest outage of a shard in seconds.
-const FAULTS: [(Fault, usize, u32); 7] = [
+const FAULTS: [(Fault, usize, u32); 9] = [
     (Fault::LargeChange, 0, 2),
     (Fault::MassStart, 0, 2),
     (Fault::FencedBehindChange, 0, 20),
@@ -59,6 +63,8 @@ const FAULTS: [(Fault, usize, u32); 7] = [
     (Fault::SlowLeaderDisk, 1, 2),
     (Fault::AllDisksSlow, 0, 10),
     (Fault::CutFromLeader, 1, 2),
+    (Fault::FailoverOnSlowDisks, 1, 20),
+    (Fault::FailoverWithSlowVoter, 1, 20),
 ];
 
 /// The other phases shorten all timeouts and limits, which no real bandwidth would fit.
@@ -169,6 +175,17 @@ fn begin_fault<W: ShardWorkload>(
                 sim.nodes.set_disk_health(id, DiskHealth::Slow(1000));
             }
             sim.add_worker(None)?;
+        }
+        Fault::FailoverOnSlowDisks | Fault::FailoverWithSlowVoter => {
+            let count = if fault == Fault::FailoverOnSlowDisks { 3 } else { 1 };
+            let mut voters =
+                Vec::from_iter(sim.nodes.cluster.spec.controllers.iter().map(|it| it.0));
+            voters.sort_by_key(|id| *id == leader);
+            for id in &voters[..count] {
+                sim.nodes.set_disk_health(*id, DiskHealth::Slow(1000));
+            }
+            sim.run_for(15 * SECOND)?;
+            sim.nodes.active_controller().into_iter().for_each(|id| sim.nodes.kill(id));
         }
         Fault::CutFromLeader => {
             sim.running_workers().into_iter().for_each(|it| sim.nodes.block_packets(it, leader));
