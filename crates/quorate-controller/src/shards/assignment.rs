@@ -203,9 +203,17 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         let is_fit = |it: Candidate<'_>| {
             it.tier.is_peer_of(best.tier) || (!has_control && it.tier.is_sound())
         };
-        let used_levels = self.ask_candidates(proposal, pass.candidates, id, |it, _, shard| {
-            let used = it.list(shard).filter(|it| is_fit(*it) && !it.is_empty());
-            Vec::from_iter(used.map(|it| fill_level(it.broker)))
+
+        // A worker in a later tier that has shards will be a control when its suspension has ended.
+        let mut has_used_worker = false;
+        let mut used_levels = Vec::new();
+        self.ask_candidates(proposal, pass.candidates, id, |it, _, shard| {
+            for candidate in it.list(shard) {
+                has_used_worker |= candidate.standing.is_control || !candidate.is_empty();
+                if is_fit(candidate) && !candidate.is_empty() {
+                    used_levels.push(fill_level(candidate.broker));
+                }
+            }
         });
 
         let controls = if has_control {
@@ -218,14 +226,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             let is_next =
                 proposal.managers().shards.backlog.fewest_failed_tests == Some(failed_tests);
 
-            // A control in a later tier will do when its suspension has ended.
-            let has_later_control =
-                self.ask_candidates(proposal, pass.candidates, id, |it, _, shard| {
-                    it.list(shard).any(|candidate| candidate.standing.is_control)
-                });
             let is_expected = !is_next
-                || has_later_control
-                || !used_levels.is_empty()
+                || has_used_worker
                 || pass.candidates.has_full_worker()
                 || has_silent_owner(proposal);
             if is_expected { Controls::Expected } else { Controls::Missing }

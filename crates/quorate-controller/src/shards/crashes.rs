@@ -50,7 +50,9 @@ pub(super) fn record_session_loss<C: ControllerContext>(
     };
 
     // A shard that has no control can crash its worker for ever, and must not hold up other pools.
+    // Outside a test it came with a group, which it would join again at once.
     let is_known = !worker.activity.has_settled_shard()
+        && worker.is_testing(image, id)
         && crash.only_cause().is_some_and(|it| current_failure(proposal, it).1.failed_tests() >= 2);
     let has_control = has_surviving_worker(proposal, died_at);
     let location = WorkerLocation::of(registered);
