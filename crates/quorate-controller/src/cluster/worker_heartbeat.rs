@@ -4,19 +4,19 @@
 //! 2. The reports take their shards to the next phase.
 //! 3. A fenced worker is unfenced. One that is marked or leaves starts its next moves, and one that leaves is unregistered
 //!    after the last.
-//! 4. The response renews the lease, and names the end of the log.
+//! 4. The response renews the lease, and names an offset that the worker must apply first.
 //!
 //! # Rules
 //!
 //! - **The lease is renewed only together with the session,** which counts from a later time and is longer. The node
 //!   must send the response only after a majority has confirmed this controller. Then its successor has become active
 //!   after the heartbeat was sent, and the session that it starts outlasts the lease too.
-//! - **The renewal names the end of the log, with uncommitted records.** Fencing takes shards in steps, and a heartbeat
-//!   can cancel it. So a worker can have lost shards without ever being fenced, and must learn that first.
-//! - **A worker must have applied that end before its session is extended again.** One that does not follow the log would
-//!   never learn that it has to open or close a shard.
-//! - **A worker that is catching up is excused from both for a limited time** (`heartbeat/log_progress.rs`). Its renewal
-//!   still names every record that has taken something from it.
+//! - **The renewal names an offset after every revocation, committed or not.** Fencing takes shards
+//!   in steps, and a heartbeat can cancel it. So a worker can have lost shards without ever being
+//!   fenced, and must learn that first.
+//! - **A worker must have applied the whole log of its last renewal before its session is extended
+//!   again.** One that does not follow the log would never learn that it has to open or close a
+//!   shard. A worker that is catching up has more time (`heartbeat/log_progress.rs`).
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::BrokerRegistration;

@@ -1,9 +1,11 @@
 //! How far a worker must have applied the log to keep its session and its lease.
 //!
-//! Normally each renewal names the end of the log, and the worker has applied that *target* by its
-//! next heartbeat. Behind a narrow link, one large topic makes all workers miss their targets. Fencing
-//! them would only write more log. So a worker that is still catching up gets renewals that name just
-//! the records which may have taken something from it.
+//! A renewal of the lease waits only for the records that may have taken something from the worker.
+//! If it waited for the whole log, a slow link or a slow commit would interrupt the lease.
+//!
+//! The session needs more: each renewal makes the end of the log a *target*, which the worker must
+//! have applied by its next heartbeat. Behind a narrow link, one large topic makes all workers miss
+//! their targets. Fencing them would only write more log, so a worker that is catching up has longer.
 
 use std::time::Duration;
 
@@ -42,14 +44,11 @@ impl LogProgress {
         log_end: Offset,
         now: MonoTime,
     ) -> Offset {
-        let revocation_end = *self.revocation_end.get_or_insert(log_end);
-        if !self.has_reached_target(applied) {
-            return revocation_end;
+        if self.has_reached_target(applied) {
+            self.reached_time = std::mem::replace(&mut self.target_time, now);
+            self.target = log_end;
         }
-
-        self.reached_time = std::mem::replace(&mut self.target_time, now);
-        self.target = log_end;
-        log_end
+        *self.revocation_end.get_or_insert(log_end)
     }
 
     pub(super) fn has_reached_target(&self, applied: Option<Offset>) -> bool {

@@ -311,7 +311,7 @@ fn a_worker_that_does_not_follow_the_log_gets_no_renewal_and_loses_its_shards() 
         );
         cluster.run(Duration::from_secs(1), &[2]);
     }
-    assert_eq!(renewals, [true], "the only renewal names what the worker lacks");
+    assert_eq!(renewals, [false], "there is one renewal, because nothing was revoked");
     assert_eq!(cluster.phase(0), opening(2));
 }
 
@@ -331,7 +331,7 @@ fn cluster_with_lagging_worker() -> (Shards, i64) {
     cluster.run(STEP, &[1, 2]);
     let applied_end = cluster.0.node.end().0;
     cluster.create("other", 1, 1);
-    assert_eq!(renew_while_catching_up(&mut cluster, applied_end), Some(false));
+    assert_eq!(renew_while_catching_up(&mut cluster, applied_end), Some(true));
     (cluster, applied_end)
 }
 
