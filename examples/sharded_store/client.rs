@@ -1,16 +1,34 @@
 //! The client: it finds the owner of a key, and retries while the shard moves.
 
 use std::io::{self, ErrorKind};
+use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use quorate::client::Client;
+use quorate::protocol::messages::ApiVersionsRequest;
 use quorate::shards::{Route, Routes};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Loads the routes. On a slow link that can take any time, so it gives up only without a leader.
+pub(super) async fn follow(controllers: &str) -> anyhow::Result<Routes> {
+    let mut loading = pin!(Routes::follow(controllers));
+    loop {
+        if let Ok(routes) = timeout(REQUEST_TIMEOUT, &mut loading).await {
+            return Ok(routes?);
+        }
+
+        let client = Client::connect(controllers).await.context("no controller has responded")?;
+        let response = client.send_to_controller(&ApiVersionsRequest::default()).await;
+        response.context("no active controller has responded")?;
+        tracing::info!("the routes are still loading");
+    }
+}
 
 /// Sends a request to the owner of its key, until an owner responds.
 pub(super) async fn send(

@@ -24,8 +24,8 @@ use clap::{Parser, Subcommand};
 use quorate::manager::{ManagerClient, Plugins};
 use quorate::metadata::Topic;
 use quorate::shards::{
-    CloseReason, ConfirmError, Grant, OpenShard, Routes, ShardError, ShardInfo, ShardOwner,
-    WorkerHandle, WorkerSpec,
+    CloseReason, ConfirmError, Grant, OpenShard, ShardError, ShardInfo, ShardOwner, WorkerHandle,
+    WorkerSpec,
 };
 use quorate::{ControllerSpec, NodeId, StartMode};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -36,7 +36,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::catalog::{Catalog, Request};
 use self::catalog::{Files, OPENED, STORAGE, files_of};
-use self::client::{REQUEST_TIMEOUT, send};
+use self::client::send;
 use self::storage::{
     Description, Entry, ID_FILE, Log, description_of, read_first, to_line, tombstone_of,
 };
@@ -460,10 +460,7 @@ async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt().with_writer(io::stderr).init();
     let Args { controllers, command } = Args::parse();
     let catalog = ManagerClient::<Catalog>::new(&controllers)?;
-    let follow = async || {
-        let routes = timeout(REQUEST_TIMEOUT, Routes::follow(&controllers)).await;
-        anyhow::Ok(routes.context("no controller has responded")??)
-    };
+    let follow = || client::follow(&controllers);
 
     match command {
         Command::Controller { id, directory, listen, standalone, bootstrap, session_seconds } => {
