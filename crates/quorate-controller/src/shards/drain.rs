@@ -136,7 +136,11 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
     ) -> Decision {
         let health = proposal.managers().shards.shards.get(&id);
         let has_lost_target = health.is_some_and(|it| it.has_lost_target());
-        if !drain.is_leaving && health.is_some_and(|it| !it.can_move(proposal.now())) {
+
+        // A suspect that moved during its test would be judged by the next worker's crash.
+        let is_unsettled = health.is_some_and(|it| !it.can_move(proposal.now()))
+            || proposal.image().shard_failure(id).is_some_and(|it| it.is_suspect);
+        if !drain.is_leaving && is_unsettled {
             return Decision::Wait;
         }
 

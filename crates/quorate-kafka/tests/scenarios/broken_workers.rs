@@ -373,3 +373,28 @@ fn the_only_worker_gets_no_shard_quarantined_by_its_crash_loop() {
         assert_eq!(site.quarantined(), [0; 0]);
     }
 }
+
+#[test]
+fn a_drain_does_not_move_a_suspect_during_its_test() {
+    let mut site = ScriptedWorkers::new(8, 3);
+    site.killers.insert(0, Duration::ZERO);
+    site.restart(site.owner_of(0));
+    site.run(3 * MINUTE);
+    assert_eq!(site.quarantined(), [0]);
+
+    // A new worker ends the quarantine.
+    site.killers.clear();
+    site.add(Behaviour::Good);
+    let is_open = (0..120).any(|_| {
+        site.run(ROUND);
+        site.unserved_shards().is_empty()
+    });
+    assert!(is_open);
+
+    let tester = site.owner_of(0);
+    site.set_config(&tester.to_string(), "quorate.mark", "demote");
+    site.run(2 * SECOND);
+    assert_eq!(site.owner_of(0), tester);
+    site.run(10 * SECOND);
+    assert_ne!(site.owner_of(0), tester);
+}

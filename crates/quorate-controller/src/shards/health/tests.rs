@@ -381,3 +381,10 @@ fn a_corrupt_shard_disqualifies_only_a_new_worker_as_a_control() {
         assert!(worker.is_control_since(at(35)));
     }
 }
+
+#[test]
+fn a_shard_that_opens_and_fails_again_does_not_show_that_a_worker_is_repaired() {
+    let mut worker = worker_after(&[Step::FailTrial, Step::Wait(99), Step::Open]);
+    worker.on_shared_failure(at(200));
+    assert_eq!(worker.proven_rank(), WorkerRank::Suspended);
+}

@@ -169,6 +169,7 @@ impl WorkerHealth {
     pub(crate) fn on_shared_failure(&mut self, now: MonoTime) {
         if self.breaker != Breaker::Trusted {
             self.last_shared_failure = Some(now);
+            self.has_failed_last = true;
         }
     }
 
