@@ -38,6 +38,7 @@ struct SentHeartbeat {
     sent_at: MonoTime,
     /// It has the first reports of the queue.
     report_count: usize,
+    had_lease: bool,
 }
 
 /// The shards of a worker. See the [module](self).
@@ -48,6 +49,8 @@ pub(crate) struct LocalShards {
     image: MetadataImage,
     image_end: Offset,
     lease: Lease,
+    /// Whether the lease has expired while its last renewal was on the way.
+    was_renewed_late: bool,
     /// It never becomes false again, because a new active controller does not know past trials.
     has_passed_trial: bool,
     /// Whether records are on their way to this worker.
@@ -80,6 +83,7 @@ impl LocalShards {
             call_limit: ConcurrencyLimit::new(config.concurrent_calls_max),
             config,
             epoch: None,
+            was_renewed_late: false,
             has_passed_trial: false,
             is_catching_up: false,
             image: MetadataImage::default(),
@@ -172,11 +176,17 @@ impl LocalShards {
         request: &mut BrokerHeartbeatRequest,
     ) {
         let reports = Vec::from_iter(self.reports.iter().take(ShardReports::REPORTS_MAX).cloned());
-        self.heartbeat =
-            Some(SentHeartbeat { id, sent_at: self.lease.now(), report_count: reports.len() });
+        let had_lease = self.lease.is_valid();
+        self.heartbeat = Some(SentHeartbeat {
+            id,
+            sent_at: self.lease.now(),
+            report_count: reports.len(),
+            had_lease,
+        });
         self.has_new_reports = false;
 
-        let lacks_lease = !self.lease.is_valid();
+        // On a slow link, the lease can be valid at each heartbeat and expire before each response.
+        let lacks_lease = !had_lease || self.was_renewed_late;
         let skips_trials = self.has_reached(LeaveStage::SkippingTrials);
         let awaits_trial = !self.has_passed_trial;
         ShardReports {
@@ -214,6 +224,7 @@ impl LocalShards {
 
         if let Some(renewal) = LeaseRenewal::find_in(&response.unknown_tags) {
             self.has_passed_trial |= renewal.has_passed_trial;
+            self.was_renewed_late = sent.had_lease && !self.lease.is_valid();
             self.lease.add_renewal(sent.sent_at, Offset(renewal.log_end));
             self.apply_renewals();
         }

@@ -475,3 +475,21 @@ fn a_worker_that_leaves_skips_trials_after_a_quarter_of_its_timeout_and_closes_a
     assert!(worker.next_call().is_none());
     assert_eq!(worker.heartbeat(0), [ShardReport::CLOSED]);
 }
+
+#[test]
+fn a_lease_that_expires_before_each_response_is_reported_as_missing() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+
+    // The lease lasts for 9 s, and must cover two round trips.
+    for (round_trip_ms, is_missing) in [(4000, false), (5000, true), (1000, false)] {
+        worker.heartbeat(round_trip_ms);
+        worker.heartbeat(round_trip_ms);
+        assert_eq!(grant.check(), Ok(()));
+
+        let mut request = BrokerHeartbeatRequest::default();
+        worker.shards.add_to_heartbeat(RequestNumber(0), &mut request);
+        let reports = ShardReports::find_in(&request.unknown_tags).unwrap();
+        assert_eq!(reports.lacks_lease, is_missing, "{round_trip_ms} ms");
+    }
+}

@@ -25,10 +25,10 @@ pub(super) struct LinkMonitor {
 }
 
 impl Quorum {
-    /// Whether this node lacks records only because they are on their way: a response is arriving, or
-    /// the leader responds and has committed more.
+    /// Whether any records that this node lacks are on their way, or wait for their commit: a
+    /// response is arriving, or the leader responds.
     pub fn is_catching_up(&self, now: MonoTime) -> bool {
-        self.is_receiving(now) || self.live_high_watermark(now) > Some(self.raft.log_end())
+        self.is_receiving(now) || self.live_leader(now).is_some()
     }
 
     pub(super) fn is_receiving(&self, now: MonoTime) -> bool {

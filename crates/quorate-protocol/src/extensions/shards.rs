@@ -62,14 +62,14 @@ impl Extension for SingleOwnerTopic {
 pub struct ShardReports {
     /// At most [`REPORTS_MAX`](Self::REPORTS_MAX) reports, in the order in which they were made.
     pub reports: Vec<ShardReport>,
-    /// Whether the worker needs a lease and has none, so that it serves no shard unless its storage confirms it.
+    /// Whether the worker has no valid lease, or its lease has expired during the last renewal.
     pub lacks_lease: bool,
     /// Whether the worker leaves, and has no more time to wait for the trial of a new worker.
     pub skips_trials: bool,
     /// Whether no controller has told the worker yet that it has passed its trial.
     #[field(tag = 0)]
     pub awaits_trial: bool,
-    /// Whether the worker is receiving records, or waits for its turn to receive them.
+    /// Whether the worker hears from the leader, so that any records that it lacks will arrive.
     #[field(tag = 1)]
     pub is_catching_up: bool,
     /// Unknown tagged fields.
