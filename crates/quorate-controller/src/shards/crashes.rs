@@ -203,8 +203,12 @@ pub(super) fn revoke_crash<C: ControllerContext>(proposal: &mut Proposal<'_, C>,
         return;
     };
 
-    // What a shard has done to other workers since then still counts.
-    let last_worker = |id| Some(proposal.image().shard_failure(id)?.worker?.0);
-    let revoked = Vec::from_iter(crash.shards().filter(|id| last_worker(*id) == Some(worker)));
+    // A later crash of another worker still counts, but a failure that a worker has reported is none.
+    let is_last_crash = |id: &PartitionId| {
+        let failure = proposal.image().shard_failure(*id);
+        failure
+            .is_some_and(|it| it.is_reported || it.worker.is_some_and(|(last, _)| last == worker))
+    };
+    let revoked = Vec::from_iter(crash.shards().filter(is_last_crash));
     proposal.managers_mut().shards.revoked_crashes.extend(revoked);
 }

@@ -224,10 +224,18 @@ impl Drain {
             ((is_leaving || is_marked) && has_shards).then(|| state.drain_start.unwrap_or(now));
         let waits_for_trials = now.since(state.drain_start?) < SETTLE_TIME;
 
-        // A drain has no time to let a trial settle, so an open one is enough.
-        let workers = &proposal.managers().shards.workers;
+        // A drain does not wait for a trial to settle. But on read-only storage every trial opens, so
+        // a drain that has time waits for a worker that has failed before.
+        let state = &proposal.managers().shards;
+        let health = |id| state.workers.get(&id).map(|worker| &worker.health);
+        let must_settle = |id| !is_leaving && health(id).is_some_and(|it| it.was_suspended());
+
         let mut candidates = current_candidates(proposal);
-        candidates.trust(|id| workers.get(&id).is_some_and(|it| it.health.has_opened_shard()));
+        candidates
+            .trust(|id| !must_settle(id) && health(id).is_some_and(|it| it.has_opened_shard()));
+        for (id, standing) in candidates.standings_mut().filter(|(id, _)| must_settle(*id)) {
+            standing.window = state.accepts_move(proposal.image(), id).into();
+        }
         Some(Drain { worker, is_leaving, waits_for_trials, candidates })
     }
 

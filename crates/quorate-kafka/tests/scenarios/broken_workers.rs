@@ -398,3 +398,41 @@ fn a_drain_does_not_move_a_suspect_during_its_test() {
     site.run(10 * SECOND);
     assert_ne!(site.owner_of(0), tester);
 }
+
+#[test]
+fn a_drain_gives_only_single_trials_to_a_worker_that_has_failed_before() {
+    let mut site = ScriptedWorkers::new(40, 1);
+    site.set_config("", "quorate.balancer.paused", "true");
+    let broken = site.add(Behaviour::ReadOnly);
+
+    // Its trial fails everywhere, so the worker is suspended, but not ejected.
+    site.corrupt.extend(0..40);
+    site.run(10 * SECOND);
+    site.corrupt.clear();
+    site.set_config("", "quorate.balancer.paused", "false");
+    site.set_config("1", "quorate.mark", "demote");
+
+    for _ in 0..200 {
+        site.run(ROUND);
+        assert!(site.shards_of(broken) <= 1, "{} shards", site.shards_of(broken));
+    }
+}
+
+#[test]
+fn a_failure_on_another_worker_does_not_turn_lost_sessions_into_crashes() {
+    let mut site = ScriptedWorkers::new(1, 1);
+    let cut_off = site.restart(1);
+    site.set(cut_off, Behaviour::HangsInOpen);
+    site.run(SESSION + 5 * SECOND);
+    site.add(Behaviour::FailsToOpen);
+    assert_eq!(site.owner_of(0), cut_off);
+
+    let worker = site.workers.remove(&cut_off).unwrap();
+    site.run(SESSION + 2 * SECOND);
+    assert!(site.cluster.failure(0).is_some_and(|it| it.has_crashes() && it.is_reported));
+
+    site.workers.insert(cut_off, worker);
+    site.set(cut_off, Behaviour::FailsToOpen);
+    site.run(20 * SECOND);
+    assert!(site.cluster.failure(0).is_some_and(|it| !it.has_crashes()));
+}

@@ -40,7 +40,7 @@ pub(crate) struct SessionLosses {
     last: Option<MonoTime>,
     /// The last repeated loss that no shard can have caused.
     last_idle: Option<MonoTime>,
-    /// Whether a shard explains the last loss, and no process has become a control here since.
+    /// Whether a shard explains a loss, and no process has become a control here since.
     awaits_restart: bool,
 }
 
@@ -57,7 +57,7 @@ impl SessionLosses {
             self.last_idle = Some(now);
         }
         self.last = Some(now);
-        self.awaits_restart = cause == LossCause::Shard;
+        self.awaits_restart |= cause == LossCause::Shard;
 
         if has_control {
             self.phase = if self.phase == Phase::Stable { Phase::LostOnce } else { Phase::Looping };

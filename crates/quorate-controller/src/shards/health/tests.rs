@@ -388,3 +388,12 @@ fn a_shard_that_opens_and_fails_again_does_not_show_that_a_worker_is_repaired() 
     worker.on_shared_failure(at(200));
     assert_eq!(worker.proven_rank(), WorkerRank::Suspended);
 }
+
+#[test]
+fn a_restart_after_a_shard_has_crashed_it_is_no_new_worker_despite_further_lost_sessions() {
+    let mut losses = SessionLosses::default();
+    losses.on_loss(true, LossCause::Shard, at(0));
+    losses.on_loss(true, LossCause::NoShard, at(5));
+    assert!(losses.on_control());
+    assert!(!losses.on_control());
+}

@@ -264,6 +264,11 @@ impl WorkerHealth {
         matches!(self.breaker, Breaker::Trusted | Breaker::Probing { opened: 1.., .. })
     }
 
+    /// Whether no shard has settled since its last suspension.
+    pub(crate) fn was_suspended(&self) -> bool {
+        self.failure_count >= FAILURES_MAX
+    }
+
     /// How many more unowned shards it may take now, although better workers are available.
     pub(crate) fn window(&self) -> usize {
         match self.breaker {
