@@ -24,7 +24,7 @@ pub struct EncodedBatch {
 
 /// The cached end of the log.
 #[derive(Debug)]
-pub struct BatchCache {
+pub(crate) struct BatchCache {
     batches: VecDeque<EncodedBatch>,
     end_offset: Offset,
     bytes: usize,
@@ -40,11 +40,6 @@ impl BatchCache {
     /// The offset of the first cached record.
     pub fn start_offset(&self) -> Offset {
         self.batches.front().map_or(self.end_offset, |batch| batch.base)
-    }
-
-    /// The end of the log.
-    pub fn end_offset(&self) -> Offset {
-        self.end_offset
     }
 
     /// Adds a batch at the end of the log.
@@ -185,9 +180,9 @@ mod tests {
     fn a_truncated_cache_continues_at_the_new_end() {
         let mut tail = cache_of_three(1000);
         tail.truncate(Offset(12));
-        assert_eq!((tail.start_offset(), tail.end_offset()), (Offset(10), Offset(12)));
+        assert_eq!((tail.start_offset(), tail.end_offset), (Offset(10), Offset(12)));
         tail.truncate(Offset(5));
-        assert_eq!((tail.start_offset(), tail.end_offset()), (Offset(5), Offset(5)));
+        assert_eq!((tail.start_offset(), tail.end_offset), (Offset(5), Offset(5)));
         tail.reset(Offset(300));
         assert_eq!(read_base_offsets(&tail, 300, 300, 1), Some(vec![]));
     }

@@ -14,7 +14,7 @@
 //!   and snapshots of a state machine.
 //! - [`quorum::Quorum`] wraps Raft: it supplies the encoded batches, translates between Raft's messages and Kafka's,
 //!   and tracks the addresses of the peers.
-//! - [`batch_cache::BatchCache`] keeps the newest batches in memory.
+//! - [`batch_cache`] keeps the newest batches in memory.
 //! - [`disk::DiskWorker`] executes the [`DiskJob`](disk::DiskJob)s of a node on its files.
 //! - [`storage_monitor::StorageMonitor`] detects a disk that is slow, hangs or fills up, and files that are lost.
 //! - [`snapshots`] schedules the snapshots that a node writes.

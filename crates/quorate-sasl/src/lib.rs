@@ -6,7 +6,7 @@
 //! - [`client::SaslClient`] logs in on a connection.
 //! - [`server::SaslServer`] authenticates the client of an accepted connection, and re-authenticates the client when
 //!   its session expires. The server looks up SCRAM credentials and delegation tokens in a [`server::ScramUsers`].
-//! - [`plain`] and [`scram`] encode and verify the messages of the mechanisms.
+//! - [`scram`] encodes and verifies the messages of SCRAM.
 //!
 //! The crate does no I/O and reads no clock and no random source: the time is an argument, and [`Nonces`] derives
 //! nonces from a key. Passwords are compared in constant time and never logged.
@@ -35,7 +35,7 @@
 #![forbid(unsafe_code)]
 
 pub mod client;
-pub mod plain;
+mod plain;
 pub mod scram;
 mod scram_hash;
 pub mod server;

@@ -1,7 +1,7 @@
 //! Connects the [`Raft`] of a node with its encoded batches, its peers and its disk.
 //!
 //! - Batches pass from a socket or the engine through Raft to the disk. The newest stay in the
-//!   [`BatchCache`].
+//!   `BatchCache`.
 //! - All outputs of Raft are processed before its next input.
 //! - Responses to voters are sent before those to observers, because commits wait for the voters.
 //! - Large responses to observers take turns, so that they fit the memory and the link (`response_budget.rs`).
