@@ -1,5 +1,6 @@
 //! Tests of the whole workspace: dependencies, sources and documentation.
 
+mod comments;
 mod dependencies;
 mod documents;
 mod hidden_items;
