@@ -44,4 +44,4 @@ fuzz target seconds="60":
 
 # Simulate random histories of Kafka clusters.
 simulate seconds="60":
-    cargo run --release -p quorate-sim -F cli -- run --seconds "$1"
+    cargo run --profile simulation -p quorate-sim -F cli -- run --seconds "$1"

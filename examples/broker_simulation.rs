@@ -2,7 +2,7 @@
 //! directories and a network that breaks, while producers write with `acks=all`.
 //!
 //! ```text
-//! cargo run --release --example broker_simulation -- --seeds 1000
+//! cargo run --profile simulation --example broker_simulation -- --seeds 1000
 //! ```
 //!
 //! To test your own replication, implement [`Replication`] for it as below.

@@ -218,6 +218,10 @@ impl<M: ReplicatedState> AppliedState<M> {
         }
         self.end = OffsetAndEpoch { offset: end, epoch: batch.epoch };
         self.last_append_time = batch.appended_at;
+        debug_assert!(
+            self.transaction_start_offset() < Some(end),
+            "the stable state includes the open transaction"
+        );
         Ok(())
     }
 }

@@ -393,6 +393,8 @@ impl<C: CommandHandler> Engine<C> {
         now: MonoTime,
         log: &mut dyn Log<C::Record>,
     ) {
+        debug_assert!(self.queue.is_empty(), "commands of an earlier leadership are queued");
+
         // Nodes can have the same seed, and a restarted node starts its sequence again. No two
         // leaders have the same epoch, so this keeps a leader from repeating its predecessors' ids.
         self.rng = Rng::new(self.rng.next_u64().wrapping_add_signed(epoch.0.into()));
@@ -486,6 +488,8 @@ impl<C: CommandHandler> Engine<C> {
 
     /// Stops applying: a committed batch cannot be applied, so every later state would be wrong.
     fn fail_permanently(&mut self, cause: ErrorCause<C::Error>) {
+        debug_assert!(self.leader_state().is_none(), "a leader has applied its records twice");
+
         let resign = match self.role {
             EngineRole::Elected { epoch, .. } => Some(epoch),
             _ => None,

@@ -87,6 +87,12 @@ impl<C: CommandHandler> LeaderState<C> {
 
     /// Adds a checkpoint for the round whose records start at `base`.
     pub fn push_checkpoint(&mut self, base: Offset, wall_time: WallTime) {
+        debug_assert!(base < self.speculative.end(), "the round at {base} has no records");
+        debug_assert!(
+            self.checkpoints.back().is_none_or(|last| last.state_after.end() <= base),
+            "the round at {base} overlaps the previous round"
+        );
+
         self.speculative.set_last_append(self.epoch, wall_time);
         self.checkpoints.push_back(RoundCheckpoint { base, state_after: self.speculative.clone() });
     }
@@ -131,6 +137,10 @@ impl<C: CommandHandler> LeaderState<C> {
         if self.checkpoints.is_empty() && end > self.speculative.end() {
             self.speculative.skip_control_records(end, self.epoch);
         }
+        debug_assert!(
+            committed.end() <= self.speculative.end(),
+            "the committed state is ahead of the speculative state"
+        );
     }
 
     /// Removes the task that is due for the longest time from the schedule.

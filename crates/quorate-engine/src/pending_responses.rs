@@ -45,6 +45,12 @@ impl<R> PendingResponses<R> {
         wait_for: Offset,
         transaction: Option<Offset>,
     ) {
+        debug_assert!(transaction < Some(wait_for), "a response can precede its transaction");
+        debug_assert!(
+            self.bytes == 0 || !self.responses.is_empty(),
+            "removed responses still count"
+        );
+
         self.bytes += bytes;
         self.responses.push_back(PendingResponse {
             id,

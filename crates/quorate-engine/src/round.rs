@@ -262,6 +262,10 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         round: &mut RoundProgress<C>,
         job: Job<C>,
     ) -> Result<(), LeadershipLost> {
+        debug_assert!(
+            self.leader.is_active || matches!(job.kind, JobKind::Bootstrap),
+            "a job runs before the bootstrap"
+        );
         round.jobs += 1;
 
         let base = self.leader.speculative.end();
@@ -277,6 +281,11 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             proposal.records.clear();
         }
 
+        debug_assert_eq!(
+            self.leader.speculative.end(),
+            base + proposal.records.len() as i64,
+            "the speculative state holds other records than those to append"
+        );
         match self.append_records(base, &proposal) {
             Ok(()) => {
                 #[cfg(feature = "tracing")]

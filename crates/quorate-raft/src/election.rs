@@ -230,6 +230,9 @@ impl<P> Raft<P> {
 
     /// Saves the vote, and restarts the election timer to give the candidate time to win.
     fn grant_vote(&mut self, candidate: ReplicaKey) {
+        debug_assert!(!self.is_failed(), "a failed node votes");
+        debug_assert!(!self.has_live_leader(), "a node votes against its live leader");
+
         let epoch = self.election.epoch;
         let voted = self.election.voted;
         assert!(

@@ -96,6 +96,12 @@ impl<P> Raft<P> {
     }
 
     fn send_fetch(&mut self, peer: Peer) {
+        debug_assert!(
+            !self.is_voter() || self.log.durable_end() == self.log.end(),
+            "a voter acknowledges records that are not durable"
+        );
+        debug_assert!(self.installing.is_none(), "a fetch describes a log that is being replaced");
+
         // The high watermark that the leader has sent, even if this disk is behind. Otherwise the
         // leader would send it again at once.
         let leader_hw = match &self.role {

@@ -213,6 +213,7 @@ mod high_watermark;
 mod identity;
 #[cfg(feature = "test-util")]
 mod in_memory_cluster;
+mod invariants;
 mod io;
 mod leader;
 mod leader_search;

@@ -99,6 +99,10 @@ impl<P> Raft<P> {
             && let Some(end) = leader_state.high_watermark
             && let Some(upto) = leader_state.reads.take_confirmed(local, voters)
         {
+            debug_assert!(
+                end > leader_state.epoch_start,
+                "a read precedes the epoch's first commit"
+            );
             self.push_output(RaftOutput::ReadConfirmed { upto, end });
         }
     }

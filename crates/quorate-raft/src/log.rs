@@ -54,9 +54,29 @@ impl Log {
         }
     }
 
+    /// Checks the invariants of the module, once every appended batch has its disk operation.
+    pub(crate) fn debug_assert_invariants(&self) {
+        let Log { start, end, durable_end, .. } = *self;
+        debug_assert!(start <= end, "the log starts at {start}, after its end {end}");
+        debug_assert!(durable_end <= end, "the log is durable up to {durable_end}, beyond {end}");
+        debug_assert!(
+            durable_end == end || !self.is_durable(),
+            "no disk operation makes {durable_end}..{end} durable"
+        );
+        debug_assert!(
+            self.epochs.last().is_none_or(|(_, from)| *from < end),
+            "the last epoch has no record before {end}"
+        );
+    }
+
     pub(crate) fn append<P>(&mut self, batch: &RaftBatch<P>) {
         assert_eq!(batch.base, self.end, "a batch starts where the log ends");
         assert!(batch.end > batch.base, "the batch at {} has no records", batch.base);
+        debug_assert!(
+            self.epochs.last().is_none_or(|(last, _)| *last <= batch.epoch),
+            "the epoch decreases at {}",
+            batch.base
+        );
 
         if self.epochs.last().is_none_or(|(last, _)| batch.epoch > *last) {
             self.epochs.push((batch.epoch, batch.base));

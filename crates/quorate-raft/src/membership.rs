@@ -399,6 +399,11 @@ impl<P> Raft<P> {
         let new: BTreeSet<NodeId> = voters.ids().collect();
         let changed = old.symmetric_difference(&new).count();
         assert_eq!(changed, 1, "{old:?} and {new:?} must differ in one voter");
+        debug_assert!(!new.is_empty(), "the last voter is removed");
+        debug_assert!(
+            self.leader_high_watermark().is_some(),
+            "the voters change before a record of this epoch is committed"
+        );
 
         let end = self.log.end() + 1;
         let mut acknowledged = None;

@@ -398,6 +398,7 @@ impl<P> Raft<P> {
         self.confirm_reads();
         self.report_leader();
         self.report_voters();
+        self.debug_assert_invariants();
     }
 
     fn send_requests(&mut self) {
@@ -603,6 +604,10 @@ impl<P> Raft<P> {
         body: Request,
     ) {
         assert!(self.disk.is_election_durable(), "{kind:?} is sent before the epoch is durable");
+        debug_assert!(
+            !self.failed || kind == RequestKind::EndQuorumEpoch,
+            "a failed node sends {kind:?}"
+        );
 
         let call = self.requests.add_pending_request(peer, kind);
         let to = match peer {

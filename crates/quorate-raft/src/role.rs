@@ -276,6 +276,8 @@ impl<P> Raft<P> {
 
     /// Starts to send pre-votes. Epoch, leader and vote do not change, so nothing is saved.
     pub(crate) fn become_prospective(&mut self, reason: impl Display) {
+        debug_assert!(self.can_campaign(), "a node that must not campaign sends pre-votes");
+
         // The leader did not respond at the reported endpoint, which may have been forged. The one
         // in the voter set is used again.
         self.leader_endpoints.clear();
@@ -369,6 +371,7 @@ impl<P> Raft<P> {
 
     /// Adds a batch to the log and its control records to the voter set history.
     pub(crate) fn append_to_memory<Q>(&mut self, batch: &RaftBatch<Q>) {
+        debug_assert!(batch.epoch <= self.election.epoch, "a batch of a future epoch is appended");
         self.log.append(batch);
 
         // A voter set is in force from here on, before it is committed (Ongaro's thesis, 4.1).
@@ -421,6 +424,10 @@ impl<P> Raft<P> {
     fn enter_epoch(&mut self, epoch: Epoch, leader: Option<NodeId>) {
         let current = self.election.epoch;
         assert!(epoch >= current, "the epoch goes back from {current} to {epoch}");
+        debug_assert!(
+            epoch > current || !matches!(self.role(), Role::Leader | Role::Resigned),
+            "the leader of epoch {epoch} takes another role in that epoch"
+        );
 
         // The vote is kept within its epoch, or the node could vote twice (Raft, 5.2). Only the
         // winner clears it: as Leader or Resigned it denies all votes of that epoch.

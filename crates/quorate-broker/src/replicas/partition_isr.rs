@@ -476,6 +476,9 @@ impl PartitionIsr {
     }
 
     fn propose(&mut self, isr: NodeList) {
+        debug_assert_eq!(self.phase, Phase::Leading, "only a leader proposes an ISR");
+        debug_assert!(self.proposal.is_none(), "a proposal replaces one that may be committed");
+
         // The controller checks these epochs, because its registrations may be newer (KIP-903). They are
         // fixed now: a later fetch may come from a new process that has lost the records.
         let broker_epoch = |member: &NodeId| {
@@ -506,6 +509,7 @@ impl PartitionIsr {
             }
         }
         self.high_watermark = self.high_watermark.max(end);
+        debug_assert!(self.high_watermark <= self.log_end, "the high watermark is beyond the log");
     }
 }
 

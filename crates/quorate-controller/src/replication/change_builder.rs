@@ -146,6 +146,11 @@ impl<'a> PartitionChangeBuilder<'a> {
             self.target_elr.retain(|node| replicas.contains(node));
         }
 
+        debug_assert!(
+            self.target_elr.iter().all(|node| !self.target_isr.contains(node)),
+            "a replica is in both the ISR and the ELR"
+        );
+
         self.bump_epoch_if_replicas_removed(&mut record);
         self.write_elr(rules, unclean, &mut record);
         self.write_isr(rules, unclean, &mut record);
@@ -238,6 +243,11 @@ impl<'a> PartitionChangeBuilder<'a> {
         let Some(leader) = elected.leader else {
             return false;
         };
+        debug_assert!(acceptable(leader), "the unavailable replica {leader} is elected");
+        debug_assert!(
+            !elected.unclean || rules.election == Election::Unclean || last_known == Some(leader),
+            "replica {leader} is elected uncleanly without permission"
+        );
 
         // The logs of the other replicas may differ from that of a leader from outside the ISR, so
         // they must catch up with it first.
@@ -254,6 +264,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             // Replicas that are unavailable now cannot follow the new leader.
             self.target_isr.retain(|node| acceptable(*node));
         }
+        debug_assert!(self.target_isr.contains(&leader), "the leader {leader} is outside the ISR");
         elected.unclean
     }
 

@@ -64,6 +64,15 @@ pub(super) fn next_phase(phase: ShardPhase, event: ShardEvent) -> Option<ShardPh
 
         _ => return None,
     };
+
+    debug_assert!(
+        phase == Unowned || next == Deleted || next.owner() == phase.owner(),
+        "{event:?} takes a shard from an owner whose grant has not ended"
+    );
+    debug_assert!(
+        !matches!(phase, Closing { .. }) || next.serving_owner().is_none(),
+        "{event:?} reopens a closing shard without a new grant"
+    );
     (next != phase).then_some(next)
 }
 

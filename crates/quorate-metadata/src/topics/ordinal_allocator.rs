@@ -61,6 +61,12 @@ impl OrdinalAllocator {
             return;
         }
         let (mut first, mut end) = (first, first + len);
+        debug_assert!(end <= self.tail, "the ordinals {first}..{end} were not allocated");
+        debug_assert!(
+            self.holes.get_prev(&(end - 1)).is_none_or(|(hole, room)| hole + room <= first),
+            "some of the ordinals {first}..{end} are free already"
+        );
+
         if let Some((before, room)) = self.holes.get_prev(&first).map(|(first, len)| (*first, *len))
             && before + room == first
         {

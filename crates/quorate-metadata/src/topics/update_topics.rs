@@ -35,6 +35,7 @@ impl Topics {
             None => u32::try_from(self.len()).map_err(|_| InvalidRecordKind::CapacityExceeded)?,
         };
         self.free_slots.remove(slot);
+        debug_assert!(self.slots.get(slot).is_none(), "two topics share the slot {slot}");
 
         let name: Arc<str> = name.into();
         self.indexes.add_name(&name);
@@ -62,6 +63,11 @@ impl Topics {
         self.slots.set(slot, None);
         self.free_slots.insert(slot);
         self.by_name.remove(&entry.name);
+        debug_assert_eq!(
+            self.by_id.len(),
+            self.by_name.len(),
+            "each topic has one id and one name"
+        );
         self.indexes.remove_name(&entry.name);
         Ok(entry.name)
     }
@@ -195,7 +201,13 @@ impl Topics {
             let packed = self.packed_partitions.get(from);
             let moved = packed.and_then(|packed| self.unpack_partition(from, packed));
             self.replace_partition(from, slot, None);
-            self.replace_partition(to + (from - first), slot, moved.as_ref());
+
+            let ordinal = to + (from - first);
+            debug_assert!(
+                self.packed_partitions.get(ordinal).is_none(),
+                "two partitions share the ordinal {ordinal}"
+            );
+            self.replace_partition(ordinal, slot, moved.as_ref());
         }
 
         self.ordinals.free(first, old);
@@ -235,6 +247,11 @@ impl Topics {
             None if was_out_of_line => self.out_of_line.remove(&ordinal),
             None => None,
         };
+        debug_assert_eq!(
+            out_of_line_before.is_some(),
+            was_out_of_line,
+            "a partition is either packed or stored out of line"
+        );
 
         let fields_before = match &out_of_line_before {
             Some(partition) => Some(IndexedFields::from(&**partition)),
@@ -249,6 +266,10 @@ impl Topics {
             && let Some(entry) = self.slots.get_mut(slot)
         {
             entry.partition_count = entry.partition_count + more as u32 - fewer as u32;
+            debug_assert!(
+                entry.partition_count <= entry.ordinal_count,
+                "a topic has more partitions than ordinals"
+            );
         }
     }
 }

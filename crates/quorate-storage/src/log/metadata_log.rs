@@ -238,6 +238,8 @@ impl MetadataLog {
         &mut self,
         change: impl FnOnce(&mut MetadataLog) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
+        debug_assert!(!self.stopped, "the log changes after a failed write or sync");
+
         let result = change(self);
         if result.is_err() {
             self.stopped = true;
@@ -358,6 +360,12 @@ impl MetadataLog {
         let mut new_epoch = false;
         let mut state = self.state.write();
         for header in headers {
+            debug_assert_eq!(header.base_offset, state.end, "a batch leaves a gap in the log");
+            debug_assert!(
+                self.epochs.last() <= Some(header.epoch),
+                "the epoch of the log decreases"
+            );
+
             let position = state.last_segment.size;
             let base = state.last_segment.base;
             state.last_segment.index.add_batch(base, header, position);
@@ -365,6 +373,10 @@ impl MetadataLog {
             state.end = header.end_offset();
             new_epoch |= self.epochs.add_epoch(header.epoch, header.base_offset);
         }
+        debug_assert_eq!(
+            state.last_segment.size, position,
+            "readers see other bytes than were written"
+        );
         drop(state);
 
         if new_epoch {
@@ -379,6 +391,7 @@ impl MetadataLog {
         // which leaves a gap.
         self.sync_last_segment()?;
         self.write_indexes()?;
+        debug_assert!(!self.has_unsynced_writes, "a new segment follows an unsynced segment");
 
         // Syncing a file does not make its name durable, and later syncs cover only the file.
         let next = self.create_segment(self.end())?;
