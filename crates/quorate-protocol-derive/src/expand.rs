@@ -25,6 +25,27 @@ pub fn expand_message(input: &DeriveInput) -> syn::Result<TokenStream> {
             const VERSIONS: ::quorate_protocol::types::VersionRange =
                 ::quorate_protocol::types::VersionRange { min: #min, max: #max };
             const FLEXIBLE_FROM: ::core::option::Option<i16> = #flexible;
+
+            // The trait's default methods do the same, but are compiled in each calling crate.
+            fn encode(
+                &self,
+                version: i16,
+                writer: &mut ::quorate_protocol::codec::Writer,
+            ) -> ::core::result::Result<(), ::quorate_protocol::codec::EncodeError> {
+                let format = <Self as ::quorate_protocol::codec::Message>::wire_format(version)?;
+                ::quorate_protocol::codec::Wire::write(self, format, writer)
+            }
+
+            fn size(
+                &self,
+                version: i16,
+            ) -> ::core::result::Result<usize, ::quorate_protocol::codec::EncodeError> {
+                let format = <Self as ::quorate_protocol::codec::Message>::wire_format(version)?;
+                let mut counter: ::quorate_protocol::codec::SizeCounter =
+                    ::core::default::Default::default();
+                ::quorate_protocol::codec::Wire::write(self, format, &mut counter)?;
+                ::core::result::Result::Ok(counter.size())
+            }
         }
     })
 }
@@ -301,29 +322,39 @@ fn expand_read(
         return quote!(::core::result::Result::Ok(#ident { #(#values)* }));
     }
 
-    let arms = tagged_fields(fields).into_iter().map(|(tag, field)| {
-        let name = field.ident;
-        let read = expand_read_field(ident, field);
-        let guard = version_condition(field).map(|in_version| quote!(if #in_version));
-        quote!(#tag #guard => value.#name = #read,)
-    });
-
+    let read_tags = expand_read_tags(ident, fields);
     quote! {
         let mut value = #ident {
             #(#values)*
             unknown_tags: ::core::default::Default::default(),
         };
         if format.flexible {
-            value.unknown_tags = reader.read_tags(|tag, reader| {
-                match tag {
-                    #(#arms)*
-                    _ => return ::core::result::Result::Ok(false),
-                }
-                #[allow(unreachable_code)]
-                ::core::result::Result::Ok(true)
-            })?;
+            value.unknown_tags = #read_tags?;
         }
         ::core::result::Result::Ok(value)
+    }
+}
+
+fn expand_read_tags(ident: &syn::Ident, fields: &[WireField<'_>]) -> TokenStream {
+    let tagged = tagged_fields(fields);
+    if tagged.is_empty() {
+        return quote!(::quorate_protocol::codec::__private::read_unknown_tags(reader));
+    }
+
+    let arms = tagged.into_iter().map(|(tag, field)| {
+        let name = field.ident;
+        let read = expand_read_field(ident, field);
+        let guard = version_condition(field).map(|in_version| quote!(if #in_version));
+        quote!(#tag #guard => value.#name = #read,)
+    });
+    quote! {
+        reader.read_tags(|tag, reader| {
+            match tag {
+                #(#arms)*
+                _ => return ::core::result::Result::Ok(false),
+            }
+            ::core::result::Result::Ok(true)
+        })
     }
 }
 
@@ -337,7 +368,16 @@ fn expand_read_field(ident: &syn::Ident, field: &WireField<'_>) -> TokenStream {
             quote!(::quorate_protocol::codec::__private::read_nullable_since(#since, #format, reader))
         }
     };
-    quote!(#read.map_err(|error| error.in_field(#qualified_name))?)
+
+    // `map_err` would be compiled once for each field of each message.
+    quote! {
+        match #read {
+            ::core::result::Result::Ok(value) => value,
+            ::core::result::Result::Err(error) => {
+                return ::core::result::Result::Err(error.in_field(#qualified_name));
+            }
+        }
+    }
 }
 
 /// The tagged fields in ascending order of their tags.

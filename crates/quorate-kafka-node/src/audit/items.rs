@@ -242,13 +242,22 @@ fn with_details(
         }
     }
 
+    build_detailed_items(filter, &results, by_resource)
+}
+
+/// The part of [`with_details`] that need not be compiled again for each API.
+fn build_detailed_items<'a>(
+    filter: &ItemFilter<'_>,
+    results: &'a [(String, ErrorCode)],
+    by_resource: BTreeMap<&'a str, DetailLines>,
+) -> Vec<Item> {
     // A request can repeat a resource many times. So only its first change has all lines, and the others share one.
     let mut details: BTreeMap<_, _> = by_resource
         .into_iter()
         .map(|(resource, it)| (resource, (it.summary(), it.into_lines())))
         .collect();
     let mut items = Vec::new();
-    for (resource, code) in &results {
+    for (resource, code) in results {
         let (summary, lines) = details.entry(resource).or_default();
         if filter.event.is_change(*code) && !lines.is_empty() {
             items.extend(lines.drain(..).map(|line| Item::new(resource, line, *code)));

@@ -23,6 +23,7 @@ impl DecodeError {
 
     /// Adds the name of the field. An existing name is kept, so the innermost field is reported.
     #[must_use]
+    #[cold]
     pub fn in_field(mut self, field: &'static str) -> DecodeError {
         self.0.field.get_or_insert(field);
         self

@@ -69,5 +69,6 @@ pub use wire::{Nullable, Wire, WireFormat};
 /// Functions that the code from the derive macro calls. They can change in any release.
 #[doc(hidden)]
 pub mod __private {
+    pub use super::reader::read_unknown_tags;
     pub use super::wire::{read_nullable_since, write_nullable_since};
 }

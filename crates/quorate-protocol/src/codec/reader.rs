@@ -183,6 +183,12 @@ impl<'a> Reader<'a> {
             self.position += 1;
             return Ok(u32::from(*byte));
         }
+        self.read_long_uvarint()
+    }
+
+    /// Most lengths and tags have one byte, so the loop is not copied into each field's code.
+    #[inline(never)]
+    fn read_long_uvarint(&mut self) -> Result<u32, DecodeError> {
         let value = self.read_uvarlong()?;
         u32::try_from(value).map_err(|_| self.error(DecodeErrorKind::VarintTooLong))
     }
@@ -336,6 +342,22 @@ impl<'a> Reader<'a> {
             None => Err(self.error(DecodeErrorKind::AllocationLimit { needed, left: self.budget })),
         }
     }
+}
+
+/// For the derive macro: the tagged fields of a struct that declares none. Most structs are like
+/// that, and share this one copy of [`Reader::read_tags`].
+#[inline]
+pub fn read_unknown_tags(reader: &mut Reader<'_>) -> Result<UnknownTags, DecodeError> {
+    if reader.frame[reader.position..reader.end].first() == Some(&0) {
+        reader.position += 1;
+        return Ok(UnknownTags::default());
+    }
+    read_nonempty_unknown_tags(reader)
+}
+
+#[inline(never)]
+fn read_nonempty_unknown_tags(reader: &mut Reader<'_>) -> Result<UnknownTags, DecodeError> {
+    reader.read_tags(|_, _| Ok(false))
 }
 
 #[cfg(test)]

@@ -167,6 +167,12 @@ impl Writer {
     pub fn into_inner(self) -> Vec<u8> {
         self.buffer
     }
+
+    /// Most lengths and tags have one byte, so the loop is not copied into each field's code.
+    #[inline(never)]
+    fn put_long_uvarint(&mut self, value: u32) {
+        self.put_uvarlong(u64::from(value));
+    }
 }
 
 /// Appends to the buffer.
@@ -180,6 +186,15 @@ impl Sink for Writer {
     #[inline]
     fn put(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
+    }
+
+    #[inline]
+    fn put_uvarint(&mut self, value: u32) {
+        if value < 0x80 {
+            self.buffer.push(value as u8);
+        } else {
+            self.put_long_uvarint(value);
+        }
     }
 }
 

@@ -133,7 +133,16 @@ impl<'a> TagWriter<'a> {
     }
 }
 
+#[inline]
 fn write_unknown_tags<S: Sink>(fields: &[RawTaggedField], sink: &mut S) {
+    if !fields.is_empty() {
+        write_nonempty_unknown_tags(fields, sink);
+    }
+}
+
+/// Unknown fields are rare, so the loop is not copied into each struct's code.
+#[inline(never)]
+fn write_nonempty_unknown_tags<S: Sink>(fields: &[RawTaggedField], sink: &mut S) {
     for field in fields {
         sink.put_uvarint(field.tag);
         sink.put_uvarint(field.data.len() as u32);

@@ -236,8 +236,15 @@ impl<T: Wire> Nullable for Vec<T> {
         format: WireFormat,
         sink: &mut S,
     ) -> Result<(), EncodeError> {
-        sink.put_length(format, value.map(Vec::len))?;
-        value.into_iter().flatten().try_for_each(|element| element.write(format, sink))
+        let Some(elements) = value else {
+            return sink.put_length(format, None);
+        };
+
+        sink.put_length(format, Some(elements.len()))?;
+        for element in elements {
+            element.write(format, sink)?;
+        }
+        Ok(())
     }
 
     #[inline]
@@ -245,7 +252,9 @@ impl<T: Wire> Nullable for Vec<T> {
         format: WireFormat,
         reader: &mut Reader<'_>,
     ) -> Result<Option<Self>, DecodeError> {
-        let count = reader.read_length(format)?;
-        count.map(|count| reader.read_array(format, count)).transpose()
+        match reader.read_length(format)? {
+            Some(count) => Ok(Some(reader.read_array(format, count)?)),
+            None => Ok(None),
+        }
     }
 }

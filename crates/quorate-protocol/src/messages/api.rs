@@ -124,7 +124,7 @@ macro_rules! apis {
 
             fn to_frame(&self, header: &RequestHeader) -> Result<Bytes, EncodeError> {
                 match self {
-                    $(Request::$name(request) => encode_request(header, request),)*
+                    $(Request::$name(request) => request.to_frame(header),)*
                 }
             }
         }
@@ -180,7 +180,16 @@ macro_rules! any_message {
                 version: i16,
                 reader: &mut Reader<'_>,
             ) -> Result<$any, DecodeError> {
-                match key.into() {
+                $any::decode_api(key.into(), version, reader)
+            }
+
+            /// It has no type parameter, so its arms are not compiled again in each calling crate.
+            fn decode_api(
+                key: ApiKey,
+                version: i16,
+                reader: &mut Reader<'_>,
+            ) -> Result<$any, DecodeError> {
+                match key {
                     $(ApiKey::$name => $message::decode(version, reader).map($any::$name),)*
                     ApiKey::Other(key) => {
                         Err(reader.error(DecodeErrorKind::UnknownApiKey { key }))

@@ -9,12 +9,19 @@ use crate::codec::{
 
 /// Encodes a request in the version of its header.
 pub fn encode_request<M: Message>(header: &RequestHeader, body: &M) -> Result<Bytes, EncodeError> {
-    let mut counter = SizeCounter::default();
-    header.write_to(&mut counter)?;
-    let mut writer = Writer::with_capacity(counter.size() + body.size(header.api_version)?);
-    header.write_to(&mut writer)?;
+    let mut writer = begin_request(header, body.size(header.api_version)?)?;
     body.encode(header.api_version, &mut writer)?;
     Ok(writer.freeze())
+}
+
+/// A buffer with the header, and with room for the body. All APIs share one copy of this code.
+#[inline(never)]
+fn begin_request(header: &RequestHeader, body_size: usize) -> Result<Writer, EncodeError> {
+    let mut counter = SizeCounter::default();
+    header.write_to(&mut counter)?;
+    let mut writer = Writer::with_capacity(counter.size() + body_size);
+    header.write_to(&mut writer)?;
+    Ok(writer)
 }
 
 /// Decodes a request. Like in Kafka, trailing bytes are ignored.
@@ -32,13 +39,24 @@ pub fn encode_response<M: Message>(
     correlation_id: i32,
     body: &M,
 ) -> Result<Bytes, EncodeError> {
-    let header = ResponseHeader::new(correlation_id);
-    let header_version = key.into().response_header_version(version);
-    let size = header.size(header_version)? + body.size(version)?;
-    let mut writer = Writer::with_capacity(size);
-    header.encode(header_version, &mut writer)?;
+    let mut writer = begin_response(key.into(), version, correlation_id, body.size(version)?)?;
     body.encode(version, &mut writer)?;
     Ok(writer.freeze())
+}
+
+/// Like [`begin_request`], for a response.
+#[inline(never)]
+fn begin_response(
+    key: ApiKey,
+    version: i16,
+    correlation_id: i32,
+    body_size: usize,
+) -> Result<Writer, EncodeError> {
+    let header = ResponseHeader::new(correlation_id);
+    let header_version = key.response_header_version(version);
+    let mut writer = Writer::with_capacity(header.size(header_version)? + body_size);
+    header.encode(header_version, &mut writer)?;
+    Ok(writer)
 }
 
 /// Decodes the response to a request of that version. Like in Kafka, trailing bytes are ignored.
