@@ -129,6 +129,7 @@
 
 pub mod admin;
 pub mod backup;
+mod box_future;
 mod client_options;
 pub mod health;
 pub mod loggers;

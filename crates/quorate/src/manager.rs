@@ -12,7 +12,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use quorate_client::ClientError;
+use quorate_client::{Client, ClientError};
 #[cfg(feature = "test-util")]
 pub use quorate_kafka::manager::ManagerHarness;
 pub use quorate_kafka::manager::{
@@ -20,9 +20,10 @@ pub use quorate_kafka::manager::{
     Validator,
 };
 use quorate_kafka::manager::{decode_response, encode_request, is_transient};
-use quorate_protocol::messages::CallManagerRequest;
+use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_runtime::ClientSecurity;
 
+use crate::box_future::BoxFuture;
 use crate::client_options::ConfiguredClient;
 
 /// A client of the manager `M` in a cluster's controllers. Clones share their connections.
@@ -94,11 +95,7 @@ impl<M: Manager> ManagerClient<M> {
     }
 
     async fn send(&self, message: &CallManagerRequest) -> Result<M::Response, ManagerCallError> {
-        let sending = self
-            .inner
-            .client
-            .send_with_retries(message, |response| is_transient(response.error_code));
-        let response = sending.await?;
+        let response = send_with_retries(&self.inner.client, message).await?;
 
         let code = response.error_code;
         decode_response::<M>(response).map_err(|error| match code {
@@ -109,6 +106,13 @@ impl<M: Manager> ManagerClient<M> {
             _ => ManagerCallError::Refused(error),
         })
     }
+}
+
+fn send_with_retries<'a>(
+    client: &'a Client,
+    message: &'a CallManagerRequest,
+) -> BoxFuture<'a, Result<CallManagerResponse, ClientError>> {
+    Box::pin(client.send_with_retries(message, |response| is_transient(response.error_code)))
 }
 
 // Deriving these would require them of the manager.

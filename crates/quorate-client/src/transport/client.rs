@@ -11,6 +11,7 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::active_controller::KnownControllers;
+use super::box_future::BoxFuture;
 use super::connection::{connect_timeout_error, wait_for_address};
 use super::progress::timeout_unless_postponed;
 use super::server_search::{FailedServers, ServerSearch};
@@ -293,7 +294,15 @@ impl Client {
         cluster_id: &str,
         wait_for_others: Duration,
     ) -> Result<OffsetAndEpoch, ClientError> {
-        self.shared.confirm_leader(cluster_id, wait_for_others).await
+        self.committed_metadata_end_boxed(cluster_id, wait_for_others).await
+    }
+
+    fn committed_metadata_end_boxed<'a>(
+        &'a self,
+        cluster_id: &'a str,
+        wait_for_others: Duration,
+    ) -> BoxFuture<'a, Result<OffsetAndEpoch, ClientError>> {
+        Box::pin(self.shared.confirm_leader(cluster_id, wait_for_others))
     }
 
     /// Like [`send_to_controller`](Self::send_to_controller), for an idempotent request. It is retried

@@ -22,6 +22,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
+use super::box_future::BoxFuture;
 use super::{ClientError, Connection, ConnectionConfig, Resolver};
 use crate::connection_protocol::FLEXIBLE_API_VERSIONS_VERSION;
 
@@ -86,16 +87,27 @@ impl ClusterConnector {
         server: &Address,
         time_limit: Duration,
     ) -> Result<Connection, ClientError> {
-        self.prefetch_addresses();
-        let started_at = Instant::now();
-        let connection = Connection::open_and_identify(server, &self.config()).await?;
+        self.open_boxed(server, time_limit).await
+    }
 
-        if let Some(found) = connection.cluster_id() {
-            let latency = started_at.elapsed();
-            let expected = self.learn_cluster_id(server, found, latency, time_limit / 4).await?;
-            check_cluster_id(server, expected, found)?;
-        }
-        Ok(connection)
+    fn open_boxed<'a>(
+        &'a self,
+        server: &'a Address,
+        time_limit: Duration,
+    ) -> BoxFuture<'a, Result<Connection, ClientError>> {
+        Box::pin(async move {
+            self.prefetch_addresses();
+            let started_at = Instant::now();
+            let connection = Connection::open_and_identify(server, &self.config()).await?;
+
+            if let Some(found) = connection.cluster_id() {
+                let latency = started_at.elapsed();
+                let expected =
+                    self.learn_cluster_id(server, found, latency, time_limit / 4).await?;
+                check_cluster_id(server, expected, found)?;
+            }
+            Ok(connection)
+        })
     }
 
     /// Looks up all bootstrap servers at once. Otherwise slow lookups would hide the others from step 2, and would

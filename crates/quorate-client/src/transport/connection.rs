@@ -17,6 +17,7 @@ use tokio::task::AbortHandle;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
+use super::box_future::BoxFuture;
 use super::cluster_connector::{check_cluster_id, request_cluster_id};
 use super::stream::{self, AsyncReadWrite, read_frame, write_frames};
 use super::{ClientError, ConnectionConfig, Resolver, TransferProgress};
@@ -71,7 +72,7 @@ impl Connection {
         if config.cluster_id.is_some() {
             return Connection::open_and_identify(server, config).await;
         }
-        within_connect_timeout(server, config, Connection::connect(server, config)).await
+        within_connect_timeout(server, config, Connection::connect_boxed(server, config)).await
     }
 
     /// Connects, and requests the cluster id of the server. It must be the expected one, if there is any.
@@ -80,7 +81,7 @@ impl Connection {
         config: &ConnectionConfig,
     ) -> Result<Connection, ClientError> {
         let open = async {
-            let mut connection = Connection::connect(server, config).await?;
+            let mut connection = Connection::connect_boxed(server, config).await?;
 
             // No request of the caller was sent, so the error must not say that one may have taken effect.
             let found = request_cluster_id(&connection).await.map_err(|error| match error {
@@ -154,6 +155,13 @@ impl Connection {
             task: task.abort_handle(),
             is_closed: AtomicBool::new(false),
         })
+    }
+
+    fn connect_boxed<'a>(
+        server: &'a Address,
+        config: &'a ConnectionConfig,
+    ) -> BoxFuture<'a, Result<Connection, ClientError>> {
+        Box::pin(Connection::connect(server, config))
     }
 
     /// The server's address.

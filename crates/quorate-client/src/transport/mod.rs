@@ -2,6 +2,7 @@
 
 mod active_controller;
 pub mod blocking;
+mod box_future;
 mod client;
 mod cluster_connector;
 mod connection;

@@ -36,6 +36,7 @@ use tokio::sync::mpsc;
 use super::format::format_directory;
 use super::observer_updates::{CommittedMetadata, UpdateSender};
 use super::run_blocking;
+use crate::box_future::BoxFuture;
 
 /// The replica id in the requests of an observer. Controllers send it the log, but do not list it.
 pub(super) const ANONYMOUS_REPLICA_ID: NodeId = NodeId(-1);
@@ -132,20 +133,26 @@ impl ObserverSpec {
     /// If a controller rejects this client, an address is that of a broker, or the directory cannot be used. Also if the
     /// addresses belong to different clusters and no id says which one is right, or all belong to another one.
     pub async fn start(self) -> Result<RunningObserver, ObserverError> {
-        // A configured id that contradicts the directory is refused when the directory is opened.
-        let stored = match self.log_dir.clone() {
-            Some(path) => {
-                let stored = run_blocking(move || read_cluster_id(&OsVfs, &path)).await;
-                stored.map_err(StartError::from)?.map_err(StartError::from)?
-            }
-            None => None,
-        };
-        let expected = stored.or(self.cluster_id.clone());
+        self.start_boxed().await
+    }
 
-        let cluster_id = self.wait_for_cluster_id("observer", expected.as_deref()).await?;
-        let tokio = Handle::current();
-        let started = run_blocking(move || self.start_node(cluster_id, &tokio)).await;
-        started.map_err(StartError::from)?
+    fn start_boxed(self) -> BoxFuture<'static, Result<RunningObserver, ObserverError>> {
+        Box::pin(async move {
+            // A configured id that contradicts the directory is refused when the directory is opened.
+            let stored = match self.log_dir.clone() {
+                Some(path) => {
+                    let stored = run_blocking(move || read_cluster_id(&OsVfs, &path)).await;
+                    stored.map_err(StartError::from)?.map_err(StartError::from)?
+                }
+                None => None,
+            };
+            let expected = stored.or(self.cluster_id.clone());
+
+            let cluster_id = self.wait_for_cluster_id("observer", expected.as_deref()).await?;
+            let tokio = Handle::current();
+            let started = run_blocking(move || self.start_node(cluster_id, &tokio)).await;
+            started.map_err(StartError::from)?
+        })
     }
 
     fn start_node(
@@ -485,14 +492,16 @@ impl RunningObserver {
         self.stop_node().await
     }
 
-    async fn stop_node(&mut self) -> Result<(), NodeError> {
-        // The node may be waiting for an update to be received.
-        self.updates.close();
-        let Some(node) = self.node.take() else {
-            return Ok(());
-        };
-        let stopped = run_blocking(move || node.shutdown()).await;
-        stopped.unwrap_or_else(|error| Err(NodeError::other(error)))
+    fn stop_node(&mut self) -> BoxFuture<'_, Result<(), NodeError>> {
+        Box::pin(async move {
+            // The node may be waiting for an update to be received.
+            self.updates.close();
+            let Some(node) = self.node.take() else {
+                return Ok(());
+            };
+            let stopped = run_blocking(move || node.shutdown()).await;
+            stopped.unwrap_or_else(|error| Err(NodeError::other(error)))
+        })
     }
 }
 

@@ -19,6 +19,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::metadata_watch::MetadataSender;
 use super::{LatestMetadata, MetadataUpdate};
+use crate::box_future::BoxFuture;
 
 /// The pause after a leader could not be confirmed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -121,16 +122,18 @@ pub(crate) struct CommittedMetadata {
 impl CommittedMetadata {
     /// An image with every change that was acknowledged before the call; `None` if the observer has stopped. It waits for
     /// the controllers without a time limit, and is cancel safe.
-    pub(crate) async fn read(&self) -> Option<MetadataImage> {
-        let end = self.confirm_end().await;
+    pub(crate) fn read(&self) -> BoxFuture<'_, Option<MetadataImage>> {
+        Box::pin(async move {
+            let end = self.confirm_end().await;
 
-        let mut changes = self.latest.watch();
-        loop {
-            let metadata = changes.next().await?;
-            if metadata.end >= end {
-                return Some(metadata.image);
+            let mut changes = self.latest.watch();
+            loop {
+                let metadata = changes.next().await?;
+                if metadata.end >= end {
+                    return Some(metadata.image);
+                }
             }
-        }
+        })
     }
 
     /// The end of what a confirmed leader has committed.

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::event_handler::OnEvent;
 use super::{LatestMetadata, MetadataWatch, run_blocking};
 use crate::backup::{TakeBackupError, TakenBackup, take_backup};
+use crate::box_future::BoxFuture;
 use crate::health::HealthCheck;
 
 /// A running controller, from [`ControllerSpec::start`](crate::ControllerSpec::start). Dropping it is a
@@ -154,8 +155,14 @@ impl RunningController {
     /// # Errors
     /// If the node had failed before, or was not stopped cleanly.
     pub async fn shutdown(self) -> Result<(), NodeError> {
-        let stopped = run_blocking(move || self.shutdown_blocking()).await;
-        stopped.unwrap_or_else(|error| Err(NodeError::other(error)))
+        self.shutdown_boxed().await
+    }
+
+    fn shutdown_boxed(self) -> BoxFuture<'static, Result<(), NodeError>> {
+        Box::pin(async move {
+            let stopped = run_blocking(move || self.shutdown_blocking()).await;
+            stopped.unwrap_or_else(|error| Err(NodeError::other(error)))
+        })
     }
 
     pub(crate) fn shutdown_blocking(self) -> Result<(), NodeError> {

@@ -55,6 +55,7 @@
 //! # Ok(()) }
 //! ```
 
+mod dyn_runner;
 mod router_status;
 mod routes;
 mod worker;

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::RouterStatus;
+use crate::box_future::BoxFuture;
 use crate::nodes::observer_updates::CommittedMetadata;
 use crate::nodes::{ObserverError, ObserverSpec, RunningObserver};
 
@@ -150,15 +151,21 @@ impl Routes {
     /// # Errors
     /// As [`ObserverSpec::start`].
     pub async fn start(spec: ObserverSpec) -> Result<Routes, ObserverError> {
-        let mut observer = spec.start().await?;
-        let first = observer.next().await.transpose().map_err(crate::StartError::from)?;
+        Self::start_boxed(spec).await
+    }
 
-        let committed = observer.committed.clone();
-        let metrics = observer.metrics.clone();
-        let (sender, images) =
-            watch::channel(first.map(|it| it.image().clone()).unwrap_or_default());
-        tokio::spawn(publish_updates(observer, sender));
-        Ok(Routes { images, committed, metrics })
+    fn start_boxed(spec: ObserverSpec) -> BoxFuture<'static, Result<Routes, ObserverError>> {
+        Box::pin(async move {
+            let mut observer = spec.start().await?;
+            let first = observer.next().await.transpose().map_err(crate::StartError::from)?;
+
+            let committed = observer.committed.clone();
+            let metrics = observer.metrics.clone();
+            let (sender, images) =
+                watch::channel(first.map(|it| it.image().clone()).unwrap_or_default());
+            tokio::spawn(publish_updates(observer, sender));
+            Ok(Routes { images, committed, metrics })
+        })
     }
 
     /// The owner of a key: that of the shard with the index `hash % shard_count`. All routers need the same hash function,

@@ -19,7 +19,9 @@ use quorate_runtime::{
 use quorate_types::{Address, ErrorCode, MonoTime, NodeId};
 use tokio::runtime::Handle;
 
+use super::dyn_runner::DynRunner;
 use super::worker_status::{CallRecorder, StatusReader, WorkerStatus};
+use crate::box_future::BoxFuture;
 use crate::nodes::broker::hosted_node::{BrokerMessage, UserCode};
 use crate::nodes::broker::listeners::Listeners;
 use crate::nodes::broker::socket_thread::SocketThread;
@@ -174,7 +176,26 @@ impl WorkerSpec {
     /// # Errors
     /// If the settings are invalid, if the controllers belong to different clusters or to the wrong one, or if they do
     /// not allow workers or this client.
-    pub async fn start<O: ShardOwner>(mut self, owner: O) -> Result<RunningWorker<O>, StartError> {
+    pub async fn start<O: ShardOwner>(self, owner: O) -> Result<RunningWorker<O>, StartError> {
+        let runner = ShardRunner::new(owner);
+        let (broker, status) = self.start_broker_boxed(runner.clone()).await?;
+        Ok(RunningWorker {
+            handle: WorkerHandle { broker: broker.handle(), runner, status },
+            broker,
+        })
+    }
+
+    fn start_broker_boxed(
+        self,
+        runner: Arc<dyn DynRunner>,
+    ) -> BoxFuture<'static, Result<(RunningBroker, Arc<StatusReader>), StartError>> {
+        Box::pin(self.start_broker(runner))
+    }
+
+    async fn start_broker(
+        mut self,
+        runner: Arc<dyn DynRunner>,
+    ) -> Result<(RunningBroker, Arc<StatusReader>), StartError> {
         self.check()?;
         self.broker.is_worker = true;
         self.broker.cluster_id = self.broker.request_cluster_id().await?;
@@ -182,13 +203,11 @@ impl WorkerSpec {
         let name = self.broker.log_name();
         let bootstrap = self.broker.bootstrap_servers.clone();
         let is_ephemeral = self.config.is_ephemeral;
-        let runner = ShardRunner::new(owner);
         let tokio = Handle::current();
         let calls = Arc::new(CallRecorder::new(self.broker.node, lease_clock()));
-        let shared_runner = runner.clone();
         let shared_calls = calls.clone();
         let broker =
-            run_blocking(move || self.start_threads(shared_runner, shared_calls, tokio)).await??;
+            run_blocking(move || self.start_threads(runner, shared_calls, tokio)).await??;
 
         let refusal = tokio::select! {
             has_started = wait_until_started(&broker, &name, &bootstrap) => match has_started {
@@ -204,10 +223,7 @@ impl WorkerSpec {
         }
 
         let status = Arc::new(StatusReader::new(&broker, calls));
-        Ok(RunningWorker {
-            handle: WorkerHandle { broker: broker.handle(), runner, status },
-            broker,
-        })
+        Ok((broker, status))
     }
 
     fn check(&self) -> Result<(), StartError> {
@@ -246,9 +262,9 @@ impl WorkerSpec {
         self.broker.check_labels()
     }
 
-    fn start_threads<O: ShardOwner>(
+    fn start_threads(
         self,
-        runner: Arc<ShardRunner<O>>,
+        runner: Arc<dyn DynRunner>,
         calls: Arc<CallRecorder>,
         tokio: Handle,
     ) -> Result<RunningBroker, StartError> {
@@ -296,10 +312,7 @@ impl WorkerSpec {
 }
 
 /// Measures the loads on the user's runtime, so that a slow owner delays no heartbeat. It ends with the worker.
-async fn report_loads<O: ShardOwner>(
-    runner: Weak<ShardRunner<O>>,
-    node: MessageSender<BrokerMessage>,
-) {
+async fn report_loads(runner: Weak<dyn DynRunner>, node: MessageSender<BrokerMessage>) {
     loop {
         tokio::time::sleep(LOAD_INTERVAL).await;
         let Some(runner) = runner.upgrade() else {

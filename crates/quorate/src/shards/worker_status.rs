@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult, ShardOwner, ShardRunner};
+use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult};
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_metadata::MetadataImage;
 use quorate_metadata::shards::{EjectionCause, ShardPhase};
@@ -19,6 +19,7 @@ use quorate_types::NodeId;
 use tokio::sync::watch;
 use tracing::Instrument;
 
+use super::dyn_runner::DynRunner;
 use crate::nodes::broker::hosted_node::BrokerStatus;
 use crate::nodes::{BrokerHandle, RunningBroker};
 
@@ -133,9 +134,9 @@ impl CallRecorder {
         CallRecorder { worker, lease_clock, calls: Mutex::new(calls.into()) }
     }
 
-    pub(super) async fn run<O: ShardOwner>(
+    pub(super) async fn run(
         self: Arc<Self>,
-        runner: Arc<ShardRunner<O>>,
+        runner: Arc<dyn DynRunner>,
         call: ShardCall,
     ) -> ShardCallResult {
         let method = call.method_name();

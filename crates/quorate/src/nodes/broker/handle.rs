@@ -30,6 +30,7 @@ use super::listeners::Listeners;
 use super::socket_thread::SocketThread;
 use super::storage_thread::StorageThread;
 use super::{BrokerSpec, ClientConnection, Session};
+use crate::box_future::BoxFuture;
 use crate::nodes::{LatestMetadata, MetadataWatch, RunningController};
 
 /// How long a producer waits for a new block of ids before it is told to retry.
@@ -354,23 +355,30 @@ impl RunningBroker {
     ///
     /// # Errors
     /// If the broker had stopped by itself, or if the stop is not marked as clean.
-    pub async fn shutdown(mut self) -> Result<(), NodeError> {
-        let Some(threads) = self.threads.take() else {
-            return Ok(());
-        };
-        let shared = self.handle.0.clone();
-        let _guard = ShutdownGuard(shared.clone());
+    pub async fn shutdown(self) -> Result<(), NodeError> {
+        self.shutdown_boxed().await
+    }
 
-        // A tokio runtime that is dropped waits for its blocking tasks, so this is a plain thread.
-        let (sender, stopped) = oneshot::channel();
-        let spawned = self.stopping_thread().spawn(move || {
-            let result = threads.shutdown(&shared, || sender.is_closed());
-            // Nobody may be waiting any more.
-            let _ = sender.send(result);
-        });
-        spawned
-            .map_err(|error| NodeError::other(format!("no thread for the shutdown: {error}")))?;
-        stopped.await.unwrap_or(Err(NodeError::Panicked))
+    fn shutdown_boxed(mut self) -> BoxFuture<'static, Result<(), NodeError>> {
+        Box::pin(async move {
+            let Some(threads) = self.threads.take() else {
+                return Ok(());
+            };
+            let shared = self.handle.0.clone();
+            let _guard = ShutdownGuard(shared.clone());
+
+            // A tokio runtime that is dropped waits for its blocking tasks, so this is a plain thread.
+            let (sender, stopped) = oneshot::channel();
+            let spawned = self.stopping_thread().spawn(move || {
+                let result = threads.shutdown(&shared, || sender.is_closed());
+                // Nobody may be waiting any more.
+                let _ = sender.send(result);
+            });
+            spawned.map_err(|error| {
+                NodeError::other(format!("no thread for the shutdown: {error}"))
+            })?;
+            stopped.await.unwrap_or(Err(NodeError::Panicked))
+        })
     }
 
     /// Stops the broker as a crash of its process would: the storage is dropped without being closed, and nobody is

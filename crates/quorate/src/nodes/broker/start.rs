@@ -31,6 +31,7 @@ use super::listeners::Listeners;
 use super::socket_thread::SocketThread;
 use super::storage_thread::StorageThread;
 use super::{BrokerSpec, RunningBroker};
+use crate::box_future::BoxFuture;
 use crate::nodes::event_handler::log_broker_events;
 use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
@@ -99,22 +100,28 @@ impl BrokerSpec {
     /// # Errors
     /// If there is no storage, if a directory belongs to another node or is in use, or if the broker stops before it is
     /// unfenced, for example because all its directories have failed.
-    pub async fn start(mut self) -> Result<RunningBroker, StartError> {
-        check_derived_raft_fields(&self.raft, self.node)?;
-        self.take_cluster_id_of_controller()?;
-        if self.is_from_addresses && self.controller.is_none() {
-            self.cluster_id = self.find_cluster_id().await?;
-        }
+    pub async fn start(self) -> Result<RunningBroker, StartError> {
+        self.start_boxed().await
+    }
 
-        let name = self.log_name();
-        let bootstrap = self.bootstrap_servers.clone();
-        let tokio = Handle::current();
-        let broker = run_blocking(move || self.start_threads(&tokio)).await??;
+    fn start_boxed(mut self) -> BoxFuture<'static, Result<RunningBroker, StartError>> {
+        Box::pin(async move {
+            check_derived_raft_fields(&self.raft, self.node)?;
+            self.take_cluster_id_of_controller()?;
+            if self.is_from_addresses && self.controller.is_none() {
+                self.cluster_id = self.find_cluster_id().await?;
+            }
 
-        if !wait_until_started(&broker, &name, &bootstrap).await {
-            return Err(failed_start(broker).await);
-        }
-        Ok(broker)
+            let name = self.log_name();
+            let bootstrap = self.bootstrap_servers.clone();
+            let tokio = Handle::current();
+            let broker = run_blocking(move || self.start_threads(&tokio)).await??;
+
+            if !wait_until_started(&broker, &name, &bootstrap).await {
+                return Err(failed_start(broker).await);
+            }
+            Ok(broker)
+        })
     }
 
     /// A combined node must not ask the controllers for the cluster's id, because its own has not started yet.

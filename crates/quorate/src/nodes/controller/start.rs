@@ -39,6 +39,7 @@ use tokio::runtime::Handle;
 use super::dynamic_quotas::DynamicQuotas;
 use super::event_log::start_event_log;
 use super::{ControllerSpec, ListenerSpec, NODE_KIND};
+use crate::box_future::BoxFuture;
 use crate::nodes::format::default_features;
 use crate::nodes::log_directories::DirectoryLock;
 use crate::nodes::{RunningController, check_derived_raft_fields, run_blocking};
@@ -66,10 +67,16 @@ impl ControllerSpec {
     /// # Panics
     /// Outside of a tokio runtime.
     pub async fn start(self) -> Result<RunningController, StartError> {
-        let tokio = Handle::current();
-        let start = move || self.start_threads(&tokio, Clock::new());
-        let (controller, _) = run_blocking(start).await??;
-        Ok(controller)
+        self.start_boxed().await
+    }
+
+    fn start_boxed(self) -> BoxFuture<'static, Result<RunningController, StartError>> {
+        Box::pin(async move {
+            let tokio = Handle::current();
+            let start = move || self.start_threads(&tokio, Clock::new());
+            let (controller, _) = run_blocking(start).await??;
+            Ok(controller)
+        })
     }
 
     /// Starts the controller, and also returns the lock of its directory.
