@@ -113,11 +113,11 @@ impl<O: ShardOwner> ShardRunner<O> {
         }
 
         let loads = open.into_iter().filter(|(_, shard)| !shard.grant().has_ended());
-        let loads = loads.filter_map(|(index, shard)| {
+        let mut loads = loads.filter_map(|(index, shard)| {
             let load = catch_panic(|| self.owner.load(&shard)).ok()??;
             Some((PartitionId::new(shard.0.topic, index), load))
         });
-        loads.collect()
+        collect_loads(&mut loads)
     }
 
     /// Runs a call until it returns, panics, or is cancelled by the broker.
@@ -192,6 +192,13 @@ impl<O: ShardOwner> fmt::Debug for ShardRunner<O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ShardRunner").finish_non_exhaustive()
     }
+}
+
+/// Building a map sorts its entries. With `dyn`, that sort is not compiled for each owner.
+fn collect_loads(
+    loads: &mut dyn Iterator<Item = (PartitionId, u64)>,
+) -> BTreeMap<PartitionId, u64> {
+    loads.collect()
 }
 
 /// Runs the user's future. Its panic and its cancellation become errors.

@@ -28,7 +28,7 @@ impl Waiters {
         let registration = self.register();
         poll_fn(|context| {
             // The waker is stored first, so that a change right after the condition is not missed.
-            self.0.lock().by_key.insert(registration.key, context.waker().clone());
+            registration.set_waker(context.waker());
             condition().map_or(Poll::Pending, Poll::Ready)
         })
         .await
@@ -43,6 +43,12 @@ impl Waiters {
         let mut wakers = self.0.lock();
         wakers.next_key += 1;
         Registration { waiters: self, key: wakers.next_key }
+    }
+}
+
+impl Registration<'_> {
+    fn set_waker(&self, waker: &Waker) {
+        self.waiters.0.lock().by_key.insert(self.key, waker.clone());
     }
 }
 

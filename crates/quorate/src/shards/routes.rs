@@ -237,10 +237,16 @@ impl Routes {
 
     /// Waits after a request on `route` has failed: until the route changes, but at most a tenth of a second.
     pub async fn wait_before_retry(&self, route: &Route) {
-        let has_changed = |image: &MetadataImage| {
-            Route::find(image, &route.topic, route.index).as_ref() != Some(route)
-        };
-        let _ = timeout(RETRY_DELAY_MAX, self.images.clone().wait_for(has_changed)).await;
+        self.wait_before_retry_boxed(route).await;
+    }
+
+    fn wait_before_retry_boxed<'a>(&'a self, route: &'a Route) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let has_changed = |image: &MetadataImage| {
+                Route::find(image, &route.topic, route.index).as_ref() != Some(route)
+            };
+            let _ = timeout(RETRY_DELAY_MAX, self.images.clone().wait_for(has_changed)).await;
+        })
     }
 
     /// The routes of all shards that have one now, by topic and index. They include those to

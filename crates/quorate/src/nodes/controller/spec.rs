@@ -156,6 +156,14 @@ impl ControllerSpec {
         directory: impl Into<PathBuf>,
         controllers: &str,
     ) -> Result<ControllerSpec, StartError> {
+        ControllerSpec::new_at(node, directory.into(), controllers)
+    }
+
+    fn new_at(
+        node: NodeId,
+        directory: PathBuf,
+        controllers: &str,
+    ) -> Result<ControllerSpec, StartError> {
         let addresses = parse_addresses(controllers)?;
         let Some((_, own)) = (1..).zip(&addresses).find(|(id, _)| *id == node.0) else {
             let count = addresses.len();
@@ -198,10 +206,19 @@ impl ControllerSpec {
         directory: impl Into<PathBuf>,
         endpoint: Endpoint,
     ) -> ControllerSpec {
+        ControllerSpec::formatted_at(node, cluster_id, directory.into(), endpoint)
+    }
+
+    fn formatted_at(
+        node: NodeId,
+        cluster_id: &str,
+        directory: PathBuf,
+        endpoint: Endpoint,
+    ) -> ControllerSpec {
         ControllerSpec {
             node,
             cluster_id: cluster_id.to_owned(),
-            metadata_log_dir: directory.into(),
+            metadata_log_dir: directory,
             vfs: Arc::new(OsVfs),
             listeners: vec![ListenerSpec { endpoint, security: ListenerSecurity::default() }],
             client_security: ClientSecurity::default(),
