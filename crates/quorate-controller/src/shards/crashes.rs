@@ -50,7 +50,9 @@ pub(super) fn record_session_loss<C: ControllerContext>(
     };
 
     // A shard that has no control can crash its worker for ever, and must not hold up other pools.
+    // Outside a test it came with a group, which it would join again at once.
     let is_known = !worker.activity.has_settled_shard()
+        && worker.is_testing(image, id)
         && crash.only_cause().is_some_and(|it| current_failure(proposal, it).1.failed_tests() >= 2);
     let has_control = has_surviving_worker(proposal, died_at);
     let location = WorkerLocation::of(registered);
@@ -201,8 +203,12 @@ pub(super) fn revoke_crash<C: ControllerContext>(proposal: &mut Proposal<'_, C>,
         return;
     };
 
-    // What a shard has done to other workers since then still counts.
-    let last_worker = |id| Some(proposal.image().shard_failure(id)?.worker?.0);
-    let revoked = Vec::from_iter(crash.shards().filter(|id| last_worker(*id) == Some(worker)));
+    // A later crash of another worker still counts, but a failure that a worker has reported is none.
+    let is_last_crash = |id: &PartitionId| {
+        let failure = proposal.image().shard_failure(*id);
+        failure
+            .is_some_and(|it| it.is_reported || it.worker.is_some_and(|(last, _)| last == worker))
+    };
+    let revoked = Vec::from_iter(crash.shards().filter(is_last_crash));
     proposal.managers_mut().shards.revoked_crashes.extend(revoked);
 }

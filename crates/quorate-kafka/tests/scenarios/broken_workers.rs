@@ -373,3 +373,66 @@ fn the_only_worker_gets_no_shard_quarantined_by_its_crash_loop() {
         assert_eq!(site.quarantined(), [0; 0]);
     }
 }
+
+#[test]
+fn a_drain_does_not_move_a_suspect_during_its_test() {
+    let mut site = ScriptedWorkers::new(8, 3);
+    site.killers.insert(0, Duration::ZERO);
+    site.restart(site.owner_of(0));
+    site.run(3 * MINUTE);
+    assert_eq!(site.quarantined(), [0]);
+
+    // A new worker ends the quarantine.
+    site.killers.clear();
+    site.add(Behaviour::Good);
+    let is_open = (0..120).any(|_| {
+        site.run(ROUND);
+        site.unserved_shards().is_empty()
+    });
+    assert!(is_open);
+
+    let tester = site.owner_of(0);
+    site.set_config(&tester.to_string(), "quorate.mark", "demote");
+    site.run(2 * SECOND);
+    assert_eq!(site.owner_of(0), tester);
+    site.run(10 * SECOND);
+    assert_ne!(site.owner_of(0), tester);
+}
+
+#[test]
+fn a_drain_gives_only_single_trials_to_a_worker_that_has_failed_before() {
+    let mut site = ScriptedWorkers::new(40, 1);
+    site.set_config("", "quorate.balancer.paused", "true");
+    let broken = site.add(Behaviour::ReadOnly);
+
+    // Its trial fails everywhere, so the worker is suspended, but not ejected.
+    site.corrupt.extend(0..40);
+    site.run(10 * SECOND);
+    site.corrupt.clear();
+    site.set_config("", "quorate.balancer.paused", "false");
+    site.set_config("1", "quorate.mark", "demote");
+
+    for _ in 0..200 {
+        site.run(ROUND);
+        assert!(site.shards_of(broken) <= 1, "{} shards", site.shards_of(broken));
+    }
+}
+
+#[test]
+fn a_failure_on_another_worker_does_not_turn_lost_sessions_into_crashes() {
+    let mut site = ScriptedWorkers::new(1, 1);
+    let cut_off = site.restart(1);
+    site.set(cut_off, Behaviour::HangsInOpen);
+    site.run(SESSION + 5 * SECOND);
+    site.add(Behaviour::FailsToOpen);
+    assert_eq!(site.owner_of(0), cut_off);
+
+    let worker = site.workers.remove(&cut_off).unwrap();
+    site.run(SESSION + 2 * SECOND);
+    assert!(site.cluster.failure(0).is_some_and(|it| it.has_crashes() && it.is_reported));
+
+    site.workers.insert(cut_off, worker);
+    site.set(cut_off, Behaviour::FailsToOpen);
+    site.run(20 * SECOND);
+    assert!(site.cluster.failure(0).is_some_and(|it| !it.has_crashes()));
+}

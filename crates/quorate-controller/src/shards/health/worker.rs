@@ -169,6 +169,7 @@ impl WorkerHealth {
     pub(crate) fn on_shared_failure(&mut self, now: MonoTime) {
         if self.breaker != Breaker::Trusted {
             self.last_shared_failure = Some(now);
+            self.has_failed_last = true;
         }
     }
 
@@ -261,6 +262,11 @@ impl WorkerHealth {
     /// Whether it has opened a shard since it began to probe.
     pub(crate) fn has_opened_shard(&self) -> bool {
         matches!(self.breaker, Breaker::Trusted | Breaker::Probing { opened: 1.., .. })
+    }
+
+    /// Whether no shard has settled since its last suspension.
+    pub(crate) fn was_suspended(&self) -> bool {
+        self.failure_count >= FAILURES_MAX
     }
 
     /// How many more unowned shards it may take now, although better workers are available.
