@@ -138,7 +138,8 @@ impl ObserverSpec {
 
     fn start_boxed(self) -> BoxFuture<'static, Result<RunningObserver, ObserverError>> {
         Box::pin(async move {
-            // A configured id that contradicts the directory is refused when the directory is opened.
+            // A configured id that contradicts the directory is refused when the directory is
+            // opened.
             let stored = match self.log_dir.clone() {
                 Some(path) => {
                     let stored = run_blocking(move || read_cluster_id(&OsVfs, &path)).await;

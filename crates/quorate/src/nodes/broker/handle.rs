@@ -367,7 +367,8 @@ impl RunningBroker {
             let shared = self.handle.0.clone();
             let _guard = ShutdownGuard(shared.clone());
 
-            // A tokio runtime that is dropped waits for its blocking tasks, so this is a plain thread.
+            // A tokio runtime that is dropped waits for its blocking tasks, so this is a plain
+            // thread.
             let (sender, stopped) = oneshot::channel();
             let spawned = self.stopping_thread().spawn(move || {
                 let result = threads.shutdown(&shared, || sender.is_closed());
