@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::RouterStatus;
+use crate::box_future::BoxFuture;
 use crate::nodes::observer_updates::CommittedMetadata;
 use crate::nodes::{ObserverError, ObserverSpec, RunningObserver};
 
@@ -150,15 +151,21 @@ impl Routes {
     /// # Errors
     /// As [`ObserverSpec::start`].
     pub async fn start(spec: ObserverSpec) -> Result<Routes, ObserverError> {
-        let mut observer = spec.start().await?;
-        let first = observer.next().await.transpose().map_err(crate::StartError::from)?;
+        Self::start_boxed(spec).await
+    }
 
-        let committed = observer.committed.clone();
-        let metrics = observer.metrics.clone();
-        let (sender, images) =
-            watch::channel(first.map(|it| it.image().clone()).unwrap_or_default());
-        tokio::spawn(publish_updates(observer, sender));
-        Ok(Routes { images, committed, metrics })
+    fn start_boxed(spec: ObserverSpec) -> BoxFuture<'static, Result<Routes, ObserverError>> {
+        Box::pin(async move {
+            let mut observer = spec.start().await?;
+            let first = observer.next().await.transpose().map_err(crate::StartError::from)?;
+
+            let committed = observer.committed.clone();
+            let metrics = observer.metrics.clone();
+            let (sender, images) =
+                watch::channel(first.map(|it| it.image().clone()).unwrap_or_default());
+            tokio::spawn(publish_updates(observer, sender));
+            Ok(Routes { images, committed, metrics })
+        })
     }
 
     /// The owner of a key: that of the shard with the index `hash % shard_count`. All routers need the same hash function,
@@ -230,10 +237,16 @@ impl Routes {
 
     /// Waits after a request on `route` has failed: until the route changes, but at most a tenth of a second.
     pub async fn wait_before_retry(&self, route: &Route) {
-        let has_changed = |image: &MetadataImage| {
-            Route::find(image, &route.topic, route.index).as_ref() != Some(route)
-        };
-        let _ = timeout(RETRY_DELAY_MAX, self.images.clone().wait_for(has_changed)).await;
+        self.wait_before_retry_boxed(route).await;
+    }
+
+    fn wait_before_retry_boxed<'a>(&'a self, route: &'a Route) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let has_changed = |image: &MetadataImage| {
+                Route::find(image, &route.topic, route.index).as_ref() != Some(route)
+            };
+            let _ = timeout(RETRY_DELAY_MAX, self.images.clone().wait_for(has_changed)).await;
+        })
     }
 
     /// The routes of all shards that have one now, by topic and index. They include those to
