@@ -256,6 +256,21 @@ def slow_disks(context):
     yield Figure("longest outage of a shard, s", monitor.longest_outage_s)
 
 
+def failover_on_slow_disks(context, slow_count):
+    """The leader is killed while the syncs of so many controllers take 1 s. The followers are slow first."""
+    cluster = Cluster(context, Network())
+    flags = cluster.preload_slow_sync()
+    first = cluster.start().leader()
+    time.sleep(5)
+    for node_id in sorted(flags, key=lambda node_id: node_id == first)[:slow_count]:
+        flags[node_id].touch()
+    time.sleep(20)
+
+    cluster.nodes[cluster.leader()].server.kill()
+    seconds = seconds_until(lambda: cluster.try_write(cluster.leader()), time.monotonic(), 90)
+    yield Figure("until another controller leads and commits, s", seconds, 45)
+
+
 def unreachable_leader(context):
     """For a minute, the workers reach the standbys, but not the controller that leads at first."""
     network = Network()
@@ -328,6 +343,8 @@ EVENTS = {
     "6-transfer": leader_transfer,
     "7-leader-disk": slow_leader_disk,
     "7-all-disks": slow_disks,
+    "7-failover-all-disks": partial(failover_on_slow_disks, slow_count=3),
+    "7-failover-one-disk": partial(failover_on_slow_disks, slow_count=1),
     "8-unreachable-leader": unreachable_leader,
     "9-dns-restart": partial(slow_lookups, stop=lambda server: server.terminate(60)),
     "9-dns-kill": partial(slow_lookups, stop=lambda server: server.kill()),
