@@ -1,5 +1,5 @@
-//! Runs the example broker's replication in the simulator with data: crashes, power failures, failed
-//! directories and a network that breaks, while producers write with `acks=all`.
+//! Runs the example broker's replication in the simulator with data: crashes, power failures,
+//! failed directories and a network that breaks, while producers write with `acks=all`.
 //!
 //! ```text
 //! cargo run --profile simulation --example broker_simulation -- --seeds 1000
@@ -82,7 +82,8 @@ impl Replication for SimulatedReplicas {
     }
 }
 
-/// Runs random histories on one core, and prints those that fail. The exit code is 1 if there are any.
+/// Runs random histories on one core, and prints those that fail. The exit code is 1 if there are
+/// any.
 #[derive(Parser)]
 struct Args {
     /// The first seed.

@@ -1,4 +1,5 @@
-//! The `quorate` binary with an authorizer of your own: each team owns the names that begin with its own.
+//! The `quorate` binary with an authorizer of your own: each team owns the names that begin with
+//! its own.
 //!
 //! ```text
 //! cargo build --release --example custom_authorizer
@@ -18,7 +19,8 @@ fn main() -> ExitCode {
     quorate_cli::run(Plugins::default().with_authorizer(TeamAuthorizer))
 }
 
-/// `User:shop` may do everything with the topic or the group `shop.orders`. ACLs let other teams use them.
+/// `User:shop` may do everything with the topic or the group `shop.orders`. ACLs let other teams
+/// use them.
 struct TeamAuthorizer;
 
 impl Authorizer for TeamAuthorizer {

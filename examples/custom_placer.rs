@@ -4,8 +4,8 @@
 //!
 //! The example `custom_controller` runs a controller with a placer.
 //!
-//! The placer declares its preference as a rule. So a rebalance keeps the leaders at home, and the conformance
-//! suite does not expect leaders in other racks.
+//! The placer declares its preference as a rule. So a rebalance keeps the leaders at home, and the
+//! conformance suite does not expect leaders in other racks.
 
 use std::collections::BTreeMap;
 
@@ -16,13 +16,14 @@ use quorate_placement::{
 };
 use quorate_types::{NodeId, Rng};
 
-/// Chooses leaders in one rack while it has an unfenced broker, and followers in all racks in turn. Of
-/// several suitable brokers, the one with the lowest load is chosen.
+/// Chooses leaders in one rack while it has an unfenced broker, and followers in all racks in turn.
+/// Of several suitable brokers, the one with the lowest load is chosen.
 struct HomeRackPlacer {
     home: &'static str,
 }
 
-/// How many partitions a broker leads and has replicas of, and its random rank among equally loaded brokers.
+/// How many partitions a broker leads and has replicas of, and its random rank among equally loaded
+/// brokers.
 #[derive(Clone, Copy, Default)]
 struct Load {
     leaders: usize,

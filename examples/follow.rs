@@ -1,4 +1,5 @@
-//! Prints every change of a cluster's metadata: `follow localhost:9093`, with the address of a controller.
+//! Prints every change of a cluster's metadata: `follow localhost:9093`, with the address of a
+//! controller.
 
 use quorate::ObserverSpec;
 use quorate_metadata::{Change, ConfigKind, Delta, MetadataImage, PartitionId};

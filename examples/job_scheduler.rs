@@ -80,7 +80,8 @@ impl Manager for Scheduler {
         for entry in JOBS.iter(&image) {
             let (name, job) = match entry {
                 Ok(entry) => entry,
-                // A job that this version cannot decode must not stop the others. Each leader reports it once.
+                // A job that this version cannot decode must not stop the others. Each leader
+                // reports it once.
                 Err(error) => {
                     if tx.leader_state::<BTreeSet<String>>().insert(error.to_string()) {
                         eprintln!("a job is not scheduled: {error}");

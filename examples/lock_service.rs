@@ -1,8 +1,9 @@
-//! A lock service on three nodes: `lock_service serve 1 data/1`, and 2 and 3 in other terminals, then
-//! `lock_service acquire job alice 60000`. A lock ends when it is released or its time is over.
+//! A lock service on three nodes: `lock_service serve 1 data/1`, and 2 and 3 in other terminals,
+//! then `lock_service acquire job alice 60000`. A lock ends when it is released or its time is
+//! over.
 //!
-//! The service is bootstrapped when all three run with empty directories. Later two are enough, and a node whose
-//! directory was emptied joins again.
+//! The service is bootstrapped when all three run with empty directories. Later two are enough, and
+//! a node whose directory was emptied joins again.
 
 use std::process::ExitCode;
 
@@ -111,8 +112,8 @@ impl StateMachine for Locks {
     }
 }
 
-/// The owner of a lock, unless that is `requester`. An expired lease does not count, although it stays in
-/// the state until the next tick.
+/// The owner of a lock, unless that is `requester`. An expired lease does not count, although it
+/// stays in the state until the next tick.
 fn other_owner(changes: &Changes<'_, Locks>, name: &str, requester: &str) -> Option<String> {
     let lease = changes.state().get(name)?;
     if lease.owner == requester || lease.expires_at_ms <= changes.now_ms() {

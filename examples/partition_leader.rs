@@ -1,4 +1,5 @@
-//! Prints which broker leads a partition, whenever it changes: `cargo run --example partition_leader localhost:9092 orders 3`.
+//! Prints which broker leads a partition, whenever it changes:
+//! `cargo run --example partition_leader localhost:9092 orders 3`.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! Two versions of one program, which are upgraded and rolled back without losing a field: the program of
-//! `docs/operations/upgrades.md`.
+//! Two versions of one program, which are upgraded and rolled back without losing a field: the
+//! program of `docs/operations/upgrades.md`.
 //!
-//! Its manager stores the settings of a service, and version 2 adds the field `owner` to them. Its workers are those of
-//! `sharded_store`. A real program has one version at a time; here `--release` chooses it.
+//! Its manager stores the settings of a service, and version 2 adds the field `owner` to them. Its
+//! workers are those of `sharded_store`. A real program has one version at a time; here `--release`
+//! chooses it.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;

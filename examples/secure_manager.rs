@@ -1,4 +1,5 @@
-//! A manager with mutual TLS and an authorizer: the program of `docs/permissions.md`, which explains it.
+//! A manager with mutual TLS and an authorizer: the program of `docs/permissions.md`, which
+//! explains it.
 
 use std::fs;
 
@@ -47,7 +48,8 @@ impl Process {
     }
 
     async fn run_controller(&self, id: i32) -> anyhow::Result<()> {
-        // A new cluster has no ACLs, so the controllers and the first administrator are super users.
+        // A new cluster has no ACLs, so the controllers and the first administrator are super
+        // users.
         let super_users = ["CN=controller", "CN=admin"].map(Principal::user);
         let authorizer = AuthorizerConfig::new(super_users);
         let plugins =

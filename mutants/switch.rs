@@ -1,4 +1,5 @@
-//! The switch of the mutants. `mutants/run` adds this module to its scratch copy of `quorate-types`.
+//! The switch of the mutants. `mutants/run` adds this module to its scratch copy of
+//! `quorate-types`.
 
 use std::sync::LazyLock;
 

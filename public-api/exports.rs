@@ -1,7 +1,7 @@
 //! Finds the items that users can import from a crate, and the types that their signatures name.
 //!
-//! Rustdoc describes each crate in a JSON file of its own. An item is identified across files by the path of its
-//! definition, such as `quorate_node::io::NodeFailure`.
+//! Rustdoc describes each crate in a JSON file of its own. An item is identified across files by
+//! the path of its definition, such as `quorate_node::io::NodeFailure`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -11,7 +11,8 @@ use serde_json::Value;
 /// Rustdoc's description of one crate.
 pub struct Crate {
     json: Value,
-    /// The ids of the crate's own items by the paths of their definitions. A trait and its derive macro share a path.
+    /// The ids of the crate's own items by the paths of their definitions. A trait and its derive
+    /// macro share a path.
     ids: BTreeMap<String, Vec<u64>>,
     /// Whether the crate makes no promise about its API.
     pub is_internal: bool,
@@ -76,7 +77,8 @@ impl Crate {
 }
 
 impl Workspace {
-    /// All items that can be imported from a crate, also those that it re-exports from other crates of the workspace.
+    /// All items that can be imported from a crate, also those that it re-exports from other crates
+    /// of the workspace.
     pub fn exports<'a>(&'a self, name: &'a str) -> BTreeSet<ItemId<'a>> {
         let mut exports = BTreeSet::new();
         let mut pending = Vec::from_iter(self.0[name].json["root"].as_u64().map(|id| (name, id)));
@@ -94,7 +96,8 @@ impl Workspace {
         exports
     }
 
-    /// Finds an item in the crate that defines it. The result is empty for an item of a third party.
+    /// Finds an item in the crate that defines it. The result is empty for an item of a third
+    /// party.
     fn definitions<'a>(&'a self, (name, id): ItemId<'a>) -> Vec<ItemId<'a>> {
         if self.0[name].item(id)["crate_id"] == 0 {
             return vec![(name, id)];
@@ -112,8 +115,8 @@ impl Workspace {
         self.0[name].path(id)
     }
 
-    /// The types in the signatures of an item and of its members that users cannot import, each with the member that
-    /// names it.
+    /// The types in the signatures of an item and of its members that users cannot import, each
+    /// with the member that names it.
     pub fn unimportable_types(
         &self,
         (name, id): ItemId<'_>,
@@ -128,8 +131,9 @@ impl Workspace {
             krate.named_types(inner, &mut types);
             types.retain(|path| !is_importable(path));
 
-            // Users never have to name what a trait implementation is about: `From<Private>` is merely of no use to
-            // them. But they do see the associated types of the implementations that they can use.
+            // Users never have to name what a trait implementation is about: `From<Private>` is
+            // merely of no use to them. But they do see the associated types of the implementations
+            // that they can use.
             let is_trait_impl = !inner["impl"]["trait"].is_null();
             if is_trait_impl && (!types.is_empty() || !inner["impl"]["blanket_impl"].is_null()) {
                 continue;

@@ -1,14 +1,16 @@
-//! `public-api-list DOCS LISTS` reads rustdoc's JSON files in the directory `DOCS`, and writes the public items of each
-//! crate into the directory `LISTS`. It fails if a signature of a crate that is not internal names a type that users
-//! cannot import.
+//! `public-api-list DOCS LISTS` reads rustdoc's JSON files in the directory `DOCS`, and writes the
+//! public items of each crate into the directory `LISTS`. It fails if a signature of a crate that
+//! is not internal names a type that users cannot import.
 //!
 //! The lists are made for diffs:
 //!
-//! - Paths start in the crate. Types of other crates have no path, so moving them does not change the list.
-//! - The traits that a type implements are on one line. Their methods, blanket implementations and auto traits are
-//!   left out.
+//! - Paths start in the crate. Types of other crates have no path, so moving them does not change
+//!   the list.
+//! - The traits that a type implements are on one line. Their methods, blanket implementations and
+//!   auto traits are left out.
 //! - The fields and methods of a type that has two paths are listed below the first one.
-//! - What a crate re-exports from an internal crate is part of its own promise, so its list repeats those items in full.
+//! - What a crate re-exports from an internal crate is part of its own promise, so its list repeats
+//!   those items in full.
 
 mod exports;
 #[cfg(test)]
@@ -28,8 +30,8 @@ const FACADE: &str = "quorate";
 /// The crates that are used together with the facade, so their signatures may name its types.
 const FACADE_COMPANIONS: &[&str] = &["quorate_cli", "quorate_sim"];
 
-/// The crates of third parties whose types may appear in public signatures. An incompatible upgrade of one of them is a
-/// breaking change of quorate.
+/// The crates of third parties whose types may appear in public signatures. An incompatible upgrade
+/// of one of them is a breaking change of quorate.
 const PUBLIC_DEPENDENCIES: &[&str] = &[
     "alloc",
     "core",
@@ -49,8 +51,8 @@ const PUBLIC_DEPENDENCIES: &[&str] = &[
     "tokio",
 ];
 
-/// Removes the paths of types of other crates, and `crate_name` from the others: `core::option::Option<own::id::Id>`
-/// becomes `Option<id::Id>`.
+/// Removes the paths of types of other crates, and `crate_name` from the others:
+/// `core::option::Option<own::id::Id>` becomes `Option<id::Id>`.
 fn shorten_paths(line: &str, crate_name: &str) -> String {
     let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
     let shorten = |path: &str| match path.split_once("::") {
@@ -67,12 +69,14 @@ fn shorten_paths(line: &str, crate_name: &str) -> String {
     parts.collect()
 }
 
-/// The trait and the type of `impl Trait for Type`. Implementations with parameters have a line of their own.
+/// The trait and the type of `impl Trait for Type`. Implementations with parameters have a line of
+/// their own.
 fn trait_impl(line: &str) -> Option<(&str, &str)> {
     line.strip_prefix("impl ")?.split_once(" for ")
 }
 
-/// Lists the items of a crate. `is_selected` chooses among the items of modules by their ids; members follow their item.
+/// Lists the items of a crate. `is_selected` chooses among the items of modules by their ids;
+/// members follow their item.
 fn list(json: &Path, is_selected: impl Fn(u64) -> bool) -> Result<String, Box<dyn Error>> {
     let crate_name = json.file_stem().unwrap_or_default().to_string_lossy();
     let api = public_api::Builder::from_rustdoc_json(json)
@@ -151,7 +155,8 @@ fn unimportable_types(workspace: &Workspace, name: &str) -> BTreeSet<String> {
     let exports = workspace.exports(name);
     let mut importable = exports.clone();
     if name != FACADE {
-        // The other crates are parts, which users combine. A lower part must be usable without the crates above it.
+        // The other crates are parts, which users combine. A lower part must be usable without the
+        // crates above it.
         let is_available = |other: &str| match other {
             FACADE => FACADE_COMPANIONS.contains(&name),
             "quorate_service" => false,

@@ -12,7 +12,8 @@ fn krate(name: &str, exported: &[u64], mut index: Value, mut paths: Value) -> (S
     (name.to_owned(), Crate::new(json, name == "quorate_node").unwrap())
 }
 
-/// The problems of a facade with a method `Spec::clock` that returns the type `Clock` of the crate `origin`.
+/// The problems of a facade with a method `Spec::clock` that returns the type `Clock` of the crate
+/// `origin`.
 fn problems(origin: &str, is_exported: bool) -> Vec<String> {
     let clock = json!({ "resolved_path": { "path": "Clock", "id": 5 } });
     let index = json!({

@@ -1,7 +1,7 @@
 //! The library's share of one Produce: routing, decoding, the permission, and the calls of the ISR.
 //!
-//! A real broker leads a partition with three replicas, and has an authorizer. Nothing is stored or sent. Batches of
-//! both sizes must take the same time, because no record is copied.
+//! A real broker leads a partition with three replicas, and has an authorizer. Nothing is stored or
+//! sent. Batches of both sizes must take the same time, because no record is copied.
 #![allow(missing_docs)]
 
 use std::collections::BTreeSet;
@@ -68,7 +68,8 @@ impl ReplicaStorage for Leaderships {
     }
 }
 
-/// Starts three brokers, the first with a controller, and creates a partition that the first one leads.
+/// Starts three brokers, the first with a controller, and creates a partition that the first one
+/// leads.
 async fn start_cluster(parent: &Path) -> anyhow::Result<(Vec<RunningBroker>, SharedIsr)> {
     let bind = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
     let endpoint =
@@ -152,7 +153,8 @@ struct Leader {
 }
 
 impl Leader {
-    /// The calls for one batch with acks=all: its append, the fetches that acknowledge it, and the check of its commit.
+    /// The calls for one batch with acks=all: its append, the fetches that acknowledge it, and the
+    /// check of its commit.
     fn commit_batch(&mut self, now: MonoTime) {
         self.isr.check_append(true).expect("the ISR is full");
         self.log_end.0 += 1;

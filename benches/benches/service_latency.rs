@@ -1,8 +1,8 @@
 //! The latency of a request to a service, compared with the latency of creating a topic.
 //!
-//! Three controllers and the three nodes of a lock service run in this process, with loopback sockets and files in
-//! a temporary directory. Creates and acquires are measured in turn, so both see the same load on the machine. Both
-//! are sent to the leader on a connection that stays open.
+//! Three controllers and the three nodes of a lock service run in this process, with loopback
+//! sockets and files in a temporary directory. Creates and acquires are measured in turn, so both
+//! see the same load on the machine. Both are sent to the leader on a connection that stays open.
 //!
 //! ```text
 //! cargo bench -p quorate-benches --bench service_latency -- --max-ratio 1.2

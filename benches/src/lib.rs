@@ -1,4 +1,5 @@
-//! Shared code of the benchmarks: their input data and statistics, and a client of real controllers.
+//! Shared code of the benchmarks: their input data and statistics, and a client of real
+//! controllers.
 #![forbid(unsafe_code)]
 
 use std::time::Duration;

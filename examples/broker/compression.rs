@@ -1,7 +1,7 @@
 //! Decompresses the records of a batch, to check them and to search them.
 //!
-//! A batch is stored as its producer has compressed it. The decoders are streams, because a batch of
-//! a megabyte can hold gigabytes.
+//! A batch is stored as its producer has compressed it. The decoders are streams, because a batch
+//! of a megabyte can hold gigabytes.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 

@@ -1,6 +1,8 @@
-//! A Kafka broker that stores records, on the public API of `quorate`. `docs/broker.md` is the guide.
+//! A Kafka broker that stores records, on the public API of `quorate`. `docs/broker.md` is the
+//! guide.
 //!
-//! The library does membership, metadata, the ISR and the high watermark. This module does the rest:
+//! The library does membership, metadata, the ISR and the high watermark. This module does the
+//! rest:
 //!
 //! | File | |
 //! |---|---|
@@ -16,8 +18,8 @@
 //!
 //! The first four use no sockets, tasks or clocks, so the simulator runs them too.
 //!
-//! It has no consumer groups and no transactions, and says so to clients. It has no retention and no
-//! compaction either, so it cannot follow a stock leader that has deleted records which it still
+//! It has no consumer groups and no transactions, and says so to clients. It has no retention and
+//! no compaction either, so it cannot follow a stock leader that has deleted records which it still
 //! needs. `docs/compatibility.md` lists all differences from Kafka's broker.
 
 mod compression;

@@ -1,7 +1,8 @@
 //! One replica of a partition: its log, and what it does as the leader or as a follower.
 //!
 //! The library decides the role, and keeps the ISR and the high watermark of a leader in a
-//! [`SharedIsr`]. The leader only reports two things to it: its appends, and its followers' fetches.
+//! [`SharedIsr`]. The leader only reports two things to it: its appends, and its followers'
+//! fetches.
 
 use std::io;
 
@@ -124,7 +125,8 @@ impl PartitionReplica {
         }
     }
 
-    /// Gives up this replica if its records are damaged, and the directory after any other I/O error. The controller then elects other leaders.
+    /// Gives up this replica if its records are damaged, and the directory after any other I/O
+    /// error. The controller then elects other leaders.
     fn fail(&self, error: io::Error) -> ErrorCode {
         // Too many open files (ENFILE, EMFILE) are no fault of the disk, and nothing was written.
         if matches!(error.raw_os_error(), Some(23 | 24)) {
@@ -206,7 +208,8 @@ impl PartitionReplica {
             isr.on_follower_fetch(now, id, broker_epoch, leader_epoch, offset)?;
         }
 
-        // Records above the high watermark can be lost with this broker, so consumers do not see them.
+        // Records above the high watermark can be lost with this broker, so consumers do not see
+        // them.
         let response = empty_response(&isr);
         let end = match sender {
             FetchSender::Consumer => Offset(response.high_watermark),
@@ -216,7 +219,8 @@ impl PartitionReplica {
         Ok(PartitionData { records: Some(records.map_err(|error| self.fail(error))?), ..response })
     }
 
-    /// Handles one partition of ListOffsets. The default response says that there is no such record.
+    /// Handles one partition of ListOffsets. The default response says that there is no such
+    /// record.
     pub fn list_offset(
         &self,
         requested_epoch: i32,
@@ -295,7 +299,8 @@ fn listed(offset: Offset, epoch: LeaderEpoch) -> ListOffsetsPartitionResponse {
 
 /// A response without records.
 fn empty_response(isr: &SharedIsr) -> PartitionData {
-    // Without transactions all committed records are stable, and without retention the log starts at 0.
+    // Without transactions all committed records are stable, and without retention the log starts
+    // at 0.
     let Offset(high_watermark) = isr.high_watermark();
     PartitionData {
         high_watermark,

@@ -1,8 +1,8 @@
 //! Duplicate detection for idempotent producers (KIP-98).
 //!
 //! A producer numbers its records for each partition. After a lost response it sends the same batch
-//! again, perhaps to a new leader. Every batch in the log has its producer's numbers, so any replica
-//! can rebuild this state from its log.
+//! again, perhaps to a new leader. Every batch in the log has its producer's numbers, so any
+//! replica can rebuild this state from its log.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -54,8 +54,8 @@ impl Producers {
                 return Err(ErrorCode::InvalidProducerEpoch);
             }
             Some(known) if sent.producer_epoch == known.epoch => known.next_sequence,
-            // The producer's earlier batches may be gone: with a deleted topic of the same name, or in
-            // an unclean election. Many clients do not recover from an error here.
+            // The producer's earlier batches may be gone: with a deleted topic of the same name, or
+            // in an unclean election. Many clients do not recover from an error here.
             None if !may_overtake => sent.base_sequence,
             _ => 0,
         };

@@ -29,7 +29,8 @@ use super::replicas::{Replicas, fetching_follower};
 
 /// The longest wait. We do not notice meanwhile that the client has gone.
 const WAIT_MS_MAX: i32 = 60_000;
-/// The pause between warnings about groups and transactions. Some clients retry many times a second.
+/// The pause between warnings about groups and transactions. Some clients retry many times a
+/// second.
 const WARNING_INTERVAL: Duration = Duration::from_secs(2);
 
 const NO_GROUPS: &str = "this example broker has no consumer groups; name a partition";
@@ -229,7 +230,8 @@ impl RecordService {
             _ => (NO_GROUPS, INSTEAD_OF_GROUPS),
         };
 
-        // Java clients print only "The version of API is not supported", so the log has the text too.
+        // Java clients print only "The version of API is not supported", so the log has the text
+        // too.
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());
@@ -299,7 +301,8 @@ fn resolve_to_describe(
     name: &str,
     index: i32,
 ) -> Result<PartitionId, ErrorCode> {
-    // A follower needs no permission on the topic. `can_replicate` would log a denial for each consumer.
+    // A follower needs no permission on the topic. `can_replicate` would log a denial for each
+    // consumer.
     let is_follower = client.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION);
     resolve(client, name, Uuid::default(), index, |name| is_follower || client.can_describe(name))
 }

@@ -52,7 +52,8 @@ impl TopicConfig {
     }
 }
 
-/// Checks the bytes for a partition in a Produce request of this version. Returns the batch to append.
+/// Checks the bytes for a partition in a Produce request of this version. Returns the batch to
+/// append.
 pub fn validate_batch(
     bytes: &Bytes,
     version: i16,

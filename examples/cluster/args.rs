@@ -14,13 +14,13 @@ pub struct Args {
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
     pub controllers: u16,
 
-    /// How many brokers to start; their ids follow those of the controllers. With 0 you can start other
-    /// brokers.
+    /// How many brokers to start; their ids follow those of the controllers. With 0 you can start
+    /// other brokers.
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=99))]
     pub brokers: u16,
 
-    /// Keep the data in this directory, and restart the cluster that is there. The default is a temporary
-    /// directory.
+    /// Keep the data in this directory, and restart the cluster that is there. The default is a
+    /// temporary directory.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 
@@ -28,7 +28,8 @@ pub struct Args {
     #[arg(long, value_name = "PORT")]
     pub base_port: Option<u16>,
 
-    /// Fence a broker after this time without a heartbeat. One whose process is gone is fenced at once.
+    /// Fence a broker after this time without a heartbeat. One whose process is gone is fenced at
+    /// once.
     #[arg(long, default_value_t = 9000, value_name = "MS", value_parser = clap::value_parser!(u64).range(500..=9000))]
     pub session_timeout_ms: u64,
 

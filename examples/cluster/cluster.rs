@@ -70,8 +70,8 @@ impl Cluster {
         self.nodes.runtime()
     }
 
-    /// Waits until a controller is active, in this process or in another one of the same quorum, and all
-    /// brokers are unfenced.
+    /// Waits until a controller is active, in this process or in another one of the same quorum,
+    /// and all brokers are unfenced.
     pub fn wait_until_ready(&mut self) -> anyhow::Result<()> {
         let brokers: Vec<NodeId> = self.nodes.layout.brokers.iter().map(|node| node.id).collect();
         let ready = self.wait(START_TIMEOUT, |cluster| {

@@ -1,7 +1,7 @@
 //! The state of the cluster, from the events of its nodes.
 //!
-//! Every node publishes the same metadata, one after the other. The newest one is that of the cluster, and the
-//! difference to the previous one is what has changed.
+//! Every node publishes the same metadata, one after the other. The newest one is that of the
+//! cluster, and the difference to the previous one is what has changed.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

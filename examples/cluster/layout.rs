@@ -1,5 +1,5 @@
-//! The ids, ports and directories of the nodes. They are saved as `cluster.json` in the data directory, so
-//! the same cluster can be restarted.
+//! The ids, ports and directories of the nodes. They are saved as `cluster.json` in the data
+//! directory, so the same cluster can be restarted.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -72,8 +72,8 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The cluster of a data directory, or a new one. An existing cluster cannot be started with a different
-    /// size.
+    /// The cluster of a data directory, or a new one. An existing cluster cannot be started with a
+    /// different size.
     pub fn open(args: &Args, data_dir: &Path) -> anyhow::Result<Layout> {
         fs::create_dir_all(data_dir)
             .with_context(|| format!("cannot create {}", data_dir.display()))?;

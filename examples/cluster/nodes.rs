@@ -53,8 +53,8 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Binds all ports, formats new directories, and starts the controllers and brokers. The receiver returns
-    /// their events.
+    /// Binds all ports, formats new directories, and starts the controllers and brokers. The
+    /// receiver returns their events.
     pub fn start(
         args: &Args,
         data_dir: &Path,
@@ -96,8 +96,8 @@ impl Nodes {
             nodes.start_node(id, listener)?;
         }
 
-        // Changed ports are saved only now that the controllers have locked their directories. A second
-        // process on the same data fails before it gets here.
+        // Changed ports are saved only now that the controllers have locked their directories. A
+        // second process on the same data fails before it gets here.
         nodes.layout.save()?;
         Ok((nodes, events))
     }

@@ -19,9 +19,11 @@ use crate::records::{NumberWriter, PartitionClient};
 
 /// The maximum time from the crash of the active controller to the next acknowledged request.
 const FAILOVER_MAX: Duration = Duration::from_millis(300);
-/// A broker is fenced as soon as its process is gone. Its session would end only after more than 7 s.
+/// A broker is fenced as soon as its process is gone. Its session would end only after more than 7
+/// s.
 const FENCING_TIMEOUT: Duration = Duration::from_secs(3);
-/// Within this time a new active controller has got a heartbeat and a fetch of each broker, so it notices a crash.
+/// Within this time a new active controller has got a heartbeat and a fetch of each broker, so it
+/// notices a crash.
 const WATCH_DELAY: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(8);
 

@@ -78,8 +78,8 @@ impl BrokerNode {
         Ok(())
     }
 
-    /// Tells `leader` that this broker has caught up with the partitions that it leads. Without such
-    /// reports, a replica that has left the ISR would never return.
+    /// Tells `leader` that this broker has caught up with the partitions that it leads. Without
+    /// such reports, a replica that has left the ISR would never return.
     pub fn report_to(&self, leader: &BrokerNode, now: MonoTime) {
         for (partition, replica) in &self.storage.0 {
             if let ReplicaRole::Follower(role) = &replica.role

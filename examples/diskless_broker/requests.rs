@@ -72,8 +72,8 @@ fn find_shard(
     if !is_allowed {
         return Err(ErrorCode::TopicAuthorizationFailed);
     }
-    // Consumers read every partition, so a record is found whichever one its producer has chosen. After this error a
-    // client asks for the leader again.
+    // Consumers read every partition, so a record is found whichever one its producer has chosen.
+    // After this error a client asks for the leader again.
     worker.shard_without_route_check(topic, index).map_err(|_| ErrorCode::NotLeaderOrFollower)
 }
 

@@ -16,7 +16,8 @@ use super::storage::{
 /// Exceeds the epoch of any grant, including one whose worker has not written its fence yet.
 const EPOCH_MARGIN: i64 = 1 << 31;
 
-/// Fails unless the cluster uses this storage, or has none yet. In a mistyped directory, every shard would look new.
+/// Fails unless the cluster uses this storage, or has none yet. In a mistyped directory, every
+/// shard would look new.
 pub(super) async fn bind_storage(
     catalog: &ManagerClient<Catalog>,
     storage: &Directory,
@@ -32,8 +33,8 @@ pub(super) async fn bind_storage(
     bound.with_context(|| format!("cannot use {}", storage.0.display()))
 }
 
-/// Fails if the directory has a store of this name that the controllers lack. A new store would hide its data, and a
-/// deletion would leave its data behind.
+/// Fails if the directory has a store of this name that the controllers lack. A new store would
+/// hide its data, and a deletion would leave its data behind.
 pub(super) async fn check_name(image: &MetadataImage, name: &str) -> anyhow::Result<()> {
     let Some(storage) = bound_directory(image)? else { return Ok(()) };
 

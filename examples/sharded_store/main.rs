@@ -1,9 +1,12 @@
-//! A key-value store whose shards move between workers: the program of `docs/shards.md`, which explains it.
+//! A key-value store whose shards move between workers: the program of `docs/shards.md`, which
+//! explains it.
 //!
-//! Workers serve from memory, and append each write to a file in a directory that they share. Sessions, leases, the
-//! handover and the placement are the library's. A store keeps its number of shards: nothing here moves keys between them.
+//! Workers serve from memory, and append each write to a file in a directory that they share.
+//! Sessions, leases, the handover and the placement are the library's. A store keeps its number of
+//! shards: nothing here moves keys between them.
 //!
-//! While the controllers are down, a worker confirms with the file that it still owns a shard, and keeps serving.
+//! While the controllers are down, a worker confirms with the file that it still owns a shard, and
+//! keeps serving.
 #![allow(missing_docs, reason = "items are public only for the tests and benchmarks")]
 
 mod admin;
@@ -51,7 +54,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The settings of a worker, with variants to try what each costs.
 #[derive(Default, clap::Args)]
 pub struct StoreOptions {
-    /// Acknowledges writes from memory, and flushes them when a shard closes. A crash loses them, and a lease is required
+    /// Acknowledges writes from memory, and flushes them when a shard closes. A crash loses them,
+    /// and a lease is required
     #[arg(long)]
     pub buffer_writes: bool,
     /// Responds without checking that it still owns the shard, so reads can be stale
@@ -115,14 +119,15 @@ impl<S: Storage> ShardOwner for Store<S> {
         let was_opened = OPENED.get(shard.image(), &file)?.is_some();
         let needs_description = self.check_files(shard, &file, was_opened, &mut log).await?;
 
-        // `write` appends the fence, and then reads the file to its end. The new owner therefore sees
-        // every write that an earlier owner made before the fence.
+        // `write` appends the fence, and then reads the file to its end. The new owner therefore
+        // sees every write that an earlier owner made before the fence.
         log.write(&*self.storage, &file, Entry { epoch, key_and_value: None }).await?;
         if log.epoch != epoch {
             return Err("a later owner has opened it".into());
         }
 
-        // The description follows the fence, so a crash between the two leaves a shard that is still new.
+        // The description follows the fence, so a crash between the two leaves a shard that is
+        // still new.
         if needs_description {
             let shards = topic_of(shard)?.partition_count() as i32;
             let store =
@@ -130,8 +135,8 @@ impl<S: Storage> ShardOwner for Store<S> {
             self.storage.append(&description_of(&file), to_line(&store)?.into()).await?;
         }
 
-        // The description can be lost together with the data. So the controllers commit that the shard
-        // is no longer new, before it acknowledges its first write.
+        // The description can be lost together with the data. So the controllers commit that the
+        // shard is no longer new, before it acknowledges its first write.
         if !was_opened && let Some(catalog) = &self.options.catalog {
             catalog
                 .call(&Request::MarkOpened { topic: shard.topic_id(), file: file.clone() })
@@ -153,7 +158,8 @@ impl<S: Storage> ShardOwner for Store<S> {
             self.storage.append(&shard.file, buffer.into()).await?;
         }
 
-        // If another worker has deleted the shard, a late append of this one may have created the file again.
+        // If another worker has deleted the shard, a late append of this one may have created the
+        // file again.
         if self.storage.exists(&tombstone).await? {
             self.storage.remove(&shard.file).await?;
             self.storage.remove(&description_of(&shard.file)).await?;
@@ -177,7 +183,8 @@ fn prepared_key(shard: &ShardInfo) -> String {
 }
 
 impl<S: Storage> Store<S> {
-    /// Returns whether the shard needs a description. Fails if its data is lost or deleted, which would look like a new shard.
+    /// Returns whether the shard needs a description. Fails if its data is lost or deleted, which
+    /// would look like a new shard.
     async fn check_files(
         &self,
         shard: &ShardInfo,
@@ -219,7 +226,8 @@ impl<S: Storage> Store<S> {
     pub async fn get(&self, shard: &OpenShard<Shard>, key: &str) -> String {
         let value = shard.log.lock().await.values.get(key).cloned();
 
-        // The confirmation follows the read, because the process can be frozen between the two. "None" needs it too.
+        // The confirmation follows the read, because the process can be frozen between the two.
+        // "None" needs it too.
         match (self.confirm(shard).await, value) {
             (Err(_), _) => "NOT_OWNER".to_owned(),
             (Ok(()), Some(value)) => format!("VALUE {value}"),
@@ -260,7 +268,8 @@ impl<S: Storage> Store<S> {
 
         match written {
             Ok(true) => {
-                // The write is in the file, and a next owner may have read it. So a failure is no refusal.
+                // The write is in the file, and a next owner may have read it. So a failure is no
+                // refusal.
                 self.confirm(shard).await.map_err(io::Error::other)?;
                 Ok("OK".to_owned())
             }
@@ -273,7 +282,8 @@ impl<S: Storage> Store<S> {
         }
     }
 
-    /// Checks that no other worker has served the shard yet: by the lease, or else with the storage.
+    /// Checks that no other worker has served the shard yet: by the lease, or else with the
+    /// storage.
     async fn confirm(&self, shard: &OpenShard<Shard>) -> Result<(), ConfirmError> {
         if self.options.without_confirmation {
             return Ok(());
@@ -295,8 +305,8 @@ impl<S: Storage> Store<S> {
             _ => return Ok(false),
         }
 
-        // A deletion writes the tombstone first. If there is none now, the file above was not one that a late append has
-        // created again.
+        // A deletion writes the tombstone first. If there is none now, the file above was not one
+        // that a late append has created again.
         Ok(!self.storage.exists(&tombstone_of(&shard.file)).await?)
     }
 }
@@ -396,7 +406,8 @@ enum Command {
         /// Bootstraps a cluster with one controller. Give it only at the first start
         #[arg(long)]
         standalone: bool,
-        /// Bootstraps a cluster if the directories of all controllers are empty. Give it only at the first start
+        /// Bootstraps a cluster if the directories of all controllers are empty. Give it only at
+        /// the first start
         #[arg(long, conflicts_with = "standalone")]
         bootstrap: bool,
         /// The time after which the shards of a silent worker move, if not the library's default
@@ -410,7 +421,8 @@ enum Command {
         /// The most shards that this worker opens
         #[arg(long, default_value = "256")]
         max_shards: NonZeroUsize,
-        /// The memory for keys and values, which is divided by --max-shards. Give all workers the same limits
+        /// The memory for keys and values, which is divided by --max-shards. Give all workers the
+        /// same limits
         #[arg(long, default_value_t = 1024)]
         memory_mib: usize,
         #[command(flatten)]
@@ -429,13 +441,15 @@ enum Command {
     },
     /// After a restore, adopts the stores that the backup lacks, and repeats later deletions
     Adopt { shared_directory: PathBuf },
-    /// Prints NAME SHARD ADDRESS for each open shard; SHARD is INDEX/SHARD_COUNT/TOPIC_ID, as in a request
+    /// Prints NAME SHARD ADDRESS for each open shard; SHARD is INDEX/SHARD_COUNT/TOPIC_ID, as in a
+    /// request
     Routes,
     /// Sets the value of a key
     Put { name: String, key: String, value: String },
     /// Prints VALUE and the value of a key, or NONE
     Get { name: String, key: String },
-    /// Does the same for each line of the standard input, and keeps its routes while the controllers are down
+    /// Does the same for each line of the standard input, and keeps its routes while the
+    /// controllers are down
     GetLines { name: String },
 }
 
@@ -469,7 +483,8 @@ async fn main() -> anyhow::Result<()> {
             if standalone {
                 spec = spec.with_start_mode(StartMode::Standalone);
             } else if !bootstrap {
-                // Empty directories can also mean lost disks. A new cluster would deny that any store exists.
+                // Empty directories can also mean lost disks. A new cluster would deny that any
+                // store exists.
                 spec = spec.with_start_mode(StartMode::JoinOnly);
             }
 
@@ -482,7 +497,8 @@ async fn main() -> anyhow::Result<()> {
             run_controller(spec).await?;
         }
         Command::Worker { address, shared_directory, max_shards, memory_mib, mut options } => {
-            // Fixed shares also hold after a failover, when a worker opens the shards of several others.
+            // Fixed shares also hold after a failover, when a worker opens the shards of several
+            // others.
             let spec = WorkerSpec::new(&controllers)?.with_max_shards(max_shards.get());
             options.max_shard_bytes = Some((memory_mib << 20) / max_shards);
             options.catalog = Some(catalog.clone());

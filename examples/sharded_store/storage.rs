@@ -12,14 +12,15 @@ use tokio::task::spawn_blocking;
 /// The file with the random id of the storage.
 pub(super) const ID_FILE: &str = "storage-id";
 
-/// A file also has every overwritten value, so it can be much larger than the memory, and is read in parts.
+/// A file also has every overwritten value, so it can be much larger than the memory, and is read
+/// in parts.
 const READ_BYTES: usize = 256 << 10;
 
 /// An estimate of the memory that an entry of a map needs besides its key and its value.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// Files that all workers reach. An append is durable when it returns, and never overlaps another one. A read uses
-/// no cache, and fails with `NotFound` if there is no such file.
+/// Files that all workers reach. An append is durable when it returns, and never overlaps another
+/// one. A read uses no cache, and fails with `NotFound` if there is no such file.
 pub trait Storage: Send + Sync + 'static {
     fn append(&self, file: &str, bytes: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
     /// May stop at the end of any line after `READ_BYTES`.
@@ -94,7 +95,8 @@ impl Log {
     ) -> io::Result<Option<i64>> {
         let mut first_epoch = None;
         loop {
-            // The last known byte is read again, because a file that has lost its end must not look unchanged.
+            // The last known byte is read again, because a file that has lost its end must not look
+            // unchanged.
             let bytes = storage.read(file, self.end.saturating_sub(1)).await?;
             let known: &[u8] = if self.end == 0 { b"" } else { b"\n" };
             let Some(lines) = bytes.strip_prefix(known) else {
@@ -112,7 +114,8 @@ impl Log {
         let mut first_epoch = None;
         for line in bytes.split_inclusive(|byte| *byte == b'\n').filter(|it| it.ends_with(b"\n")) {
             self.end += line.len();
-            // A worker that is killed can leave a part of a line. It has not acknowledged that write.
+            // A worker that is killed can leave a part of a line. It has not acknowledged that
+            // write.
             let Ok(entry) = serde_json::from_slice::<Entry>(line) else { continue };
 
             // This is the fence: an entry that follows one of a later owner does not count.

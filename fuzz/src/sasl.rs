@@ -1,6 +1,8 @@
-//! SASL with a peer that does not know the password: it must not be authenticated, as a client or as a server.
+//! SASL with a peer that does not know the password: it must not be authenticated, as a client or
+//! as a server.
 //!
-//! The first byte of an input selects the mechanism and the framing. Each line of the rest is a message of the peer.
+//! The first byte of an input selects the mechanism and the framing. Each line of the rest is a
+//! message of the peer.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -18,7 +20,8 @@ use quorate_types::{MonoTime, ScramCredential};
 
 const USER: &str = "alice";
 
-/// Only hashes of it are compared, so the fuzzer cannot learn it from the comparisons that it traces.
+/// Only hashes of it are compared, so the fuzzer cannot learn it from the comparisons that it
+/// traces.
 const PASSWORD: &str = "Vq3x9LmT2rKd8wZp";
 
 /// Derived once, because that takes much longer than an exchange.

@@ -1,5 +1,5 @@
-//! Properties files: the syntax, the values of all keys, listeners, voters, JAAS, inline keys and certificates, and
-//! `meta.properties`. Any input is accepted or refused without a panic.
+//! Properties files: the syntax, the values of all keys, listeners, voters, JAAS, inline keys and
+//! certificates, and `meta.properties`. Any input is accepted or refused without a panic.
 
 use std::path::Path;
 
@@ -23,7 +23,8 @@ pub fn check(data: &[u8]) {
     let _ = quorate_cli::validate_config(Path::new("fuzz.properties"), data);
 }
 
-/// Whether a setting makes the validation read a file or ask a name server. A fuzzer must not choose those.
+/// Whether a setting makes the validation read a file or ask a name server. A fuzzer must not
+/// choose those.
 fn causes_io(Property { key, value, .. }: &Property) -> bool {
     key.ends_with("store.location")
         || key.ends_with("max.connections.per.ip.overrides")

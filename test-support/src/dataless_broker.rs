@@ -17,8 +17,8 @@ use quorate_runtime::Clock;
 /// How often followers report to their leaders.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The leaders of all brokers in this process, with their clocks. Followers report here instead of fetching. The ids of
-/// topics are random, so concurrent tests do not meet.
+/// The leaders of all brokers in this process, with their clocks. Followers report here instead of
+/// fetching. The ids of topics are random, so concurrent tests do not meet.
 static LEADERS: Mutex<BTreeMap<(PartitionId, NodeId), (SharedIsr, Clock)>> =
     Mutex::new(BTreeMap::new());
 

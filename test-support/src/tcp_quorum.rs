@@ -30,8 +30,8 @@ pub const CLUSTER_ID: &str = "a-cluster";
 /// How long anything may take.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A listener on a free port below the range of outgoing connections, so it can be bound again once it is
-/// closed.
+/// A listener on a free port below the range of outgoing connections, so it can be bound again once
+/// it is closed.
 pub fn bind_free_port() -> TcpListener {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let start = 14_000 + u16::try_from(std::process::id() % 900).unwrap() * 20;

@@ -5,8 +5,8 @@
 //!
 //! A new image is published in this order:
 //! 1. to the cache, which clients read. A client that finds a leader too early gets
-//!    `NOT_LEADER_OR_FOLLOWER` and retries. In the other order, old metadata would send a client back
-//!    to the old leader;
+//!    `NOT_LEADER_OR_FOLLOWER` and retries. In the other order, old metadata would send a client
+//!    back to the old leader;
 //! 2. to the [replicas](crate::replicas), whose storage gets a job;
 //! 3. when that job is done, to the lifecycle, whose heartbeats report the image's offset.
 
@@ -93,8 +93,8 @@ pub enum BrokerOutput {
         /// The request, in the newest version that both sides support.
         request: Request,
     },
-    /// An event of the lifecycle, but never [`LifecycleOutput::Send`]. [`LifecycleOutput::Stopped`] comes
-    /// after the storage has closed.
+    /// An event of the lifecycle, but never [`LifecycleOutput::Send`]. [`LifecycleOutput::Stopped`]
+    /// comes after the storage has closed.
     Lifecycle(LifecycleOutput),
     /// Log a problem of the storage.
     Warning(String),
@@ -268,18 +268,20 @@ impl Broker {
         .min()
     }
 
-    /// Whether the storage has closed, and no directory or replica has failed. Then all records are durable, and the
-    /// driver may write the [clean-shutdown file](crate::clean_shutdown).
+    /// Whether the storage has closed, and no directory or replica has failed. Then all records are
+    /// durable, and the driver may write the [clean-shutdown file](crate::clean_shutdown).
     pub fn is_storage_closed(&self) -> bool {
         self.replicas.is_closed() && self.replicas.directories().all(ReplicaDirectory::is_intact)
     }
 
-    /// The epoch for the [clean-shutdown file](crate::clean_shutdown); `None` if it must not be written.
+    /// The epoch for the [clean-shutdown file](crate::clean_shutdown); `None` if it must not be
+    /// written.
     pub fn clean_shutdown_epoch(&self) -> Option<BrokerEpoch> {
         // A process that has not registered has not touched the records of the previous one.
         let epoch = self.lifecycle.epoch().or(self.lifecycle.config().previous_broker_epoch);
 
-        // As in Kafka, a stop before the log recovery does not make up for a crash: its damage is still there.
+        // As in Kafka, a stop before the log recovery does not make up for a crash: its damage is
+        // still there.
         epoch.filter(|_| {
             !self.is_worker() && self.replicas.is_repaired() && self.is_storage_closed()
         })
@@ -464,7 +466,8 @@ impl Broker {
                     }
                 }
                 ReplicasOutput::ProposeIsr(partition, change) => {
-                    // A partition has one proposal at a time, and the last one was resolved or withdrawn.
+                    // A partition has one proposal at a time, and the last one was resolved or
+                    // withdrawn.
                     let submitted =
                         self.alter_partition_manager.submit_change(now, partition, change);
                     debug_assert_eq!(submitted, Ok(()));

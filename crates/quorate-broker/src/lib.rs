@@ -1,28 +1,33 @@
 //! The broker's side of the control plane: registration, metadata requests and replica state.
 //!
-//! Before a Kafka broker can serve data, it must register with the controller, send heartbeats, follow the metadata,
-//! and track which replicas are in sync. This crate implements that logic for people who write their own broker and
-//! want to run the I/O themselves. For a broker that comes with networking and threads, use the crate `quorate`.
+//! Before a Kafka broker can serve data, it must register with the controller, send heartbeats,
+//! follow the metadata, and track which replicas are in sync. This crate implements that logic for
+//! people who write their own broker and want to run the I/O themselves. For a broker that comes
+//! with networking and threads, use the crate `quorate`.
 //!
 //! Start with [`Broker`]. The guide `docs/controller.md` connects a `Broker` to a controller, and
-//! `examples/composed/broker.rs` is a complete driver. A `Broker` combines these parts, which you can also use alone:
+//! `examples/composed/broker.rs` is a complete driver. A `Broker` combines these parts, which you
+//! can also use alone:
 //!
 //! - [`lifecycle`] handles registration, heartbeats, fencing and controlled shutdown.
-//! - [`cache`] responds to Metadata, DescribeCluster, DescribeTopicPartitions and ApiVersions requests.
-//! - [`replicas`] turns metadata changes into jobs for a [`ReplicaStorage`](replicas::ReplicaStorage). For each
-//!   partition that the broker leads, it also maintains the in-sync replica set (ISR) and the high watermark.
+//! - [`cache`] responds to Metadata, DescribeCluster, DescribeTopicPartitions and ApiVersions
+//!   requests.
+//! - [`replicas`] turns metadata changes into jobs for a
+//!   [`ReplicaStorage`](replicas::ReplicaStorage). For each partition that the broker leads, it
+//!   also maintains the in-sync replica set (ISR) and the high watermark.
 //! - [`shards`] opens and closes the shards of a worker, and maintains the worker's lease.
 //! - [`isr`] sends the ISR changes of partition leaders to the controller.
 //! - [`directory_assignments`] tells the controller which log directory holds each replica.
 //!
-//! The crate does no I/O. Its inputs are the time, responses and metadata images, and its outputs are requests. The
-//! *driver*, which is your code around the crate, finds the active controller and sends those requests. Connections,
-//! logs of user data, authentication and configuration keys are outside the scope of this crate.
+//! The crate does no I/O. Its inputs are the time, responses and metadata images, and its outputs
+//! are requests. The *driver*, which is your code around the crate, finds the active controller and
+//! sends those requests. Connections, logs of user data, authentication and configuration keys are
+//! outside the scope of this crate.
 //!
 //! # Example
-//! This example uses only the lifecycle, which registers and sends heartbeats until the broker is running. (A broker
-//! with replicas needs the whole [`Broker`], or its followers never return to the ISR.) The loop plays a controller that
-//! accepts every request:
+//! This example uses only the lifecycle, which registers and sends heartbeats until the broker is
+//! running. (A broker with replicas needs the whole [`Broker`], or its followers never return to
+//! the ISR.) The loop plays a controller that accepts every request:
 //!
 //! ```
 //! use std::time::Duration;

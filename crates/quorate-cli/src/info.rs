@@ -1,5 +1,5 @@
-//! `quorate info`: shows the log directories like `kafka-storage info`, and problems that would prevent a
-//! controller from starting.
+//! `quorate info`: shows the log directories like `kafka-storage info`, and problems that would
+//! prevent a controller from starting.
 
 use std::path::{Path, PathBuf};
 
@@ -13,9 +13,10 @@ use crate::settings_source::load_settings;
 
 /// Show whether the directories of a controller are formatted, and for which cluster and node.
 ///
-/// Also shows problems that would prevent the controller from starting: unsupported settings, and metadata
-/// that cannot be read, for example because its metadata.version is too new. With TLS, it tries a handshake
-/// of the controller with itself. Nothing is changed. The exit code is 1 if there is a problem.
+/// Also shows problems that would prevent the controller from starting: unsupported settings, and
+/// metadata that cannot be read, for example because its metadata.version is too new. With TLS, it
+/// tries a handshake of the controller with itself. Nothing is changed. The exit code is 1 if there
+/// is a problem.
 #[derive(Debug, clap::Args)]
 pub struct Info {
     /// The controller's configuration (a Kafka properties file) [default: the KAFKA_* variables].

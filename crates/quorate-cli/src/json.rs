@@ -1,6 +1,7 @@
 //! Prints values as JSON: in one line as Kafka's tools do, or indented.
 //!
-//! The fields of an object are printed in the order of their struct. Indented objects have them sorted by name.
+//! The fields of an object are printed in the order of their struct. Indented objects have them
+//! sorted by name.
 
 use std::io;
 

@@ -1,8 +1,9 @@
 //! The `quorate` binary: a Kafka controller and the tools to operate it.
 //!
-//! Most users only install the binary. You need this library if you want the same program with your own replica placer
-//! or policies, which are compiled in. Call [`run`], which is the whole program, from your own `main`. The commands,
-//! the properties file and the metrics stay the same. For example, this controller enforces a naming rule for topics:
+//! Most users only install the binary. You need this library if you want the same program with your
+//! own replica placer or policies, which are compiled in. Call [`run`], which is the whole program,
+//! from your own `main`. The commands, the properties file and the metrics stay the same. For
+//! example, this controller enforces a naming rule for topics:
 //!
 //! ```no_run
 //! use quorate::kafka::{ApiError, CreateTopicPolicy, NewTopic, Plugins};
@@ -52,8 +53,8 @@ use quorate::settings;
 
 /// A metadata controller for Kafka clusters (KRaft) and the tools to operate it.
 ///
-/// Controllers store the metadata of a cluster: topics, brokers, configuration. Kafka's brokers, clients
-/// and tools work with them as with Kafka's own controllers.
+/// Controllers store the metadata of a cluster: topics, brokers, configuration. Kafka's brokers,
+/// clients and tools work with them as with Kafka's own controllers.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, propagate_version = true)]
 struct Args {
@@ -90,16 +91,16 @@ enum Command {
     },
 }
 
-/// Disables huge pages for the heap. A controller allocates many small objects, and each of them can keep a
-/// whole huge page resident.
+/// Disables huge pages for the heap. A controller allocates many small objects, and each of them
+/// can keep a whole huge page resident.
 #[cfg(target_os = "linux")]
 fn disable_huge_pages() {
     // A failure only costs memory.
     let _ = nix::sys::prctl::set_thp_disable(true);
 }
 
-/// Runs the binary with the arguments of this process. The subcommand `start` uses the plugins, and `rebalance` and
-/// `brokers drain` plan with the rules of their placer.
+/// Runs the binary with the arguments of this process. The subcommand `start` uses the plugins, and
+/// `rebalance` and `brokers drain` plan with the rules of their placer.
 ///
 /// Returns the exit code: 0 for success, 1 for failure. Wrong usage ends the process with 2.
 ///
@@ -150,11 +151,11 @@ pub fn run(plugins: Plugins) -> ExitCode {
     }
 }
 
-/// Validates the contents of a controller's properties file as `quorate start` does, and returns the warnings.
-/// `file` is its name in the messages.
+/// Validates the contents of a controller's properties file as `quorate start` does, and returns
+/// the warnings. `file` is its name in the messages.
 ///
-/// It reads the keys, certificates and secrets that the file refers to, and resolves the host names in connection
-/// quotas. It opens no log directory and no listener.
+/// It reads the keys, certificates and secrets that the file refers to, and resolves the host names
+/// in connection quotas. It opens no log directory and no listener.
 ///
 /// ```
 /// let error = quorate_cli::validate_config("c1.properties".as_ref(), b"node.id=one").unwrap_err();

@@ -1,7 +1,7 @@
 //! Prints the output of commands. A reader that stops before the end (`| head`) is not an error.
 //!
-//! Text from clients, peers and files is escaped: its control characters could control the terminal or
-//! forge log lines.
+//! Text from clients, peers and files is escaped: its control characters could control the terminal
+//! or forge log lines.
 //!
 //! | Function | Line breaks in its argument |
 //! |---|---|
@@ -19,8 +19,8 @@ use serde::Serialize;
 
 use crate::json::to_indented_json;
 
-/// Whether a terminal interprets a character instead of showing it: control characters except tabs, and
-/// Unicode characters that have no width or change the direction of text.
+/// Whether a terminal interprets a character instead of showing it: control characters except tabs,
+/// and Unicode characters that have no width or change the direction of text.
 fn is_invisible(character: char) -> bool {
     character.is_control() && character != '\t'
         || matches!(
@@ -32,8 +32,8 @@ fn is_invisible(character: char) -> bool {
         )
 }
 
-/// Returns the text in one line, with invisible characters escaped as in JSON (`\u001B`). Escaped JSON is
-/// equivalent JSON.
+/// Returns the text in one line, with invisible characters escaped as in JSON (`\u001B`). Escaped
+/// JSON is equivalent JSON.
 pub fn escape_invisible(text: &str) -> Cow<'_, str> {
     if !text.contains(is_invisible) {
         return text.into();
@@ -65,7 +65,8 @@ fn escape_invisible_lines(text: &str) -> String {
     lines.join("\n")
 }
 
-/// An error with several lines. The line breaks of all other errors are escaped, because a peer may have sent them.
+/// An error with several lines. The line breaks of all other errors are escaped, because a peer may
+/// have sent them.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", .0.iter().map(|line| escape_invisible(line)).collect::<Vec<_>>().join("\n"))]
 pub struct ErrorLines(pub Vec<String>);
@@ -124,7 +125,8 @@ pub fn error_with_causes(error: &anyhow::Error) -> String {
     text
 }
 
-/// Prints a line about the progress or the verdict of a command, which continues if nobody reads it.
+/// Prints a line about the progress or the verdict of a command, which continues if nobody reads
+/// it.
 pub fn print_progress(text: impl Display) {
     print_report(escape_invisible(&text.to_string()));
 }
@@ -135,7 +137,8 @@ pub fn print_report(text: impl Display) {
     let _ = io::stdout().lock().write_all(text.as_bytes());
 }
 
-/// Prints the JSON of a command whose exit code is its verdict. A reader that stops early does not change that code.
+/// Prints the JSON of a command whose exit code is its verdict. A reader that stops early does not
+/// change that code.
 pub fn print_verdict_json<T: Serialize + ?Sized>(value: &T) {
     print_report(to_indented_json(value));
 }

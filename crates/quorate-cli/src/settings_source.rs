@@ -10,7 +10,8 @@ pub fn environment() -> Environment {
     Environment::new(std::env::vars_os())
 }
 
-/// Reads the settings. With a file, variables set no keys, so those of other programs cannot change it.
+/// Reads the settings. With a file, variables set no keys, so those of other programs cannot change
+/// it.
 ///
 /// If there is neither a file nor a variable, the usage is wrong, and the process ends with 2.
 pub fn load_settings(file: Option<&Path>, overrides: &[String]) -> Result<Settings, SettingsError> {

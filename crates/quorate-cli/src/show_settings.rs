@@ -1,11 +1,12 @@
-//! `quorate settings`: prints the tables of configuration keys in `docs/operations/configuration.md`.
+//! `quorate settings`: prints the tables of configuration keys in
+//! `docs/operations/configuration.md`.
 
 use crate::output;
 
 /// Show all configuration keys of a controller with allowed values, default and effect.
 ///
-/// The keys are Kafka's, except `quorate.…`. Keys that only concern brokers are not listed; they are
-/// accepted and have no effect.
+/// The keys are Kafka's, except `quorate.…`. Keys that only concern brokers are not listed; they
+/// are accepted and have no effect.
 #[derive(Debug, clap::Args)]
 pub struct ShowSettingKeys {}
 

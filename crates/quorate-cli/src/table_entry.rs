@@ -1,4 +1,5 @@
-//! Shows the entries of users' tables. Their keys and values are usually JSON, but can be any bytes.
+//! Shows the entries of users' tables. Their keys and values are usually JSON, but can be any
+//! bytes.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,8 +1,9 @@
 //! The back-off between metadata requests.
 //!
-//! There are two back-offs, and the longer one applies. One grows with consecutive failures. The other one
-//! grows with consecutive responses without changes, so a client that gets the same outdated leader several
-//! times does not overload the cluster. Both double from 100 ms to 1 s, with a jitter of ±20 %.
+//! There are two back-offs, and the longer one applies. One grows with consecutive failures. The
+//! other one grows with consecutive responses without changes, so a client that gets the same
+//! outdated leader several times does not overload the cluster. Both double from 100 ms to 1 s,
+//! with a jitter of ±20 %.
 
 use std::time::Duration;
 

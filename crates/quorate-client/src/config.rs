@@ -12,8 +12,8 @@ pub struct ClientMetadataConfig {
     pub bootstrap_servers: Vec<Address>,
     /// `metadata.max.age.ms`: the maximum age of the metadata.
     pub max_age: Duration,
-    /// `metadata.max.idle.ms`: an unused topic is dropped after this time; `None` keeps all topics, as
-    /// consumers do.
+    /// `metadata.max.idle.ms`: an unused topic is dropped after this time; `None` keeps all topics,
+    /// as consumers do.
     pub topic_idle_timeout: Option<Duration>,
     /// `retry.backoff.ms`: the initial back-off between requests.
     pub backoff: Duration,
@@ -21,8 +21,9 @@ pub struct ClientMetadataConfig {
     pub max_backoff: Duration,
     /// `request.timeout.ms`: how long to wait for a response.
     pub request_timeout: Duration,
-    /// `metadata.recovery.rebootstrap.trigger.ms`: the time without any response after which the client uses
-    /// the bootstrap servers again; `None` means never (`metadata.recovery.strategy=none`).
+    /// `metadata.recovery.rebootstrap.trigger.ms`: the time without any response after which the
+    /// client uses the bootstrap servers again; `None` means never
+    /// (`metadata.recovery.strategy=none`).
     pub rebootstrap_after: Option<Duration>,
     /// `allow.auto.create.topics`: whether requesting the metadata of a topic may create it.
     pub auto_create_topics: bool,

@@ -12,8 +12,8 @@ use quorate_sasl::client::{LoginStep, SaslClient};
 use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{ErrorCode, VersionRange};
 
-/// Version 5 adds only the node that a client expects, which we do not send. It would cost each connection to a
-/// server before Kafka 4.4 another round trip.
+/// Version 5 adds only the node that a client expects, which we do not send. It would cost each
+/// connection to a server before Kafka 4.4 another round trip.
 const FIRST_API_VERSIONS_VERSION: i16 = 4;
 
 /// Earlier versions have no tagged fields.
@@ -21,14 +21,16 @@ pub(crate) const FLEXIBLE_API_VERSIONS_VERSION: i16 = 3;
 
 /// The protocol of one connection, without I/O.
 ///
-/// 1. [`on_connected`](ConnectionProtocol::on_connected) requests the API versions of the server. A server that does not support
-///    our version of this request gets it again in its own. The request names the
-///    [expected cluster](ConnectionProtocol::with_cluster_id), if there is one.
+/// 1. [`on_connected`](ConnectionProtocol::on_connected) requests the API versions of the server. A
+///    server that does not support our version of this request gets it again in its own. The
+///    request names the [expected cluster](ConnectionProtocol::with_cluster_id), if there is one.
 /// 2. If there are credentials, the client logs in with SASL.
-/// 3. Then [`send`](ConnectionProtocol::send) encodes requests in the newest version that both sides support.
+/// 3. Then [`send`](ConnectionProtocol::send) encodes requests in the newest version that both
+///    sides support.
 ///
-/// Pass each received frame to [`handle_frame`](ConnectionProtocol::handle_frame). Responses arrive in the order of
-/// the requests. After an error the connection has to be closed, except after one of `send`.
+/// Pass each received frame to [`handle_frame`](ConnectionProtocol::handle_frame). Responses arrive
+/// in the order of the requests. After an error the connection has to be closed, except after one
+/// of `send`.
 #[derive(Debug)]
 pub struct ConnectionProtocol {
     client_id: String,
@@ -57,8 +59,8 @@ pub enum ProtocolEvent {
     Continue(Bytes),
     /// The connection is ready for requests.
     Ready {
-        /// After this time the login has to be renewed, because the SASL session is about to expire. `None` if it does
-        /// not expire.
+        /// After this time the login has to be renewed, because the SASL session is about to
+        /// expire. `None` if it does not expire.
         renew_after: Option<Duration>,
     },
     /// The response to the oldest request.
@@ -125,14 +127,15 @@ impl ConnectionProtocol {
         }
     }
 
-    /// Lets a controller or a service of another cluster refuse the connection, before the login. Kafka's own servers
-    /// ignore the id.
+    /// Lets a controller or a service of another cluster refuse the connection, before the login.
+    /// Kafka's own servers ignore the id.
     #[must_use]
     pub fn with_cluster_id(self, cluster_id: Option<String>) -> ConnectionProtocol {
         ConnectionProtocol { cluster_id, ..self }
     }
 
-    /// The first frame of a new connection. After a disconnect the versions of the server stay known.
+    /// The first frame of a new connection. After a disconnect the versions of the server stay
+    /// known.
     ///
     /// # Errors
     /// Never, because the request can be encoded.
@@ -155,8 +158,8 @@ impl ConnectionProtocol {
         self.versions.get(&api.code()).copied()
     }
 
-    /// The versions of all APIs that the server supports, by API key, including APIs that this crate does not know. The
-    /// map is empty before the first connection.
+    /// The versions of all APIs that the server supports, by API key, including APIs that this
+    /// crate does not know. The map is empty before the first connection.
     pub fn all_versions(&self) -> &BTreeMap<i16, VersionRange> {
         &self.versions
     }
@@ -164,7 +167,8 @@ impl ConnectionProtocol {
     /// The frame of a request.
     ///
     /// # Errors
-    /// If there is no common version, or it cannot contain the request. The connection can still be used.
+    /// If there is no common version, or it cannot contain the request. The connection can still be
+    /// used.
     pub fn send<R: ApiRequest>(&mut self, request: &R) -> Result<Bytes, ProtocolError> {
         self.encode_in_common_version(request, false)
     }
@@ -261,8 +265,8 @@ impl ConnectionProtocol {
         self.log_in()
     }
 
-    /// Starts a login, if there are credentials. It follows the response to ApiVersions, and can be repeated without
-    /// pending requests to renew a session before it expires.
+    /// Starts a login, if there are credentials. It follows the response to ApiVersions, and can be
+    /// repeated without pending requests to renew a session before it expires.
     ///
     /// # Errors
     /// If the server does not support SASL.

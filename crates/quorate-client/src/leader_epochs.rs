@@ -1,5 +1,5 @@
-//! The last seen leader epoch of each partition. It decides whether the partition in a metadata response is
-//! accepted:
+//! The last seen leader epoch of each partition. It decides whether the partition in a metadata
+//! response is accepted:
 //!
 //! | Epoch in the response | Accepted? |
 //! |---|---|
@@ -51,8 +51,8 @@ impl LeaderEpochs {
         }
     }
 
-    /// Raises the last seen epoch to one from another source. Returns whether it was higher. Ignores unknown
-    /// partitions.
+    /// Raises the last seen epoch to one from another source. Returns whether it was higher.
+    /// Ignores unknown partitions.
     pub(crate) fn raise_epoch(&mut self, topic: &str, index: i32, epoch: LeaderEpoch) -> bool {
         match self.seen.get_mut(topic).and_then(|topic| topic.get_mut(&index)) {
             Some(known) if epoch > *known => {
@@ -86,8 +86,8 @@ mod tests {
     fn a_lower_epoch_is_stale_unless_the_topic_id_has_changed() {
         let topic: Arc<str> = Arc::from("orders");
         let epoch = |epoch| Some(LeaderEpoch(epoch));
-        // The epoch in the response, whether the topic's id has changed, the result, the last seen epoch
-        // afterwards.
+        // The epoch in the response, whether the topic's id has changed, the result, the last seen
+        // epoch afterwards.
         let rows = [
             (epoch(5), false, EpochOrder::Newer, epoch(5)),
             (epoch(5), false, EpochOrder::Same, epoch(5)),

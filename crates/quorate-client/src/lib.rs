@@ -1,12 +1,13 @@
 //! A Kafka client for cluster metadata and administration.
 //!
-//! A program that talks to a Kafka cluster must find out which broker leads a partition, and must notice when the
-//! leader changes. This crate tracks that metadata and manages the connections to brokers and controllers. Use it to
-//! write administration tools, or as the base of a producer or consumer.
+//! A program that talks to a Kafka cluster must find out which broker leads a partition, and must
+//! notice when the leader changes. This crate tracks that metadata and manages the connections to
+//! brokers and controllers. Use it to write administration tools, or as the base of a producer or
+//! consumer.
 //!
-//! With the feature `transport`, a `Client` finds the leader of a partition and sends any request. The client uses
-//! tokio, and the feature `tls` adds encryption with rustls. The module `blocking` offers the same client without
-//! `async`.
+//! With the feature `transport`, a `Client` finds the leader of a partition and sends any request.
+//! The client uses tokio, and the feature `tls` adds encryption with rustls. The module `blocking`
+//! offers the same client without `async`.
 //!
 //! ```no_run
 //! # #[cfg(feature = "transport")]
@@ -24,24 +25,26 @@
 //! # }
 //! ```
 //!
-//! Without any features, the crate does no I/O, so you can use it with your own networking. [`ConnectionProtocol`]
-//! implements the protocol of one connection, and [`ClientMetadata`] decides when to request metadata.
+//! Without any features, the crate does no I/O, so you can use it with your own networking.
+//! [`ConnectionProtocol`] implements the protocol of one connection, and [`ClientMetadata`] decides
+//! when to request metadata.
 //!
 //! # Metadata
 //!
-//! [`ClientMetadata`] is the counterpart of `org.apache.kafka.clients.Metadata` for producers, consumers and
-//! administrative clients. It decides:
+//! [`ClientMetadata`] is the counterpart of `org.apache.kafka.clients.Metadata` for producers,
+//! consumers and administrative clients. It decides:
 //!
-//! - **when to request metadata**: on demand, for a new topic, after an error that indicates a change of
-//!   leadership ([`invalidates_metadata`]), and when the metadata is too old, but never before the back-off
-//!   has elapsed;
-//! - **which leader is current**: the one with the highest epoch, so an outdated response cannot replace a
-//!   newer one;
+//! - **when to request metadata**: on demand, for a new topic, after an error that indicates a
+//!   change of leadership ([`invalidates_metadata`]), and when the metadata is too old, but never
+//!   before the back-off has elapsed;
+//! - **which leader is current**: the one with the highest epoch, so an outdated response cannot
+//!   replace a newer one;
 //! - **when to bootstrap again**: if none of the known brokers responds (KIP-899, KIP-1102).
 //!
-//! [`ClientMetadata`] does no I/O: you pass in the time and the responses, and it returns the requests to send. It has
-//! no method that waits. To wait for an update, check the metadata's [`version`](ClientMetadata::version) after each
-//! response. Wait for a partition to appear in the same way.
+//! [`ClientMetadata`] does no I/O: you pass in the time and the responses, and it returns the
+//! requests to send. It has no method that waits. To wait for an update, check the metadata's
+//! [`version`](ClientMetadata::version) after each response. Wait for a partition to appear in the
+//! same way.
 //!
 //! In this example, a producer looks up the leader of a partition:
 //!

@@ -13,7 +13,8 @@ pub enum LookupProblem {
 }
 
 impl LookupProblem {
-    /// Describes the problem for an operator, for example "the DNS lookup of one.example.com finds no address".
+    /// Describes the problem for an operator, for example "the DNS lookup of one.example.com finds
+    /// no address".
     pub fn describe(self, host: &str) -> String {
         let predicate = match self {
             LookupProblem::Slow => "is slow (more than 1 s)",

@@ -14,7 +14,8 @@ use crate::metadata_errors::invalidates_metadata;
 use crate::tracked_topics::TrackedTopics;
 use crate::{Address, ClientMetadataConfig};
 
-/// Increases with each update of the metadata, and when the client uses the bootstrap servers again.
+/// Increases with each update of the metadata, and when the client uses the bootstrap servers
+/// again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct UpdateVersion(pub u64);
 
@@ -97,8 +98,8 @@ impl ClientMetadata {
         }
     }
 
-    /// Records the use of a topic. The metadata of a new one is requested at once. Returns the current
-    /// version.
+    /// Records the use of a topic. The metadata of a new one is requested at once. Returns the
+    /// current version.
     pub fn add_topic(&mut self, now: MonoTime, topic: &str) -> UpdateVersion {
         if self.topics.add(now, topic) {
             self.request_version += 1;
@@ -108,8 +109,8 @@ impl ClientMetadata {
         self.version
     }
 
-    /// Requests the metadata of all topics, as administrative clients and pattern subscriptions need, or only
-    /// that of the used ones.
+    /// Requests the metadata of all topics, as administrative clients and pattern subscriptions
+    /// need, or only that of the used ones.
     pub fn track_all_topics(&mut self, all: bool) {
         if all != self.topics.tracks_all() {
             self.topics.set_track_all(all);
@@ -167,7 +168,8 @@ impl ClientMetadata {
         self.rebootstrap_at().map_or(next_request, |at| next_request.min(at))
     }
 
-    /// Handles a response in this version of the API. Responses after the request timeout are ignored.
+    /// Handles a response in this version of the API. Responses after the request timeout are
+    /// ignored.
     pub fn on_response(
         &mut self,
         now: MonoTime,
@@ -213,18 +215,18 @@ impl ClientMetadata {
         }
     }
 
-    /// Handles a leader epoch from another source, for example the metadata of an offset. If it is higher
-    /// than the last seen one, an update is requested, and the leader is unknown until then. Returns whether
-    /// it is higher.
+    /// Handles a leader epoch from another source, for example the metadata of an offset. If it is
+    /// higher than the last seen one, an update is requested, and the leader is unknown until then.
+    /// Returns whether it is higher.
     pub fn on_leader_epoch(&mut self, topic: &str, partition: i32, epoch: LeaderEpoch) -> bool {
         let is_newer = self.epochs.raise_epoch(topic, partition, epoch);
         self.needs_full_update |= is_newer;
         is_newer
     }
 
-    /// Handles the current leader in a Produce or Fetch response, and the nodes in the same response.
-    /// Accepted if the epoch is newer, and the leader and the partition are known. Returns whether it was
-    /// accepted.
+    /// Handles the current leader in a Produce or Fetch response, and the nodes in the same
+    /// response. Accepted if the epoch is newer, and the leader and the partition are known.
+    /// Returns whether it was accepted.
     pub fn on_current_leader(
         &mut self,
         topic: &str,
@@ -269,8 +271,8 @@ impl ClientMetadata {
         &self.snapshot
     }
 
-    /// Whether an update was requested or is due. If so, a consumer waits for a newer version before it
-    /// assigns partitions.
+    /// Whether an update was requested or is due. If so, a consumer waits for a newer version
+    /// before it assigns partitions.
     pub fn needs_update(&self, now: MonoTime) -> bool {
         self.needs_full_update || self.needs_partial_update || self.is_full_update_due(now)
     }
@@ -349,8 +351,8 @@ impl ClientMetadata {
         }
     }
 
-    /// Uses the bootstrap servers again. Removes all metadata except the leader epochs, which never decrease
-    /// in a cluster.
+    /// Uses the bootstrap servers again. Removes all metadata except the leader epochs, which never
+    /// decrease in a cluster.
     fn rebootstrap(&mut self, now: MonoTime) {
         self.version.0 += 1;
         self.needs_full_update = true;

@@ -2,8 +2,8 @@
 
 use quorate_types::ErrorCode;
 
-/// Whether an error in any response indicates that the metadata is outdated, and has to be requested again. A
-/// lost connection counts as `NETWORK_EXCEPTION`.
+/// Whether an error in any response indicates that the metadata is outdated, and has to be
+/// requested again. A lost connection counts as `NETWORK_EXCEPTION`.
 pub fn invalidates_metadata(error: ErrorCode) -> bool {
     matches!(
         error,

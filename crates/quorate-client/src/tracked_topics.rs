@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_types::MonoTime;
 
-/// The topics that the client uses. A topic is new until a response contains it. Unused topics are dropped
-/// after some time.
+/// The topics that the client uses. A topic is new until a response contains it. Unused topics are
+/// dropped after some time.
 #[derive(Debug, Clone)]
 pub(crate) struct TrackedTopics {
     idle_timeout: Option<Duration>,

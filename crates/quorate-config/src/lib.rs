@@ -1,15 +1,19 @@
 //! An internal crate, whose API can change in any release: depend on `quorate` instead.
 //!
-//! Controllers, brokers and tools must accept and reject the same configuration values as Kafka does. This crate gives
-//! them one table of Kafka's configuration keys, with the type, default and validator of each key.
+//! Controllers, brokers and tools must accept and reject the same configuration values as Kafka
+//! does. This crate gives them one table of Kafka's configuration keys, with the type, default and
+//! validator of each key.
 //!
-//! [`config_key`] looks up a [`ConfigKey`] by its [`Scope`] and name. The same definition validates values in requests
-//! and in properties files. The keys are those of Kafka 4.4, and are listed in `src/keys.txt`.
+//! [`config_key`] looks up a [`ConfigKey`] by its [`Scope`] and name. The same definition validates
+//! values in requests and in properties files. The keys are those of Kafka 4.4, and are listed in
+//! `src/keys.txt`.
 //!
-//! - [`node`] implements the rules for broker and controller keys: listener prefixes, units and dynamic values.
+//! - [`node`] implements the rules for broker and controller keys: listener prefixes, units and
+//!   dynamic values.
 //! - [`java`] parses numbers, lists, durations and patterns as the JVM does.
 //!
-//! The crate validates one value at a time. A rule that involves several keys belongs in the code that uses those keys.
+//! The crate validates one value at a time. A rule that involves several keys belongs in the code
+//! that uses those keys.
 //!
 //! ```
 //! use quorate_config::{Scope, config_key};

@@ -58,12 +58,15 @@ pub trait ControllerContext: CommandHandler {
         TopicRules::from_image(Self::image(state), topic)
     }
 
-    /// The one placer of this controller. It chooses the replicas of new partitions and the owners of
-    /// shards, and its rules apply to manual assignments and reassignments.
+    /// The one placer of this controller. It chooses the replicas of new partitions and the owners
+    /// of shards, and its rules apply to manual assignments and reassignments.
     ///
-    /// A cluster has single-owner topics only if it has finalized the feature for tables. Its controller must then run
-    /// [`run_shard_maintenance`](crate::cluster::ClusterControlManager::run_shard_maintenance) as a periodic
-    /// task, and [confirm its leadership](crate::cluster::ClusterControlManager::handle_heartbeat) for workers.
+    /// A cluster has single-owner topics only if it has finalized the feature for tables. Its
+    /// controller must then run
+    /// [`run_shard_maintenance`](crate::cluster::ClusterControlManager::run_shard_maintenance) as a
+    /// periodic task, and
+    /// [confirm its leadership](crate::cluster::ClusterControlManager::handle_heartbeat) for
+    /// workers.
     fn placer(&self) -> &dyn ReplicaPlacer {
         &LabelPlacer
     }

@@ -30,7 +30,8 @@ impl ApiError {
         ApiError { code, message: Some(message) }
     }
 
-    /// An error with Kafka's default message for the code. In contrast, `ApiError::from(code)` has no message.
+    /// An error with Kafka's default message for the code. In contrast, `ApiError::from(code)` has
+    /// no message.
     pub fn with_default_message(code: ErrorCode) -> ApiError {
         ApiError::new(code, code.message())
     }
@@ -101,7 +102,8 @@ impl From<EarlyReturn> for ItemError {
     }
 }
 
-/// Converts the result of one item of a request, such as a topic, to the error code and the message in its response.
+/// Converts the result of one item of a request, such as a topic, to the error code and the message
+/// in its response.
 ///
 /// # Errors
 /// The [`EarlyReturn`], which the caller passes on with `?`.

@@ -44,26 +44,28 @@
 //! | [`shards`] | the owners of the shards of single-owner topics; the health of workers and shards | the heartbeat manager |
 //!
 //! Such a controller implements the engine's trait
-//! [`CommandHandler`](quorate_engine::CommandHandler), with its own commands, records and state. The managers access
-//! your controller through the trait [`ControllerContext`], whose documentation lists the requirements.
-//! The feature `conformance` adds the module `conformance`,
-//! which contains a test suite for such controllers and the sandbox that the examples here run in.
+//! [`CommandHandler`](quorate_engine::CommandHandler), with its own commands, records and state.
+//! The managers access your controller through the trait [`ControllerContext`], whose documentation
+//! lists the requirements. The feature `conformance` adds the module `conformance`, which contains
+//! a test suite for such controllers and the sandbox that the examples here run in.
 //!
-//! The managers accept and return Kafka's messages, and never access the log or the network. Your controller is
-//! responsible for authorization, quotas, policies and the validation of configurations.
+//! The managers accept and return Kafka's messages, and never access the log or the network. Your
+//! controller is responsible for authorization, quotas, policies and the validation of
+//! configurations.
 //!
 //! # Commands, tasks and building blocks
 //!
-//! Work that grows with the size of the cluster runs in steps: a command saves its progress and pauses
-//! ([`Proposal::pause`](quorate_engine::Proposal::pause)). The engine stores only one progress value per command, so
-//! two methods that pause cannot share a command. The managers therefore have two kinds of methods:
+//! Work that grows with the size of the cluster runs in steps: a command saves its progress and
+//! pauses ([`Proposal::pause`](quorate_engine::Proposal::pause)). The engine stores only one
+//! progress value per command, so two methods that pause cannot share a command. The managers
+//! therefore have two kinds of methods:
 //!
-//! - A method named `handle_…` is a **whole command**, and a method named `run_…` is a **whole task**. Such a method
-//!   may pause, and may allow its records to be split into several batches. Call only one such method per command, and
-//!   do not push other records in that command.
-//! - All other methods are **building blocks**, which never pause and never allow a split. Combine any number of
-//!   building blocks with your own records. If a building block can need several steps, it accepts and returns a
-//!   cursor, which you store in your own progress value.
+//! - A method named `handle_…` is a **whole command**, and a method named `run_…` is a **whole
+//!   task**. Such a method may pause, and may allow its records to be split into several batches.
+//!   Call only one such method per command, and do not push other records in that command.
+//! - All other methods are **building blocks**, which never pause and never allow a split. Combine
+//!   any number of building blocks with your own records. If a building block can need several
+//!   steps, it accepts and returns a cursor, which you store in your own progress value.
 //!
 //! ```
 //! use quorate_controller::ItemError;
@@ -117,8 +119,8 @@ pub use quorum_controller::wiring::ControllerTask;
 pub use quorum_controller::{ControllerSoftState, QuorumController};
 pub use rejection_log::RejectionLog;
 
-/// For `quorate-kafka`, which builds Kafka's controller around a [`QuorumController`]. This module can
-/// change in any release.
+/// For `quorate-kafka`, which builds Kafka's controller around a [`QuorumController`]. This module
+/// can change in any release.
 #[doc(hidden)]
 pub mod __private {
     pub use crate::error::policy_error;

@@ -39,13 +39,14 @@ impl ManagerState {
         }
     }
 
-    /// How far an operator can rely on a worker to take shards over. A worker whose last attempt has
-    /// failed counts as suspended until it opens a shard. An ejection is in the image instead.
+    /// How far an operator can rely on a worker to take shards over. A worker whose last attempt
+    /// has failed counts as suspended until it opens a shard. An ejection is in the image instead.
     pub fn worker_rank(&self, id: NodeId) -> WorkerRank {
         self.shards.proven_rank(id)
     }
 
-    /// Whether a balancer may move a shard to the worker now: it is trusted, or is probing and has no trial yet.
+    /// Whether a balancer may move a shard to the worker now: it is trusted, or is probing and has
+    /// no trial yet.
     pub fn accepts_shard_moves(&self, image: &MetadataImage, id: NodeId, now: MonoTime) -> bool {
         // A worker that may be dead would hold up each move until its session ends.
         self.shards.accepts_move(image, id)
@@ -53,7 +54,8 @@ impl ManagerState {
             && !self.sessions.is_overdue(id, now)
     }
 
-    /// Whether unowned shards wait for more workers, because the first one has just started. That takes up to three seconds.
+    /// Whether unowned shards wait for more workers, because the first one has just started. That
+    /// takes up to three seconds.
     pub fn is_waiting_for_workers(&self) -> bool {
         self.shards.is_cold_start()
     }
@@ -90,7 +92,8 @@ impl ManagerState {
     }
 
     /// Reports that all records of a heartbeat are appended, and end before `end`. If the heartbeat
-    /// starts a controlled shutdown, the broker may stop once the others have applied those records.
+    /// starts a controlled shutdown, the broker may stop once the others have applied those
+    /// records.
     pub fn on_heartbeat_appended(
         &mut self,
         request: &BrokerHeartbeatRequest,

@@ -4,8 +4,8 @@
 //! uncommitted round.
 //!
 //! Invariants:
-//! - The *stable* state holds no record of an open transaction, however the log is split into batches and
-//!   commits.
+//! - The *stable* state holds no record of an open transaction, however the log is split into
+//!   batches and commits.
 //! - A batch is applied completely or not at all.
 
 use std::fmt;
@@ -74,8 +74,8 @@ impl<M: ReplicatedState> AppliedState<M> {
         AppliedState::from_snapshot(M::State::default(), OffsetAndEpoch::default(), WallTime(0))
     }
 
-    /// A state that holds everything before `end`, where `last_append_time` is the append time of its last
-    /// batch.
+    /// A state that holds everything before `end`, where `last_append_time` is the append time of
+    /// its last batch.
     pub fn from_snapshot(
         state: M::State,
         end: OffsetAndEpoch,
@@ -95,7 +95,8 @@ impl<M: ReplicatedState> AppliedState<M> {
     /// Applies consecutive committed batches and skips those that are already applied.
     ///
     /// # Errors
-    /// When a record cannot be applied, or the batches do not continue the log. Nothing is changed then.
+    /// When a record cannot be applied, or the batches do not continue the log. Nothing is changed
+    /// then.
     pub fn apply_batches(
         &mut self,
         batches: &[DecodedBatch<M::Record>],
@@ -135,7 +136,8 @@ impl<M: ReplicatedState> AppliedState<M> {
 
     /// The content of a snapshot. `None` while a transaction is open.
     pub fn snapshot(&self) -> Option<StateSnapshot<'_, M::State>> {
-        // A snapshot cannot hold an open transaction: a node that loads it could not apply the abort.
+        // A snapshot cannot hold an open transaction: a node that loads it could not apply the
+        // abort.
         if self.transaction.is_some() {
             return None;
         }

@@ -6,12 +6,14 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EngineConfig {
-    /// The maximum number of records in one batch, and so in one atomic command. The default is 10,000.
+    /// The maximum number of records in one batch, and so in one atomic command. The default is
+    /// 10,000.
     pub max_batch_records: usize,
     /// The maximum number of queued commands of each priority. Further commands fail with
     /// [`QueueFull`](crate::CommandError::QueueFull). The default is 4,096.
     pub max_queued_commands: usize,
-    /// The maximum number of commands and tasks in one [round](crate::Engine::process). The default is 256.
+    /// The maximum number of commands and tasks in one [round](crate::Engine::process). The default
+    /// is 256.
     pub max_round_commands: usize,
     /// The number of records after which a round starts no further task or command. The records of
     /// tasks do not hold back commands. The default is 1,000.
@@ -24,8 +26,8 @@ pub struct EngineConfig {
     pub max_step_records: usize,
     /// The maximum number of uncommitted steps of long commands. The default is 32.
     ///
-    /// Later responses wait for the commit of these steps. So the engine also starts no further step
-    /// while the oldest and the newest uncommitted step began 25 ms or more apart.
+    /// Later responses wait for the commit of these steps. So the engine also starts no further
+    /// step while the oldest and the newest uncommitted step began 25 ms or more apart.
     pub max_uncommitted_steps: usize,
     /// The number of responses waiting for their commit at which no further command is handled. The
     /// default is 65,536.

@@ -10,8 +10,9 @@ use crate::state_machine::ReplicatedState;
 
 /// A state machine together with the commands that produce its records.
 ///
-/// The implementor holds immutable configuration and policies only. A command may depend on the state, the
-/// soft state, the time and the random generator, all of which the [`Proposal`] provides.
+/// The implementor holds immutable configuration and policies only. A command may depend on the
+/// state, the soft state, the time and the random generator, all of which the [`Proposal`]
+/// provides.
 #[doc(alias = "ControllerWriteOperation")]
 pub trait CommandHandler: ReplicatedState {
     /// A request that may change the state.
@@ -26,8 +27,8 @@ pub trait CommandHandler: ReplicatedState {
     /// Creates the soft state of a new leader from the replicated state.
     fn new_soft_state(&self, state: &Self::State, now: MonoTime) -> Self::SoftState;
 
-    /// Proposes the first records of a new leader, before any command: the initial content of an empty log,
-    /// or the abort of a transaction that was left open.
+    /// Proposes the first records of a new leader, before any command: the initial content of an
+    /// empty log, or the abort of a transaction that was left open.
     ///
     /// # Errors
     /// Return what [`Proposal::push`] returned. The leader then steps down.
@@ -36,11 +37,11 @@ pub trait CommandHandler: ReplicatedState {
         Ok(())
     }
 
-    /// Handles a command: pushes records into the proposal and returns the response, which is sent once the
-    /// records are committed.
+    /// Handles a command: pushes records into the proposal and returns the response, which is sent
+    /// once the records are committed.
     ///
-    /// If this panics or a record cannot be applied, the proposal is dropped, the command fails with
-    /// [`CommandError::Failed`](crate::CommandError::Failed), the error is reported, and
+    /// If this panics or a record cannot be applied, the proposal is dropped, the command fails
+    /// with [`CommandError::Failed`](crate::CommandError::Failed), the error is reported, and
     /// [`on_command_failed`](Self::on_command_failed) is called.
     ///
     /// # Errors
@@ -51,8 +52,9 @@ pub trait CommandHandler: ReplicatedState {
         command: &Self::Command,
     ) -> Result<Self::Response, EarlyReturn>;
 
-    /// The size of a command, if commands differ much: for example the length of the request in bytes.
-    /// [`max_round_bytes`](crate::EngineConfig::max_round_bytes) limits the total in one round.
+    /// The size of a command, if commands differ much: for example the length of the request in
+    /// bytes. [`max_round_bytes`](crate::EngineConfig::max_round_bytes) limits the total in one
+    /// round.
     fn command_size(command: &Self::Command) -> usize {
         let _ = command;
         0
@@ -76,8 +78,8 @@ pub trait CommandHandler: ReplicatedState {
         0
     }
 
-    /// The time at which a command was received, if known. [`EngineStats::queue_time`](crate::EngineStats::queue_time)
-    /// counts from then.
+    /// The time at which a command was received, if known.
+    /// [`EngineStats::queue_time`](crate::EngineStats::queue_time) counts from then.
     fn received_at(command: &Self::Command) -> Option<MonoTime> {
         let _ = command;
         None
@@ -88,12 +90,12 @@ pub trait CommandHandler: ReplicatedState {
         Vec::new()
     }
 
-    /// Runs a periodic task and returns the delay of its next run; `None` if this leader need not run it
-    /// again.
+    /// Runs a periodic task and returns the delay of its next run; `None` if this leader need not
+    /// run it again.
     ///
     /// # Errors
-    /// Return what [`Proposal::push`] returned. After an error or a panic nothing is appended, the error is
-    /// reported, and the task runs again [later](Self::on_task_failed).
+    /// Return what [`Proposal::push`] returned. After an error or a panic nothing is appended, the
+    /// error is reported, and the task runs again [later](Self::on_task_failed).
     fn run_task(
         &self,
         proposal: &mut Proposal<'_, Self>,
@@ -120,8 +122,8 @@ pub trait CommandHandler: ReplicatedState {
     /// Updates the soft state for a command whose records are all appended; they end before `end`.
     ///
     /// Called once for each command except dry runs, in the order of the log, after
-    /// [`on_record_appended`](Self::on_record_appended) for its records. For a command without records
-    /// `end` is the end of the log that it was handled on.
+    /// [`on_record_appended`](Self::on_record_appended) for its records. For a command without
+    /// records `end` is the end of the log that it was handled on.
     fn on_command_appended(
         &self,
         soft: &mut Self::SoftState,
@@ -132,8 +134,8 @@ pub trait CommandHandler: ReplicatedState {
         let _ = (soft, command, response, end);
     }
 
-    /// Updates the soft state for a command that expired in the queue and is not handled. It still proves
-    /// that its sender was alive.
+    /// Updates the soft state for a command that expired in the queue and is not handled. It still
+    /// proves that its sender was alive.
     fn on_command_expired(
         &self,
         soft: &mut Self::SoftState,

@@ -27,14 +27,14 @@ use crate::round::{JobKind, LeadershipLost, RoundContext};
 use crate::state_machine::DecodedBatch;
 use crate::stats::EngineStats;
 
-/// A replicated state machine: its applied state, the commands that it handles while this node leads, and
-/// their responses.
+/// A replicated state machine: its applied state, the commands that it handles while this node
+/// leads, and their responses.
 ///
-/// Report what the log does ([`become_leader`](Self::become_leader), [`step_down`](Self::step_down),
-/// [`update_high_watermark`](Self::update_high_watermark), [`apply_committed`](Self::apply_committed),
-/// [`install_snapshot`](Self::install_snapshot)) and [`submit`](Self::submit) commands. Call
-/// [`process`](Self::process) at the [`deadline`](Self::deadline), and execute the outputs of
-/// [`poll`](Self::poll) in their order.
+/// Report what the log does ([`become_leader`](Self::become_leader),
+/// [`step_down`](Self::step_down), [`update_high_watermark`](Self::update_high_watermark),
+/// [`apply_committed`](Self::apply_committed), [`install_snapshot`](Self::install_snapshot)) and
+/// [`submit`](Self::submit) commands. Call [`process`](Self::process) at the
+/// [`deadline`](Self::deadline), and execute the outputs of [`poll`](Self::poll) in their order.
 #[doc(alias = "KafkaEventQueue", alias = "DeferredEventQueue")]
 pub struct Engine<C: CommandHandler> {
     controller: C,
@@ -82,7 +82,8 @@ impl<C: CommandHandler> Engine<C> {
 
     /// Queues a command. Exactly one [`EngineOutput::Response`] with this id follows.
     ///
-    /// `expires_at` limits the time in the queue only: once handled, the command waits for its commit.
+    /// `expires_at` limits the time in the queue only: once handled, the command waits for its
+    /// commit.
     pub fn submit(
         &mut self,
         id: CommandId,
@@ -107,8 +108,8 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// Removes the matching commands from the queue, for example those whose callers are gone. They end with
-    /// [`CommandError::Expired`]. A command that was handled already is not affected.
+    /// Removes the matching commands from the queue, for example those whose callers are gone. They
+    /// end with [`CommandError::Expired`]. A command that was handled already is not affected.
     pub fn cancel(&mut self, is_cancelled: impl Fn(CommandId) -> bool) {
         for command in self.queue.take_if(|command| is_cancelled(command.id)) {
             self.respond_with_error(command.id, CommandError::Expired);
@@ -118,8 +119,8 @@ impl<C: CommandHandler> Engine<C> {
     /// Reports that this node leads `epoch`, whose first record is at `start`. The engine becomes
     /// active in the first [round](Self::process) after it has applied all records before `start`.
     ///
-    /// A leader of the previous epoch stays active, because nobody else can have appended in between.
-    /// Otherwise the engine steps down first.
+    /// A leader of the previous epoch stays active, because nobody else can have appended in
+    /// between. Otherwise the engine steps down first.
     pub fn become_leader(&mut self, epoch: Epoch, start: Offset) {
         match &mut self.role {
             EngineRole::Failed { resign } => *resign = Some(epoch),
@@ -162,7 +163,8 @@ impl<C: CommandHandler> Engine<C> {
     /// Reports that all records before `high_watermark` are committed.
     ///
     /// A leader assumes that these are the records which it has appended, and releases their
-    /// responses. So call [`step_down`](Self::step_down) before you report a commit of another leader.
+    /// responses. So call [`step_down`](Self::step_down) before you report a commit of another
+    /// leader.
     pub fn update_high_watermark(&mut self, high_watermark: Offset) {
         if high_watermark <= self.high_watermark {
             return;
@@ -178,8 +180,8 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// Applies committed batches from [`next_apply_offset`](Self::next_apply_offset) on. Batches that are
-    /// already applied, or that come while this node leads, are skipped.
+    /// Applies committed batches from [`next_apply_offset`](Self::next_apply_offset) on. Batches
+    /// that are already applied, or that come while this node leads, are skipped.
     pub fn apply_committed(&mut self, batches: &[DecodedBatch<C::Record>]) {
         if self.next_apply_offset().is_none() {
             return;
@@ -218,8 +220,8 @@ impl<C: CommandHandler> Engine<C> {
     /// Runs one *round*: handles queued commands and due tasks, and appends their records to `log`.
     ///
     /// A round is limited by the [`EngineConfig`], so check the [`deadline`](Self::deadline) again
-    /// afterwards. A newly elected node becomes active here, and a standby does nothing. `now` drives
-    /// all timeouts. `wall_time` is used for timestamps, and commands can read it.
+    /// afterwards. A newly elected node becomes active here, and a standby does nothing. `now`
+    /// drives all timeouts. `wall_time` is used for timestamps, and commands can read it.
     pub fn process(&mut self, now: MonoTime, wall_time: WallTime, log: &mut dyn Log<C::Record>) {
         match self.role {
             EngineRole::Failed { ref mut resign } => {
@@ -258,8 +260,8 @@ impl<C: CommandHandler> Engine<C> {
     /// Takes the response of a command that has just failed with [`CommandError::OutcomeUnknown`].
     /// Call this before the next [`poll`](Self::poll). A command that was paused has no response.
     ///
-    /// The response describes changes that may or may not be committed. Use it for an audit log, and
-    /// never send it to the client.
+    /// The response describes changes that may or may not be committed. Use it for an audit log,
+    /// and never send it to the client.
     pub fn take_dropped_response(&mut self, id: CommandId) -> Option<C::Response> {
         self.pending_responses.dropped.remove(&id)
     }
@@ -269,8 +271,8 @@ impl<C: CommandHandler> Engine<C> {
         self.pending_responses.iter()
     }
 
-    /// When to call [`process`](Self::process) at the latest; a time in the past means at once. Every input
-    /// may change it.
+    /// When to call [`process`](Self::process) at the latest; a time in the past means at once.
+    /// Every input may change it.
     pub fn deadline(&self) -> Option<MonoTime> {
         const AT_ONCE: Option<MonoTime> = Some(MonoTime::ZERO);
 
@@ -298,8 +300,8 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// Where the next batch for [`apply_committed`](Self::apply_committed) should start. `None` while this
-    /// node leads, when the engine already has its own records, and after it has failed.
+    /// Where the next batch for [`apply_committed`](Self::apply_committed) should start. `None`
+    /// while this node leads, when the engine already has its own records, and after it has failed.
     pub fn next_apply_offset(&self) -> Option<Offset> {
         match self.role {
             EngineRole::Standby | EngineRole::Elected { .. } => Some(self.committed.end()),
@@ -346,8 +348,8 @@ impl<C: CommandHandler> Engine<C> {
         self.leader_state().map_or(0, |leader| leader.paused_jobs.len())
     }
 
-    /// The total [size](CommandHandler::response_size) of the responses that wait for a commit. A [`Log`] can count it
-    /// for [`is_full`](Log::is_full).
+    /// The total [size](CommandHandler::response_size) of the responses that wait for a commit. A
+    /// [`Log`] can count it for [`is_full`](Log::is_full).
     pub fn pending_response_bytes(&self) -> usize {
         self.pending_responses.bytes()
     }
@@ -370,8 +372,8 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// Runs a periodic task in the next round, before its time. Does nothing if this node does not lead, or if the task
-    /// has ended or is between two steps.
+    /// Runs a periodic task in the next round, before its time. Does nothing if this node does not
+    /// lead, or if the task has ended or is between two steps.
     pub fn make_task_due(&mut self, task: C::Task) {
         if let EngineRole::Leader(leader) = &mut self.role {
             leader.make_task_due(task);
@@ -385,7 +387,8 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// Creates the leader's state. If the controller panics, this node resigns so that another can lead.
+    /// Creates the leader's state. If the controller panics, this node resigns so that another can
+    /// lead.
     fn start_leadership(
         &mut self,
         epoch: Epoch,
@@ -447,8 +450,8 @@ impl<C: CommandHandler> Engine<C> {
         self.report_stable_state();
     }
 
-    /// Reports the stable state first, then the responses that waited for it. In this order a client that
-    /// has its response also reads its write.
+    /// Reports the stable state first, then the responses that waited for it. In this order a
+    /// client that has its response also reads its write.
     fn report_stable_state(&mut self) {
         let (_, end) = self.committed.stable_state();
         if end > self.reported_stable_end {

@@ -1,9 +1,10 @@
-//! The state that a node has only while it leads: the speculative state ahead of the committed one, the
-//! soft state and the schedule of tasks.
+//! The state that a node has only while it leads: the speculative state ahead of the committed one,
+//! the soft state and the schedule of tasks.
 //!
 //! Invariants:
 //! - `speculative` ends where the last checkpoint ends, or after it by the log's own records.
-//! - There is one checkpoint per round that appended records, for the rounds that are not committed.
+//! - There is one checkpoint per round that appended records, for the rounds that are not
+//!   committed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,8 +18,9 @@ use crate::round::Job;
 /// For how long heartbeats may delay a task that is due.
 const TASK_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// No further step runs while the uncommitted ones began at least this far apart. So only two slow steps are
-/// uncommitted: more would delay responses, and followers would apply too much at once to fetch in time.
+/// No further step runs while the uncommitted ones began at least this far apart. So only two slow
+/// steps are uncommitted: more would delay responses, and followers would apply too much at once to
+/// fetch in time.
 const UNCOMMITTED_STEPS_SPAN_MAX: Duration = Duration::from_millis(25);
 
 pub(crate) struct LeaderState<C: CommandHandler> {
@@ -53,7 +55,8 @@ struct RoundCheckpoint<C: CommandHandler> {
 }
 
 impl<C: CommandHandler> LeaderState<C> {
-    /// The state of a new leader whose epoch starts at `start`. `committed` holds everything before that.
+    /// The state of a new leader whose epoch starts at `start`. `committed` holds everything before
+    /// that.
     pub fn new(
         controller: &C,
         epoch: Epoch,
@@ -157,8 +160,8 @@ impl<C: CommandHandler> LeaderState<C> {
 
     /// Whether queued heartbeats have delayed a due task for too long.
     ///
-    /// The delay counts from the first call, not from the time at which the task was due: after a pause of
-    /// the whole process the heartbeats that arrived meanwhile must go first.
+    /// The delay counts from the first call, not from the time at which the task was due: after a
+    /// pause of the whole process the heartbeats that arrived meanwhile must go first.
     pub fn is_task_overdue(&mut self, now: MonoTime) -> bool {
         if self.next_task_due().is_none_or(|due| due > now) {
             return false;

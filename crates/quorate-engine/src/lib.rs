@@ -1,12 +1,14 @@
 //! A replicated state machine on top of a replicated log.
 //!
-//! A consensus algorithm gives several nodes the same log, but a log is not yet a service. The service must also turn
-//! commands into records, apply the records in the same order on every node, and respond to clients only when the
-//! result is final. [`Engine`] does this for any application. Use this crate if you bring your own replicated log. For
-//! a complete service with Raft, storage and networking, use `quorate-service`.
+//! A consensus algorithm gives several nodes the same log, but a log is not yet a service. The
+//! service must also turn commands into records, apply the records in the same order on every node,
+//! and respond to clients only when the result is final. [`Engine`] does this for any application.
+//! Use this crate if you bring your own replicated log. For a complete service with Raft, storage
+//! and networking, use `quorate-service`.
 //!
-//! The engine is independent of Kafka and Raft, and does no I/O. It appends through the [`Log`] trait, receives the
-//! time and the random generator as arguments, and returns all of its outputs from [`Engine::poll`] as plain data.
+//! The engine is independent of Kafka and Raft, and does no I/O. It appends through the [`Log`]
+//! trait, receives the time and the random generator as arguments, and returns all of its outputs
+//! from [`Engine::poll`] as plain data.
 //!
 //! | Trait to implement | Defines |
 //! |---|---|
@@ -14,26 +16,29 @@
 //! | [`CommandHandler`] | which records a command produces, periodic tasks, and state that exists only on the leader |
 //! | [`Log`] | how to append records |
 //!
-//! The module `conformance`, behind the feature of that name, provides a test suite for each of these traits.
+//! The module `conformance`, behind the feature of that name, provides a test suite for each of
+//! these traits.
 //!
 //! Guarantees:
-//! - **Only records change the state**, on the leader as on every other node. A command pushes records into a
-//!   [`Proposal`], which applies each record immediately. Only that command sees the records until they are appended.
-//! - **An invalid record is never appended, and a panic fails only one command.** The engine drops the whole proposal
-//!   and reports the error ([`EngineError`]), and the leader keeps running.
-//! - **Limits affect one command only.** A command with too many records is rejected, or split into several batches if
-//!   the command handler allows that.
-//! - **A change is acknowledged only after it is durable and visible.** A response waits until the records that it
-//!   depends on are *stable*, which means committed and not part of an open transaction. (A transaction makes several
-//!   batches take effect together.) The engine emits [`EngineOutput::Stable`] before the response.
-//! - **Offsets are known in advance.** A command may use the offsets of its records, because nothing else is appended
-//!   while the command runs.
-//! - **A new leader keeps every acknowledged change.** The old leader discards the effects of its uncommitted records,
-//!   but still sends the responses to committed commands. Its other commands fail with
-//!   [`CommandError::OutcomeUnknown`].
+//! - **Only records change the state**, on the leader as on every other node. A command pushes
+//!   records into a [`Proposal`], which applies each record immediately. Only that command sees the
+//!   records until they are appended.
+//! - **An invalid record is never appended, and a panic fails only one command.** The engine drops
+//!   the whole proposal and reports the error ([`EngineError`]), and the leader keeps running.
+//! - **Limits affect one command only.** A command with too many records is rejected, or split into
+//!   several batches if the command handler allows that.
+//! - **A change is acknowledged only after it is durable and visible.** A response waits until the
+//!   records that it depends on are *stable*, which means committed and not part of an open
+//!   transaction. (A transaction makes several batches take effect together.) The engine emits
+//!   [`EngineOutput::Stable`] before the response.
+//! - **Offsets are known in advance.** A command may use the offsets of its records, because
+//!   nothing else is appended while the command runs.
+//! - **A new leader keeps every acknowledged change.** The old leader discards the effects of its
+//!   uncommitted records, but still sends the responses to committed commands. Its other commands
+//!   fail with [`CommandError::OutcomeUnknown`].
 //!
-//! A node that only follows the log can use an [`AppliedState`] instead of an engine. To test a command handler, enable
-//! the feature `test-util` and use `SingleNode`, a single-node cluster.
+//! A node that only follows the log can use an [`AppliedState`] instead of an engine. To test a
+//! command handler, enable the feature `test-util` and use `SingleNode`, a single-node cluster.
 //!
 //! # Example
 //!
@@ -110,15 +115,16 @@
 //! On `quorate-raft`, enable the feature `raft`, and follow the event loop in the documentation of
 //! `RaftEngine`. On another log:
 //!
-//! 1. Report the log's events in the order in which they happen: [`Engine::become_leader`], [`Engine::step_down`],
-//!    [`Engine::update_high_watermark`]. While [`Engine::next_apply_offset`] returns an offset, read committed batches
-//!    from that offset and pass them to [`Engine::apply_committed`].
+//! 1. Report the log's events in the order in which they happen: [`Engine::become_leader`],
+//!    [`Engine::step_down`], [`Engine::update_high_watermark`]. While [`Engine::next_apply_offset`]
+//!    returns an offset, read committed batches from that offset and pass them to
+//!    [`Engine::apply_committed`].
 //! 2. Pass commands to [`Engine::submit`].
 //! 3. Call [`Engine::process`] when the [`Engine::deadline`] is reached.
-//! 4. After each of these calls, call [`Engine::poll`] until it returns `None`. Execute each output before the next
-//!    one.
-//! 5. Pass the responses to commands of [`Priority::Admin`] through [`UnconfirmedResponses`], so that
-//!    a deposed leader does not respond from its stale state.
+//! 4. After each of these calls, call [`Engine::poll`] until it returns `None`. Execute each output
+//!    before the next one.
+//! 5. Pass the responses to commands of [`Priority::Admin`] through [`UnconfirmedResponses`], so
+//!    that a deposed leader does not respond from its stale state.
 //!
 //! # Logging
 //! With the feature `tracing`, the engine logs when a command is queued, appended, applied and

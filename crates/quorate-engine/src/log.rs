@@ -1,4 +1,5 @@
-//! The trait for the log below the engine. It only orders, replicates and commits batches of records.
+//! The trait for the log below the engine. It only orders, replicates and commits batches of
+//! records.
 
 use quorate_types::{Epoch, Offset};
 
@@ -6,8 +7,8 @@ use quorate_types::{Epoch, Offset};
 ///
 /// The suite `conformance::log` checks everything that the engine relies on.
 ///
-/// Only the engine appends during [`Engine::process`](crate::Engine::process). The log's own records, such
-/// as changes of the voters, are appended between two calls.
+/// Only the engine appends during [`Engine::process`](crate::Engine::process). The log's own
+/// records, such as changes of the voters, are appended between two calls.
 pub trait Log<R> {
     /// The offset of the next record.
     fn end(&self) -> Offset;
@@ -15,9 +16,9 @@ pub trait Log<R> {
     /// Whether too many records wait for the disk or the followers. While this returns `true`,
     /// commands stay in the engine's queue.
     ///
-    /// This is the only form of backpressure, and the engine checks it once before each round. After
-    /// returning `false`, the log must accept all appends of that round, because a refusal makes the
-    /// leader resign. A log with a hard limit buffers them until [`flush`](Self::flush).
+    /// This is the only form of backpressure, and the engine checks it once before each round.
+    /// After returning `false`, the log must accept all appends of that round, because a refusal
+    /// makes the leader resign. A log with a hard limit buffers them until [`flush`](Self::flush).
     fn is_full(&self) -> bool {
         false
     }
@@ -35,8 +36,8 @@ pub trait Log<R> {
         batches: &[&[R]],
     ) -> Result<(), LogAppendError>;
 
-    /// Writes the appends since the last flush, for a log that buffers them. Called at the end of each
-    /// round that appended something.
+    /// Writes the appends since the last flush, for a log that buffers them. Called at the end of
+    /// each round that appended something.
     ///
     /// # Errors
     /// Nothing was written, because this node does not lead `epoch`.
@@ -80,7 +81,8 @@ impl<R, L: Log<R> + ?Sized> Log<R> for &mut L {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogAppendError {
-    /// This node does not lead that epoch, or the log does not end where the engine expects. The engine resigns.
+    /// This node does not lead that epoch, or the log does not end where the engine expects. The
+    /// engine resigns.
     #[error("not the leader of that epoch")]
     NotLeader,
     /// One of the batches exceeds the maximum size.

@@ -10,24 +10,27 @@ pub struct CommandId(pub u64);
 
 /// An output of the engine. `R` is the controller's response, `E` the state machine's error.
 ///
-/// The order of outputs matters: [`Stable`](EngineOutput::Stable) comes before the responses that depend on it. A
-/// caller that publishes the state before it takes the next output lets clients read their own writes.
+/// The order of outputs matters: [`Stable`](EngineOutput::Stable) comes before the responses that
+/// depend on it. A caller that publishes the state before it takes the next output lets clients
+/// read their own writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EngineOutput<R, E> {
-    /// The stable state now holds everything before `end`: committed records outside an open transaction.
+    /// The stable state now holds everything before `end`: committed records outside an open
+    /// transaction.
     Stable {
         /// The new end.
         end: Offset,
     },
-    /// The response to a command. `Ok` only once the command's records, and those that it was based on, are
-    /// stable.
+    /// The response to a command. `Ok` only once the command's records, and those that it was based
+    /// on, are stable.
     Response {
         /// The command.
         id: CommandId,
         /// The controller's response, or why there is none.
         result: Result<R, CommandError>,
     },
-    /// This node is active: it has applied everything before its epoch and appended the bootstrap records.
+    /// This node is active: it has applied everything before its epoch and appended the bootstrap
+    /// records.
     Active {
         /// The epoch that it leads.
         epoch: Epoch,
@@ -57,8 +60,8 @@ pub enum CommandError {
     /// Too many commands of this priority are queued. Nothing was appended.
     #[error("too many commands are queued")]
     QueueFull,
-    /// Some or all records were appended, but the leadership was lost, or their transaction aborted, before
-    /// they were stable. They may be committed or not.
+    /// Some or all records were appended, but the leadership was lost, or their transaction
+    /// aborted, before they were stable. They may be committed or not.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
     /// The controller panicked, a record could not be applied, or this node has failed. Nothing was
@@ -89,8 +92,8 @@ pub enum EngineError<E> {
         /// The cause.
         cause: ErrorCause<E>,
     },
-    /// The controller panicked while it updated its soft state for appended records, or a failed command or
-    /// task. The records stand, and the leader resigned.
+    /// The controller panicked while it updated its soft state for appended records, or a failed
+    /// command or task. The records stand, and the leader resigned.
     #[error("cannot continue as leader of epoch {epoch}: {cause}")]
     SoftState {
         /// The epoch.
@@ -108,8 +111,8 @@ pub enum EngineError<E> {
         /// The cause.
         cause: ErrorCause<E>,
     },
-    /// The driver of a `RaftEngine` has passed no committed batch to it for several seconds, although
-    /// there are some. The node cannot become active until it receives them.
+    /// The driver of a `RaftEngine` has passed no committed batch to it for several seconds,
+    /// although there are some. The node cannot become active until it receives them.
     #[error(
         "the committed batches from offset {offset} on are not applied; read them from the log, \
          and pass them to RaftEngine::apply_committed"

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - Responses leave in the order in which they were added.
-//! - A response that was made inside a transaction waits for the end of the transaction, whose offset is
-//!   not known before it is appended.
+//! - A response that was made inside a transaction waits for the end of the transaction, whose
+//!   offset is not known before it is appended.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -27,7 +27,8 @@ pub(crate) struct PendingResponse<R> {
 pub(crate) struct PendingResponses<R> {
     responses: VecDeque<PendingResponse<R>>,
     bytes: usize,
-    /// The responses that were removed before they were ready, until the engine's caller has had its chance to take them.
+    /// The responses that were removed before they were ready, until the engine's caller has had
+    /// its chance to take them.
     pub dropped: BTreeMap<CommandId, R>,
 }
 
@@ -36,7 +37,8 @@ impl<R> PendingResponses<R> {
         PendingResponses { responses: VecDeque::new(), bytes: 0, dropped: BTreeMap::new() }
     }
 
-    /// Adds a response that depends on everything before `wait_for` and was made in the open `transaction`.
+    /// Adds a response that depends on everything before `wait_for` and was made in the open
+    /// `transaction`.
     pub fn push(
         &mut self,
         id: CommandId,
@@ -89,8 +91,8 @@ impl<R> PendingResponses<R> {
         self.responses.pop_front().inspect(|ready| self.bytes -= ready.bytes)
     }
 
-    /// Removes the responses to commands that may or may not be committed, when the leadership is lost and
-    /// everything before `high_watermark` is known to be committed.
+    /// Removes the responses to commands that may or may not be committed, when the leadership is
+    /// lost and everything before `high_watermark` is known to be committed.
     pub fn take_uncommitted(&mut self, high_watermark: Offset) -> Vec<CommandId> {
         // The next leader may abort a transaction that is left open, even if its records are
         // committed.

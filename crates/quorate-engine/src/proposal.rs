@@ -1,7 +1,7 @@
 //! The records that a command proposes, and the state as they change it.
 //!
-//! A pushed record is applied at once, so the rest of the command sees its effect. Nobody else does before
-//! it is appended. If a record cannot be applied, the whole proposal is dropped.
+//! A pushed record is applied at once, so the rest of the command sees its effect. Nobody else does
+//! before it is appended. If a record cannot be applied, the whole proposal is dropped.
 //!
 //! A command that is too long for one round runs in steps: see [`Proposal::pause`].
 
@@ -15,7 +15,8 @@ use crate::controller::CommandHandler;
 use crate::state_machine::ApplyError;
 
 /// Ends a command early: it failed ([`Proposal::push`]) or continues in a later round
-/// ([`Proposal::pause`]). The proposal remembers the reason; the controller passes this on with `?`.
+/// ([`Proposal::pause`]). The proposal remembers the reason; the controller passes this on with
+/// `?`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the proposal was halted")]
 pub struct EarlyReturn {
@@ -105,8 +106,8 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     /// Adds a record and applies it to [`state`](Self::state).
     ///
     /// # Errors
-    /// When the record cannot be applied, or exceeds the size of an atomic proposal. From then on every
-    /// push fails, and the proposal is dropped whatever the controller returns.
+    /// When the record cannot be applied, or exceeds the size of an atomic proposal. From then on
+    /// every push fails, and the proposal is dropped whatever the controller returns.
     #[inline]
     pub fn push(&mut self, record: C::Record) -> Result<(), EarlyReturn> {
         // A controller may ignore the error of a push. The state can be half changed by then, so no
@@ -131,16 +132,16 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         Ok(())
     }
 
-    /// Allows any number of records, split into several batches at any point. Call it before pushing more
-    /// than fit in one batch.
+    /// Allows any number of records, split into several batches at any point. Call it before
+    /// pushing more than fit in one batch.
     ///
     /// Without it the proposal is atomic: all its records are in one batch.
     pub fn allow_split(&mut self) {
         self.result.allow_split = true;
     }
 
-    /// How many more records fit in the batch of an atomic proposal. Check this number to reject or split a large
-    /// change before you add its records.
+    /// How many more records fit in the batch of an atomic proposal. Check this number to reject or
+    /// split a large change before you add its records.
     pub fn remaining_batch_records(&self) -> usize {
         self.context.max_batch_records.saturating_sub(self.result.records.len())
     }
@@ -161,12 +162,12 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         self.result.non_record_work += work;
     }
 
-    /// Ends this step: return the result as `Err`. The records of the step are appended, and the command
-    /// continues in a later round, where [`progress`](Self::progress) returns the given `progress`. Its
-    /// response waits for the last step.
+    /// Ends this step: return the result as `Err`. The records of the step are appended, and the
+    /// command continues in a later round, where [`progress`](Self::progress) returns the given
+    /// `progress`. Its response waits for the last step.
     ///
-    /// Other commands run between two steps, and a new leader does not continue the command. So each step
-    /// must leave a valid state, and must check again what it relies on.
+    /// Other commands run between two steps, and a new leader does not continue the command. So
+    /// each step must leave a valid state, and must check again what it relies on.
     pub fn pause(&mut self, progress: impl Any + Send) -> EarlyReturn {
         // An earlier failure takes precedence: the records of this step must not be appended.
         self.result
@@ -175,8 +176,9 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         EARLY_RETURN
     }
 
-    /// Gives up: return the result as `Err`. The records are dropped, and `reason` is reported as an
-    /// [`EngineError`](crate::EngineError). This is for tasks, which have no response to carry an error.
+    /// Gives up: return the result as `Err`. The records are dropped, and `reason` is reported as
+    /// an [`EngineError`](crate::EngineError). This is for tasks, which have no response to carry
+    /// an error.
     pub fn abandon(&mut self, reason: impl Display) -> EarlyReturn {
         // An earlier failure is the cause of this one. A pause is not, and would keep the records.
         if matches!(self.result.early_return_reason, None | Some(EarlyReturnReason::Paused(_))) {
@@ -196,24 +198,27 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         self.result.dry_run = true;
     }
 
-    /// Lets the response overtake the uncommitted steps of long commands, if `is_valid` returns `true`. Its
-    /// arguments are the stable state and [`state`](Self::state). It must check that the response is the same in
-    /// both, so that the response reveals nothing that a change of leader can still discard.
+    /// Lets the response overtake the uncommitted steps of long commands, if `is_valid` returns
+    /// `true`. Its arguments are the stable state and [`state`](Self::state). It must check that
+    /// the response is the same in both, so that the response reveals nothing that a change of
+    /// leader can still discard.
     ///
-    /// This has no effect while no step is uncommitted, or if the command has records or earlier steps.
+    /// This has no effect while no step is uncommitted, or if the command has records or earlier
+    /// steps.
     pub fn respond_early_if(&mut self, is_valid: impl FnOnce(&C::State, &C::State) -> bool) {
         if let Some(stable) = self.context.stable_state_behind_steps {
             self.result.can_respond_early = is_valid(stable, self.state());
         }
     }
 
-    /// Mutable access to the soft state. The engine does not undo such changes if the command fails,
-    /// so revert them in [`CommandHandler::on_command_failed`].
+    /// Mutable access to the soft state. The engine does not undo such changes if the command
+    /// fails, so revert them in [`CommandHandler::on_command_failed`].
     pub fn soft_state_mut(&mut self) -> &mut C::SoftState {
         self.context.soft
     }
 
-    /// Borrows the random generator and the state at the same time, for a random choice that depends on the state.
+    /// Borrows the random generator and the state at the same time, for a random choice that
+    /// depends on the state.
     pub fn rng_and_state(&mut self) -> (&mut Rng, &C::State) {
         (self.context.rng, self.context.state.latest_state())
     }
@@ -258,8 +263,8 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         &self.result.records
     }
 
-    /// The offset at which the open transaction begins, if there is one. Pushing its abort restores the
-    /// [`state`](Self::state) before it.
+    /// The offset at which the open transaction begins, if there is one. Pushing its abort restores
+    /// the [`state`](Self::state) before it.
     pub fn open_transaction(&self) -> Option<Offset> {
         self.context.state.transaction_start_offset()
     }

@@ -1,17 +1,18 @@
 //! One round of a leader: it handles queued commands and due tasks, and appends their records.
 //!
-//! 1. Continue at the end of the log, which may have appended its own records since the last round. Nobody
-//!    else appends during a round.
-//! 2. Handle one command or task after the other, each on the state that the previous one left. Append its
-//!    records, update the soft state, and keep its response until the records are stable.
+//! 1. Continue at the end of the log, which may have appended its own records since the last round.
+//!    Nobody else appends during a round.
+//! 2. Handle one command or task after the other, each on the state that the previous one left.
+//!    Append its records, update the soft state, and keep its response until the records are
+//!    stable.
 //! 3. Keep one checkpoint of the state for the whole round.
 //!
-//! A proposal that fails is undone by restoring the state before it, so it costs one command or task only.
-//! If the controller panics after the append, or while it reverts the soft state, the leader resigns: the
-//! records stand, but the soft state is invalid.
+//! A proposal that fails is undone by restoring the state before it, so it costs one command or
+//! task only. If the controller panics after the append, or while it reverts the soft state, the
+//! leader resigns: the records stand, but the soft state is invalid.
 //!
-//! A long command runs in steps ([`Proposal::pause`]). Each round runs one step, after the short commands,
-//! and paused commands alternate.
+//! A long command runs in steps ([`Proposal::pause`]). Each round runs one step, after the short
+//! commands, and paused commands alternate.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -12,7 +12,8 @@ use crate::engine::Engine;
 use crate::memory_log::MemoryLog;
 use crate::output::{CommandError, CommandId, EngineError, EngineOutput};
 
-/// An active [`Engine`] over a [`MemoryLog`] whose appends are committed at once. Needs the feature `test-util`.
+/// An active [`Engine`] over a [`MemoryLog`] whose appends are committed at once. Needs the feature
+/// `test-util`.
 ///
 /// ```
 /// # use quorate_engine::{CommandHandler, EarlyReturn, Proposal, SingleNode, ReplicatedState};
@@ -153,8 +154,9 @@ impl<C: CommandHandler> SingleNode<C> {
         self.take_response(id);
     }
 
-    /// Starts a command and runs one round. A command with more steps continues with every following call
-    /// of [`advance_time`](Self::advance_time), [`start_command`](Self::start_command) and [`execute`](Self::execute).
+    /// Starts a command and runs one round. A command with more steps continues with every
+    /// following call of [`advance_time`](Self::advance_time),
+    /// [`start_command`](Self::start_command) and [`execute`](Self::execute).
     pub fn start_command(&mut self, command: C::Command) -> CommandId {
         let id = self.submit(command, None);
         self.process();

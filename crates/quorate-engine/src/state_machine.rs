@@ -1,18 +1,20 @@
 //! The trait of a replicated state machine: a state, and the records that change it.
 //!
-//! Only applying a record changes the state, on every node and in the same order. So a leader, a standby
-//! and a reader end up with the same state.
+//! Only applying a record changes the state, on every node and in the same order. So a leader, a
+//! standby and a reader end up with the same state.
 
 use quorate_types::{Epoch, Offset, WallTime};
 
 /// A deterministic state machine whose input is a log of records.
 ///
-/// It is a set of functions, not a value: the result may depend on nothing but the state and the record.
+/// It is a set of functions, not a value: the result may depend on nothing but the state and the
+/// record.
 pub trait ReplicatedState: Sized {
-    /// The state. It is cloned once a round, so clones must be cheap, as those of persistent maps are.
+    /// The state. It is cloned once a round, so clones must be cheap, as those of persistent maps
+    /// are.
     ///
-    /// Without transactions, the engine changes an earlier clone only after it has given up all later ones. So its
-    /// clones may share one list of their records.
+    /// Without transactions, the engine changes an earlier clone only after it has given up all
+    /// later ones. So its clones may share one list of their records.
     type State: Clone + Default;
     /// One change of the state, as it is in the log.
     type Record: Clone;
@@ -21,8 +23,9 @@ pub trait ReplicatedState: Sized {
 
     /// Applies the `record` at `offset` to `state`.
     ///
-    /// After an error `state` may be half changed; the caller drops it. Never called for records whose
-    /// [`transaction_marker`](ReplicatedState::transaction_marker) is not [`TransactionMarker::None`].
+    /// After an error `state` may be half changed; the caller drops it. Never called for records
+    /// whose [`transaction_marker`](ReplicatedState::transaction_marker) is not
+    /// [`TransactionMarker::None`].
     fn apply(
         state: &mut Self::State,
         record: &Self::Record,
@@ -37,8 +40,8 @@ pub trait ReplicatedState: Sized {
     }
 }
 
-/// The role of a record in a transaction. Records between `Begin` and `End` become visible together,
-/// records between `Begin` and `Abort` never.
+/// The role of a record in a transaction. Records between `Begin` and `End` become visible
+/// together, records between `Begin` and `Abort` never.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TransactionMarker {
     /// An ordinary record.
@@ -53,7 +56,8 @@ pub enum TransactionMarker {
 
 /// A batch of the log, decoded.
 ///
-/// A control batch belongs to the log itself: it has no records here, but its `end` is beyond its `base`.
+/// A control batch belongs to the log itself: it has no records here, but its `end` is beyond its
+/// `base`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DecodedBatch<R> {
     /// The offset of the first record.

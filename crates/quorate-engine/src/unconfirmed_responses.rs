@@ -96,7 +96,8 @@ impl<R> UnconfirmedResponses<R> {
         self.last_confirmed_read = upto;
     }
 
-    /// Removes and returns the oldest response, if it is confirmed. Call this until it returns `None`.
+    /// Removes and returns the oldest response, if it is confirmed. Call this until it returns
+    /// `None`.
     pub fn pop_confirmed(&mut self, committed_end: Offset) -> Option<(CommandId, R)> {
         let oldest = self.responses.front()?;
         let is_confirmed_by_read = oldest.read <= self.last_confirmed_read;

@@ -75,8 +75,8 @@ impl Codec for KafkaCodec {
     }
 }
 
-/// A controller must not vote or lead at a level whose rules it does not know. Kafka's controller stops too. The levels
-/// of quorate's own format are checked when their records are decoded.
+/// A controller must not vote or lead at a level whose rules it does not know. Kafka's controller
+/// stops too. The levels of quorate's own format are checked when their records are decoded.
 fn check_kafka_features(
     config: &ControllerConfig,
     image: &MetadataImage,

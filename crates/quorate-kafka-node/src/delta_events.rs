@@ -19,10 +19,12 @@ pub struct DeltaEvents {
     pub elections_from_elr: u64,
 }
 
-/// Tells new changes from those that a starting node replays, from its own files or from the leader.
+/// Tells new changes from those that a starting node replays, from its own files or from the
+/// leader.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayFilter {
-    /// The first high watermark of a leader that this node has learned. The records before it are old.
+    /// The first high watermark of a leader that this node has learned. The records before it are
+    /// old.
     replay_end: Option<Offset>,
     published_end: Offset,
 }
@@ -33,7 +35,8 @@ impl ReplayFilter {
         self.replay_end = self.replay_end.or(high_watermark);
     }
 
-    /// The metadata is published up to `end`. Returns whether all records since the last call are new.
+    /// The metadata is published up to `end`. Returns whether all records since the last call are
+    /// new.
     pub(crate) fn on_published(&mut self, end: Offset) -> bool {
         let start = std::mem::replace(&mut self.published_end, end);
         self.replay_end.is_some_and(|replay_end| start >= replay_end)

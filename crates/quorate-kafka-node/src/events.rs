@@ -1,9 +1,10 @@
 //! Events of controllers and brokers for operators: fencing, topics, leaders, logins.
 //!
-//! They are reported after the fact and need no reaction. Tools print them, and tests wait for them.
+//! They are reported after the fact and need no reaction. Tools print them, and tests wait for
+//! them.
 //!
-//! A node does not report the changes of the metadata that were committed before it started. Its first images
-//! contain them.
+//! A node does not report the changes of the metadata that were committed before it started. Its
+//! first images contain them.
 
 use std::fmt;
 
@@ -46,7 +47,8 @@ pub enum KafkaEvent {
         is_worker: bool,
         /// Whether it is in a controlled shutdown.
         shutting_down: bool,
-        /// Why. The log does not have that, so only the controller that has fenced the broker knows it.
+        /// Why. The log does not have that, so only the controller that has fenced the broker knows
+        /// it.
         reason: Option<FenceReason>,
     },
     /// The controller keeps shards away from a worker.
@@ -109,7 +111,8 @@ pub enum KafkaEvent {
     },
     /// The balancer of this controller has started moves, or cannot.
     Balancer(BalancerEvent),
-    /// This controller has handled an administrative request, or this controller or broker has denied a request.
+    /// This controller has handled an administrative request, or this controller or broker has
+    /// denied a request.
     Audit(Box<AuditEvent>),
     /// This broker has denied more requests than it has reported.
     AuditSuppressed(SuppressedLines),

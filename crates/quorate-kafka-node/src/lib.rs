@@ -1,29 +1,35 @@
 //! An internal crate, whose API can change in any release: depend on `quorate` instead.
 //!
-//! A simulation only finds real bugs if it runs the production code. This crate therefore assembles Kafka's controllers
-//! and brokers as complete nodes without I/O, which both the runtime and the simulator can drive.
+//! A simulation only finds real bugs if it runs the production code. This crate therefore assembles
+//! Kafka's controllers and brokers as complete nodes without I/O, which both the runtime and the
+//! simulator can drive.
 //!
-//! Each node is one plain struct that implements [`Node`](quorate_node::io::Node). The parts that are not specific to
-//! Kafka, such as the quorum, the disk jobs and the connections, are in `quorate_node`.
+//! Each node is one plain struct that implements [`Node`](quorate_node::io::Node). The parts that
+//! are not specific to Kafka, such as the quorum, the disk jobs and the connections, are in
+//! `quorate_node`.
 //!
-//! - [`controller::ControllerNode`] combines a replica of Kafka's controller logic with the listeners of a
-//!   controller.
-//! - [`observer::ObserverNode`] follows the metadata log without voting, and builds metadata images.
-//! - [`broker::BrokerNode`] combines an observer, the metadata cache, and the listener for clients. It forwards
-//!   changes of the metadata to the active controller. [`broker::routing`] routes the requests of clients, on any thread.
+//! - [`controller::ControllerNode`] combines a replica of Kafka's controller logic with the
+//!   listeners of a controller.
+//! - [`observer::ObserverNode`] follows the metadata log without voting, and builds metadata
+//!   images.
+//! - [`broker::BrokerNode`] combines an observer, the metadata cache, and the listener for clients.
+//!   It forwards changes of the metadata to the active controller. [`broker::routing`] routes the
+//!   requests of clients, on any thread.
 //! - [`codec::KafkaCodec`] stores the metadata records in Kafka's format.
 //! - [`events`] and [`metrics`] define what these nodes report, using Kafka's names.
 //! - [`health`] finds the problems of a cluster.
 //! - [`audit`] records who changed what, and whose requests were denied.
-//! - [`startup`] reads the files that a node needs at startup from its log directory, apart from the log itself.
+//! - [`startup`] reads the files that a node needs at startup from its log directory, apart from
+//!   the log itself.
 //!
 //! Controllers and brokers both guarantee:
-//! - **A change is acknowledged only after it is durable and visible.** A node publishes a metadata image before it
-//!   sends the responses that report the image's changes.
-//! - **Each request receives one response, in request order** on its connection. Otherwise the node closes the
-//!   connection.
+//! - **A change is acknowledged only after it is durable and visible.** A node publishes a metadata
+//!   image before it sends the responses that report the image's changes.
+//! - **Each request receives one response, in request order** on its connection. Otherwise the node
+//!   closes the connection.
 //! - **An invalid request closes its connection**, and never stops the node.
-//! - **A failed disk write is fatal.** The node acknowledges no further records, and reports the reason.
+//! - **A failed disk write is fatal.** The node acknowledges no further records, and reports the
+//!   reason.
 //!
 //! # Example
 //!
@@ -114,7 +120,8 @@ pub mod quorum_info;
 pub mod recovery;
 pub mod startup;
 
-/// Formats the error in a response for an operator: the message if there is one, and the error code.
+/// Formats the error in a response for an operator: the message if there is one, and the error
+/// code.
 pub fn error_text(code: quorate_types::ErrorCode, message: &Option<String>) -> String {
     match message.as_deref() {
         Some(message) if !message.is_empty() => format!("{message} ({code})"),

@@ -1,7 +1,7 @@
 //! Follows the metadata log without a vote, and builds images from it.
 //!
-//! An [`ObserverNode`] fetches from the controllers, but accepts no connections and does not register. A
-//! [`BrokerNode`](crate::broker::BrokerNode) consists of one and the parts of a broker.
+//! An [`ObserverNode`] fetches from the controllers, but accepts no connections and does not
+//! register. A [`BrokerNode`](crate::broker::BrokerNode) consists of one and the parts of a broker.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,17 +31,20 @@ const LOAD_BYTES: usize = 4 * 1024 * 1024;
 /// The time limit for stopping Raft.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How often the controllers are asked for the successor of a silent leader, unless the configuration says otherwise.
+/// How often the controllers are asked for the successor of a silent leader, unless the
+/// configuration says otherwise.
 pub(crate) const LEADER_SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// When the first image is published.
 #[derive(Clone, Copy)]
 enum FirstImage {
-    /// When the committed part of the local log is loaded, as on Kafka's brokers. That may be only the first fetch.
+    /// When the committed part of the local log is loaded, as on Kafka's brokers. That may be only
+    /// the first fetch.
     WhenLoaded,
     /// When the leader's high watermark is known and reached.
     WaitingForLeader,
-    /// At the first high watermark that the leader has reported. The newest one might never be reached.
+    /// At the first high watermark that the leader has reported. The newest one might never be
+    /// reached.
     At(Offset),
 }
 
@@ -54,7 +57,8 @@ pub struct ObserverNode {
     snapshot_loader: Option<SnapshotLoader>,
     first_image: FirstImage,
     program_levels: ProgramLevels,
-    /// Whether the node stops because of an error. It then loads and publishes nothing, and reports only that error.
+    /// Whether the node stops because of an error. It then loads and publishes nothing, and reports
+    /// only that error.
     has_failed: bool,
     replay: ReplayFilter,
     /// The newest image.
@@ -64,8 +68,8 @@ pub struct ObserverNode {
 }
 
 impl ObserverNode {
-    /// Creates an observer from its recovered state. Its first image has everything that the first leader that
-    /// it reaches has committed. That leader may have been replaced without knowing it.
+    /// Creates an observer from its recovered state. Its first image has everything that the first
+    /// leader that it reaches has committed. That leader may have been replaced without knowing it.
     ///
     /// # Errors
     /// If the recovered state does not fit the configuration.
@@ -109,7 +113,8 @@ impl ObserverNode {
         self.quorum.set_credentials(credentials, nonces);
     }
 
-    /// Sets the levels of the user's program that this node supports. It stops if the cluster is at another level.
+    /// Sets the levels of the user's program that this node supports. It stops if the cluster is at
+    /// another level.
     pub fn set_program_levels(&mut self, levels: ProgramLevels) {
         self.program_levels = levels;
     }
@@ -159,7 +164,8 @@ impl ObserverNode {
                 QuorumEvent::Leader { epoch, leader, .. } => {
                     self.push_event(NodeEvent::QuorumLeader { epoch, leader });
                 }
-                // `load_committed` continues reading. An observer does not lead, so it confirms no reads.
+                // `load_committed` continues reading. An observer does not lead, so it confirms no
+                // reads.
                 QuorumEvent::ReadReady | QuorumEvent::ReadConfirmed { .. } => {}
                 QuorumEvent::SnapshotWritten(id) => {
                     self.push_event(NodeEvent::SnapshotWritten { id })
@@ -173,7 +179,8 @@ impl ObserverNode {
         any
     }
 
-    /// Loads the snapshot or the committed batches that are available. Returns whether there were any.
+    /// Loads the snapshot or the committed batches that are available. Returns whether there were
+    /// any.
     fn load_committed(&mut self) -> bool {
         let mut any = false;
         loop {

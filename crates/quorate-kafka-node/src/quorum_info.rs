@@ -1,4 +1,5 @@
-//! Interprets a response to DescribeQuorum, for the health check and for the command `quorate quorum`.
+//! Interprets a response to DescribeQuorum, for the health check and for the command
+//! `quorate quorum`.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use quorate_types::{Address, Endpoint, ErrorCode, NodeId};
 
 use crate::error_text;
 
-/// A voter is silent after this time without a fetch. One that runs fetches at least twice a second.
+/// A voter is silent after this time without a fetch. One that runs fetches at least twice a
+/// second.
 pub const MIN_SILENCE: Duration = Duration::from_secs(3);
 
 /// A response that does not describe the quorum.

@@ -9,9 +9,9 @@
 //! | producer id | The records of a new producer would be dropped as duplicates. |
 //! | broker epoch | A new process would be taken for an old one. It is an offset of the log, and jumps with it. |
 //!
-//! The followers of a replaced recovery have served clients. So its changes are kept as far as acknowledged
-//! records depend on them: new topics, ISRs, leaders, registrations of brokers, and the entries of users' tables
-//! that belong to new topics or that the chosen source lacks.
+//! The followers of a replaced recovery have served clients. So its changes are kept as far as
+//! acknowledged records depend on them: new topics, ISRs, leaders, registrations of brokers, and
+//! the entries of users' tables that belong to new topics or that the chosen source lacks.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,8 +34,8 @@ use quorate_types::{NodeId, Offset, RecoveryPoint, TopicId, VoterSet};
 
 use crate::codec::KafkaCodec;
 
-/// Summarizes a surviving log for a [`RecoveryPlan`], and returns its voters. `image` and `voters` are those at the end
-/// of the log. Static voters have neither directories nor endpoints.
+/// Summarizes a surviving log for a [`RecoveryPlan`], and returns its voters. `image` and `voters`
+/// are those at the end of the log. Static voters have neither directories nor endpoints.
 ///
 /// # Errors
 /// If the files of the log cannot be listed.
@@ -73,8 +73,8 @@ fn earlier_recoveries(files: &LogFiles<'_>) -> Vec<RecoveryPoint> {
         .unwrap_or_default()
 }
 
-/// The snapshot with which a recovered log begins. `image` and `replaced` are the metadata of the sources
-/// that the plan names. `voters` are those of a dynamic quorum.
+/// The snapshot with which a recovered log begins. `image` and `replaced` are the metadata of the
+/// sources that the plan names. `voters` are those of a dynamic quorum.
 ///
 /// # Errors
 /// If a counter is too large to be raised, or the metadata cannot be written.
@@ -97,8 +97,8 @@ pub fn recovered_snapshot(
     KafkaCodec::snapshot_content(recovery.image, &header, plan.point.start, plan.time)
 }
 
-/// Raises the program level in the metadata of a source. The lost records may have finalized a level, and the data of
-/// shards may have its form already.
+/// Raises the program level in the metadata of a source. The lost records may have finalized a
+/// level, and the data of shards may have its form already.
 ///
 /// # Errors
 /// If the source has a higher level, or has neither a manager nor shards.
@@ -125,11 +125,12 @@ pub fn raise_program_level(image: &mut MetadataImage, level: i16) -> Result<(), 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct RecoveryConflicts {
-    /// The names of topics that both have created. That of the replaced recovery stays. A running broker
-    /// of Kafka's deletes its replicas of the other.
+    /// The names of topics that both have created. That of the replaced recovery stays. A running
+    /// broker of Kafka's deletes its replicas of the other.
     pub topics: Vec<String>,
-    /// The names of topics that the replaced recovery began with, and that the chosen source lacks but may
-    /// never have deleted. They are not recovered, so Kafka's brokers delete their replicas.
+    /// The names of topics that the replaced recovery began with, and that the chosen source lacks
+    /// but may never have deleted. They are not recovered, so Kafka's brokers delete their
+    /// replicas.
     pub dropped_topics: Vec<String>,
     /// The partitions, as `topic-0`, of which no replica is known to have the records of both logs.
     /// Replicas discard the records that the recovered leader lacks.
@@ -142,8 +143,9 @@ pub fn find_conflicts(
     image: &MetadataImage,
     replaced: &MetadataImage,
 ) -> RecoveryConflicts {
-    // Within one epoch, the source of the replaced recovery is a prefix of the chosen log. Otherwise it may
-    // be the log of a deposed leader, with uncommitted topics that only this recovery has made real.
+    // Within one epoch, the source of the replaced recovery is a prefix of the chosen log.
+    // Otherwise it may be the log of a deposed leader, with uncommitted topics that only this
+    // recovery has made real.
     let first = plan.replaced_points.first();
     let may_have_diverged = first.is_some_and(|it| it.source.epoch != plan.point.source.epoch);
 
@@ -220,11 +222,12 @@ impl ImageRecovery<'_> {
         Ok(())
     }
 
-    /// The smallest leader epoch for the shards of a single-owner topic in the chosen source: the new epoch of the quorum.
+    /// The smallest leader epoch for the shards of a single-owner topic in the chosen source: the
+    /// new epoch of the quorum.
     ///
-    /// That epoch follows the clock. With a margin over the source, a recovery from an older backup could stay below an
-    /// earlier recovery from a newer one. The topics that only a replaced recovery has keep small epochs, by which
-    /// [`is_new_topic`] knows them.
+    /// That epoch follows the clock. With a margin over the source, a recovery from an older backup
+    /// could stay below an earlier recovery from a newer one. The topics that only a replaced
+    /// recovery has keep small epochs, by which [`is_new_topic`] knows them.
     fn shard_epoch_min(&self, topic: TopicId) -> Option<i32> {
         let topic = self.source.topics().by_id(topic)?;
         topic.is_single_owner().then_some(self.plan.point.start.epoch.0)
@@ -244,8 +247,8 @@ impl ImageRecovery<'_> {
         self.apply(ProducerIdsRecord { next_producer_id, ..Default::default() })
     }
 
-    /// The lost records may have moved any shard, and its owner may still have a lease. So no shard keeps its owner, none
-    /// opens for the length of a session, and the workers register again.
+    /// The lost records may have moved any shard, and its owner may still have a lease. So no shard
+    /// keeps its owner, none opens for the length of a session, and the workers register again.
     fn take_all_shards(&mut self, replaced: Option<&MetadataImage>) -> Result<(), CodecError> {
         let image = self.image.clone();
         let version = image.features().metadata_version();
@@ -303,12 +306,14 @@ impl ImageRecovery<'_> {
         Ok(())
     }
 
-    /// A manager describes a topic in its tables, with or without binding the entries to it. So no entry is dropped
-    /// that only the replaced log has, at the price that one returns which the missed records have removed.
+    /// A manager describes a topic in its tables, with or without binding the entries to it. So no
+    /// entry is dropped that only the replaced log has, at the price that one returns which the
+    /// missed records have removed.
     fn keep_table_entries(&mut self, replaced: &MetadataImage) -> Result<(), CodecError> {
         for record in records_of(replaced)? {
             match record {
-                // The entries may have the form of these levels, and running workers may support no lower ones.
+                // The entries may have the form of these levels, and running workers may support no
+                // lower ones.
                 MetadataRecord::FeatureLevel(feature)
                     if [Features::TABLES, Features::PROGRAM].contains(&feature.name.as_str())
                         && feature.feature_level > self.image.features().level(&feature.name) =>
@@ -332,7 +337,8 @@ impl ImageRecovery<'_> {
         Ok(())
     }
 
-    /// Whether a registration in the replaced log was made after that recovery, and is newer than the source's.
+    /// Whether a registration in the replaced log was made after that recovery, and is newer than
+    /// the source's.
     fn has_restarted(&self, broker_id: i32, broker_epoch: i64) -> bool {
         let known = self.source.broker(NodeId(broker_id));
         let first = self.plan.replaced_points.first();
@@ -392,14 +398,15 @@ impl ImageRecovery<'_> {
     }
 }
 
-/// The margin by which the replaced recoveries have raised the epochs of the partitions that they began with.
+/// The margin by which the replaced recoveries have raised the epochs of the partitions that they
+/// began with.
 fn replaced_margin(plan: &RecoveryPlan) -> i64 {
     let points = plan.replaced_points.iter();
     points.map(|point| i64::from(point.start.epoch.0) - i64::from(point.source.epoch.0)).sum()
 }
 
-/// A broker that has started without a partition in its metadata has deleted the replica, or set it aside
-/// as stray. It must not lead with an empty log, unless no other replica can.
+/// A broker that has started without a partition in its metadata has deleted the replica, or set it
+/// aside as stray. It must not lead with an empty log, unless no other replica can.
 fn remove_restarted_replicas(partition: &mut PartitionRecord, has_restarted: impl Fn(i32) -> bool) {
     let mut elr = partition.eligible_leader_replicas.clone().unwrap_or_default();
     let candidates = if partition.isr.is_empty() { &elr } else { &partition.isr };
@@ -415,8 +422,8 @@ fn remove_restarted_replicas(partition: &mut PartitionRecord, has_restarted: imp
     }
 }
 
-/// Whether a topic was created after the replaced recovery. If the chosen source lacks an older one, that
-/// counts as deleted, and the source may have another topic with its name.
+/// Whether a topic was created after the replaced recovery. If the chosen source lacks an older
+/// one, that counts as deleted, and the source may have another topic with its name.
 fn is_new_topic(plan: &RecoveryPlan, topic: Topic<'_>) -> bool {
     topic.partition(0).is_none_or(|first| i64::from(first.leader_epoch.0) < replaced_margin(plan))
 }
@@ -433,8 +440,8 @@ struct MergedPartition {
     is_conflict: bool,
 }
 
-/// The ISR and the ELR of each version have the records that were acknowledged under it. So only the
-/// replicas that are in both may lead. The others catch up and join the ISR as always.
+/// The ISR and the ELR of each version have the records that were acknowledged under it. So only
+/// the replicas that are in both may lead. The others catch up and join the ISR as always.
 fn merge_partition(plan: &RecoveryPlan, own: &Partition, replaced: &Partition) -> MergedPartition {
     // The count is negative for a partition that the replaced recovery has created.
     let change_count = i64::from(replaced.partition_epoch.0) - replaced_margin(plan);

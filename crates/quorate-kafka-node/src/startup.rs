@@ -65,7 +65,8 @@ pub enum BootstrapError {
         /// The first invalid record and the reason.
         error: InvalidRecord,
     },
-    /// The clean shutdown file of the last run cannot be deleted, so it would be wrong after a crash.
+    /// The clean shutdown file of the last run cannot be deleted, so it would be wrong after a
+    /// crash.
     #[error("{path} cannot be removed: {reason}; make the directory writable")]
     CleanShutdownFile {
         /// The file.
@@ -75,8 +76,8 @@ pub enum BootstrapError {
     },
 }
 
-/// The bootstrap records of a new cluster, from `bootstrap.checkpoint` or, if Kafka 4.4 formatted the
-/// directory, from the snapshot before the log. `None` if there are none.
+/// The bootstrap records of a new cluster, from `bootstrap.checkpoint` or, if Kafka 4.4 formatted
+/// the directory, from the snapshot before the log. `None` if there are none.
 ///
 /// # Errors
 /// If `bootstrap.checkpoint` cannot be read or sets no `metadata.version`.
@@ -99,8 +100,8 @@ pub fn bootstrap_records(
     Ok((!records.is_empty()).then_some(records))
 }
 
-/// Checks whether this controller could lead a new cluster that starts with the `bootstrap` records. They
-/// do not matter for a controller that joins a cluster.
+/// Checks whether this controller could lead a new cluster that starts with the `bootstrap`
+/// records. They do not matter for a controller that joins a cluster.
 ///
 /// # Errors
 /// [`BootstrapError::NewerFeatures`], [`BootstrapError::BadRecords`]
@@ -134,8 +135,8 @@ fn apply_bootstrap_records(bootstrap: &[VersionedRecord]) -> Result<(), InvalidR
     Ok(())
 }
 
-/// The broker epoch in the clean shutdown files of these directories, if all have the same. A file that cannot be read
-/// counts as missing.
+/// The broker epoch in the clean shutdown files of these directories, if all have the same. A file
+/// that cannot be read counts as missing.
 pub fn read_previous_broker_epoch(vfs: &dyn Vfs, log_dirs: &[PathBuf]) -> Option<BrokerEpoch> {
     let read = |log_dir: &PathBuf| {
         vfs.read_all(&log_dir.join(clean_shutdown::FILE_NAME), CLEAN_SHUTDOWN_BYTES_MAX).ok()
@@ -144,8 +145,8 @@ pub fn read_previous_broker_epoch(vfs: &dyn Vfs, log_dirs: &[PathBuf]) -> Option
     clean_shutdown::read_broker_epoch(files.iter().map(Option::as_deref))
 }
 
-/// Reads the broker epoch from the clean shutdown file and deletes the file, because it is only about the
-/// last run.
+/// Reads the broker epoch from the clean shutdown file and deletes the file, because it is only
+/// about the last run.
 ///
 /// # Errors
 /// If the file cannot be deleted. One that cannot be read counts as missing.

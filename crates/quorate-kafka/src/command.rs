@@ -41,8 +41,8 @@ pub struct RequestContext {
     /// The voters of the quorum. A new feature level needs their registrations, and they can have
     /// configurations.
     pub voters: Vec<NodeId>,
-    /// The registered controllers that are not voters and no longer fetch. They need not support a new level of
-    /// quorate's own features. This is set only for UpdateFeatures.
+    /// The registered controllers that are not voters and no longer fetch. They need not support a
+    /// new level of quorate's own features. This is set only for UpdateFeatures.
     pub retired_controllers: Vec<NodeId>,
     /// The finalized kraft.version, which brokers must support.
     pub kraft_version: KRaftVersion,

@@ -38,17 +38,19 @@ pub struct ControllerConfig {
     pub delete_topic_enable: bool,
     /// `quorate.protected.topics`: the topics that must not be deleted.
     pub protected_topics: Option<ProtectedTopics>,
-    /// `quorate.shards.enable`: whether workers and single-owner topics are allowed without a manager. Like a manager,
-    /// it excludes Kafka's own brokers and controllers from the cluster for good.
+    /// `quorate.shards.enable`: whether workers and single-owner topics are allowed without a
+    /// manager. Like a manager, it excludes Kafka's own brokers and controllers from the cluster
+    /// for good.
     pub shards_enable: bool,
-    /// `quorate.program.level.max`: the highest [program level](ProgramLevels) of a controller whose plugins declare none.
+    /// `quorate.program.level.max`: the highest [program level](ProgramLevels) of a controller
+    /// whose plugins declare none.
     pub max_program_level: i16,
     /// `broker.session.timeout.ms`: the time without a heartbeat after which a broker is fenced.
     pub broker_session_timeout: Duration,
     /// `broker.heartbeat.interval.ms`: a heartbeat may wait in the queue for half of it.
     pub broker_heartbeat_interval: Duration,
-    /// `quorate.fence.crashed.brokers`: whether the active controller connects to the listeners of brokers, and fences a
-    /// broker whose process is gone before its session ends.
+    /// `quorate.fence.crashed.brokers`: whether the active controller connects to the listeners of
+    /// brokers, and fences a broker whose process is gone before its session ends.
     pub fence_crashed_brokers: bool,
     /// `metadata.max.idle.interval.ms`: the interval of NoOp records; `None` for never.
     pub max_idle_interval: Option<Duration>,
@@ -59,17 +61,17 @@ pub struct ControllerConfig {
     /// `controller.quota.window.num` × `controller.quota.window.size.seconds`: the time for which
     /// an unused `controller_mutation_rate` accumulates.
     pub mutation_quota_window: Duration,
-    /// The settings of the authorizer. Without them and without a [plugin](Plugins::with_authorizer), everyone may do
-    /// everything.
+    /// The settings of the authorizer. Without them and without a
+    /// [plugin](Plugins::with_authorizer), everyone may do everything.
     pub authorizer: Option<AuthorizerConfig>,
     /// Delegation tokens; `None` if they are disabled.
     pub delegation_tokens: Option<DelegationTokenConfig>,
-    /// The static settings of this node that provide defaults for topics and limits for groups, by name,
-    /// for instance `min.insync.replicas`, `log.retention.hours`,
+    /// The static settings of this node that provide defaults for topics and limits for groups, by
+    /// name, for instance `min.insync.replicas`, `log.retention.hours`,
     /// `group.consumer.min.session.timeout.ms`.
     pub static_configs: BTreeMap<String, String>,
-    /// All settings of this node as DescribeConfigs shows them: with defaults, but without secrets. No
-    /// decision depends on them.
+    /// All settings of this node as DescribeConfigs shows them: with defaults, but without secrets.
+    /// No decision depends on them.
     pub described_settings: Vec<NodeSetting>,
     /// The loggers of this program, whose levels clients may change; `None` if they may not.
     pub loggers: Option<Arc<dyn Loggers>>,

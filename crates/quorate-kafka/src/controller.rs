@@ -1,4 +1,5 @@
-//! Kafka's controller. It shares the requests and tasks of a [`QuorumController`], and adds its own.
+//! Kafka's controller. It shares the requests and tasks of a [`QuorumController`], and adds its
+//! own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +28,8 @@ use crate::{balancer, bootstrap, features, producer_ids, security};
 /// A proposal of this controller.
 pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, KafkaController>;
 
-/// Kafka's controller: its configuration, which does not change. Its state is the [`MetadataImage`],
-/// its soft state the [`SoftState`].
+/// Kafka's controller: its configuration, which does not change. Its state is the
+/// [`MetadataImage`], its soft state the [`SoftState`].
 #[doc(
     alias = "ConfigurationControlManager",
     alias = "FeatureControlManager",

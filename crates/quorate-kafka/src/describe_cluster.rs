@@ -23,7 +23,8 @@ pub struct DescribeClusterContext<'a> {
     pub listener: &'a str,
     /// The leader of the quorum, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// The client's permissions. The request needs ALTER on the cluster, or the permission of an observer.
+    /// The client's permissions. The request needs ALTER on the cluster, or the permission of an
+    /// observer.
     pub authorizer: ClientAuthorizer<'a>,
 }
 

@@ -1,5 +1,5 @@
-//! The checks that Kafka's controller adds to those of its [`QuorumController`]. They apply to Kafka's
-//! requests and to the changes of a user's manager alike.
+//! The checks that Kafka's controller adds to those of its [`QuorumController`]. They apply to
+//! Kafka's requests and to the changes of a user's manager alike.
 
 use std::collections::BTreeMap;
 

@@ -1,34 +1,35 @@
 //! An internal crate, whose API can change in any release: depend on `quorate` instead.
 //!
-//! Kafka's active controller must validate every request that changes the cluster, such as CreateTopics, and decide
-//! which metadata records to write. This crate contains those decisions, without I/O, so that the real controller, the
-//! simulator and unit tests all run the same logic.
+//! Kafka's active controller must validate every request that changes the cluster, such as
+//! CreateTopics, and decide which metadata records to write. This crate contains those decisions,
+//! without I/O, so that the real controller, the simulator and unit tests all run the same logic.
 //!
-//! [`KafkaController`] implements the engine's [`CommandHandler`](quorate_engine::CommandHandler). Its replicated state
-//! is the [`MetadataImage`](quorate_metadata::MetadataImage), and it writes Kafka's metadata records. State that exists
-//! only on the leader, such as broker sessions, is in [`SoftState`]. A [`Command`] is the body of a request together
-//! with its [`RequestContext`].
+//! [`KafkaController`] implements the engine's [`CommandHandler`](quorate_engine::CommandHandler).
+//! Its replicated state is the [`MetadataImage`](quorate_metadata::MetadataImage), and it writes
+//! Kafka's metadata records. State that exists only on the leader, such as broker sessions, is in
+//! [`SoftState`]. A [`Command`] is the body of a request together with its [`RequestContext`].
 //!
-//! A [`QuorumController`](quorate_controller::QuorumController) inside it handles brokers, topics and
-//! partitions. This crate adds the parts that are specific to Kafka:
+//! A [`QuorumController`](quorate_controller::QuorumController) inside it handles brokers, topics
+//! and partitions. This crate adds the parts that are specific to Kafka:
 //!
 //! - permissions, quotas and policies for creating and deleting topics;
 //! - [`configs`]: the effective values of configurations, and changes to them;
 //! - [`features`]: finalized feature levels;
 //! - [`authorizer`]: permissions of clients;
-//! - client quotas, SCRAM credentials, ACLs, delegation tokens, producer ids and the bootstrap records of a new
-//!   cluster.
+//! - client quotas, SCRAM credentials, ACLs, delegation tokens, producer ids and the bootstrap
+//!   records of a new cluster.
 //!
-//! [`Plugins`] holds the parts that users can replace: the replica placer, the balancer and the policies. Users can
-//! also add a [`manager`], which defines its own requests and tables.
+//! [`Plugins`] holds the parts that users can replace: the replica placer, the balancer and the
+//! policies. Users can also add a [`manager`], which defines its own requests and tables.
 //!
-//! Read-only requests bypass the engine: [`describe_configs`], [`describe_cluster()`] and [`list_reassignments`]
-//! compute their responses from a metadata image.
+//! Read-only requests bypass the engine: [`describe_configs`], [`describe_cluster()`] and
+//! [`list_reassignments`] compute their responses from a metadata image.
 //!
-//! This crate never accesses the log or the network: the server (`quorate-kafka-node`) decodes and routes requests, and
-//! the engine replicates the records. Authorization happens in two places. The server checks the cluster-level
-//! permission ([`authorizer::required_cluster_operation`]) before it passes a request on. The handlers in this crate
-//! then check the permissions on each resource that the request names.
+//! This crate never accesses the log or the network: the server (`quorate-kafka-node`) decodes and
+//! routes requests, and the engine replicates the records. Authorization happens in two places. The
+//! server checks the cluster-level permission ([`authorizer::required_cluster_operation`]) before
+//! it passes a request on. The handlers in this crate then check the permissions on each resource
+//! that the request names.
 //!
 //! ```
 //! use quorate_kafka::{Command, ControllerConfig, KafkaController, RequestContext};

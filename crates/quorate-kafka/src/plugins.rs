@@ -15,11 +15,12 @@ use crate::configs::TopicConfigKeys;
 use crate::manager::RawManager;
 use crate::policy::{AlterConfigPolicy, CreateTopicPolicy};
 
-/// The placer, the balancer, the policies, the authorizer and the manager of a controller. By default replicas are placed and
-/// clients are authorized like in Kafka, and there are no policies and no manager.
+/// The placer, the balancer, the policies, the authorizer and the manager of a controller. By
+/// default replicas are placed and clients are authorized like in Kafka, and there are no policies
+/// and no manager.
 ///
-/// Their results are checked. If one of them panics, the request fails, and the controller continues. They run while
-/// the controller handles the request, so they must not block.
+/// Their results are checked. If one of them panics, the request fails, and the controller
+/// continues. They run while the controller handles the request, so they must not block.
 ///
 /// All controllers of a cluster should have the same plugins, since any of them can become active.
 #[derive(Clone)]
@@ -60,9 +61,10 @@ impl Plugins {
 
     /// Plans the moves of shards and leaders with `balancer`.
     ///
-    /// It runs on a thread of its own, so it may take some seconds. If it panics, takes more than 30 seconds or proposes
-    /// moves that are not allowed, only that plan or those moves are lost. Its view has replicated partitions only while
-    /// a broker with a mark leads some, or if `quorate.balancer.leader.return.enable` is set.
+    /// It runs on a thread of its own, so it may take some seconds. If it panics, takes more than
+    /// 30 seconds or proposes moves that are not allowed, only that plan or those moves are lost.
+    /// Its view has replicated partitions only while a broker with a mark leads some, or if
+    /// `quorate.balancer.leader.return.enable` is set.
     #[must_use]
     pub fn with_balancer(self, balancer: impl Balancer + 'static) -> Plugins {
         Plugins { balancer: Arc::new(balancer), ..self }
@@ -80,10 +82,12 @@ impl Plugins {
         Plugins { alter_config_policy: Some(Arc::new(policy)), ..self }
     }
 
-    /// Decides with `authorizer` what clients may do, in place of the ACLs. This enables authorization.
+    /// Decides with `authorizer` what clients may do, in place of the ACLs. This enables
+    /// authorization.
     ///
-    /// Name the controllers as super users in [`ControllerConfig::authorizer`](crate::ControllerConfig::authorizer), or
-    /// they cannot form a quorum. Brokers check the requests that they do not forward, so they need the same rules.
+    /// Name the controllers as super users in
+    /// [`ControllerConfig::authorizer`](crate::ControllerConfig::authorizer), or they cannot form a
+    /// quorum. Brokers check the requests that they do not forward, so they need the same rules.
     #[must_use]
     pub fn with_authorizer(self, authorizer: impl Authorizer + 'static) -> Plugins {
         Plugins { authorizer: Some(AuthorizerPlugin::new(authorizer)), ..self }
@@ -91,15 +95,17 @@ impl Plugins {
 
     /// Runs a [`Manager`](crate::manager::Manager). It replaces any earlier one.
     ///
-    /// The cluster enables tables as soon as all its nodes support them. That cannot be undone: from then on every
-    /// controller needs a manager, and Kafka's own brokers and controllers cannot join.
+    /// The cluster enables tables as soon as all its nodes support them. That cannot be undone:
+    /// from then on every controller needs a manager, and Kafka's own brokers and controllers
+    /// cannot join.
     #[must_use]
     pub fn with_manager(self, manager: impl RawManager) -> Plugins {
         Plugins { manager: Some(InstalledManager::new(manager)), ..self }
     }
 
-    /// Declares the [levels](ProgramLevels) that this version of your program supports; only level 1 by default. The
-    /// controller stops if the cluster is at another level. It needs a manager or shards.
+    /// Declares the [levels](ProgramLevels) that this version of your program supports; only level
+    /// 1 by default. The controller stops if the cluster is at another level. It needs a manager or
+    /// shards.
     ///
     /// # Panics
     /// If the range is empty or begins below 1.
@@ -109,18 +115,19 @@ impl Plugins {
         Plugins { program_levels: Some(ProgramLevels::new(levels)), ..self }
     }
 
-    /// Lets clients with WRITE on this topic call the manager. Otherwise they need ALTER on the cluster, which makes
-    /// them administrators. The topic need not exist.
+    /// Lets clients with WRITE on this topic call the manager. Otherwise they need ALTER on the
+    /// cluster, which makes them administrators. The topic need not exist.
     ///
-    /// Choose a name that begins with `quorate:`, such as `quorate:manager`. With any other, ACLs for all topics and
-    /// `allow.everyone.if.no.acl.found` admit clients too.
+    /// Choose a name that begins with `quorate:`, such as `quorate:manager`. With any other, ACLs
+    /// for all topics and `allow.everyone.if.no.acl.found` admit clients too.
     #[must_use]
     pub fn with_manager_acl_topic(self, topic: impl Into<String>) -> Plugins {
         Plugins { manager_acl_topic: Some(topic.into()), ..self }
     }
 
-    /// Lets topics have a configuration of your own. It is validated, described and changed like Kafka's, and placers
-    /// see its value or its default. Brokers need the key too, or else they describe its values as sensitive.
+    /// Lets topics have a configuration of your own. It is validated, described and changed like
+    /// Kafka's, and placers see its value or its default. Brokers need the key too, or else they
+    /// describe its values as sensitive.
     ///
     /// # Panics
     /// See [`TopicConfigKeys::add`].

@@ -19,7 +19,8 @@ impl ProtectedTopics {
     /// The name of the setting.
     pub const KEY: &'static str = "quorate.protected.topics";
 
-    /// Protects the topics whose names `matches` accepts. `pattern` describes them for comparisons and `Debug`.
+    /// Protects the topics whose names `matches` accepts. `pattern` describes them for comparisons
+    /// and `Debug`.
     pub fn new(
         pattern: impl Into<String>,
         matches: impl Fn(&str) -> bool + Send + Sync + 'static,
@@ -37,7 +38,8 @@ impl ProtectedTopics {
         (self.matches)(topic)
     }
 
-    /// Rejects the deletion of a protected topic. Clients do not retry after this error, and print its message.
+    /// Rejects the deletion of a protected topic. Clients do not retry after this error, and print
+    /// its message.
     pub(crate) fn check_deletion(&self, topic: &str) -> Result<(), ApiError> {
         if !self.contains(topic) {
             return Ok(());

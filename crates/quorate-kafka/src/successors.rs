@@ -1,4 +1,5 @@
-//! Who would take a shard over, for those who only have an image: `quorate health --without`, `brokers drain` and `demote`.
+//! Who would take a shard over, for those who only have an image: `quorate health --without`,
+//! `brokers drain` and `demote`.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,8 @@ pub struct SuccessorSearch {
 }
 
 impl SuccessorSearch {
-    /// A search with the placer of these plugins. Topics have no defaults from a controller's properties file.
+    /// A search with the placer of these plugins. Topics have no defaults from a controller's
+    /// properties file.
     pub fn new(candidates: OwnerCandidates, plugins: Plugins) -> SuccessorSearch {
         SuccessorSearch { candidates, plugins, node: NodeId(-1), static_configs: BTreeMap::new() }
     }
@@ -74,7 +76,8 @@ impl SuccessorSearch {
     }
 }
 
-/// A topic as the placer of `plugins` sees it on the controller `node`, whose properties file has `static_configs`.
+/// A topic as the placer of `plugins` sees it on the controller `node`, whose properties file has
+/// `static_configs`.
 pub fn describe_topic<'a>(
     image: &'a MetadataImage,
     name: &'a str,

@@ -11,7 +11,8 @@ use crate::{InvalidRecord, InvalidRecordKind, MetadataImage, Partition, Partitio
 
 /// The state machine of Kafka's metadata log.
 ///
-/// An invalid record does not change the image. Tagged fields that neither Kafka nor quorate defines are ignored.
+/// An invalid record does not change the image. Tagged fields that neither Kafka nor quorate
+/// defines are ignored.
 ///
 /// ```
 /// use quorate_engine::ReplicatedState;

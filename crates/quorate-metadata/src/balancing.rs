@@ -1,11 +1,14 @@
 //! The labels, weights and marks of brokers, and the settings of the balancer.
 //!
-//! All of them are dynamic configurations of brokers, so they are in the log and work with Kafka's own brokers too. Set
-//! them with IncrementalAlterConfigs. Those brokers describe unknown keys as sensitive, so read them from an image.
+//! All of them are dynamic configurations of brokers, so they are in the log and work with Kafka's
+//! own brokers too. Set them with IncrementalAlterConfigs. Those brokers describe unknown keys as
+//! sensitive, so read them from an image.
 //!
-//! What a broker or worker registers for itself has keys of its own, so that it never replaces what an operator has set.
+//! What a broker or worker registers for itself has keys of its own, so that it never replaces what
+//! an operator has set.
 //!
-//! A controller refuses invalid values. The readers here skip one that another controller has accepted.
+//! A controller refuses invalid values. The readers here skip one that another controller has
+//! accepted.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,15 +25,16 @@ pub const LABELS_CONFIG: &str = "quorate.labels";
 pub const WEIGHT_CONFIG: &str = "quorate.weight";
 /// The [`BrokerMark`] of one broker: `drain` or `demote`.
 pub const MARK_CONFIG: &str = "quorate.mark";
-/// The keys that operators set for one broker. They outlive its registration, unless an operator removes that.
+/// The keys that operators set for one broker. They outlive its registration, unless an operator
+/// removes that.
 pub(crate) const OPERATOR_CONFIGS: [&str; 3] = [LABELS_CONFIG, WEIGHT_CONFIG, MARK_CONFIG];
 
 /// The labels in the last registration of a broker. The controller sets this key.
 pub const REGISTERED_LABELS_CONFIG: &str = "quorate.registered.labels";
 /// The weight in the last registration of a broker. The controller sets this key.
 pub const REGISTERED_WEIGHT_CONFIG: &str = "quorate.registered.weight";
-/// Since when a worker with a drawn id is not registered, in milliseconds since 1970. The controller sets this key, and
-/// removes all keys of the worker a day later.
+/// Since when a worker with a drawn id is not registered, in milliseconds since 1970. The
+/// controller sets this key, and removes all keys of the worker a day later.
 pub const UNREGISTERED_SINCE_CONFIG: &str = "quorate.unregistered.since.ms";
 
 /// All keys that belong to one broker. They are removed when an operator unregisters it.
@@ -99,7 +103,8 @@ impl fmt::Display for BrokerMark {
 pub struct BrokerSettings {
     /// Those of its registration, and over them those of [`LABELS_CONFIG`].
     pub labels: BTreeMap<String, String>,
-    /// From 1 to 1,000,000: that of [`WEIGHT_CONFIG`], or else that of its registration, or else [`DEFAULT_WEIGHT`].
+    /// From 1 to 1,000,000: that of [`WEIGHT_CONFIG`], or else that of its registration, or else
+    /// [`DEFAULT_WEIGHT`].
     pub weight: u32,
     /// Its mark.
     pub mark: Option<BrokerMark>,
@@ -134,23 +139,27 @@ impl DrainProgress {
 pub struct BalancerSettings {
     /// `paused`: whether it starts no moves. By default false.
     pub is_paused: bool,
-    /// `interval.ms`: the time between two plans while nothing moves, and between two rounds of leader moves. By default
-    /// one second.
+    /// `interval.ms`: the time between two plans while nothing moves, and between two rounds of
+    /// leader moves. By default one second.
     pub interval: Duration,
-    /// `fill.delay.ms`: how long a worker must have been active before it takes load from the others. A worker that it
-    /// replaces can stop meanwhile, and its shards then move once. By default three seconds.
+    /// `fill.delay.ms`: how long a worker must have been active before it takes load from the
+    /// others. A worker that it replaces can stop meanwhile, and its shards then move once. By
+    /// default three seconds.
     pub fill_delay: Duration,
     /// `moves.max`: the most shards that move at a time. By default 1,024.
     pub max_moves: usize,
-    /// `worker.moves.max`: the most shards that move to or from one worker at a time. By default 512. A plan starts no
-    /// more, and its cost grows with the cluster, so this limits how fast a new worker of a large cluster is filled.
+    /// `worker.moves.max`: the most shards that move to or from one worker at a time. By
+    /// default 512. A plan starts no more, and its cost grows with the cluster, so this limits how
+    /// fast a new worker of a large cluster is filled.
     pub max_worker_moves: usize,
-    /// `leader.moves.max`: the most leaders of replicated partitions that move in one interval. By default 100.
+    /// `leader.moves.max`: the most leaders of replicated partitions that move in one interval. By
+    /// default 100.
     pub max_leader_moves: usize,
-    /// `leader.return.enable`: whether it returns leaders to their preferred replicas gradually, in place of Kafka's
-    /// periodic election. By default false.
+    /// `leader.return.enable`: whether it returns leaders to their preferred replicas gradually, in
+    /// place of Kafka's periodic election. By default false.
     pub returns_leaders: bool,
-    /// `leader.return.delay.ms`: how long a broker must have been in sync for that. By default one minute.
+    /// `leader.return.delay.ms`: how long a broker must have been in sync for that. By default one
+    /// minute.
     pub leader_return_delay: Duration,
 }
 
@@ -217,7 +226,8 @@ impl MetadataImage {
         BrokerSettings { labels, weight, mark: config(MARK_CONFIG).and_then(BrokerMark::from_name) }
     }
 
-    /// Whether an operator has set labels, a weight or a mark for this id, which need not be registered.
+    /// Whether an operator has set labels, a weight or a mark for this id, which need not be
+    /// registered.
     pub fn has_operator_settings(&self, id: NodeId) -> bool {
         let resource = broker_resource(id);
         OPERATOR_CONFIGS.iter().any(|key| self.configs().get(&resource, key).is_some())

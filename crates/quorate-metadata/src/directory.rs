@@ -44,11 +44,11 @@ pub struct StoredMetadata {
 }
 
 impl StoredMetadata {
-    /// Reads a log directory, or the directory of the metadata log within it. For a backup, pass `vfs` and `dir` of its
-    /// `LogSource`.
+    /// Reads a log directory, or the directory of the metadata log within it. For a backup, pass
+    /// `vfs` and `dir` of its `LogSource`.
     ///
-    /// Nothing is locked, repaired or changed, so a node may be running on the directory. The last records
-    /// may not be committed yet.
+    /// Nothing is locked, repaired or changed, so a node may be running on the directory. The last
+    /// records may not be committed yet.
     ///
     /// # Errors
     /// If the directory cannot be read or contains no metadata log.
@@ -203,7 +203,8 @@ impl ImageReader<'_> {
     }
 
     fn finish(mut self) -> StoredMetadata {
-        // There is nothing to catch up with. The end of the log would not do: it may be within a transaction.
+        // There is nothing to catch up with. The end of the log would not do: it may be within a
+        // transaction.
         self.loader.update_high_watermark(Offset::ZERO);
         self.loader
             .publish(&mut |_: &_, image: &MetadataImage, _| self.found.image = image.clone());

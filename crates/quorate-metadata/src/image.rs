@@ -97,8 +97,8 @@ impl MetadataImage {
         &self.tables
     }
 
-    /// Whether the cluster has a user's manager or workers with shards: a registered controller supports the feature for
-    /// tables, or that feature is finalized.
+    /// Whether the cluster has a user's manager or workers with shards: a registered controller
+    /// supports the feature for tables, or that feature is finalized.
     pub fn has_manager(&self) -> bool {
         self.features.has_tables()
             || self.controllers().any(|it| it.features.contains_key(Features::TABLES))

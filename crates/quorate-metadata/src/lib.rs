@@ -1,26 +1,32 @@
 //! Kafka's cluster metadata as immutable in-memory images.
 //!
-//! The metadata log is a sequence of changes, but controllers, brokers and tools need the current state: which topics
-//! exist, and which broker leads each partition. This crate builds that state from the log's records, and tells you
-//! what changed between two versions of the state.
+//! The metadata log is a sequence of changes, but controllers, brokers and tools need the current
+//! state: which topics exist, and which broker leads each partition. This crate builds that state
+//! from the log's records, and tells you what changed between two versions of the state.
 //!
-//! A [`MetadataImage`] contains all metadata at one offset of the log: features, brokers, controllers, topics,
-//! configurations, quotas, producer ids, ACLs, credentials, tokens, and user-defined [`Tables`]. Cloning an image is
-//! cheap, because a clone copies a few pointers and shares the rest.
+//! A [`MetadataImage`] contains all metadata at one offset of the log: features, brokers,
+//! controllers, topics, configurations, quotas, producer ids, ACLs, credentials, tokens, and
+//! user-defined [`Tables`]. Cloning an image is cheap, because a clone copies a few pointers and
+//! shares the rest.
 //!
-//! - [`MetadataStateMachine`] applies records to an image. It is a state machine for `quorate-engine`.
-//! - A [`Delta`] lists the differences between two images. [`LocalChanges`] describes how those differences affect the
-//!   replicas of one broker.
+//! - [`MetadataStateMachine`] applies records to an image. It is a state machine for
+//!   `quorate-engine`.
+//! - A [`Delta`] lists the differences between two images. [`LocalChanges`] describes how those
+//!   differences affect the replicas of one broker.
 //! - A [`Loader`] applies the committed log on a broker, and passes each image with its delta to a
 //!   [`MetadataPublisher`].
-//! - [`SnapshotBatches`] writes an image as a snapshot, and [`SnapshotLoader`] loads a snapshot into an image.
+//! - [`SnapshotBatches`] writes an image as a snapshot, and [`SnapshotLoader`] loads a snapshot
+//!   into an image.
 //! - The [`authorizer`] checks a client's permissions against the ACLs in an image.
-//! - With the feature `directory`, `directory::StoredMetadata` reads the metadata in a log directory.
-//! - With the feature `serde`, `Table` provides typed access to the keys and values of a user-defined table.
-//! - The feature `triomphe` speeds up changing and loading partitions. quorate's Kafka nodes enable this feature.
+//! - With the feature `directory`, `directory::StoredMetadata` reads the metadata in a log
+//!   directory.
+//! - With the feature `serde`, `Table` provides typed access to the keys and values of a
+//!   user-defined table.
+//! - The feature `triomphe` speeds up changing and loading partitions. quorate's Kafka nodes enable
+//!   this feature.
 //!
-//! The crate only applies changes that the controller has already decided. Apart from the feature `directory`, it does
-//! no I/O.
+//! The crate only applies changes that the controller has already decided. Apart from the feature
+//! `directory`, it does no I/O.
 //!
 //! ```
 //! use quorate_engine::ReplicatedState;

@@ -179,7 +179,8 @@ impl MetadataVersion {
         VersionedRecord { version: self.record_version(&data), data }
     }
 
-    /// Whether the format of the metadata records changes between the two levels. If so, a downgrade loses data.
+    /// Whether the format of the metadata records changes between the two levels. If so, a
+    /// downgrade loses data.
     pub fn records_differ(self, other: MetadataVersion) -> bool {
         let low = self.min(other);
         let high = self.max(other);

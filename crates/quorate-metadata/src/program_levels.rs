@@ -1,13 +1,16 @@
 //! The version of a user's program, as a feature level (KIP-584).
 //!
-//! In a rolling upgrade two versions of a program run side by side, and the old version drops what it does not know. So
-//! each node declares the [`ProgramLevels`] that it supports, and the cluster has one finalized
-//! [level](MetadataImage::program_level). A program writes a new form of its data only from the level on that introduced it.
+//! In a rolling upgrade two versions of a program run side by side, and the old version drops what
+//! it does not know. So each node declares the [`ProgramLevels`] that it supports, and the cluster
+//! has one finalized [level](MetadataImage::program_level). A program writes a new form of its data
+//! only from the level on that introduced it.
 //!
 //! 1. A level is finalized only if all registered nodes support it, and it is never lowered.
 //! 2. A node whose range does not include the cluster's level cannot register.
-//! 3. A node stops at a level above its maximum, before anything acts on that level or on a later record.
-//! 4. A node stops at a level below its minimum only when it has caught up, because every log begins at a lower level.
+//! 3. A node stops at a level above its maximum, before anything acts on that level or on a later
+//!    record.
+//! 4. A node stops at a level below its minimum only when it has caught up, because every log
+//!    begins at a lower level.
 //!
 //! Level 1 needs no record, and a node that supports only level 1 lists no range.
 
@@ -55,8 +58,8 @@ impl ProgramLevels {
         }
     }
 
-    /// Checks that a node with these levels may act on the metadata. `is_caught_up` says whether the image has
-    /// everything that the leader has committed.
+    /// Checks that a node with these levels may act on the metadata. `is_caught_up` says whether
+    /// the image has everything that the leader has committed.
     ///
     /// # Errors
     /// If the node has to stop.
@@ -72,7 +75,8 @@ impl ProgramLevels {
     }
 }
 
-/// A new cluster gets its first level together with the feature for tables, when its controllers have registered.
+/// A new cluster gets its first level together with the feature for tables, when its controllers
+/// have registered.
 fn is_first_level_pending(image: &MetadataImage) -> bool {
     let may_have_manager = image.has_manager() || image.controllers().next().is_none();
     may_have_manager && !image.features().has_tables()
@@ -124,7 +128,8 @@ pub enum ProgramLevelError {
     },
 }
 
-/// The features that a registered controller, broker or worker lists. It is displayed as its role and id.
+/// The features that a registered controller, broker or worker lists. It is displayed as its role
+/// and id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeFeatures<'a> {
@@ -139,7 +144,8 @@ pub struct NodeFeatures<'a> {
 }
 
 impl NodeFeatures<'_> {
-    /// The supported levels of a feature. A node that does not list one of Kafka's supports only level 0.
+    /// The supported levels of a feature. A node that does not list one of Kafka's supports only
+    /// level 0.
     pub fn range(&self, feature: &str) -> VersionRange {
         match feature {
             Features::PROGRAM => ProgramLevels::of(self.ranges).range(),

@@ -71,8 +71,9 @@ pub(crate) fn for_each_record<E: From<RecordDecodeError>>(
         let record = VersionedRecord::decode_frame(value)
             .map_err(|error| RecordDecodeError::Record { at, error })?;
 
-        // The following records may have tagged fields that this version would drop, or types that it would take for
-        // damage. Logs and snapshots are all read here, so no node and no tool gets beyond such a level.
+        // The following records may have tagged fields that this version would drop, or types that
+        // it would take for damage. Logs and snapshots are all read here, so no node and no tool
+        // gets beyond such a level.
         if let MetadataRecord::FeatureLevel(feature) = &record.data
             && Features::is_newer_format(&feature.name, feature.feature_level)
         {

@@ -15,7 +15,8 @@ use crate::{Change, Delta, MetadataImage, TableError, TableValue};
 /// The maximum size of an encoded key in bytes.
 const MAX_KEY_BYTES: usize = 4 * 1024;
 
-/// The maximum size of an encoded value in bytes. A batch of the log or of a snapshot holds several.
+/// The maximum size of an encoded value in bytes. A batch of the log or of a snapshot holds
+/// several.
 const MAX_VALUE_BYTES: usize = 1024 * 1024;
 
 /// The number of bytes of a key that an error shows.
@@ -29,8 +30,8 @@ const SHOWN_KEY_BYTES: usize = 100;
 /// - **Entries are found by the JSON of their key.** So equal keys must have the same JSON, also in
 ///   later versions of your program. Keys are `Ord`, which rules out floats and the hash
 ///   collections, whose order varies.
-/// - **Stored values outlive your program.** Add fields with `#[serde(default)]`. A value that does not
-///   fit the type is an error of that entry alone, which can still be replaced or removed.
+/// - **Stored values outlive your program.** Add fields with `#[serde(default)]`. A value that does
+///   not fit the type is an error of that entry alone, which can still be replaced or removed.
 ///
 /// ```
 /// use quorate_engine::ReplicatedState;
@@ -194,11 +195,11 @@ where
 }
 
 impl Delta {
-    /// The added, changed and removed entries of one table, including those of deleted topics. An entry
-    /// that now belongs to another topic counts as changed.
+    /// The added, changed and removed entries of one table, including those of deleted topics. An
+    /// entry that now belongs to another topic counts as changed.
     ///
-    /// A change whose key, old value or new value cannot be decoded is an error, and the others follow
-    /// it. [`Table::get`] on [`after`](Delta::after) does not need the old value.
+    /// A change whose key, old value or new value cannot be decoded is an error, and the others
+    /// follow it. [`Table::get`] on [`after`](Delta::after) does not need the old value.
     pub fn table<K, V>(
         &self,
         table: Table<K, V>,

@@ -1,7 +1,7 @@
 //! The accepted connections of a node, and the order of their responses.
 //!
-//! Requests of one connection are handled concurrently, but Kafka's clients rely on responses in the order
-//! of the requests. So a response that is ready early waits here.
+//! Requests of one connection are handled concurrently, but Kafka's clients rely on responses in
+//! the order of the requests. So a response that is ready early waits here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Counts the bytes of a leader's appends that it cannot drop from memory yet.
 //!
-//! The engine keeps records until they are committed, and the batch cache until they are on this node's disk. Clients
-//! that wait for their responses would limit that, but one that closes its connections waits for nothing.
+//! The engine keeps records until they are committed, and the batch cache until they are on this
+//! node's disk. Clients that wait for their responses would limit that, but one that closes its
+//! connections waits for nothing.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,8 @@
 //! Disk jobs that must not delay the log.
 //!
-//! A [`BackgroundWorker`] runs concurrently with the [`DiskWorker`](crate::disk::DiskWorker), which owns
-//! the log. It reads, writes the content of the node's own snapshots, and deletes old files. Publishing and
-//! installing snapshots is left to the owner of the log.
+//! A [`BackgroundWorker`] runs concurrently with the [`DiskWorker`](crate::disk::DiskWorker), which
+//! owns the log. It reads, writes the content of the node's own snapshots, and deletes old files.
+//! Publishing and installing snapshots is left to the owner of the log.
 
 use std::sync::Arc;
 
@@ -85,7 +85,8 @@ impl BackgroundWorker {
         max_bytes: usize,
     ) -> Result<Vec<Bytes>, StorageError> {
         let batches = match self.reader.read(from, max_bytes) {
-            // The start or the end of the log has moved since the job was created. The reader will notice.
+            // The start or the end of the log has moved since the job was created. The reader will
+            // notice.
             Err(StorageError::OffsetOutOfRange { .. }) => return Ok(Vec::new()),
             read => read?,
         };

@@ -1,7 +1,8 @@
 //! A cache of the newest batches of the log, which followers and loaders almost always need.
 //!
-//! The batches are contiguous and end where the log ends. Batches that are not yet on disk are always kept.
-//! Older ones are evicted when the cache exceeds its size limit, and are then read from disk.
+//! The batches are contiguous and end where the log ends. Batches that are not yet on disk are
+//! always kept. Older ones are evicted when the cache exceeds its size limit, and are then read
+//! from disk.
 
 use std::collections::VecDeque;
 
@@ -85,7 +86,8 @@ impl BatchCache {
         }
     }
 
-    /// Whether the batches from `from` up to the end `limit` are cached, and have at most `max_bytes`.
+    /// Whether the batches from `from` up to the end `limit` are cached, and have at most
+    /// `max_bytes`.
     pub(crate) fn has_within(&self, from: Offset, limit: Offset, max_bytes: usize) -> bool {
         let skipped = self.batches.partition_point(|batch| batch.end <= from);
         let mut batches = self.batches.range(skipped..).take_while(|batch| batch.end <= limit);
@@ -93,8 +95,8 @@ impl BatchCache {
             && batches.try_fold(max_bytes, |left, it| left.checked_sub(it.bytes.len())).is_some()
     }
 
-    /// Returns whole batches from `from` on, up to the end `limit`: at most `max_bytes` and 8 MiB, but at least
-    /// one batch if there is one. `None` if they must be read from disk.
+    /// Returns whole batches from `from` on, up to the end `limit`: at most `max_bytes` and 8 MiB,
+    /// but at least one batch if there is one. `None` if they must be read from disk.
     pub fn read(&self, from: Offset, limit: Offset, max_bytes: usize) -> Option<Vec<EncodedBatch>> {
         if from < self.start_offset() {
             return None;

@@ -5,7 +5,8 @@ use quorate_types::WallTime;
 /// The store that a certificate is from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CertificateStore {
-    /// The key store: the node's own certificate, or an intermediate one. Peers reject it after it has expired.
+    /// The key store: the node's own certificate, or an intermediate one. Peers reject it after it
+    /// has expired.
     Key,
     /// The trust store: an authority. The node does not check its expiry.
     Trust,
@@ -47,6 +48,7 @@ pub struct LoadedCertificate {
 pub struct CertificateStatus {
     /// The certificates that new connections use; empty without TLS.
     pub loaded: Vec<LoadedCertificate>,
-    /// Why the node rejects the current contents of its stores. It could not start again with the same identity.
+    /// Why the node rejects the current contents of its stores. It could not start again with the
+    /// same identity.
     pub reload_error: Option<String>,
 }

@@ -1,17 +1,17 @@
 //! Outbound connections and the requests on them.
 //!
-//! There is one connection per address, made when it is first needed. It starts with ApiVersions, as in
-//! Kafka, and with a login if credentials are set. Requests use the newest version that both sides support.
-//! Each ends exactly once: with a response, with a timeout, which also closes the connection, or with a
-//! disconnect.
+//! There is one connection per address, made when it is first needed. It starts with ApiVersions,
+//! as in Kafka, and with a login if credentials are set. Requests use the newest version that both
+//! sides support. Each ends exactly once: with a response, with a timeout, which also closes the
+//! connection, or with a disconnect.
 //!
 //! A timeout measures silence: a response that arrives at 16 KiB/s or more is never given up.
 //!
 //! A login that expires is renewed on the same connection, between two requests.
 //!
-//! When a peer closes an established connection, the node reconnects at once even if it has no request. If
-//! the new connection is refused, the peer's process is gone, and [`PoolEvent::PeerDown`] reports that long
-//! before a timeout would.
+//! When a peer closes an established connection, the node reconnects at once even if it has no
+//! request. If the new connection is refused, the peer's process is gone, and
+//! [`PoolEvent::PeerDown`] reports that long before a timeout would.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -53,7 +53,8 @@ pub enum PoolEvent {
         id: u64,
         /// The result.
         result: Result<Response, OutboundError>,
-        /// Whether the request was written to a connection. If so, the peer may have acted on it despite an error.
+        /// Whether the request was written to a connection. If so, the peer may have acted on it
+        /// despite an error.
         is_sent: bool,
     },
     /// A response is arriving, and is not complete yet.
@@ -196,8 +197,9 @@ impl ConnectionPool {
         }
     }
 
-    /// Sends no request to a controller of another cluster: its connection fails like one that is refused. Requests
-    /// that name no cluster need this, because an address can pass to another node at any time.
+    /// Sends no request to a controller of another cluster: its connection fails like one that is
+    /// refused. Requests that name no cluster need this, because an address can pass to another
+    /// node at any time.
     #[must_use]
     pub fn with_cluster_id(self, cluster_id: &str) -> ConnectionPool {
         ConnectionPool { cluster_id: Some(cluster_id.to_owned()), ..self }
@@ -245,10 +247,11 @@ impl ConnectionPool {
         self.events.push_back(PoolEvent::Response { id, result, is_sent: false });
     }
 
-    /// Records whether the peer has rejected a request. If it keeps rejecting all, its connection is closed.
+    /// Records whether the peer has rejected a request. If it keeps rejecting all, its connection
+    /// is closed.
     ///
-    /// The peer may be another node: when containers restart, a host name can resolve for a while to an IP address that
-    /// another one has got. Only a new connection looks the name up again.
+    /// The peer may be another node: when containers restart, a host name can resolve for a while
+    /// to an IP address that another one has got. Only a new connection looks the name up again.
     pub fn record_outcome(&mut self, now: MonoTime, address: &Address, is_rejected: bool) {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
@@ -332,7 +335,8 @@ impl ConnectionPool {
         }
     }
 
-    /// A connection was closed by the peer. Reconnects at once to find out whether the peer is still there.
+    /// A connection was closed by the peer. Reconnects at once to find out whether the peer is
+    /// still there.
     fn on_closed(&mut self, now: MonoTime, address: &Address) {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
@@ -342,8 +346,8 @@ impl ConnectionPool {
         let was_established = matches!(connection.state, ConnectionState::Ready { .. })
             || connection.renew_login_at.is_some();
 
-        // A dying process may accept one more connection before its listener is closed. Then the next
-        // attempt after the backoff finds out.
+        // A dying process may accept one more connection before its listener is closed. Then the
+        // next attempt after the backoff finds out.
         connection.may_be_down |= was_established;
         self.mark_disconnected(now, address);
         if was_established {
@@ -399,8 +403,8 @@ impl ConnectionPool {
         }
     }
 
-    /// Fails the oldest sent request if it has expired. That closes the connection, because later responses
-    /// would have to wait behind the missing one.
+    /// Fails the oldest sent request if it has expired. That closes the connection, because later
+    /// responses would have to wait behind the missing one.
     fn expire_sent_request(&mut self, now: MonoTime, address: &Address) {
         let Some(connection) = self.connections.get_mut(address) else {
             return;

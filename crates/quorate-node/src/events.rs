@@ -1,6 +1,7 @@
 //! Events that all nodes report to operators: elections, snapshots, errors.
 //!
-//! They are reported after the fact and need no reaction. Tools print them, and tests wait for them.
+//! They are reported after the fact and need no reaction. Tools print them, and tests wait for
+//! them.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use quorate_types::{Epoch, NodeId, OffsetAndEpoch};
 
 use crate::io::Address;
 
-/// An event of any node. Nodes may have more events of their own ([`Node::Event`](crate::io::Node::Event)).
+/// An event of any node. Nodes may have more events of their own
+/// ([`Node::Event`](crate::io::Node::Event)).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeEvent {
@@ -27,8 +29,9 @@ pub enum NodeEvent {
     },
     /// This node is no longer the active controller.
     Inactive,
-    /// A voter has become silent; see [`VoterMetrics::is_silent`](crate::metrics::VoterMetrics::is_silent). It is
-    /// reported once, and [`PeerBack`](Self::PeerBack) follows if it returns while this node still watches it.
+    /// A voter has become silent; see
+    /// [`VoterMetrics::is_silent`](crate::metrics::VoterMetrics::is_silent). It is reported once,
+    /// and [`PeerBack`](Self::PeerBack) follows if it returns while this node still watches it.
     PeerLost {
         /// The voter.
         id: NodeId,
@@ -46,7 +49,8 @@ pub enum NodeEvent {
         /// How long it was silent.
         silent_for: Duration,
     },
-    /// This voter has replaced its state with a snapshot, its own at the start or one of the leader.
+    /// This voter has replaced its state with a snapshot, its own at the start or one of the
+    /// leader.
     SnapshotLoaded {
         /// The id of the snapshot: its end offset and epoch.
         id: OffsetAndEpoch,
@@ -69,8 +73,8 @@ pub enum NodeEvent {
     },
     /// A problem that an operator should look at. The node continues.
     Warning(String),
-    /// A request, a periodic task or a leader's bootstrap failed because of a bug in quorate or in code that it
-    /// runs: it panicked or produced an invalid record. The node continues.
+    /// A request, a periodic task or a leader's bootstrap failed because of a bug in quorate or in
+    /// code that it runs: it panicked or produced an invalid record. The node continues.
     Fault(String),
 }
 

@@ -1,8 +1,8 @@
 //! The inputs and outputs of a node.
 //!
-//! A driver (the runtime, the simulator or a test) moves frames, file contents and time. It keeps two
-//! orders: the frames of a connection are sent in the order of the outputs, and disk jobs are executed in
-//! that order, except for those that [can wait](DiskJob::can_wait) and those in the
+//! A driver (the runtime, the simulator or a test) moves frames, file contents and time. It keeps
+//! two orders: the frames of a connection are sent in the order of the outputs, and disk jobs are
+//! executed in that order, except for those that [can wait](DiskJob::can_wait) and those in the
 //! [background](DiskJob::is_background), which have an order of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,8 @@ pub struct AcceptedPeer {
     pub address: Vec<u8>,
     /// The index of the listener that accepted the connection.
     pub listener_index: usize,
-    /// The subject of its trusted TLS certificate after the listener's principal mapping, if there is one.
+    /// The subject of its trusted TLS certificate after the listener's principal mapping, if there
+    /// is one.
     pub certificate_subject: Option<String>,
 }
 
@@ -49,7 +50,8 @@ impl AcceptedPeer {
 /// What a [probe](NodeOutput::Probe) has found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProbeResult {
-    /// A listener has accepted the connection. The address has its IP address in place of a host name.
+    /// A listener has accepted the connection. The address has its IP address in place of a host
+    /// name.
     Accepted(Address),
     /// Every IP address of the host has refused the connection.
     Refused,
@@ -81,16 +83,17 @@ pub enum NodeInput {
     },
     /// A frame was received.
     ///
-    /// A request counts towards the driver's memory limit until its frame and all slices of it are dropped, also after its
-    /// connection has closed. So keep the frame while the request is queued, and copy whatever outlives the response.
+    /// A request counts towards the driver's memory limit until its frame and all slices of it are
+    /// dropped, also after its connection has closed. So keep the frame while the request is
+    /// queued, and copy whatever outlives the response.
     Frame {
         /// Its connection.
         conn: ConnId,
         /// The content without the length prefix.
         frame: Bytes,
     },
-    /// A part of a frame has arrived on an outbound connection. A driver reports that several times a
-    /// second, so that the node can tell a slow response from a missing one.
+    /// A part of a frame has arrived on an outbound connection. A driver reports that several times
+    /// a second, so that the node can tell a slow response from a missing one.
     Receiving {
         /// The connection.
         conn: ConnId,
@@ -101,7 +104,8 @@ pub enum NodeInput {
     Closed {
         /// The connection.
         conn: ConnId,
-        /// Whether the peer has closed or reset it, and not this side because of a limit, a timeout or invalid bytes.
+        /// Whether the peer has closed or reset it, and not this side because of a limit, a timeout
+        /// or invalid bytes.
         by_peer: bool,
     },
     /// A probe has finished.
@@ -154,10 +158,12 @@ pub fn api_of_request(frame: &[u8]) -> Option<ApiKey> {
     frame.first_chunk().map(|key| ApiKey::from_code(i16::from_be_bytes(*key)))
 }
 
-/// Whether elections, replication or the sessions of brokers depend on a request. A driver passes these on first,
-/// because without them the quorum looks for another leader, and brokers are fenced.
+/// Whether elections, replication or the sessions of brokers depend on a request. A driver passes
+/// these on first, because without them the quorum looks for another leader, and brokers are
+/// fenced.
 pub fn is_urgent_request(frame: &[u8]) -> bool {
-    // Any client can send these keys. Real requests are this small, and a larger one would cost much time.
+    // Any client can send these keys. Real requests are this small, and a larger one would cost
+    // much time.
     const URGENT_BYTES_MAX: usize = 2048;
 
     frame.len() <= URGENT_BYTES_MAX
@@ -185,22 +191,25 @@ pub enum NodeOutput {
         /// The receiver.
         to: Address,
     },
-    /// Open a TCP connection and close it without sending a byte, then report [`NodeInput::Probed`].
+    /// Open a TCP connection and close it without sending a byte, then report
+    /// [`NodeInput::Probed`].
     Probe {
         /// The id of the probe.
         probe: u64,
         /// The listener.
         to: Address,
     },
-    /// Look up host names, then report [`NodeInput::Resolved`]. A name without a timely result has no address.
+    /// Look up host names, then report [`NodeInput::Resolved`]. A name without a timely result has
+    /// no address.
     Resolve {
         /// The id of the lookup.
         lookup: u64,
         /// The host names.
         hosts: BTreeSet<String>,
     },
-    /// Look up these hosts at intervals, so that a later connection need not wait for a name server, and report
-    /// [`NodeInput::LookupProblems`]. A driver without name servers ignores this output.
+    /// Look up these hosts at intervals, so that a later connection need not wait for a name
+    /// server, and report [`NodeInput::LookupProblems`]. A driver without name servers ignores this
+    /// output.
     MonitorHosts {
         /// The host names, which replace those of earlier outputs.
         hosts: BTreeSet<String>,
@@ -217,8 +226,8 @@ pub enum NodeOutput {
         /// The connection.
         conn: ConnId,
     },
-    /// Stop reading a connection for a while (KIP-219). The client learns the throttle time from the next
-    /// response.
+    /// Stop reading a connection for a while (KIP-219). The client learns the throttle time from
+    /// the next response.
     Throttle {
         /// The connection.
         conn: ConnId,
@@ -241,8 +250,8 @@ pub enum NodeOutput {
     },
 }
 
-/// Work without I/O that takes too long for the event loop. It may be a user's code that never returns, so nothing may
-/// wait for its thread. It passes its result to the node by itself.
+/// Work without I/O that takes too long for the event loop. It may be a user's code that never
+/// returns, so nothing may wait for its thread. It passes its result to the node by itself.
 pub struct Computation(pub Box<dyn FnOnce() + Send>);
 
 impl std::fmt::Debug for Computation {
@@ -273,7 +282,8 @@ pub enum NodeFailure {
         /// The evidence.
         conflict: Divergence,
     },
-    /// A peer belongs to a quorum that has replaced the one of this controller. A restart does not help.
+    /// A peer belongs to a quorum that has replaced the one of this controller. A restart does not
+    /// help.
     #[error(
         "the quorum was recovered without this controller: the log at {peer} continues at {start}, and \
          this directory, whose log ends at {end}, is from before that; this controller stops and has not \
@@ -288,13 +298,16 @@ pub enum NodeFailure {
         /// The end of the log of this controller.
         end: OffsetAndEpoch,
     },
-    /// A file cannot be written, synced or read. Free or replace the disk, and start the node again.
+    /// A file cannot be written, synced or read. Free or replace the disk, and start the node
+    /// again.
     #[error("{0}")]
     Disk(String),
-    /// A committed record or a snapshot cannot be applied. Start a version of the program that can apply it.
+    /// A committed record or a snapshot cannot be applied. Start a version of the program that can
+    /// apply it.
     #[error("{0}")]
     CannotApply(String),
-    /// The configuration of the node does not fit its cluster or its directory. The text says what to correct.
+    /// The configuration of the node does not fit its cluster or its directory. The text says what
+    /// to correct.
     #[error("{0}")]
     InvalidConfig(String),
     /// Any other error.
@@ -313,24 +326,24 @@ pub struct Now {
 
 /// A node without I/O.
 ///
-/// A driver calls it in rounds: any number of [`handle`](Node::handle), one [`drive`](Node::drive), then
-/// [`poll_event`](Node::poll_event) and [`poll`](Node::poll), each until it returns `None`. The next round is due
-/// when there is an input or at the [`deadline`](Node::deadline).
+/// A driver calls it in rounds: any number of [`handle`](Node::handle), one [`drive`](Node::drive),
+/// then [`poll_event`](Node::poll_event) and [`poll`](Node::poll), each until it returns `None`.
+/// The next round is due when there is an input or at the [`deadline`](Node::deadline).
 pub trait Node {
     /// What it reports to its user, beyond the events of all nodes.
     type Event: From<NodeEvent>;
     /// Its metrics.
     type Metrics;
 
-    /// Accepts an input. Read `now` after you have taken the input: sessions start at that time, and leases rely on it
-    /// being later than the sending.
+    /// Accepts an input. Read `now` after you have taken the input: sessions start at that time,
+    /// and leases rely on it being later than the sending.
     fn handle(&mut self, now: Now, input: NodeInput);
 
     /// Processes all inputs and expired timers. Read `now` after the last input.
     fn drive(&mut self, now: Now);
 
-    /// The next event. Events of a round come before its outputs: when a response is sent, the change that it
-    /// reports is known.
+    /// The next event. Events of a round come before its outputs: when a response is sent, the
+    /// change that it reports is known.
     fn poll_event(&mut self) -> Option<Self::Event> {
         None
     }
@@ -353,6 +366,7 @@ pub trait MessageHandler: Node {
     /// The type of the messages.
     type Message;
 
-    /// Accepts a message, as [`handle`](Node::handle) accepts an input. A [`drive`](Node::drive) follows.
+    /// Accepts a message, as [`handle`](Node::handle) accepts an input. A [`drive`](Node::drive)
+    /// follows.
     fn handle_message(&mut self, now: Now, message: Self::Message);
 }

@@ -1,36 +1,41 @@
-//! An internal crate, whose API can change in any release: depend on `quorate` or `quorate-service` instead.
+//! An internal crate, whose API can change in any release: depend on `quorate` or `quorate-service`
+//! instead.
 //!
-//! Every node of a replicated service must connect Raft to a log, to snapshots and to its peers. This crate does that
-//! once, for any state machine and without I/O. Kafka's controllers and `quorate-service` are both built on it.
+//! Every node of a replicated service must connect Raft to a log, to snapshots and to its peers.
+//! This crate does that once, for any state machine and without I/O. Kafka's controllers and
+//! `quorate-service` are both built on it.
 //!
-//! A node is one plain struct. Its inputs are network frames, disk results and the time. Its outputs are frames to
-//! send, disk requests and connections to open. A node uses no threads and no `async`, and is deterministic: the same
-//! inputs at the same times produce the same outputs. A simulator can therefore run exactly the code that the runtime
-//! (`quorate-runtime`) runs.
+//! A node is one plain struct. Its inputs are network frames, disk results and the time. Its
+//! outputs are frames to send, disk requests and connections to open. A node uses no threads and no
+//! `async`, and is deterministic: the same inputs at the same times produce the same outputs. A
+//! simulator can therefore run exactly the code that the runtime (`quorate-runtime`) runs.
 //!
-//! - [`io::Node`] is the interface to a driver: [`NodeInput`](io::NodeInput)s, [`NodeOutput`](io::NodeOutput)s, events and a
-//!   deadline.
-//! - [`replica::Replica`] combines the quorum with the engine. Its [`Codec`](replica::Codec) stores the records
-//!   and snapshots of a state machine.
-//! - [`quorum::Quorum`] wraps Raft: it supplies the encoded batches, translates between Raft's messages and Kafka's,
-//!   and tracks the addresses of the peers.
+//! - [`io::Node`] is the interface to a driver: [`NodeInput`](io::NodeInput)s,
+//!   [`NodeOutput`](io::NodeOutput)s, events and a deadline.
+//! - [`replica::Replica`] combines the quorum with the engine. Its [`Codec`](replica::Codec) stores
+//!   the records and snapshots of a state machine.
+//! - [`quorum::Quorum`] wraps Raft: it supplies the encoded batches, translates between Raft's
+//!   messages and Kafka's, and tracks the addresses of the peers.
 //! - [`batch_cache`] keeps the newest batches in memory.
 //! - [`disk::DiskWorker`] executes the [`DiskJob`](disk::DiskJob)s of a node on its files.
-//! - [`storage_monitor::StorageMonitor`] detects a disk that is slow, hangs or fills up, and files that are lost.
+//! - [`storage_monitor::StorageMonitor`] detects a disk that is slow, hangs or fills up, and files
+//!   that are lost.
 //! - [`snapshots`] schedules the snapshots that a node writes.
 //! - [`connection_pool::ConnectionPool`] manages the outgoing connections to other nodes.
-//! - [`accepted_connections::AcceptedConnections`] manages the incoming connections, and keeps their responses in
-//!   order.
+//! - [`accepted_connections::AcceptedConnections`] manages the incoming connections, and keeps
+//!   their responses in order.
 //! - [`sasl_logins::SaslLogins`] authenticates the accepted connections.
 //! - [`events`] and [`metrics`] define the events and metrics that are common to all nodes.
 //! - [`certificates`] describes the certificates that a node has loaded.
-//! - [`bootstrap`] decides whether a node with an empty directory bootstraps a cluster, joins one, or waits.
+//! - [`bootstrap`] decides whether a node with an empty directory bootstraps a cluster, joins one,
+//!   or waits.
 //! - [`recovery`] restarts a cluster from a surviving log after the quorum is lost.
 //! - [`startup`] turns the recovered state of a log directory into the initial state of Raft.
 //!
 //! # Example
 //!
-//! This node echoes every frame back to its sender. `quorate-runtime` can run the same node on real sockets.
+//! This node echoes every frame back to its sender. `quorate-runtime` can run the same node on real
+//! sockets.
 //!
 //! ```
 //! use std::collections::VecDeque;

@@ -1,5 +1,5 @@
-//! Limits how often events are logged that any client can cause. The first few of each kind are logged.
-//! Further ones are counted, and the number is logged at the end of the interval.
+//! Limits how often events are logged that any client can cause. The first few of each kind are
+//! logged. Further ones are counted, and the number is logged at the end of the interval.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use crate::events::{ConnectionErrorKind, NodeEvent};
 /// How many events of a kind are logged in an interval.
 const EVENTS_MAX: u32 = 5;
 
-/// The same for changes of the quorum's leader. Each election causes two, and a few elections in a row must be
-/// logged in full.
+/// The same for changes of the quorum's leader. Each election causes two, and a few elections in a
+/// row must be logged in full.
 const QUORUM_LEADER_EVENTS_MAX: u32 = 30;
 
 /// The length of an interval.
@@ -93,8 +93,8 @@ impl<K: Ord + Clone> LineRateLimiter<K> {
         is_allowed
     }
 
-    /// Counts lines that the caller has dropped, and uses up the limit of their key. If the key has no interval, it
-    /// gets one that has begun at time zero.
+    /// Counts lines that the caller has dropped, and uses up the limit of their key. If the key has
+    /// no interval, it gets one that has begun at time zero.
     pub fn add_suppressed(&mut self, key: K, count: u32) {
         let interval = self.intervals.entry(key).or_insert(Interval::new(MonoTime::ZERO));
         interval.logged = u32::MAX;
@@ -111,7 +111,8 @@ impl<K: Ord + Clone> LineRateLimiter<K> {
         self.intervals.values().any(|interval| interval.has_ended(now))
     }
 
-    /// Removes the intervals that have ended. Returns their numbers of suppressed lines, except for zeros.
+    /// Removes the intervals that have ended. Returns their numbers of suppressed lines, except for
+    /// zeros.
     pub(crate) fn take_ended(&mut self, now: MonoTime) -> Vec<(K, u32)> {
         self.take_if(|interval| interval.has_ended(now))
     }

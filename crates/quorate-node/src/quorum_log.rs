@@ -86,7 +86,8 @@ impl<'a, C: Codec> QuorumLog<'a, C> {
 
     /// Joins consecutive batches up to the codec's limit.
     fn join_batches(&mut self) {
-        // A record grows by up to two bytes in a longer batch, so joined batches stay well below the limit.
+        // A record grows by up to two bytes in a longer batch, so joined batches stay well below
+        // the limit.
         let joined_bytes_max = C::MAX_JOINED_BATCH_BYTES.min(MAX_BATCH_BYTES / 2);
         self.batches.dedup_by(|next, joined| {
             let is_joined = joined.bytes + next.bytes <= joined_bytes_max;
@@ -203,7 +204,8 @@ mod tests {
         let mut voter = SingleVoter::new(1 << 20);
         let (epoch, _) = voter.become_leader();
 
-        // The commands of each round, as their numbers of records. Three of these records fit the limit.
+        // The commands of each round, as their numbers of records. Three of these records fit the
+        // limit.
         let mut appended = Vec::new();
         for round in [&[1, 2, 1, 1, 2, 5, 1][..], &[1]] {
             let mut log = QuorumLog::<BytesController<3500>>::new(&mut voter.quorum, voter.now);

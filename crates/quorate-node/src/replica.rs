@@ -1,13 +1,13 @@
 //! One replica of a state machine: its part in the quorum, and the engine that runs its controller.
 //!
-//! A node calls [`Replica::begin_round`] once per round, then [`Replica::continue_round`] until it returns `false`, and
-//! handles the [`ReplicaEvent`]s after each step. A step does the following:
+//! A node calls [`Replica::begin_round`] once per round, then [`Replica::continue_round`] until it
+//! returns `false`, and handles the [`ReplicaEvent`]s after each step. A step does the following:
 //! 1. Process the events of the quorum: leadership, high watermark, responses to peers.
-//! 2. On a standby, apply a snapshot or committed batches, as many as take a few milliseconds. That waits for the
-//!    next round if this one has records to write or a fetch to send.
-//!    Then [check](Codec::check_state) that this node supports the state.
-//! 3. Run one round of the engine, which handles queued commands and appends their records. It handles none while
-//!    16 MiB of records and responses wait for the disk or for a majority.
+//! 2. On a standby, apply a snapshot or committed batches, as many as take a few milliseconds. That
+//!    waits for the next round if this one has records to write or a fetch to send. Then
+//!    [check](Codec::check_state) that this node supports the state.
+//! 3. Run one round of the engine, which handles queued commands and appends their records. It
+//!    handles none while 16 MiB of records and responses wait for the disk or for a majority.
 //!
 //! The state is published before the responses that depend on it.
 
@@ -41,8 +41,8 @@ use crate::storage_monitor::StorageMonitor;
 /// Bytes of committed batches that are applied per round: some thousand records.
 const APPLY_BYTES: usize = 128 * 1024;
 
-/// No command is handled while this many bytes of records and responses wait for the disk or for a majority. Followers
-/// fetch 1 MiB at a time, so more would only delay the commits.
+/// No command is handled while this many bytes of records and responses wait for the disk or for a
+/// majority. Followers fetch 1 MiB at a time, so more would only delay the commits.
 const BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// How long a response may wait for its confirmation while the backlog is full.
@@ -55,8 +55,8 @@ pub trait Codec {
     /// The progress of loading a snapshot.
     type SnapshotLoader;
 
-    /// The batches of one round are joined up to about this size, because each batch costs work on every replica.
-    /// With 0 each command has its own batch.
+    /// The batches of one round are joined up to about this size, because each batch costs work on
+    /// every replica. With 0 each command has its own batch.
     const MAX_JOINED_BATCH_BYTES: usize = 0;
 
     /// Appends the encoded record, which has at least one byte, to `sink`.
@@ -82,7 +82,8 @@ pub trait Codec {
         now: WallTime,
     ) -> Result<Box<dyn SnapshotContent>, CodecError>;
 
-    /// Reads the next chunk of a snapshot file. Returns the state after the last chunk, which is empty.
+    /// Reads the next chunk of a snapshot file. Returns the state after the last chunk, which is
+    /// empty.
     ///
     /// # Errors
     /// If the file is damaged or a record is invalid. The node stops.
@@ -92,8 +93,9 @@ pub trait Codec {
         chunk: Bytes,
     ) -> Result<Option<LoadedState<StateOf<Self>>>, CodecError>;
 
-    /// Checks that the version of `handler` supports a committed state, before a standby publishes that state, writes a
-    /// snapshot of it or becomes active. `is_caught_up` says whether the leader has committed nothing newer.
+    /// Checks that the version of `handler` supports a committed state, before a standby publishes
+    /// that state, writes a snapshot of it or becomes active. `is_caught_up` says whether the
+    /// leader has committed nothing newer.
     ///
     /// # Errors
     /// If the node has to stop.
@@ -140,7 +142,8 @@ pub enum ReplicaEvent<C: CommandHandler> {
         /// The controller's response, or why there is none.
         result: Result<C::Response, CommandError>,
     },
-    /// The next event tells this command that its outcome is unknown; see [`Engine::take_dropped_response`].
+    /// The next event tells this command that its outcome is unknown; see
+    /// [`Engine::take_dropped_response`].
     ResponseDropped {
         /// The command.
         id: CommandId,
@@ -248,11 +251,12 @@ impl<C: Codec> Replica<C> {
         })
     }
 
-    /// Queues a command; see [`Engine::submit`]. Exactly one [`ReplicaEvent::CommandResponse`] follows.
+    /// Queues a command; see [`Engine::submit`]. Exactly one [`ReplicaEvent::CommandResponse`]
+    /// follows.
     ///
-    /// With [`Priority::Admin`] the controller's responses are linearizable: one without records waits until a
-    /// majority has confirmed that this replica still leads. A [`CommandError`] and the responses of other
-    /// priorities do not wait, so they may come from a replaced leader.
+    /// With [`Priority::Admin`] the controller's responses are linearizable: one without records
+    /// waits until a majority has confirmed that this replica still leads. A [`CommandError`] and
+    /// the responses of other priorities do not wait, so they may come from a replaced leader.
     pub fn submit(
         &mut self,
         id: CommandId,
@@ -266,8 +270,8 @@ impl<C: Codec> Replica<C> {
         self.engine.submit(id, priority, command, expires_at);
     }
 
-    /// Lets the response to a command of any priority wait until a majority has confirmed that this replica still
-    /// leads. Call it before the command is submitted.
+    /// Lets the response to a command of any priority wait until a majority has confirmed that this
+    /// replica still leads. Call it before the command is submitted.
     pub fn require_confirmation(&mut self, id: CommandId) {
         self.unconfirmed_responses.on_command(id, self.quorum.raft().log_end());
     }
@@ -357,15 +361,15 @@ impl<C: Codec> Replica<C> {
         C::check_state(self.engine.controller(), self.engine.state(), is_caught_up)
     }
 
-    /// Runs a round of the engine, in which it handles commands unless the backlog is full. Returns whether
-    /// responses have expired.
+    /// Runs a round of the engine, in which it handles commands unless the backlog is full. Returns
+    /// whether responses have expired.
     fn run_engine(&mut self, now: Now) -> bool {
         let raft = self.quorum.raft();
         let committed = raft.high_watermark().unwrap_or_default();
         self.append_backlog.remove_before(committed.min(raft.durable_end()));
 
-        // A leader that gets fetches but cannot connect to the voters confirms no read. Only a commit would confirm
-        // these responses then, so they must not block all commands for ever.
+        // A leader that gets fetches but cannot connect to the voters confirms no read. Only a
+        // commit would confirm these responses then, so they must not block all commands for ever.
         let event_count = self.events.len();
         while self.is_backlog_full()
             && let Some(id) = self.unconfirmed_responses.pop_expired(now.mono, CONFIRMATION_TIMEOUT)
@@ -409,13 +413,15 @@ impl<C: Codec> Replica<C> {
                     // A leading engine takes each high watermark for the commit of its own records.
                     // So it has to step down before it sees one of another leader.
                     match epoch_start {
-                        // The engine waits until the first record of the epoch is committed, as in Kafka.
-                        // A data record thus proves that commit (`EpochHistory::committed_end`).
+                        // The engine waits until the first record of the epoch is committed, as in
+                        // Kafka. A data record thus proves that commit
+                        // (`EpochHistory::committed_end`).
                         Some(start) => self.engine.become_leader(epoch, start + 1),
                         None => self.engine.step_down(),
                     }
 
-                    // Another leader may replace these records, and their offsets may never be committed.
+                    // Another leader may replace these records, and their offsets may never be
+                    // committed.
                     self.append_backlog = AppendBacklog::default();
 
                     // The reads that would confirm these responses have failed with the epoch.
@@ -452,8 +458,8 @@ impl<C: Codec> Replica<C> {
 
     /// Whether a standby has committed batches, and something to write or send first.
     ///
-    /// Outputs leave at the end of a round. The next commit waits for them but not for the state of a standby, which
-    /// can apply the batches while its disk works.
+    /// Outputs leave at the end of a round. The next commit waits for them but not for the state of
+    /// a standby, which can apply the batches while its disk works.
     fn has_outputs_before_apply(&self) -> bool {
         let committed = self.quorum.raft().high_watermark();
         let is_behind = self.engine.next_apply_offset().is_some_and(|next| Some(next) < committed);

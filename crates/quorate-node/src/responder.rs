@@ -1,5 +1,5 @@
-//! Encodes a response and sends it to the client, either directly or inside the Envelope of the broker that
-//! forwarded the request.
+//! Encodes a response and sends it to the client, either directly or inside the Envelope of the
+//! broker that forwarded the request.
 
 use std::time::Duration;
 
@@ -97,7 +97,8 @@ impl Responder {
     pub fn send_response(&self, response: &Response, connections: &mut AcceptedConnections) {
         let HeaderFields { api, version, correlation_id } = self.header;
 
-        // A broker looks for another controller only if the Envelope itself has this error (KIP-590).
+        // A broker looks for another controller only if the Envelope itself has this error
+        // (KIP-590).
         if self.envelope.is_some() && is_not_controller_response(response) {
             return self.send_envelope_response(ErrorCode::NotController, None, connections);
         }
@@ -120,8 +121,8 @@ impl Responder {
         }
     }
 
-    /// Responds that this node is not the active controller: to a broker by the error of the Envelope, to
-    /// others with `response`.
+    /// Responds that this node is not the active controller: to a broker by the error of the
+    /// Envelope, to others with `response`.
     pub fn send_not_controller(&self, response: &Response, connections: &mut AcceptedConnections) {
         match self.envelope {
             Some(_) => self.send_envelope_response(ErrorCode::NotController, None, connections),

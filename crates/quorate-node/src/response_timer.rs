@@ -7,8 +7,8 @@ use quorate_types::MonoTime;
 /// A slower response times out in the end, so a trickle cannot hold a connection and its memory.
 const MIN_BYTES_PER_SECOND: u32 = 16 << 10;
 
-/// Each received byte postpones the deadline, but never beyond one timeout from now. So a fast start
-/// does not excuse a later silence.
+/// Each received byte postpones the deadline, but never beyond one timeout from now. So a fast
+/// start does not excuse a later silence.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ResponseTimer {
     deadline: MonoTime,

@@ -1,7 +1,7 @@
 //! The files of a node's own snapshots, which are written batch by batch.
 //!
-//! A snapshot that cannot be written is dropped, and the node continues. Only an error of the log itself
-//! stops all writes.
+//! A snapshot that cannot be written is dropped, and the node continues. Only an error of the log
+//! itself stops all writes.
 
 use quorate_storage::{MetadataLog, PartialSnapshot, StorageError};
 use quorate_types::OffsetAndEpoch;
@@ -74,7 +74,8 @@ impl SnapshotFileWriter {
     ) -> Result<SnapshotProgress, StorageError> {
         self.discard_snapshot();
 
-        // A snapshot from the leader, or a cleanup, may have moved the log since the job was queued.
+        // A snapshot from the leader, or a cleanup, may have moved the log since the job was
+        // queued.
         if id.offset <= log.start() || id.offset > log.end() {
             return Ok(SnapshotProgress::Obsolete);
         }

@@ -6,8 +6,8 @@ use quorate_types::MonoTime;
 
 /// A snapshot is due after a number of bytes of log, or some time after the last one.
 ///
-/// The log must also grow by a multiple of the size of the last snapshot, so that the snapshots of a
-/// large cluster cost no more than its log.
+/// The log must also grow by a multiple of the size of the last snapshot, so that the snapshots of
+/// a large cluster cost no more than its log.
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotTrigger {
     max_bytes: u64,
@@ -26,8 +26,8 @@ impl SnapshotTrigger {
     /// Kafka's default for `metadata.log.max.snapshot.interval.ms`.
     pub(crate) const DEFAULT_MAX_INTERVAL: Duration = Duration::from_secs(3600);
 
-    /// A snapshot is due after `max_bytes` of log, or `max_interval` after the last one. Zero disables a
-    /// limit.
+    /// A snapshot is due after `max_bytes` of log, or `max_interval` after the last one. Zero
+    /// disables a limit.
     pub(crate) fn new(
         max_bytes: u64,
         expansion_factor: u64,

@@ -1,16 +1,16 @@
 //! Schedules the snapshots that a node writes, without delaying other work.
 //!
 //! 1. Applied bytes of the log are counted.
-//! 2. When an image is published and enough bytes were applied, or the last snapshot is old, a new one
-//!    starts. It waits up to a second for the end of a large change, such as the fencing of a broker, which
-//!    clients wait for and which needs the same processors.
-//! 3. The background thread encodes and writes it batch by batch, while the image changes and the log
-//!    grows.
+//! 2. When an image is published and enough bytes were applied, or the last snapshot is old, a new
+//!    one starts. It waits up to a second for the end of a large change, such as the fencing of a
+//!    broker, which clients wait for and which needs the same processors.
+//! 3. The background thread encodes and writes it batch by batch, while the image changes and the
+//!    log grows.
 //! 4. The file is synced and published, and Raft may serve it to followers.
 //! 5. Once a minute old snapshots and the log segments before later ones are deleted.
 //!
-//! If a snapshot cannot be written, the node reports a warning. It retries if the storage was the cause, and otherwise
-//! waits until the next one is due.
+//! If a snapshot cannot be written, the node reports a warning. It retries if the storage was the
+//! cause, and otherwise waits until the next one is due.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -28,13 +28,15 @@ use crate::snapshot_trigger::SnapshotTrigger;
 /// The interval between two cleanups.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A large change is in progress if the log has at least this many records after the published state.
+/// A large change is in progress if the log has at least this many records after the published
+/// state.
 const LARGE_CHANGE_RECORDS: i64 = 1500;
 
 /// How long a due snapshot waits for the end of a large change.
 const SNAPSHOT_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// The delay before the first retry. It doubles up to [`RETRY_DELAY_MAX`], because an attempt may fill the disk.
+/// The delay before the first retry. It doubles up to [`RETRY_DELAY_MAX`], because an attempt may
+/// fill the disk.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(5);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
@@ -44,8 +46,9 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 pub struct SnapshotConfig {
     /// `metadata.log.max.record.bytes.between.snapshots`; 0 for never.
     pub max_bytes_between_snapshots: u64,
-    /// The log must also grow by this many times the size of the last snapshot. A larger factor means less work for
-    /// snapshots, but more disk space and a longer restart. Kafka has no such setting; the default is 1.
+    /// The log must also grow by this many times the size of the last snapshot. A larger factor
+    /// means less work for snapshots, but more disk space and a longer restart. Kafka has no such
+    /// setting; the default is 1.
     pub expansion_factor: u64,
     /// `metadata.log.max.snapshot.interval.ms`; 0 for never.
     pub max_interval: Duration,
@@ -219,7 +222,8 @@ impl SnapshotScheduler {
         Ok(DiskJob::Snapshot { id, step })
     }
 
-    /// A step has finished. Returns the next one, if there is one, or the error that ended the snapshot.
+    /// A step has finished. Returns the next one, if there is one, or the error that ended the
+    /// snapshot.
     pub(crate) fn on_snapshot_step_done(
         &mut self,
         id: OffsetAndEpoch,
@@ -262,7 +266,8 @@ impl SnapshotScheduler {
             && self.failure.as_ref().is_some_and(|failure| failure.backoff.retry_at() <= now)
     }
 
-    /// The error that keeps the log from being shortened: of a snapshot and its retry, or of the last cleanup.
+    /// The error that keeps the log from being shortened: of a snapshot and its retry, or of the
+    /// last cleanup.
     pub(crate) fn lasting_error(&self) -> Option<&DiskJobError> {
         let repeated = self.failure.as_ref().filter(|failure| failure.backoff.failures() > 1);
         repeated.map(|failure| &failure.error).or(self.clean_error.as_ref())
@@ -283,7 +288,8 @@ impl SnapshotScheduler {
     }
 }
 
-/// Counts the applied bytes of the log, each once, whether this node appended, fetched or recovered them.
+/// Counts the applied bytes of the log, each once, whether this node appended, fetched or recovered
+/// them.
 #[derive(Debug)]
 struct AppliedBytes {
     /// Appended batches that are not applied yet: their end offsets and sizes.

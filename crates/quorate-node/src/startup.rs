@@ -23,8 +23,8 @@ pub struct VoteLost {
     pub last_log_epoch: Epoch,
 }
 
-/// The initial state of Raft. If the vote is lost, a node that `votes` cannot start, and a broker continues
-/// as an observer.
+/// The initial state of Raft. If the vote is lost, a node that `votes` cannot start, and a broker
+/// continues as an observer.
 ///
 /// # Errors
 /// If the vote is lost.
@@ -71,8 +71,8 @@ pub fn initial_raft_state(
     Ok(PersistentState { election, log, static_voters })
 }
 
-/// The directory id of this node in the voter set, if it differs from the local one. Such a node has no
-/// vote.
+/// The directory id of this node in the voter set, if it differs from the local one. Such a node
+/// has no vote.
 pub fn conflicting_directory_id(
     recovered: &RecoveredState,
     local: ReplicaKey,

@@ -1,7 +1,9 @@
-//! Watches the storage of a node. A failed write stops the node; this notices the faults that fail no write.
+//! Watches the storage of a node. A failed write stops the node; this notices the faults that fail
+//! no write.
 //!
-//! Once a second it sends a job through each disk thread. A thread runs its jobs in order, so that job does not return
-//! while any earlier one hangs. A thread that completes earlier jobs is only slow.
+//! Once a second it sends a job through each disk thread. A thread runs its jobs in order, so that
+//! job does not return while any earlier one hangs. A thread that completes earlier jobs is only
+//! slow.
 //!
 //! | Finding | The node |
 //! |---|---|
@@ -24,8 +26,8 @@ use crate::quorum::Quorum;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A thread hangs if it has completed no job for so many intervals. They are counted and not measured, so that a
-/// pause of the whole process is not blamed on the disk.
+/// A thread hangs if it has completed no job for so many intervals. They are counted and not
+/// measured, so that a pause of the whole process is not blamed on the disk.
 const HANGING_INTERVALS: u32 = 5;
 
 /// Watches the storage of a node; see the [module](self).
@@ -49,7 +51,8 @@ pub struct StorageMonitor {
 /// The job that a disk thread has to return.
 #[derive(Debug, Default)]
 struct ThreadCheck {
-    /// For how many intervals it has been pending without progress of the thread; `None` if it has returned.
+    /// For how many intervals it has been pending without progress of the thread; `None` if it has
+    /// returned.
     pending_intervals: Option<u32>,
 }
 
@@ -97,8 +100,9 @@ impl StorageMonitor {
                 quorum.sync_timer.on_files_checked(now.mono, check.are_writes_suspended);
                 self.last_file_check = Some(check);
 
-                // A check that directly follows a late one finds no new write, so it probes the disk. On a slow disk,
-                // those extra syncs would delay the next fetch beyond the fetch timeout.
+                // A check that directly follows a late one finds no new write, so it probes the
+                // disk. On a slow disk, those extra syncs would delay the next fetch beyond the
+                // fetch timeout.
                 if quorum.sync_timer.is_disk_slow() {
                     self.next_check_at = now.mono + CHECK_INTERVAL;
                 }
@@ -147,8 +151,8 @@ impl StorageMonitor {
         }
         self.report_changes(quorum);
 
-        // Its followers would keep it as their leader, while its unwritten batches fill the memory. It cannot win again before
-        // its disk has stored a vote.
+        // Its followers would keep it as their leader, while its unwritten batches fill the memory.
+        // It cannot win again before its disk has stored a vote.
         let raft = quorum.raft();
         if self.are_writes_blocked() && raft.role() == Role::Leader && raft.voters().len() > 1 {
             quorum.resign(now, raft.epoch());
@@ -160,8 +164,8 @@ impl StorageMonitor {
         quorum.sync_timer.deadline().map_or(self.next_check_at, |at| at.min(self.next_check_at))
     }
 
-    /// Adds the state of the storage to the metrics of the quorum. A fault is the first reason for not being ready,
-    /// because it causes the others.
+    /// Adds the state of the storage to the metrics of the quorum. A fault is the first reason for
+    /// not being ready, because it causes the others.
     pub fn add_to_metrics(&self, metrics: &mut NodeMetrics, quorum: &Quorum) {
         let check = self.last_file_check.as_ref();
         let fault = self.fault();

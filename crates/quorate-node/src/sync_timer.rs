@@ -1,14 +1,16 @@
 //! Times the writes of the log, and decides whether the disk is slow.
 //!
-//! The thread of the log works in *rounds*: it executes all queued jobs and syncs once. A round begins when the idle
-//! thread receives a job, or when the previous round ends. The periodic checks of the files count as rounds, because
-//! they sync the disk of an idle node.
+//! The thread of the log works in *rounds*: it executes all queued jobs and syncs once. A round
+//! begins when the idle thread receives a job, or when the previous round ends. The periodic checks
+//! of the files count as rounds, because they sync the disk of an idle node.
 //!
-//! 1. A round is slow if it is still running at [`SLOW_POLLS`] polls. Polls are counted instead of measuring the
-//!    time, so that a busy event loop or a paused process is not mistaken for a slow disk.
-//! 2. The disk is slow after [`SLOW_ROUNDS`] slow rounds that are at most [`MAX_GAP`] apart. One stall is therefore
-//!    not reported, however long it lasts.
-//! 3. The disk is no longer slow after [`CLEAR_DELAY`] without a slow round, so that the report does not flap.
+//! 1. A round is slow if it is still running at [`SLOW_POLLS`] polls. Polls are counted instead of
+//!    measuring the time, so that a busy event loop or a paused process is not mistaken for a slow
+//!    disk.
+//! 2. The disk is slow after [`SLOW_ROUNDS`] slow rounds that are at most [`MAX_GAP`] apart. One
+//!    stall is therefore not reported, however long it lasts.
+//! 3. The disk is no longer slow after [`CLEAR_DELAY`] without a slow round, so that the report
+//!    does not flap.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -102,8 +104,8 @@ impl SyncTimer {
         self.write_durations
     }
 
-    /// How long a sync takes, if the disk is slow. This is the shortest of the last slow rounds, because some rounds
-    /// sync several files.
+    /// How long a sync takes, if the disk is slow. This is the shortest of the last slow rounds,
+    /// because some rounds sync several files.
     pub(crate) fn slow_sync_duration(&self) -> Option<Duration> {
         self.slow_rounds.iter().copied().min().filter(|_| self.is_disk_slow())
     }
@@ -143,7 +145,8 @@ mod tests {
         MonoTime::ZERO + Duration::from_millis(ms)
     }
 
-    /// The reported duration after some checks, each given as the pause before it and its duration in milliseconds.
+    /// The reported duration after some checks, each given as the pause before it and its duration
+    /// in milliseconds.
     fn reported_ms(checks: &[(u64, u64)]) -> Option<u128> {
         let mut timer = SyncTimer::default();
         let mut ms = 0;

@@ -1,20 +1,25 @@
 //! Replica placement: decides which brokers hold the replicas of each partition.
 //!
-//! Placement determines whether a partition survives the loss of a rack, and whether the load is spread evenly. Use
-//! this crate to write and test your own placement rules, or to plan the moves that rebalance a cluster.
+//! Placement determines whether a partition survives the loss of a rack, and whether the load is
+//! spread evenly. Use this crate to write and test your own placement rules, or to plan the moves
+//! that rebalance a cluster.
 //!
-//! - A [`ReplicaPlacer`] chooses the brokers for the partitions of a new or growing topic. [`StripedPlacer`] uses
-//!   Kafka's algorithm. [`LabelPlacer`], the default, also respects broker labels and weights. A placer's rules still
-//!   apply when replicas move later.
+//! - A [`ReplicaPlacer`] chooses the brokers for the partitions of a new or growing topic.
+//!   [`StripedPlacer`] uses Kafka's algorithm. [`LabelPlacer`], the default, also respects broker
+//!   labels and weights. A placer's rules still apply when replicas move later.
 //! - [`rebalance`] plans how to move existing replicas so that the cluster becomes balanced.
-//! - A [`Balancer`](balancer::Balancer) moves shard ownership and partition leadership while a cluster runs.
-//! - `conformance` tests placers and plans. It checks every property that a controller relies on, and also the
-//!   properties of a good general-purpose placer, such as spreading replicas across racks.
-//! - `PlacerSuite::any_case` generates the cases of that suite with `proptest` (feature `proptest`).
+//! - A [`Balancer`](balancer::Balancer) moves shard ownership and partition leadership while a
+//!   cluster runs.
+//! - `conformance` tests placers and plans. It checks every property that a controller relies on,
+//!   and also the properties of a good general-purpose placer, such as spreading replicas across
+//!   racks.
+//! - `PlacerSuite::any_case` generates the cases of that suite with `proptest` (feature
+//!   `proptest`).
 //!
-//! A placer receives each broker's rack, labels, weight, state, directories and replica count. The placer can also look
-//! up the topic's name, configuration and existing replicas ([`TopicDescriber`]). To install a placer in a controller,
-//! add it to the controller's `Plugins` (see the crate `quorate`).
+//! A placer receives each broker's rack, labels, weight, state, directories and replica count. The
+//! placer can also look up the topic's name, configuration and existing replicas
+//! ([`TopicDescriber`]). To install a placer in a controller, add it to the controller's `Plugins`
+//! (see the crate `quorate`).
 //!
 //! This example implements a naive placer, and the conformance suite finds its weakness:
 //!

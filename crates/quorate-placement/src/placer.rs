@@ -8,21 +8,22 @@ use quorate_types::{DirectoryId, NodeId, Rng};
 use crate::rules::RuleViolations;
 use crate::topic::TopicDescriber;
 
-/// A policy that chooses the brokers of new partitions, and whose rules hold when replicas move later.
+/// A policy that chooses the brokers of new partitions, and whose rules hold when replicas move
+/// later.
 ///
-/// A placer has no state, since another controller may become active between two calls. It need not use the
-/// random number generator.
+/// A placer has no state, since another controller may become active between two calls. It need not
+/// use the random number generator.
 pub trait ReplicaPlacer: Send + Sync {
-    /// Chooses the replicas of `spec.partitions` new partitions of `topic` among `brokers`, which have distinct
-    /// ids and are in no particular order. Returns the replicas of each partition, beginning with the preferred
-    /// leader. The caller limits the number of partitions.
+    /// Chooses the replicas of `spec.partitions` new partitions of `topic` among `brokers`, which
+    /// have distinct ids and are in no particular order. Returns the replicas of each partition,
+    /// beginning with the preferred leader. The caller limits the number of partitions.
     ///
     /// The result must depend only on the arguments, so that a run can be reproduced. The
     /// suite in the module `conformance` defines and checks all requirements.
     ///
     /// # Errors
-    /// If there are too few brokers, or all are fenced. [`PlacementError::Refused`] if the placer's rules permit no
-    /// placement.
+    /// If there are too few brokers, or all are fenced. [`PlacementError::Refused`] if the placer's
+    /// rules permit no placement.
     fn place(
         &self,
         rng: &mut Rng,
@@ -31,18 +32,21 @@ pub trait ReplicaPlacer: Send + Sync {
         brokers: &[UsableBroker],
     ) -> Result<Vec<Vec<NodeId>>, PlacementError>;
 
-    /// Counts the violations of the placer's rules by a partition of `topic` with these `replicas`, which begin with
-    /// the preferred leader. Returns `None` if the placer has no rules for the topic, which is the default.
+    /// Counts the violations of the placer's rules by a partition of `topic` with these `replicas`,
+    /// which begin with the preferred leader. Returns `None` if the placer has no rules for the
+    /// topic, which is the default.
     ///
-    /// A controller refuses a manual assignment with a violation, and a reassignment that raises the count. The planner
-    /// never raises the count, and lowers it where it can. It moves one replica at a time, so count each misplaced
-    /// replica. For example, if three replicas are on forbidden brokers, the first move should lower the count from 3 to 2.
+    /// A controller refuses a manual assignment with a violation, and a reassignment that raises
+    /// the count. The planner never raises the count, and lowers it where it can. It moves one
+    /// replica at a time, so count each misplaced replica. For example, if three replicas are on
+    /// forbidden brokers, the first move should lower the count from 3 to 2.
     ///
-    /// - Whether the result is `None` depends only on the topic. Callers may find out with an empty list.
-    /// - The count depends only on the topic's name and configuration, and on the ids, racks and labels of the brokers.
-    ///   Otherwise a restart or a new topic would move replicas.
-    /// - [`place`](Self::place) obeys the rules. If that is impossible, it refuses, or it violates a rule that is only
-    ///   a preference. The planner repairs that later.
+    /// - Whether the result is `None` depends only on the topic. Callers may find out with an empty
+    ///   list.
+    /// - The count depends only on the topic's name and configuration, and on the ids, racks and
+    ///   labels of the brokers. Otherwise a restart or a new topic would move replicas.
+    /// - [`place`](Self::place) obeys the rules. If that is impossible, it refuses, or it violates
+    ///   a rule that is only a preference. The planner repairs that later.
     fn check_rules(
         &self,
         topic: &dyn TopicDescriber,
@@ -65,10 +69,12 @@ pub struct PlacementSpec {
 }
 
 impl PlacementSpec {
-    /// Checks whether a placement is possible, and returns the number of replicas of each partition.
+    /// Checks whether a placement is possible, and returns the number of replicas of each
+    /// partition.
     ///
     /// # Errors
-    /// If the replication factor is not positive, all brokers are fenced, or there are too few brokers.
+    /// If the replication factor is not positive, all brokers are fenced, or there are too few
+    /// brokers.
     pub fn validate(&self, brokers: &[UsableBroker]) -> Result<usize, PlacementError> {
         let replication_factor = self.replication_factor;
         let replicas = usize::try_from(replication_factor).unwrap_or(0);
@@ -86,8 +92,8 @@ impl PlacementSpec {
         Ok(replicas)
     }
 
-    /// Checks the result of a placer: each partition has the correct number of replicas, which are on
-    /// different `brokers`, and the first one is not fenced.
+    /// Checks the result of a placer: each partition has the correct number of replicas, which are
+    /// on different `brokers`, and the first one is not fenced.
     ///
     /// # Errors
     /// The first violation.
@@ -137,7 +143,8 @@ pub struct UsableBroker {
     pub rack: Option<Arc<str>>,
     /// Whether the broker is fenced. A fenced broker can have replicas, but cannot be a leader.
     pub fenced: bool,
-    /// The log directories that can get new replicas, in ascending order; none for brokers that do not report them.
+    /// The log directories that can get new replicas, in ascending order; none for brokers that do
+    /// not report them.
     pub directories: Vec<DirectoryId>,
     /// The number of replicas on the broker.
     pub replica_count: usize,
@@ -145,7 +152,8 @@ pub struct UsableBroker {
     pub leader_count: usize,
     /// The broker's labels by name, such as `disk` = `ssd`.
     pub labels: Arc<BTreeMap<String, String>>,
-    /// The broker's capacity, relative to that of others: twice the weight asks for twice the replicas and leaders.
+    /// The broker's capacity, relative to that of others: twice the weight asks for twice the
+    /// replicas and leaders.
     pub weight: u32,
 }
 
@@ -180,7 +188,8 @@ impl UsableBroker {
         UsableBroker { weight, ..self }
     }
 
-    /// The value of a label. The label `rack` is the broker's rack, unless the broker has a label of that name.
+    /// The value of a label. The label `rack` is the broker's rack, unless the broker has a label
+    /// of that name.
     pub fn label(&self, name: &str) -> Option<&str> {
         match self.labels.get(name) {
             Some(value) => Some(value),
@@ -190,7 +199,8 @@ impl UsableBroker {
     }
 }
 
-/// Why no placement is possible. Clients get the error `INVALID_REPLICATION_FACTOR` for all of them.
+/// Why no placement is possible. Clients get the error `INVALID_REPLICATION_FACTOR` for all of
+/// them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlacementError {
@@ -230,8 +240,9 @@ impl PlacementError {
         PlacementError::Refused { reason: reason.into() }
     }
 
-    /// Turns an error about a subset of the brokers into a refusal that names the subset, such as `brokers with SSDs`.
-    /// Otherwise a client would read that all brokers are fenced while most of them run.
+    /// Turns an error about a subset of the brokers into a refusal that names the subset, such as
+    /// `brokers with SSDs`. Otherwise a client would read that all brokers are fenced while most of
+    /// them run.
     #[must_use]
     pub fn among(self, subset: &str) -> PlacementError {
         match self {
@@ -248,7 +259,8 @@ impl PlacementError {
     }
 }
 
-/// Why the result of a placer is invalid. This is a bug of the placer and not an error of the request.
+/// Why the result of a placer is invalid. This is a bug of the placer and not an error of the
+/// request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidPlacement {

@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-/// How often the replicas of a partition violate a placer's rules, and why. The default has no violation and
-/// allocates nothing.
+/// How often the replicas of a partition violate a placer's rules, and why. The default has no
+/// violation and allocates nothing.
 ///
 /// ```
 /// use quorate_placement::{RuleViolations, UsableBroker};
@@ -23,13 +23,15 @@ pub struct RuleViolations {
     pub count: u32,
     /// A sentence for the client about the first violation; empty if the rules hold.
     pub reason: String,
-    /// Whether the planner also spreads the replicas over the racks of the brokers that the rules allow. If not, the
-    /// rules replace the planner's rule about racks. It must be the same for all partitions of a topic.
+    /// Whether the planner also spreads the replicas over the racks of the brokers that the rules
+    /// allow. If not, the rules replace the planner's rule about racks. It must be the same for all
+    /// partitions of a topic.
     pub keeps_rack_spread: bool,
 }
 
 impl RuleViolations {
-    /// No violations, for rules that say nothing about failure domains: the planner keeps its own rule about racks.
+    /// No violations, for rules that say nothing about failure domains: the planner keeps its own
+    /// rule about racks.
     pub fn with_rack_spread() -> RuleViolations {
         RuleViolations { keeps_rack_spread: true, ..RuleViolations::default() }
     }

@@ -1,4 +1,5 @@
-//! Kafka's placement, which distributes replicas in stripes across racks and across the brokers of each rack.
+//! Kafka's placement, which distributes replicas in stripes across racks and across the brokers of
+//! each rack.
 //!
 //! Goals, by priority:
 //! 1. Leaders are on unfenced brokers.
@@ -8,17 +9,17 @@
 //!
 //! Algorithm:
 //! - Brokers without a rack form a rack of their own, which is the first one.
-//! - Each rack has a rotation of its unfenced brokers and one of its fenced brokers. For each partition, a
-//!   rotation starts one broker later than for the previous partition.
-//! - The leader is from the next rack with an unfenced broker. The other replicas are from all racks in turn,
-//!   without the leader's rack in the first round.
-//! - The rotations start at random positions, so small topics are not all on the same brokers. After as many
-//!   partitions as there are unfenced brokers, all rotations are shuffled, so different brokers share
-//!   partitions.
+//! - Each rack has a rotation of its unfenced brokers and one of its fenced brokers. For each
+//!   partition, a rotation starts one broker later than for the previous partition.
+//! - The leader is from the next rack with an unfenced broker. The other replicas are from all
+//!   racks in turn, without the leader's rack in the first round.
+//! - The rotations start at random positions, so small topics are not all on the same brokers.
+//!   After as many partitions as there are unfenced brokers, all rotations are shuffled, so
+//!   different brokers share partitions.
 //!
-//! Each rack gets the same number of replicas, so brokers in small racks get more. If the number of racks and
-//! the number of brokers in each have a common divisor, some brokers lead more partitions until the next
-//! shuffle.
+//! Each rack gets the same number of replicas, so brokers in small racks get more. If the number of
+//! racks and the number of brokers in each have a common divisor, some brokers lead more partitions
+//! until the next shuffle.
 
 use std::collections::BTreeMap;
 
@@ -96,8 +97,8 @@ impl RackList {
 
     /// The replicas of the next partition.
     ///
-    /// This terminates because there is an unfenced broker, and there are at least as many brokers as
-    /// `replicas`.
+    /// This terminates because there is an unfenced broker, and there are at least as many brokers
+    /// as `replicas`.
     fn place(&mut self, rng: &mut Rng, replicas: usize) -> Vec<NodeId> {
         if self.partitions_since_shuffle == self.unfenced_count && self.unfenced_count > 1 {
             self.shuffle(rng);

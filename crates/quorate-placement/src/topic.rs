@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 
 use quorate_types::NodeId;
 
-/// The topic that gets new partitions. A lookup costs the same in a small and in a large cluster, and nothing is
-/// copied for placers that look nothing up.
+/// The topic that gets new partitions. A lookup costs the same in a small and in a large cluster,
+/// and nothing is copied for placers that look nothing up.
 pub trait TopicDescriber {
     /// The topic's name.
     fn name(&self) -> &str;
 
-    /// The effective value of a topic configuration, such as `cleanup.policy`: the topic's own value or the default
-    /// of the cluster. `None` if there is no such configuration.
+    /// The effective value of a topic configuration, such as `cleanup.policy`: the topic's own
+    /// value or the default of the cluster. `None` if there is no such configuration.
     fn config(&self, name: &str) -> Option<String>;
 
-    /// The replicas of an existing partition, beginning with the preferred leader. During a reassignment, these are
-    /// the new replicas. They may be on brokers that get no new replicas now. `None` if the partition does not
-    /// exist.
+    /// The replicas of an existing partition, beginning with the preferred leader. During a
+    /// reassignment, these are the new replicas. They may be on brokers that get no new replicas
+    /// now. `None` if the partition does not exist.
     fn replicas(&self, partition: i32) -> Option<Vec<NodeId>>;
 }
 

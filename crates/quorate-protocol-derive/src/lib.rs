@@ -1,14 +1,18 @@
 //! An internal crate, whose API can change in any release: depend on `quorate-protocol` instead.
 //!
-//! Kafka's messages exist in many versions, and a handwritten codec for each version would be repetitive and easy to
-//! get wrong. The derive macros `Message`, `Fields` and `ToJson` generate the codecs for `quorate-protocol`.
+//! Kafka's messages exist in many versions, and a handwritten codec for each version would be
+//! repetitive and easy to get wrong. The derive macros `Message`, `Fields` and `ToJson` generate
+//! the codecs for `quorate-protocol`.
 //!
-//! Write a plain struct with its fields in wire order, and describe the differences between versions with attributes.
+//! Write a plain struct with its fields in wire order, and describe the differences between
+//! versions with attributes.
 //!
-//! - Derive `Message` for a complete message. The macro implements the traits `Message`, `Wire` and `Default`.
-//! - Derive `Fields` for a nested struct. The macro implements the traits `Nullable`, `Wire` and `Default`.
-//! - Derive `ToJson` in addition to either macro. The JSON uses camel-case names, and omits tagged fields that have
-//!   their default value.
+//! - Derive `Message` for a complete message. The macro implements the traits `Message`, `Wire` and
+//!   `Default`.
+//! - Derive `Fields` for a nested struct. The macro implements the traits `Nullable`, `Wire` and
+//!   `Default`.
+//! - Derive `ToJson` in addition to either macro. The JSON uses camel-case names, and omits tagged
+//!   fields that have their default value.
 //!
 //! The generated `Default` uses the default value of each field.
 //!

@@ -1,17 +1,19 @@
 //! Kafka's binary formats: RPC messages, metadata and control records, record batches, snapshots.
 //!
-//! A program that talks to Kafka, or reads Kafka's metadata log, must encode and decode many message types in many
-//! versions. Use this crate for that job if you write a client, broker, proxy or inspection tool.
+//! A program that talks to Kafka, or reads Kafka's metadata log, must encode and decode many
+//! message types in many versions. Use this crate for that job if you write a client, broker, proxy
+//! or inspection tool.
 //!
-//! Every message is a plain struct with public fields in wire order. The crate works with Kafka 4.0 to 4.4: it has
-//! the message versions of Kafka 4.2, plus the few additions of 4.3 and 4.4 that a controller needs. It produces the
-//! same bytes as Kafka, does no I/O and reads no clock.
+//! Every message is a plain struct with public fields in wire order. The crate works with Kafka 4.0
+//! to 4.4: it has the message versions of Kafka 4.2, plus the few additions of 4.3 and 4.4 that a
+//! controller needs. It produces the same bytes as Kafka, does no I/O and reads no clock.
 //!
-//! - [`codec`]: encoding and decoding, and the derive macros, which you can also use for your own records;
-//! - [`messages`]: the requests, responses, headers and frames of 53 Kafka APIs, and of one additional API that carries
-//!   requests to user-defined managers;
-//! - [`records`]: Kafka's 27 metadata records, one additional record for user-defined tables, and the frame that
-//!   prefixes a record with its type and version;
+//! - [`codec`]: encoding and decoding, and the derive macros, which you can also use for your own
+//!   records;
+//! - [`messages`]: the requests, responses, headers and frames of 53 Kafka APIs, and of one
+//!   additional API that carries requests to user-defined managers;
+//! - [`records`]: Kafka's 27 metadata records, one additional record for user-defined tables, and
+//!   the frame that prefixes a record with its type and version;
 //! - [`control`]: Raft's control records;
 //! - [`extensions`]: what quorate adds to Kafka's messages;
 //! - [`batch`]: record batches, version 2;
@@ -58,8 +60,8 @@
 //!
 //! # Defaults
 //!
-//! `Default` sets every field to Kafka's default, with one exception: nullable strings and byte strings always default
-//! to null, whereas Kafka defaults some of them to an empty value.
+//! `Default` sets every field to Kafka's default, with one exception: nullable strings and byte
+//! strings always default to null, whereas Kafka defaults some of them to an empty value.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -44,10 +44,12 @@ pub struct SnapshotHeader {
     /// The `kraft.version` and the voters at the end of the snapshot; `None` at version 0, whose
     /// log contains neither. The set is empty if no voters are recorded.
     pub quorum: Option<(KRaftVersion, VoterSet)>,
-    /// The starts of the latest epochs in the snapshot, ascending. They identify the history of a log
-    /// whose records are deleted. Kafka skips this tagged field, and its own snapshots have none.
+    /// The starts of the latest epochs in the snapshot, ascending. They identify the history of a
+    /// log whose records are deleted. Kafka skips this tagged field, and its own snapshots have
+    /// none.
     pub epochs: Vec<EpochStart>,
-    /// The recoveries of the log after the loss of its quorum, the oldest first. Kafka skips them too.
+    /// The recoveries of the log after the loss of its quorum, the oldest first. Kafka skips them
+    /// too.
     pub recoveries: Vec<RecoveryPoint>,
 }
 

@@ -29,7 +29,8 @@ pub struct Config {
     /// Whether a controller outside the voter set requests to join
     /// (`controller.quorum.auto.join.enable`).
     pub auto_join: bool,
-    /// Whether a controller without auto-join takes the place of its previous disk among the voters.
+    /// Whether a controller without auto-join takes the place of its previous disk among the
+    /// voters.
     pub disk_replacement: DiskReplacement,
     /// How long a voter without a leader waits before it starts an election. The actual wait is
     /// random, between this time and twice this time.
@@ -55,8 +56,8 @@ pub struct Config {
     /// The longest time for which the leader delays the news of a commit to the voters, so that the
     /// next records can go into the same response. The delay is a quarter of the commit's latency.
     pub max_commit_announcement_delay: Duration,
-    /// Whether a [read](crate::RaftInput::Read) may be for a follower, which then waits for the high
-    /// watermark. If so, a read ends the delay of that news.
+    /// Whether a [read](crate::RaftInput::Read) may be for a follower, which then waits for the
+    /// high watermark. If so, a read ends the delay of that news.
     pub has_follower_reads: bool,
     /// Speeds up the search for a new leader on nodes that are not controllers. While its leader
     /// does not respond, such a node asks all controllers at this interval, which also caps its
@@ -65,8 +66,9 @@ pub struct Config {
     pub leader_search_interval: Option<Duration>,
     /// The leader forgets an observer that has not fetched for this long.
     pub observer_session_timeout: Duration,
-    /// While more replicas than this fetch from a leader, it serves its observers after the commit and in small
-    /// groups, so that commits do not wait behind them. Up to this number they get records as early as voters.
+    /// While more replicas than this fetch from a leader, it serves its observers after the commit
+    /// and in small groups, so that commits do not wait behind them. Up to this number they get
+    /// records as early as voters.
     pub max_unpaced_replicas: usize,
     /// The number of appends that may wait for the disk before
     /// [`RaftAppendError::Full`](crate::RaftAppendError::Full).

@@ -10,8 +10,8 @@ use crate::role::RoleState;
 use crate::rpc::{DescribeQuorumResponse, ReplicaStatus};
 
 impl<P> Raft<P> {
-    /// The response to DescribeQuorum. As in Kafka, it names the voters as the voter set does, so static ones have no
-    /// directory.
+    /// The response to DescribeQuorum. As in Kafka, it names the voters as the voter set does, so
+    /// static ones have no directory.
     pub(crate) fn describe_quorum_response(&self) -> DescribeQuorumResponse {
         let mut response = self.describe_quorum(self.now);
         for (status, key) in response.voters.iter_mut().zip(self.voters().replica_keys()) {
@@ -69,8 +69,8 @@ impl<P> Raft<P> {
         Some(self.leader_state()?.voter_change.is_some())
     }
 
-    /// Whether the configured static voters are ignored, because the log contains a voter set (KIP-853). Kafka reports
-    /// this as the metric `IgnoredStaticVoters`.
+    /// Whether the configured static voters are ignored, because the log contains a voter set
+    /// (KIP-853). Kafka reports this as the metric `IgnoredStaticVoters`.
     pub fn ignores_static_voters(&self) -> bool {
         self.voter_set_history.has_static_voters()
             && self.voter_set_history.last_voters_offset().is_some()

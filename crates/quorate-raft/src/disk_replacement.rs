@@ -1,15 +1,19 @@
 //! A controller with a new disk takes the place of its previous one among the voters.
 //!
-//! Kafka's auto-join (KIP-853) also does that, but it adds every controller that is no voter, so it undoes each
-//! removal. Here the operator decides which ids are voters, and a controller only renews the directory of its own id.
+//! Kafka's auto-join (KIP-853) also does that, but it adds every controller that is no voter, so it
+//! undoes each removal. Here the operator decides which ids are voters, and a controller only
+//! renews the directory of its own id.
 //!
-//! That takes two voter changes, a removal and an addition. Between them the log looks as if an operator had removed
-//! the voter. So both sides remember the addition, and either completes it if the other fails:
+//! That takes two voter changes, a removal and an addition. Between them the log looks as if an
+//! operator had removed the voter. So both sides remember the addition, and either completes it if
+//! the other fails:
 //!
-//! - The request for the removal names the new disk (`follower.rs`), and the leader adds it right after the commit, even
-//!   if the node has stopped. The id thus stays among the voters: its silence is noticed, and any later disk replaces it.
-//!   Only a node that reaches itself at its advertised address is named.
-//! - The node stores that the removal was its own, and requests the addition from the next leader or from one of Kafka's.
+//! - The request for the removal names the new disk (`follower.rs`), and the leader adds it right
+//!   after the commit, even if the node has stopped. The id thus stays among the voters: its
+//!   silence is noticed, and any later disk replaces it. Only a node that reaches itself at its
+//!   advertised address is named.
+//! - The node stores that the removal was its own, and requests the addition from the next leader
+//!   or from one of Kafka's.
 //!
 //! | State | Event | Next state |
 //! |---|---|---|
@@ -39,8 +43,8 @@ pub enum DiskReplacement {
 
 impl<P> Raft<P> {
     /// The state of the replacement. The driver stores it and passes it as
-    /// [`Config::disk_replacement`](crate::Config::disk_replacement) at the next start. If `InProgress` is lost, the node
-    /// may stay an observer until an operator adds it.
+    /// [`Config::disk_replacement`](crate::Config::disk_replacement) at the next start. If
+    /// `InProgress` is lost, the node may stay an observer until an operator adds it.
     pub fn disk_replacement(&self) -> DiskReplacement {
         self.disk_replacement
     }
@@ -60,7 +64,8 @@ impl<P> Raft<P> {
         }
     }
 
-    /// The voter that the leader adds after a removal, if the request names one that could be added.
+    /// The voter that the leader adds after a removal, if the request names one that could be
+    /// added.
     pub(crate) fn valid_replacement(&self, remove: &RemoveVoterRequest) -> Option<(NodeId, Voter)> {
         let id = remove.voter.id;
         let voter = remove.replacement.as_ref()?;
@@ -73,9 +78,9 @@ impl<P> Raft<P> {
         is_valid.then(|| (id, voter.clone()))
     }
 
-    /// Ends the replacement once the addition cannot be truncated. From then on a removal is an operator's, and it may
-    /// have arrived in the same fetch. An earlier time as a voter does not count: this disk may have been replaced, and
-    /// have returned.
+    /// Ends the replacement once the addition cannot be truncated. From then on a removal is an
+    /// operator's, and it may have arrived in the same fetch. An earlier time as a voter does not
+    /// count: this disk may have been replaced, and have returned.
     pub(crate) fn update_disk_replacement(&mut self) {
         if self.disk_replacement == DiskReplacement::InProgress
             && let Some(committed) = self.high_watermark.max(self.leader_high_watermark())

@@ -318,8 +318,8 @@ impl<P> Raft<P> {
             return;
         };
 
-        // The leader itself has responded, so its process is not gone, and denials count again. If it
-        // has resigned and the pre-vote fails, the next campaign waits for the fetch timeout.
+        // The leader itself has responded, so its process is not gone, and denials count again. If
+        // it has resigned and the pre-vote fails, the next campaign waits for the fetch timeout.
         if response.leadership.leader == Some(voter) {
             self.gone_leader_epoch = None;
         }
@@ -429,8 +429,9 @@ impl<P> Raft<P> {
                 self.become_prospective("the election timeout has passed");
             }
             Role::Prospective => self.abandon_pre_vote("the election timeout has passed"),
-            // It never leads its epoch again, and no other node can, so it moves on to the next. That
-            // raises the epoch without a pre-vote, but only once for each leadership (KIP-996).
+            // It never leads its epoch again, and no other node can, so it moves on to the next.
+            // That raises the epoch without a pre-vote, but only once for each leadership
+            // (KIP-996).
             Role::Resigned => {
                 let next = self.election.epoch.next();
                 self.become_unattached(next, None, "no successor within the election timeout");

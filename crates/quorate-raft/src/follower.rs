@@ -17,7 +17,8 @@ use crate::rpc::{
 };
 use crate::{DiskOp, FatalError, Raft, RaftBatch};
 
-/// Fetched records stay in memory until they are written, so a broker whose disk hangs must stop fetching.
+/// Fetched records stay in memory until they are written, so a broker whose disk hangs must stop
+/// fetching.
 const BROKER_PENDING_APPENDS_MAX: usize = 64;
 
 impl<P> Raft<P> {
@@ -83,8 +84,9 @@ impl<P> Raft<P> {
 
         // A fetch acknowledges all records before its offset. If a crash could still take them, the
         // leader would commit records that no majority has (Ongaro's thesis, 3.8). This also holds
-        // for a controller that is an observer: the leader may have made it a voter already. And the
-        // leader counts every replica in the voter set, even one that is configured as a broker.
+        // for a controller that is an observer: the leader may have made it a voter already. And
+        // the leader counts every replica in the voter set, even one that is configured as a
+        // broker.
         if self.config.is_controller || self.voters().contains(self.config.local) {
             return self.log.is_durable();
         }
@@ -269,9 +271,9 @@ impl<P> Raft<P> {
         let to = self.log.truncation_point(theirs);
 
         // Every leader has all committed records (Leader Completeness; Raft, 5.4.3). One that lacks
-        // them is forged, or was elected by voters that have lost their disks. The state machine may
-        // have applied these records and cannot undo them, and this log may be their last copy. So
-        // the node keeps them and stops.
+        // them is forged, or was elected by voters that have lost their disks. The state machine
+        // may have applied these records and cannot undo them, and this log may be their last copy.
+        // So the node keeps them and stops.
         let committed = self.high_watermark.unwrap_or_default().max(self.log.start());
         if to < committed {
             return self.fail_permanently(FatalError::TruncatesCommitted { to, committed });
@@ -356,8 +358,8 @@ impl<P> Raft<P> {
             explain!(self, "requesting the removal of {voter}, a previous disk of this node");
             self.begin_disk_replacement();
 
-            // The leader adds a replacement without connecting to it. If this node's address is wrong, its own request
-            // for the addition fails instead.
+            // The leader adds a replacement without connecting to it. If this node's address is
+            // wrong, its own request for the addition fails instead.
             let replacement = self.identity.is_reachable.then(|| Voter {
                 directory: local.directory,
                 endpoints: self.config.endpoints.clone(),
@@ -390,8 +392,8 @@ impl<P> Raft<P> {
         can_join && self.kraft_version() > KRaftVersion::STATIC && !self.is_voter()
     }
 
-    /// Whether this node is on its way to becoming a voter: it is an observer that joins by itself, or its addition is
-    /// not committed yet. Until then the quorum cannot count on its vote.
+    /// Whether this node is on its way to becoming a voter: it is an observer that joins by itself,
+    /// or its addition is not committed yet. Until then the quorum cannot count on its vote.
     pub fn is_joining(&self) -> bool {
         if !self.is_voter() {
             return self.wants_to_join();
@@ -416,14 +418,16 @@ impl<P> Raft<P> {
         }
 
         if !self.is_voter() {
-            // The entry of a previous disk is replaced only when the new disk can take its place. Until then the
-            // voter set in this log may be outdated, and the previous disk may still return.
+            // The entry of a previous disk is replaced only when the new disk can take its place.
+            // Until then the voter set in this log may be outdated, and the previous disk may still
+            // return.
             let has_caught_up = follower.leader_hw.is_some_and(|end| self.log.end() >= end);
             let has_previous_entry = self.voters().contains_id(self.config.local.id);
             let is_log_recent = if self.config.auto_join {
                 has_caught_up || !has_previous_entry
             } else {
-                // The last request may have succeeded, and an operator may have removed this node since.
+                // The last request may have succeeded, and an operator may have removed this node
+                // since.
                 has_caught_up && self.has_fetched_since_join_request
             };
             return self.wants_to_join() && self.has_address_to_itself() && is_log_recent;

@@ -1,4 +1,5 @@
-//! Two running processes that claim one identity. The one in the voter set stays, and the other waits.
+//! Two running processes that claim one identity. The one in the voter set stays, and the other
+//! waits.
 //!
 //! The voter set may have the id of this controller with another directory or another address. Then
 //! this process either replaces one that is gone, or was started by mistake beside one that runs:
@@ -9,16 +10,16 @@
 //! | another address | The voter has moved, and updates the entry. | This is a copy. One voter would vote twice in an epoch, and acknowledge records that only one of its disks has. |
 //!
 //! The leader cannot tell these apart, because a fetch has no address, and an operator may remove a
-//! voter that runs. So this node probes the address in the entry until the entry is its own. The probe
-//! is a pre-vote (KIP-996), for which its receiver casts no vote. It names the id and the directory
-//! of the entry, and any other replica responds with `INVALID_VOTER_KEY` (KIP-853). Kafka's
-//! controllers do that too, and the leader takes no part.
+//! voter that runs. So this node probes the address in the entry until the entry is its own. The
+//! probe is a pre-vote (KIP-996), for which its receiver casts no vote. It names the id and the
+//! directory of the entry, and any other replica responds with `INVALID_VOTER_KEY` (KIP-853).
+//! Kafka's controllers do that too, and the leader takes no part.
 //!
 //! A process with another directory may also advertise the address of the voter. The leader checks
-//! only that something responds there, so it would add that process, and the one at the address would
-//! remove it, again and again. So a node that wants to join also probes its own address for its own
-//! directory. It does not join while another replica responds there. Silence is no obstacle, because
-//! a translated address may not be reachable from behind.
+//! only that something responds there, so it would add that process, and the one at the address
+//! would remove it, again and again. So a node that wants to join also probes its own address for
+//! its own directory. It does not join while another replica responds there. Silence is no
+//! obstacle, because a translated address may not be reachable from behind.
 //!
 //! A process that is frozen or cannot be reached from here counts as gone. If it returns and finds
 //! its entry replaced, it is the one that waits. A copy that advertises the address of its original
@@ -54,8 +55,8 @@ pub enum IdentityConflict {
         /// The endpoints of the voter.
         endpoints: Vec<Endpoint>,
     },
-    /// A voter with the same id and directory runs at another address. This node does not fetch, vote
-    /// or campaign.
+    /// A voter with the same id and directory runs at another address. This node does not fetch,
+    /// vote or campaign.
     SameDirectory {
         /// The id of both.
         id: NodeId,
@@ -71,7 +72,8 @@ pub enum IdentityConflict {
         /// The endpoints of the leader.
         endpoints: Vec<Endpoint>,
     },
-    /// Another replica responds at the address that this node advertises. This node stays an observer.
+    /// Another replica responds at the address that this node advertises. This node stays an
+    /// observer.
     SameAddress {
         /// The endpoints of this node.
         endpoints: Vec<Endpoint>,
@@ -141,7 +143,8 @@ struct ForeignEntry {
 #[derive(Debug, Clone)]
 struct Probe {
     process: ProcessStatus,
-    /// When another process last responded. An entry inherits this from an earlier one of its replica.
+    /// When another process last responded. An entry inherits this from an earlier one of its
+    /// replica.
     last_seen: Option<MonoTime>,
     next_at: MonoTime,
 }
@@ -387,8 +390,8 @@ impl<P> Raft<P> {
         self.identity.is_reachable = error == Some(ErrorCode::None);
     }
 
-    /// Notices a leader with the id of this node. An empty node cannot fetch the voter set from it, so
-    /// this is its only evidence. Kafka's leaders reject such a fetch with the same error.
+    /// Notices a leader with the id of this node. An empty node cannot fetch the voter set from it,
+    /// so this is its only evidence. Kafka's leaders reject such a fetch with the same error.
     pub(crate) fn detect_leader_with_same_id(&mut self, response: &PeerResponse<P>) {
         if let PeerResponse::Fetch(fetch) = response
             && fetch.error == ErrorCode::UnknownServerError

@@ -138,8 +138,8 @@ impl<R: Clone> InMemoryCluster<R> {
         }
     }
 
-    /// Takes the next output of a node that concerns its state machine, such as a new leader or high
-    /// watermark. The cluster executes the outputs for the disk and the network itself.
+    /// Takes the next output of a node that concerns its state machine, such as a new leader or
+    /// high watermark. The cluster executes the outputs for the disk and the network itself.
     pub fn poll(&mut self, id: NodeId) -> Option<RaftOutput<Vec<R>>> {
         self.nodes.get_mut(&id)?.events.pop_front()
     }

@@ -66,7 +66,8 @@ impl<P> Raft<P> {
 
         // The followers get the records while this disk still syncs them. That is safe, because the
         // leader counts only its durable records for a commit (Ongaro's thesis, 10.2.1). If it
-        // crashes and loses them, it never resumes this epoch, so no other records take their place.
+        // crashes and loses them, it never resumes this epoch, so no other records take their
+        // place.
         self.complete_fetches_with_records();
         self.run_due_actions();
         Ok(())
@@ -134,7 +135,8 @@ impl<P> Raft<P> {
     fn fetch_expiry(&self, fetch: &FetchRequest, is_paced: bool) -> MonoTime {
         let requested = Duration::from_millis(u64::try_from(fetch.max_wait_ms).unwrap_or(0));
 
-        // Paced fetches are served by their expiry, so all others would overtake one that waits longer.
+        // Paced fetches are served by their expiry, so all others would overtake one that waits
+        // longer.
         self.now + if is_paced { requested.min(self.config.fetch_max_wait) } else { requested }
     }
 
@@ -297,8 +299,9 @@ impl<P> Raft<P> {
     /// Responds to the pending fetches, because the high watermark has moved. Paced ones follow in
     /// their turn.
     ///
-    /// A voter has only one fetch pending. If the news used it up, the next append would wait a round
-    /// trip for a new fetch. That append often follows at once, so the voters are told a little later.
+    /// A voter has only one fetch pending. If the news used it up, the next append would wait a
+    /// round trip for a new fetch. That append often follows at once, so the voters are told a
+    /// little later.
     pub(crate) fn announce_commit(&mut self) {
         let RoleState::Leader(leader_state) = &mut self.role else {
             return;

@@ -1,10 +1,11 @@
 //! The search of a broker or another observer for the successor of a silent leader.
 //!
-//! No leader announces itself to an observer. One that waits for its fetch to time out, and then tries one peer at a
-//! time, loses a request timeout for each silent peer that it picks. A broker can lose its session meanwhile.
+//! No leader announces itself to an observer. One that waits for its fetch to time out, and then
+//! tries one peer at a time, loses a request timeout for each silent peer that it picks. A broker
+//! can lose its session meanwhile.
 //!
-//! So once the leader's response is overdue, the observer asks all other peers at once, and again at an interval. The
-//! fetch stays pending, so a leader that is only slow loses nothing.
+//! So once the leader's response is overdue, the observer asks all other peers at once, and again
+//! at an interval. The fetch stays pending, so a leader that is only slow loses nothing.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use crate::role::Role;
 use crate::rpc::{FetchRequest, PeerResponse, Request};
 use crate::{Config, Raft, RpcError};
 
-/// The backoff is this fraction of the time without a leader, so it prolongs an outage by no more than that.
+/// The backoff is this fraction of the time without a leader, so it prolongs an outage by no more
+/// than that.
 const BACKOFF_DIVISOR: u32 = 8;
 
 /// The timer of the search.
@@ -28,7 +30,8 @@ pub(crate) struct LeaderSearch {
 }
 
 impl LeaderSearch {
-    /// The timer after a contact at `now`. A controller has none: it campaigns, or a leader announces itself to it.
+    /// The timer after a contact at `now`. A controller has none: it campaigns, or a leader
+    /// announces itself to it.
     pub(crate) fn new(config: &Config, now: MonoTime) -> Option<LeaderSearch> {
         let interval = config.leader_search_interval.filter(|_| !config.is_controller)?;
         let interval = interval.max(config.retry_backoff).max(Duration::from_millis(1));
@@ -60,7 +63,8 @@ impl<P> Raft<P> {
             return;
         }
 
-        // No leader has epoch 0, so each peer rejects this fetch at once, and names its epoch and leader.
+        // No leader has epoch 0, so each peer rejects this fetch at once, and names its epoch and
+        // leader.
         let fetch = FetchRequest {
             replica: None,
             epoch: Epoch(0),
@@ -89,8 +93,8 @@ impl<P> Raft<P> {
         }
     }
 
-    /// The delay before a peer that has failed is tried again. It grows during an outage, so that hundreds of brokers do
-    /// not flood controllers that restart.
+    /// The delay before a peer that has failed is tried again. It grows during an outage, so that
+    /// hundreds of brokers do not flood controllers that restart.
     pub(crate) fn retry_backoff(&self) -> Duration {
         let grown = self.leader_search.map_or(Duration::ZERO, |search| {
             (self.now.since(search.last_contact) / BACKOFF_DIVISOR).min(search.interval)

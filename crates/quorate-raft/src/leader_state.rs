@@ -92,8 +92,8 @@ impl LeaderState {
     ) {
         assert!(end <= leader_end, "{replica} acknowledges {end}, beyond the end {leader_end}");
 
-        // Any client can fetch with any key, so the map needs a limit. Commits depend on the voters,
-        // so invented observers must not take their place.
+        // Any client can fetch with any key, so the map needs a limit. Commits depend on the
+        // voters, so invented observers must not take their place.
         if !is_voter && self.progress.len() >= MAX_REPLICAS && !self.progress.contains_key(&replica)
         {
             return;

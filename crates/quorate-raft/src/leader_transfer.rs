@@ -1,13 +1,15 @@
 //! The transfer of the leadership to another voter (Ongaro's thesis, 3.10). Kafka has none.
 //!
-//! 1. The leader waits for a new fetch of the target that acknowledges the log as it was at the request. Appends
-//!    continue, so a target that is dead or lags disturbs nobody.
-//! 2. It accepts no more appends, and waits until the target has the whole log and that log is committed. So no voter
-//!    denies its vote to the target, and the outcome of no append is left unknown.
+//! 1. The leader waits for a new fetch of the target that acknowledges the log as it was at the
+//!    request. Appends continue, so a target that is dead or lags disturbs nobody.
+//! 2. It accepts no more appends, and waits until the target has the whole log and that log is
+//!    committed. So no voter denies its vote to the target, and the outcome of no append is left
+//!    unknown.
 //! 3. It resigns with the target as its only successor, and responds.
 //!
-//! If step 1 or 2 takes longer than the election timeout, the request is refused and the leader continues. After step 3
-//! there is an ordinary election. The target campaigns first, but any voter can win.
+//! If step 1 or 2 takes longer than the election timeout, the request is refused and the leader
+//! continues. After step 3 there is an ordinary election. The target campaigns first, but any voter
+//! can win.
 
 use quorate_types::{ErrorCode, MonoTime, NodeId, Offset, ReplicaKey};
 
@@ -43,7 +45,8 @@ impl<P> Raft<P> {
             return self.respond(from, Response::TransferLeader(response));
         }
 
-        // A pending fetch arrived before the request, so it does not show that its voter still runs.
+        // A pending fetch arrived before the request, so it does not show that its voter still
+        // runs.
         self.complete_fetches_of(&self.voters().clone());
 
         let stage = TransferStage::Probing { target, end: self.log.end() };
@@ -76,7 +79,8 @@ impl<P> Raft<P> {
         Ok(())
     }
 
-    /// Ends step 1 if the fetch is the awaited one. The log of the voter is a prefix of this log, and ends at `fetched`.
+    /// Ends step 1 if the fetch is the awaited one. The log of the voter is a prefix of this log,
+    /// and ends at `fetched`.
     pub(crate) fn confirm_transfer_target(&mut self, voter: ReplicaKey, fetched: Offset) {
         if let RoleState::Leader(leader_state) = &mut self.role
             && let Some(transfer) = &mut leader_state.transfer

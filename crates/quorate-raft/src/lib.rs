@@ -1,22 +1,25 @@
-//! KRaft (KIP-595), Kafka's variant of the Raft consensus algorithm, as a state machine without I/O.
+//! KRaft (KIP-595), Kafka's variant of the Raft consensus algorithm, as a state machine without
+//! I/O.
 //!
-//! Raft lets a group of nodes elect a leader and agree on a log, even if a minority of the nodes fails. Use this crate
-//! if you need a replicated log and want to provide the network, the disk and the clock yourself. For a complete
-//! replicated service, use `quorate-service`.
+//! Raft lets a group of nodes elect a leader and agree on a log, even if a minority of the nodes
+//! fails. Use this crate if you need a replicated log and want to provide the network, the disk and
+//! the clock yourself. For a complete replicated service, use `quorate-service`.
 //!
 //! [`Raft`] is the state machine of one node. It supports elections with pre-vote (KIP-996) and
-//! check-quorum, replication by Fetch with long polls, truncation, observers, snapshots (KIP-630) and
-//! voter changes (KIP-853). Its peers can be controllers and brokers of Kafka 4.0 to 4.4.
+//! check-quorum, replication by Fetch with long polls, truncation, observers, snapshots (KIP-630)
+//! and voter changes (KIP-853). Its peers can be controllers and brokers of Kafka 4.0 to 4.4.
 //!
-//! The state machine reads no clock, socket, file or random source. You pass in the time, a seeded random generator and
-//! [`RaftInput`]s, and you execute the [`RaftOutput`]s that come out. [`Raft::deadline`] tells you when the next tick
-//! is due. The state machine reads only the bounds and the control records of a [`RaftBatch`]. The payload is opaque,
-//! so this crate is independent of Kafka's wire format and metadata records.
+//! The state machine reads no clock, socket, file or random source. You pass in the time, a seeded
+//! random generator and [`RaftInput`]s, and you execute the [`RaftOutput`]s that come out.
+//! [`Raft::deadline`] tells you when the next tick is due. The state machine reads only the bounds
+//! and the control records of a [`RaftBatch`]. The payload is opaque, so this crate is independent
+//! of Kafka's wire format and metadata records.
 //!
 //! # Raft and KRaft
-//! KRaft follows Raft's safety rules, but uses different messages, because followers pull records from the leader. The
-//! first table translates the terms. In the source comments, "Raft" cites the extended version of the paper "In Search
-//! of an Understandable Consensus Algorithm", and "Ongaro's thesis" cites "Consensus: Bridging Theory and Practice".
+//! KRaft follows Raft's safety rules, but uses different messages, because followers pull records
+//! from the leader. The first table translates the terms. In the source comments, "Raft" cites the
+//! extended version of the paper "In Search of an Understandable Consensus Algorithm", and
+//! "Ongaro's thesis" cites "Consensus: Bridging Theory and Practice".
 //!
 //! | Raft | KRaft |
 //! |---|---|
@@ -44,10 +47,11 @@
 //! | reads | `linearizable_reads.rs` |
 //!
 //! # How to drive it
-//! The *driver* is your code that performs the I/O. After each call to [`Raft::handle`] or [`Raft::append`], drain the
-//! outputs with [`Raft::poll`] and execute them in order. Report completed disk operations with [`RaftInput::Durable`].
-//! Some outputs are only safe after a disk write. Raft withholds those outputs until the write is durable, so the
-//! driver does not need to track these dependencies:
+//! The *driver* is your code that performs the I/O. After each call to [`Raft::handle`] or
+//! [`Raft::append`], drain the outputs with [`Raft::poll`] and execute them in order. Report
+//! completed disk operations with [`RaftInput::Durable`]. Some outputs are only safe after a disk
+//! write. Raft withholds those outputs until the write is durable, so the driver does not need to
+//! track these dependencies:
 //!
 //! | Output | What must be durable first |
 //! |---|---|
@@ -58,25 +62,27 @@
 //! | a follower's high watermark | the records on this node |
 //! | the response to a voter change with `ack_when_committed` | the record of the change on a majority of the voters |
 //!
-//! A fetch response with records is not withheld, so a follower may have the records on disk before the leader does.
+//! A fetch response with records is not withheld, so a follower may have the records on disk before
+//! the leader does.
 //!
 //! # Invariants
-//! - An epoch has at most one leader. A node never takes back a vote or returns to an earlier epoch, even after a
-//!   restart. This invariant requires disks that keep their data. A dynamic quorum (KIP-853) detects a wiped disk by
-//!   its new directory id, but a static quorum cannot.
-//! - Records below the high watermark are never truncated. A fetch response that demands such a truncation is a
-//!   [`FatalError`]. A snapshot that ends below the high watermark is refused.
+//! - An epoch has at most one leader. A node never takes back a vote or returns to an earlier
+//!   epoch, even after a restart. This invariant requires disks that keep their data. A dynamic
+//!   quorum (KIP-853) detects a wiped disk by its new directory id, but a static quorum cannot.
+//! - Records below the high watermark are never truncated. A fetch response that demands such a
+//!   truncation is a [`FatalError`]. A snapshot that ends below the high watermark is refused.
 //! - After a failed disk operation, the node stops voting and stops acknowledging records.
-//! - A node has at most one fetch in flight, across all peers. Fetches that the node sent before its last change of
-//!   role do not count.
+//! - A node has at most one fetch in flight, across all peers. Fetches that the node sent before
+//!   its last change of role do not count.
 //!
-//! Assertions only check conditions that a bug in this crate would break. Bad input from a peer or a disk is refused,
-//! ignored, or reported as an error.
+//! Assertions only check conditions that a bug in this crate would break. Bad input from a peer or
+//! a disk is refused, ignored, or reported as an error.
 //!
 //! # Logging
-//! Each decision about a vote, an epoch, a truncation or the voter set is logged with its reason, as a [`tracing`]
-//! event at the level `debug` with the target `quorate.quorum`. The fields `node` and `epoch` identify the node that
-//! made the decision, and its epoch. Without a subscriber, nothing is formatted or written.
+//! Each decision about a vote, an epoch, a truncation or the voter set is logged with its reason,
+//! as a [`tracing`] event at the level `debug` with the target `quorate.quorum`. The fields `node`
+//! and `epoch` identify the node that made the decision, and its epoch. Without a subscriber,
+//! nothing is formatted or written.
 //!
 //! ```text
 //! Follower -> Prospective: the fetch timeout has passed node=1 epoch=4
@@ -87,27 +93,31 @@
 //! range of offsets, and each new high watermark.
 //!
 //! # Differences from Kafka 4.2
-//! - Only synced records count for the high watermark, also on the leader. A leader whose disk hangs
-//!   resigns.
-//! - Leaders have a lease: a follower that has recently received a response from the leader denies all votes, even to
-//!   candidates with a higher epoch.
-//! - If the leader's process is gone ([`RaftInput::PeerDown`]) or the leader has resigned, the followers start an
-//!   election immediately instead of waiting for the fetch timeout.
-//! - [`rpc::Request::TransferLeader`] makes the leader resign in favour of a voter that has replicated the leader's
-//!   whole log.
-//! - A response that arrives slowly ([`RaftInput::Receiving`]) postpones elections for a limited time.
+//! - Only synced records count for the high watermark, also on the leader. A leader whose disk
+//!   hangs resigns.
+//! - Leaders have a lease: a follower that has recently received a response from the leader denies
+//!   all votes, even to candidates with a higher epoch.
+//! - If the leader's process is gone ([`RaftInput::PeerDown`]) or the leader has resigned, the
+//!   followers start an election immediately instead of waiting for the fetch timeout.
+//! - [`rpc::Request::TransferLeader`] makes the leader resign in favour of a voter that has
+//!   replicated the leader's whole log.
+//! - A response that arrives slowly ([`RaftInput::Receiving`]) postpones elections for a limited
+//!   time.
 //! - A slow disk ([`RaftInput::SlowDisk`]) and repeatedly failed campaigns lengthen the timeouts.
 //! - Of two voters that send pre-votes at the same time, the one with the larger id gives way.
-//! - The voters learn of a commit a moment later, so that the next records can travel with that news.
-//! - If a fetch response contains a damaged batch, the valid batches before that batch are still used.
-//! - Contradictory messages are ignored, whereas Kafka exits. A missing `quorum-state` file is an error.
-//! - A voter whose removal is not yet committed still stands for election, because it may be the only voter that can
-//!   win.
-//! - A voter change is refused with `NOT_ENOUGH_REPLICAS` unless a majority of the new voter set fetches after the
-//!   request has arrived. Once the change is appended, the only possible error is `REQUEST_TIMED_OUT`; see
-//!   [`rpc::VoterChangeResponse::is_refusal`].
-//! - If a controller starts with the node id of a voter that is still running, the new controller does not replace that
-//!   voter; see [`IdentityConflict`].
+//! - The voters learn of a commit a moment later, so that the next records can travel with that
+//!   news.
+//! - If a fetch response contains a damaged batch, the valid batches before that batch are still
+//!   used.
+//! - Contradictory messages are ignored, whereas Kafka exits. A missing `quorum-state` file is an
+//!   error.
+//! - A voter whose removal is not yet committed still stands for election, because it may be the
+//!   only voter that can win.
+//! - A voter change is refused with `NOT_ENOUGH_REPLICAS` unless a majority of the new voter set
+//!   fetches after the request has arrived. Once the change is appended, the only possible error is
+//!   `REQUEST_TIMED_OUT`; see [`rpc::VoterChangeResponse::is_refusal`].
+//! - If a controller starts with the node id of a voter that is still running, the new controller
+//!   does not replace that voter; see [`IdentityConflict`].
 //!
 //! # Cargo features
 //! - `serde` implements `Serialize` and `Deserialize` for what a driver sends and stores: the

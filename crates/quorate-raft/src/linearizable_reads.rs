@@ -3,11 +3,12 @@
 //! A leader that has been replaced may not know it yet, so its state alone cannot answer a read.
 //!
 //! 1. The driver reports a read with [`RaftInput::Read`](crate::RaftInput::Read).
-//! 2. The leader sends BeginQuorumEpoch to the other voters. All reads that wait share the requests.
+//! 2. The leader sends BeginQuorumEpoch to the other voters. All reads that wait share the
+//!    requests.
 //! 3. A voter that accepts the request was in the leader's epoch after the read had begun. If a
 //!    majority accepts it, no later leader committed anything before the read.
-//! 4. [`RaftOutput::ReadConfirmed`](crate::RaftOutput::ReadConfirmed) returns the high watermark. The state
-//!    machine answers the read when it has applied all records before that offset.
+//! 4. [`RaftOutput::ReadConfirmed`](crate::RaftOutput::ReadConfirmed) returns the high watermark.
+//!    The state machine answers the read when it has applied all records before that offset.
 //!
 //! Fetches cannot confirm a read, because they may have been sent before it began. The leader's
 //! lease does not either, because it depends on clocks.

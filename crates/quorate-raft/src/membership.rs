@@ -4,8 +4,8 @@
 //! shares a voter with each majority of the second (Ongaro's thesis, 4.1). So they cannot elect two
 //! leaders or commit two logs. [`Raft::check_voter_change`] allows a change only after the previous
 //! one is committed. So a node that is two changes behind lacks a committed record, and cannot win.
-//! It also waits until a record of the leader's epoch is committed, so that no uncommitted change of
-//! an earlier leader can return.
+//! It also waits until a record of the leader's epoch is committed, so that no uncommitted change
+//! of an earlier leader can return.
 //!
 //! A change has these steps:
 //!
@@ -142,8 +142,9 @@ impl<P> Raft<P> {
 
         self.check_voter_change(Some(VoterChangeKind::Add))?;
 
-        // To replace the directory of a voter would remove one voter and add another. The majorities
-        // before and after need not share a replica, so that takes two changes (Ongaro's thesis, 4.1).
+        // To replace the directory of a voter would remove one voter and add another. The
+        // majorities before and after need not share a replica, so that takes two changes (Ongaro's
+        // thesis, 4.1).
         if self.voters().contains_id(add.voter.id) {
             return Err(duplicate_voter_error(add.voter, self.voters()));
         }
@@ -288,8 +289,8 @@ impl<P> Raft<P> {
         let mut proposed = self.propose_voters(self.voters().with_voter(voter.id, entry));
         proposed.ack_when_committed = request.ack_when_committed;
 
-        // An exception to `propose_voters`: a controller that joins by itself does not fetch until it
-        // has this response. Its request and a recent fetch count as proof that it runs.
+        // An exception to `propose_voters`: a controller that joins by itself does not fetch until
+        // it has this response. Its request and a recent fetch count as proof that it runs.
         if !request.ack_when_committed && self.has_fetched_within(voter, self.config.fetch_timeout)
         {
             proposed.confirm(voter);
@@ -454,7 +455,8 @@ impl<P> Raft<P> {
             explain!(self, "the voters {} are committed", format_voters(self.voters()));
             self.finish_voter_change(VoterChangeResponse::from_error(ErrorCode::None));
 
-            // The removal is committed in this epoch, so the conditions of `check_voter_change` hold.
+            // The removal is committed in this epoch, so the conditions of `check_voter_change`
+            // hold.
             if let Some((id, voter)) = replacement {
                 let proposed = self.propose_voters(self.voters().with_voter(id, voter));
                 self.request_fetches(&proposed);

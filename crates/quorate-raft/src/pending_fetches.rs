@@ -5,16 +5,17 @@
 //! more replicas than [`max_unpaced_replicas`](crate::Config::max_unpaced_replicas) *paces* the
 //! fetches of its observers:
 //!
-//! 1. An append does not complete a paced fetch, but a commit does. An observer applies only committed
-//!    records, so one response with the records and the high watermark replaces two.
-//! 2. The responses leave in groups, with a pause after each. The driver serves voters and clients in
-//!    these pauses. The observers' next fetches arrive at the same pace, so they fill no queue.
-//! 3. The pause is longer while records wait for their commit. Observers then take more commits with
-//!    each response, and leave most of the processor to the writes.
+//! 1. An append does not complete a paced fetch, but a commit does. An observer applies only
+//!    committed records, so one response with the records and the high watermark replaces two.
+//! 2. The responses leave in groups, with a pause after each. The driver serves voters and clients
+//!    in these pauses. The observers' next fetches arrive at the same pace, so they fill no queue.
+//! 3. The pause is longer while records wait for their commit. Observers then take more commits
+//!    with each response, and leave most of the processor to the writes.
 //! 4. The fetch whose maximum wait ends first is served first, and none waits beyond that. The wait
 //!    is at most [`fetch_max_wait`](crate::Config::fetch_max_wait), so no observer starves.
 //!
-//! Pacing only delays a response. Its content is determined when it is sent, as for any other fetch.
+//! Pacing only delays a response. Its content is determined when it is sent, as for any other
+//! fetch.
 
 use std::collections::BTreeMap;
 use std::iter;

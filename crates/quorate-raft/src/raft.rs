@@ -270,8 +270,8 @@ impl<P> Raft<P> {
         self.log.epoch_before(end).or(snapshot.map(|id| id.epoch))
     }
 
-    /// The offset to which this replica would truncate its log if a leader reported the diverging epoch `theirs`. The
-    /// call does not change the log.
+    /// The offset to which this replica would truncate its log if a leader reported the diverging
+    /// epoch `theirs`. The call does not change the log.
     pub fn truncation_point(&self, theirs: OffsetAndEpoch) -> Offset {
         self.log.truncation_point(theirs)
     }

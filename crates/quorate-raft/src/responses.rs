@@ -2,7 +2,8 @@
 //!
 //! The epoch, leader and error of a response are handled first, in this order:
 //!
-//! 1. A response with an older epoch changes neither epoch nor leader. To a pre-vote it is a denial.
+//! 1. A response with an older epoch changes neither epoch nor leader. To a pre-vote it is a
+//!    denial.
 //! 2. A larger epoch is adopted (Raft, 5.1).
 //! 3. A new leader is followed, and the response is used if it has no error.
 //! 4. Any other error starts a backoff.
@@ -140,8 +141,8 @@ impl<P> Raft<P> {
         if leadership.epoch < self.election.epoch || error == ErrorCode::UnknownLeaderEpoch {
             self.on_request_rejected(pending, error, leadership.epoch);
 
-            // A voter with a live leader keeps its smaller epoch. That counts as a denial. This node
-            // rejoins after its response to BeginQuorumEpoch has made that leader step down.
+            // A voter with a live leader keeps its smaller epoch. That counts as a denial. This
+            // node rejoins after its response to BeginQuorumEpoch has made that leader step down.
             if kind == RequestKind::PreVote {
                 self.record_vote(peer, kind, false);
             }

@@ -216,7 +216,8 @@ impl<P> Raft<P> {
             }
             // The leader's address is not saved, and only the voter set could supply it.
             (Some(_), _) => (RoleState::Unattached, "the voter set does not contain the leader"),
-            // The campaign continues in its epoch. That disturbs no leader, so it needs no pre-vote.
+            // The campaign continues in its epoch. That disturbs no leader, so it needs no
+            // pre-vote.
             (None, Some(voted)) if voted.matches(local) => {
                 (RoleState::Candidate(Votes::new(local.id)), "it has voted for itself")
             }

@@ -179,7 +179,8 @@ pub struct QuorumEpochResponse {
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct FetchRequest {
-    /// The fetching replica; `None` for an observer without an id (−1), whose progress is not recorded.
+    /// The fetching replica; `None` for an observer without an id (−1), whose progress is not
+    /// recorded.
     pub replica: Option<ReplicaKey>,
     /// The epoch in which the receiver should lead.
     pub epoch: Epoch,
@@ -315,7 +316,8 @@ pub struct AddVoterRequest {
 pub struct RemoveVoterRequest {
     /// The voter.
     pub voter: ReplicaKey,
-    /// The new disk of that voter, which the leader adds after the removal. Kafka's leaders ignore it.
+    /// The new disk of that voter, which the leader adds after the removal. Kafka's leaders ignore
+    /// it.
     pub replacement: Option<Voter>,
 }
 

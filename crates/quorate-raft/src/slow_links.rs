@@ -4,11 +4,11 @@
 //! discard the response, and the next attempt would take just as long. But the leader sends
 //! BeginQuorumEpoch to each silent voter, and that small exchange shows that both nodes work:
 //!
-//! - A follower postpones its campaign while it receives both bytes and BeginQuorumEpoch. Bytes alone
-//!   could come from the socket buffer of a leader that has died.
-//! - The leader postpones its resignation while a majority accepts BeginQuorumEpoch, but by one fetch
-//!   timeout at most. Its own link may have collapsed, and then a successor does better. That limit
-//!   also ends the wait of the followers.
+//! - A follower postpones its campaign while it receives both bytes and BeginQuorumEpoch. Bytes
+//!   alone could come from the socket buffer of a leader that has died.
+//! - The leader postpones its resignation while a majority accepts BeginQuorumEpoch, but by one
+//!   fetch timeout at most. Its own link may have collapsed, and then a successor does better. That
+//!   limit also ends the wait of the followers.
 //!
 //! Only timers change. Received bytes acknowledge nothing, and do not renew the leader's lease.
 

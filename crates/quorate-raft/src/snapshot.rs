@@ -7,8 +7,8 @@
 //! 3. The complete snapshot replaces the log on disk.
 //! 4. The state in memory is reset to it.
 //!
-//! A change of leader before step 3 deletes the partial file: the snapshots of two leaders can differ
-//! in their bytes. Between steps 3 and 4 the node neither fetches nor campaigns.
+//! A change of leader before step 3 deletes the partial file: the snapshots of two leaders can
+//! differ in their bytes. Between steps 3 and 4 the node neither fetches nor campaigns.
 
 use quorate_types::{Epoch, ErrorCode, KRaftVersion, Offset, OffsetAndEpoch, VoterSet};
 
@@ -178,8 +178,9 @@ impl<P> Raft<P> {
         }
         self.installing = None;
 
-        // Raft keeps matching records after a snapshot (Raft, 7). None that count are lost here: the
-        // leader offers a snapshot only to a log that ends or diverges before the snapshot's end.
+        // Raft keeps matching records after a snapshot (Raft, 7). None that count are lost here:
+        // the leader offers a snapshot only to a log that ends or diverges before the snapshot's
+        // end.
         self.log.reset_to_snapshot(id, size);
         self.voter_set_history.reset_to_snapshot(id.offset, voters, version);
         let voters = self.voters();
@@ -190,8 +191,8 @@ impl<P> Raft<P> {
         self.raise_high_watermark(id.offset);
     }
 
-    /// The role has changed. One stall of a long transfer starts a pre-vote, which leads back to the
-    /// same leader. On a link with such stalls, a transfer that started again might never end.
+    /// The role has changed. One stall of a long transfer starts a pre-vote, which leads back to
+    /// the same leader. On a link with such stalls, a transfer that started again might never end.
     pub(crate) fn resume_or_drop_paused_snapshot(&mut self) {
         let Some((election, partial)) = self.paused_snapshot.take() else {
             return;

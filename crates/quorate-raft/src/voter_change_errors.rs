@@ -153,8 +153,8 @@ pub(crate) fn lagging_voter_error(voter: ReplicaKey) -> VoterChangeResponse {
 
 /// No majority of the new voter set has fetched.
 ///
-/// Kafka has no such refusal. Its admin client does not retry this code and shows the message, and its
-/// controllers log it and try to join again later.
+/// Kafka has no such refusal. Its admin client does not retry this code and shows the message, and
+/// its controllers log it and try to join again later.
 pub(crate) fn no_majority_error(
     voters: &VoterSet,
     confirmed: &BTreeSet<NodeId>,

@@ -6,8 +6,8 @@
 //!
 //! An uncommitted set can be truncated, which restores the one before. So earlier sets are kept.
 //!
-//! Records of a snapshot have the offset before the end of the snapshot, so the voter set of a `0-0`
-//! checkpoint has offset −1.
+//! Records of a snapshot have the offset before the end of the snapshot, so the voter set of a
+//! `0-0` checkpoint has offset −1.
 
 use quorate_types::{ControlRecord, KRaftVersion, Offset, ReplicaKey, VoterSet};
 
@@ -79,16 +79,16 @@ impl VoterSetHistory {
         self.voters.last().map_or(&self.static_voters, |(_, set)| set)
     }
 
-    /// The offset of the record that has removed this replica, if that is the last change of the voters. Later
-    /// records may have updated the endpoints of the remaining ones.
+    /// The offset of the record that has removed this replica, if that is the last change of the
+    /// voters. Later records may have updated the endpoints of the remaining ones.
     pub(crate) fn last_removal_of(&self, replica: ReplicaKey) -> Option<Offset> {
         let mut pairs = self.voters.windows(2).map(|pair| (&pair[0], &pair[1]));
         let ((_, before), (at, after)) = pairs.rfind(|(old, new)| !old.1.ids().eq(new.1.ids()))?;
         (before.contains(replica) && !after.contains_id(replica.id)).then_some(*at)
     }
 
-    /// The version and the voter set in force for a log that ends at `end`. A snapshot stores these,
-    /// because a later set may still be truncated.
+    /// The version and the voter set in force for a log that ends at `end`. A snapshot stores
+    /// these, because a later set may still be truncated.
     pub(crate) fn members_before(&self, end: Offset) -> (KRaftVersion, &VoterSet) {
         let version = self.kraft_versions.iter().rev().find(|(at, _)| *at < end);
         let voters = self.voters.iter().rev().find(|(at, _)| *at < end);
@@ -98,7 +98,8 @@ impl VoterSetHistory {
         )
     }
 
-    /// Whether this replica is the last one that was a voter with its id, in a voter set before `end`.
+    /// Whether this replica is the last one that was a voter with its id, in a voter set before
+    /// `end`.
     pub(crate) fn was_last_voter_before(&self, replica: ReplicaKey, end: Offset) -> bool {
         let with_id = self.voters.iter().rev().filter(|(_, set)| set.contains_id(replica.id));
         with_id.take_while(|(_, set)| set.contains(replica)).any(|(at, _)| *at < end)

@@ -80,7 +80,8 @@ impl Acceptor {
         }
     }
 
-    /// Reports a connection to the node and starts its task. `subject` is that of the client's certificate.
+    /// Reports a connection to the node and starts its task. `subject` is that of the client's
+    /// certificate.
     pub(crate) fn open_connection(
         &self,
         pending: PendingConnection,

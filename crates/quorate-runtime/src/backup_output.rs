@@ -7,7 +7,8 @@
 //! | `-`, a named pipe, a character device, an open file such as `/dev/stdout` | is collected in memory, and then streamed |
 //! | a directory, a disk, a terminal, an open file that is not empty | is refused |
 //!
-//! A stream cannot be rewound when a backup begins again, so it gets nothing until the backup is complete.
+//! A stream cannot be rewound when a backup begins again, so it gets nothing until the backup is
+//! complete.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, IsTerminal, Write};
@@ -43,10 +44,12 @@ struct Stream {
 }
 
 impl BackupOutput {
-    /// Opens a path; `-` is the standard output. For a named pipe it waits for the reader. No file is changed.
+    /// Opens a path; `-` is the standard output. For a named pipe it waits for the reader. No file
+    /// is changed.
     ///
     /// # Errors
-    /// If the path is a directory, a disk, a terminal or an open file with content, or cannot be opened.
+    /// If the path is a directory, a disk, a terminal or an open file with content, or cannot be
+    /// opened.
     pub fn open(path: &Path) -> Result<BackupOutput, StorageError> {
         BackupOutput::open_path(path).map_err(failed("write a backup to", path))
     }
@@ -82,7 +85,8 @@ impl BackupOutput {
             ));
         }
 
-        // After `>>`, or systemd's `StandardOutput=file:`, neither the earlier backup nor the new one could be restored.
+        // After `>>`, or systemd's `StandardOutput=file:`, neither the earlier backup nor the new
+        // one could be restored.
         if file.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
             return Err(io::Error::other(
                 "it is redirected to a file that is not empty; name that file as the output",
@@ -102,7 +106,8 @@ impl BackupOutput {
         self.stream.as_ref().is_some_and(|stream| stream.is_standard_output)
     }
 
-    /// Begins a backup that starts with this snapshot, or else at offset 0. Dropping the writer cancels it.
+    /// Begins a backup that starts with this snapshot, or else at offset 0. Dropping the writer
+    /// cancels it.
     ///
     /// # Errors
     /// As [`BackupWriter::create`].
@@ -119,7 +124,8 @@ impl BackupOutput {
         }
     }
 
-    /// Completes the backup that was begun at the time `at`, as [`BackupWriter::finish`] does, and delivers it.
+    /// Completes the backup that was begun at the time `at`, as [`BackupWriter::finish`] does, and
+    /// delivers it.
     ///
     /// # Errors
     /// As that function, or if the stream does not take all bytes.
@@ -157,8 +163,8 @@ impl Stream {
     }
 }
 
-/// The end of a chain of symbolic links, which need not exist. `None` if it leads to an open file of a process: the
-/// holder of that file would not see its replacement.
+/// The end of a chain of symbolic links, which need not exist. `None` if it leads to an open file
+/// of a process: the holder of that file would not see its replacement.
 fn follow_links(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -175,7 +181,8 @@ fn follow_links(path: &Path) -> io::Result<Option<PathBuf>> {
     Err(io::Error::other("its symbolic links form a loop"))
 }
 
-/// Removes the temporary files that killed processes have left. One that was written after `started_at` may be in use.
+/// Removes the temporary files that killed processes have left. One that was written after
+/// `started_at` may be in use.
 fn remove_interrupted_backups(path: &Path, started_at: WallTime) -> io::Result<()> {
     let started_at = UNIX_EPOCH + Duration::from_millis(started_at.0.try_into().unwrap_or(0));
     let prefix = format!("{}.", path.file_name().unwrap_or_default().to_string_lossy());

@@ -23,8 +23,8 @@ impl Default for SocketOptions {
     }
 }
 
-/// Opens a listener on the first usable address of a host. An empty host means all interfaces, with IPv4 and IPv6 if
-/// the system supports both.
+/// Opens a listener on the first usable address of a host. An empty host means all interfaces, with
+/// IPv4 and IPv6 if the system supports both.
 ///
 /// # Errors
 /// If the port is in use, or the host has no address on this machine.
@@ -40,7 +40,8 @@ pub fn bind_listener(address: &Address, options: SocketOptions) -> io::Result<Tc
     for candidate in candidates {
         match bind_address(candidate, options) {
             Ok(listener) => return Ok(listener),
-            // With the next address two processes would share the name, and peers would reach either.
+            // With the next address two processes would share the name, and peers would reach
+            // either.
             Err(failure) if failure.kind() == io::ErrorKind::AddrInUse => return Err(failure),
             Err(failure) => error = failure,
         }

@@ -1,6 +1,8 @@
-//! The directory of a node that bootstraps or joins its cluster if it is empty. [`quorate_node::bootstrap`] has the rules.
+//! The directory of a node that bootstraps or joins its cluster if it is empty.
+//! [`quorate_node::bootstrap`] has the rules.
 //!
-//! `cluster.id` in `meta.properties` says what the directory holds. `KIND` is `controller`, or the name of a service.
+//! `cluster.id` in `meta.properties` says what the directory holds. `KIND` is `controller`, or the
+//! name of a service.
 //!
 //! | `cluster.id` | The directory |
 //! |---|---|
@@ -73,8 +75,9 @@ pub struct BootstrapDirectory<'a> {
 }
 
 impl BootstrapDirectory<'_> {
-    /// Opens and locks the directory, and formats it if necessary. Returns its files, and the discovery of its cluster,
-    /// which has ended if the directory belongs to one. `new_cluster_id` names a cluster that this node bootstraps.
+    /// Opens and locks the directory, and formats it if necessary. Returns its files, and the
+    /// discovery of its cluster, which has ended if the directory belongs to one. `new_cluster_id`
+    /// names a cluster that this node bootstraps.
     ///
     /// # Errors
     /// If the directory cannot be used, or its content does not fit the mode and the peers.
@@ -126,7 +129,8 @@ impl BootstrapDirectory<'_> {
     /// # Errors
     /// If a file cannot be read, or the files contradict each other.
     pub fn read_status(&self, log: &RecoveredState) -> Result<NodeStatus, StartError> {
-        // A killed process may have replaced `meta.properties` without a sync. Peers will rely on its content.
+        // A killed process may have replaced `meta.properties` without a sync. Peers will rely on
+        // its content.
         let path = self.path.to_owned();
         let sync_error = |error| StorageError::Io { operation: "sync", path, error };
         self.vfs.sync_dir(self.path).map_err(sync_error)?;
@@ -147,7 +151,8 @@ impl BootstrapDirectory<'_> {
             return Err(DirectoryError::OutdatedProperties { directory }.into());
         }
 
-        // Answers with another name do not count, so the node takes no part in a cluster with another id.
+        // Answers with another name do not count, so the node takes no part in a cluster with
+        // another id.
         let name = match self.cluster_id {
             Some(id) => format!("{} of cluster {id}", self.kind),
             None => self.kind.to_owned(),
@@ -166,7 +171,8 @@ impl BootstrapDirectory<'_> {
 
         match ClusterBootstrap::read(&*self.vfs, self.path, cluster_id) {
             Ok(bootstrap) => Ok(DirectoryState::Member(bootstrap)),
-            // Kafka or `format` has written the directory, and the id shows that it is the right one.
+            // Kafka or `format` has written the directory, and the id shows that it is the right
+            // one.
             Err(StorageError::Io { error, .. })
                 if error.kind() == io::ErrorKind::NotFound
                     && self.cluster_id == Some(cluster_id) =>
@@ -206,8 +212,8 @@ impl BootstrapDirectory<'_> {
         Err(refusal.into())
     }
 
-    /// Refuses the standalone mode in a cluster that has grown. After the loss of its disk, the node would bootstrap a
-    /// second cluster beside the other voters.
+    /// Refuses the standalone mode in a cluster that has grown. After the loss of its disk, the
+    /// node would bootstrap a second cluster beside the other voters.
     fn check_standalone_voters(&self, log: &RecoveredState) -> Result<(), StartError> {
         let voters = log.control.iter().rev().find_map(|(_, record)| match record {
             ControlRecord::Voters(voters) => Some(voters),

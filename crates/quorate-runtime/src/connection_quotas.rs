@@ -1,12 +1,13 @@
 //! Limits the connections that a node accepts.
 //!
-//! - If a limit on the number or the rate of connections is reached, the next one waits, and those behind it
-//!   wait in the kernel's queue.
+//! - If a limit on the number or the rate of connections is reached, the next one waits, and those
+//!   behind it wait in the kernel's queue.
 //! - A connection from an IP address that has reached its own limit is closed at once.
-//! - If there are several listeners, the first one is protected, since controllers reach each other there. It
-//!   does not wait for `max.connections`; instead the longest idle connection of another listener is closed.
-//! - The number of connections is always limited by the process's file descriptors, because the node needs some
-//!   for its files.
+//! - If there are several listeners, the first one is protected, since controllers reach each other
+//!   there. It does not wait for `max.connections`; instead the longest idle connection of another
+//!   listener is closed.
+//! - The number of connections is always limited by the process's file descriptors, because the
+//!   node needs some for its files.
 //! - All connections share one [`MemoryLimit`], which closes those of the protected listener last.
 
 use std::collections::BTreeMap;

@@ -19,12 +19,12 @@ use crate::tls::{ClientTls, is_tls_error};
 #[cfg(feature = "tls")]
 use crate::tls::{KeyStore, TlsError, TlsOptions, trust_from_pem};
 
-/// The maximum number of simultaneous lookups of host names that clients have sent. Each occupies a thread until the
-/// system's resolver returns, which may be long after the timeout.
+/// The maximum number of simultaneous lookups of host names that clients have sent. Each occupies a
+/// thread until the system's resolver returns, which may be long after the timeout.
 const DNS_LOOKUPS_MAX: usize = 8;
 
-/// The timeout for the lookups of one request. Host names without a result count as unknown. A silent name server
-/// delays each lookup by 5 s.
+/// The timeout for the lookups of one request. Host names without a result count as unknown. A
+/// silent name server delays each lookup by 5 s.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a probe waits for one IP address. Linux repeats a lost SYN after a second.
@@ -41,8 +41,9 @@ pub struct ClientSecurity {
 }
 
 impl ClientSecurity {
-    /// TLS with servers whose certificates `authority` has signed for their host names. `key` has the client's private
-    /// key and its certificates, if the servers require them. Both are PEM texts.
+    /// TLS with servers whose certificates `authority` has signed for their host names. `key` has
+    /// the client's private key and its certificates, if the servers require them. Both are PEM
+    /// texts.
     ///
     /// # Errors
     /// If a text is invalid, or the key does not match its certificate.
@@ -190,8 +191,8 @@ impl Connector {
         });
     }
 
-    /// The current IP addresses of a host; none if the lookup fails. A probe that an outdated address refuses would
-    /// fence a live broker.
+    /// The current IP addresses of a host; none if the lookup fails. A probe that an outdated
+    /// address refuses would fence a live broker.
     async fn resolve(&self, host: String) -> Vec<IpAddr> {
         // An IP address must not wait behind slow lookups.
         if let Ok(address) = host.parse() {
@@ -222,7 +223,8 @@ impl Connector {
 
 /// Connects to one address after the other until one accepts.
 ///
-/// Nothing is sent, not even the start of TLS. Kafka logs every failed handshake, but no connection that stays empty.
+/// Nothing is sent, not even the start of TLS. Kafka logs every failed handshake, but no connection
+/// that stays empty.
 async fn probe_addresses(addresses: &[IpAddr], port: u16) -> ProbeResult {
     let mut refusals = 0;
     for ip in addresses.iter().take(PROBED_ADDRESSES_MAX) {
@@ -254,7 +256,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_probe_sends_nothing_and_is_refused_only_if_all_addresses_refuse() {
-        // A socket that is bound but does not listen refuses connections, and keeps its port from other tests.
+        // A socket that is bound but does not listen refuses connections, and keeps its port from
+        // other tests.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind(SocketAddr::new(LOOPBACK, 0)).unwrap();
         let port = socket.local_addr().unwrap().port();

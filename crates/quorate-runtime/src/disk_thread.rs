@@ -1,7 +1,8 @@
 //! The threads that work on a node's files.
 //!
-//! The disk thread owns the log. It writes everything that is queued, syncs once and reports, so jobs that
-//! arrive during a sync share the next one. Jobs that can wait run after the others are reported.
+//! The disk thread owns the log. It writes everything that is queued, syncs once and reports, so
+//! jobs that arrive during a sync share the next one. Jobs that can wait run after the others are
+//! reported.
 //!
 //! The background thread runs jobs that no commit waits for, one after the other.
 

@@ -1,8 +1,10 @@
-//! The event loop: the thread that owns a node, passes inputs and time to it, and executes its outputs.
+//! The event loop: the thread that owns a node, passes inputs and time to it, and executes its
+//! outputs.
 //!
-//! **The clock is read for each input, after the input was taken.** The thread can be paused between any two statements,
-//! so an earlier reading can be older than the sending of the input. A controller would start a session at that time, and
-//! the session would end before the lease that the worker counts from the sending.
+//! **The clock is read for each input, after the input was taken.** The thread can be paused
+//! between any two statements, so an earlier reading can be older than the sending of the input. A
+//! controller would start a session at that time, and the session would end before the lease that
+//! the worker counts from the sending.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +26,8 @@ use crate::loop_times::EventLoopTimes;
 use crate::messages::DeliverMessage;
 use crate::node_handle::{OnEvent, spawn_thread};
 
-/// The maximum number of inputs in a round. They share one sync of the log, but wait for each other.
+/// The maximum number of inputs in a round. They share one sync of the log, but wait for each
+/// other.
 const ROUND_INPUTS_MAX: usize = 4096;
 
 /// The time limit for handling the inputs of a round.
@@ -54,7 +57,8 @@ pub(crate) struct EventLoop<N: Node> {
     pub(crate) background_jobs: Sender<DiskJob>,
     pub(crate) connector: Connector,
     pub(crate) on_event: OnEvent<N::Event>,
-    /// The callers that wait for metrics. Their type depends on the node, so they have a queue of their own.
+    /// The callers that wait for metrics. Their type depends on the node, so they have a queue of
+    /// their own.
     pub(crate) metrics_requests: Receiver<oneshot::Sender<Option<N::Metrics>>>,
     pub(crate) senders: BTreeMap<ConnId, FrameSender>,
     /// The inputs of accepted connections, which take turns.
@@ -177,7 +181,8 @@ impl<N: Node> EventLoop<N> {
         self.node.handle(self.clock.now(), input);
     }
 
-    /// Reports the events of the round and executes its outputs. Frames are sent last, so that the disk works meanwhile.
+    /// Reports the events of the round and executes its outputs. Frames are sent last, so that the
+    /// disk works meanwhile.
     fn execute_outputs(&mut self) -> Option<ExitReason> {
         while let Some(event) = self.node.poll_event() {
             (self.on_event)(event);
@@ -197,8 +202,8 @@ impl<N: Node> EventLoop<N> {
         reason
     }
 
-    /// Collects the frames to send in `frames`, consecutive ones of a connection together. `None` stands for closing the
-    /// connection.
+    /// Collects the frames to send in `frames`, consecutive ones of a connection together. `None`
+    /// stands for closing the connection.
     fn execute_outputs_except_frames(
         &mut self,
         frames: &mut Vec<(ConnId, Option<Vec<Bytes>>)>,
@@ -229,8 +234,8 @@ impl<N: Node> EventLoop<N> {
                     }
                 }
 
-                // The thread is never joined, because a user's code may hang. If it cannot start, the node finds the
-                // computation dropped.
+                // The thread is never joined, because a user's code may hang. If it cannot start,
+                // the node finds the computation dropped.
                 NodeOutput::Compute(computation) => {
                     drop(spawn_thread("quorate-compute".to_owned(), computation.0));
                 }

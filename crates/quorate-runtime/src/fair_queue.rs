@@ -1,8 +1,8 @@
-//! A queue that takes one item of each key in turn, so that a flood under one key delays the others by one
-//! item and not by the whole flood. Items of one key keep their order.
+//! A queue that takes one item of each key in turn, so that a flood under one key delays the others
+//! by one item and not by the whole flood. Items of one key keep their order.
 //!
-//! Keys whose next item is urgent go first. After [`URGENT_STREAK_MAX`] urgent items one of the other keys
-//! gets its turn, so that a flood of urgent items does not block the others.
+//! Keys whose next item is urgent go first. After [`URGENT_STREAK_MAX`] urgent items one of the
+//! other keys gets its turn, so that a flood of urgent items does not block the others.
 
 use std::collections::{BTreeMap, VecDeque};
 

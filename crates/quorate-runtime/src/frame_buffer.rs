@@ -1,7 +1,8 @@
 //! Splits received bytes into frames, each with a length prefix of four bytes.
 //!
-//! Memory is allocated for received bytes, not for the length that a peer announces. A frame shares its memory with
-//! nothing else, so its length is about what it holds, and a connection keeps nothing of its largest frame.
+//! Memory is allocated for received bytes, not for the length that a peer announces. A frame shares
+//! its memory with nothing else, so its length is about what it holds, and a connection keeps
+//! nothing of its largest frame.
 
 use std::io;
 
@@ -13,7 +14,8 @@ const COPY_BYTES_MAX: usize = 32 * 1024;
 /// The most bytes of one read. They count towards the memory limit only afterwards.
 const READ_BYTES_MAX: usize = 512 * 1024;
 
-/// The size of the next read: the rest of the current frame, but at most three times the received part.
+/// The size of the next read: the rest of the current frame, but at most three times the received
+/// part.
 pub(crate) fn bytes_to_reserve(buffer: &BytesMut) -> usize {
     const MIN: usize = 4096;
     let announced = buffer

@@ -20,17 +20,18 @@ use crate::tls::ServerTls;
 
 /// The memory that the [`FramedStream`]s of a broker share.
 ///
-/// - Frames that are being received or sent may hold `max_bytes`; other requests than Produce count twice. Above that,
-///   the streams that have held most for longest without progress fail.
-/// - A request above 8 KiB counts while it is handled, until its stream is used again or dropped. Produce requests may
-///   hold half of `max_bytes`; the fetches of followers, those of consumers, Metadata and all others a sixteenth each.
-///   Further ones wait.
+/// - Frames that are being received or sent may hold `max_bytes`; other requests than Produce count
+///   twice. Above that, the streams that have held most for longest without progress fail.
+/// - A request above 8 KiB counts while it is handled, until its stream is used again or dropped.
+///   Produce requests may hold half of `max_bytes`; the fetches of followers, those of consumers,
+///   Metadata and all others a sixteenth each. Further ones wait.
 pub struct StreamMemory {
     limit: Arc<MemoryLimit>,
-    // A Produce waits for the next Fetch of the followers, and a forwarded request for the controller. With one pool
-    // they would hold up what they wait for.
+    // A Produce waits for the next Fetch of the followers, and a forwarded request for the
+    // controller. With one pool they would hold up what they wait for.
     produce: MemoryPool,
-    // A client chooses how long its Fetch waits, so it could keep the followers out of a common pool.
+    // A client chooses how long its Fetch waits, so it could keep the followers out of a common
+    // pool.
     follower_fetch: MemoryPool,
     consumer_fetch: MemoryPool,
     metadata: MemoryPool,
@@ -50,7 +51,8 @@ impl StreamMemory {
         }
     }
 
-    /// Waits until there is room for a request. A stream has one at a time, so a small one needs none.
+    /// Waits until there is room for a request. A stream has one at a time, so a small one needs
+    /// none.
     async fn reserve(&self, request: &[u8], can_replicate: bool) -> Option<OwnedSemaphorePermit> {
         let pool = match api_of_request(request) {
             _ if request.len() <= SMALL_REQUEST_BYTES_MAX => return None,
@@ -82,8 +84,9 @@ pub struct FramedStream {
 }
 
 impl FramedStream {
-    /// Takes an accepted socket, and performs the TLS handshake if there is a configuration. `has_sasl` means that
-    /// the client is going to log in, so that its certificate needs no subject.
+    /// Takes an accepted socket, and performs the TLS handshake if there is a configuration.
+    /// `has_sasl` means that the client is going to log in, so that its certificate needs no
+    /// subject.
     ///
     /// # Errors
     /// If the handshake fails.
@@ -112,13 +115,14 @@ impl FramedStream {
         })
     }
 
-    /// Sets whether the peer may fetch as a follower. Then its fetches do not wait for the [memory](StreamMemory) of
-    /// consumers.
+    /// Sets whether the peer may fetch as a follower. Then its fetches do not wait for the
+    /// [memory](StreamMemory) of consumers.
     pub fn set_can_replicate(&mut self, can_replicate: bool) {
         self.can_replicate = can_replicate;
     }
 
-    /// The subject of the client's trusted certificate after the principal mapping, if it has presented one.
+    /// The subject of the client's trusted certificate after the principal mapping, if it has
+    /// presented one.
     pub fn certificate_subject(&self) -> Option<&str> {
         self.certificate_subject.as_deref()
     }
@@ -128,11 +132,12 @@ impl FramedStream {
         &self.progress
     }
 
-    /// The next frame without its prefix, or `None` if the peer has closed the connection. It is cancel safe.
+    /// The next frame without its prefix, or `None` if the peer has closed the connection. It is
+    /// cancel safe.
     ///
     /// # Errors
-    /// If the connection breaks; `InvalidData` if the frame is longer than `max_bytes`; `OutOfMemory` if the stream
-    /// must be dropped to free [memory](StreamMemory).
+    /// If the connection breaks; `InvalidData` if the frame is longer than `max_bytes`;
+    /// `OutOfMemory` if the stream must be dropped to free [memory](StreamMemory).
     pub async fn read_frame(&mut self, max_bytes: usize) -> io::Result<Option<Bytes>> {
         self.request = None;
         loop {
@@ -160,8 +165,9 @@ impl FramedStream {
         }
     }
 
-    /// Counts the buffer towards the memory limit. That is made for the largest Produce request, and all others have at
-    /// most a tenth of its size. They count twice, as much as their buffers can allocate.
+    /// Counts the buffer towards the memory limit. That is made for the largest Produce request,
+    /// and all others have at most a tenth of its size. They count twice, as much as their buffers
+    /// can allocate.
     fn count_buffer(&mut self) {
         let api = self.buffer.get(4..).and_then(api_of_request);
         let bytes = self.buffer.len() * if api == Some(ApiKey::Produce) { 1 } else { 2 };
@@ -177,13 +183,13 @@ impl FramedStream {
     /// Writes a frame behind its prefix, without copying it.
     ///
     /// # Errors
-    /// If the connection breaks, or the frame has 2 GiB or more; `OutOfMemory` if the stream must be dropped to free
-    /// [memory](StreamMemory).
+    /// If the connection breaks, or the frame has 2 GiB or more; `OutOfMemory` if the stream must
+    /// be dropped to free [memory](StreamMemory).
     pub async fn write_frame(&mut self, frame: Bytes) -> io::Result<()> {
         let prefix = i32::try_from(frame.len()).map_err(io::Error::other)?.to_be_bytes();
 
-        // A peer that does not read must not hold up the requests of others. The caller may still hold its request, so
-        // that counts for the stream again, which can be closed.
+        // A peer that does not read must not hold up the requests of others. The caller may still
+        // hold its request, so that counts for the stream again, which can be closed.
         let bytes = frame.len() + self.request.take().map_or(0, |request| request.num_permits());
         self.account.record_activity();
         self.account.add_memory(bytes);

@@ -1,7 +1,7 @@
 //! Keeps the addresses of a node's peers at hand, and reports slow and failed DNS lookups.
 //!
-//! A worker connects to a standby only when that standby becomes the leader. A slow lookup at that moment would use up
-//! most of the worker's session, so all peers are looked up in advance.
+//! A worker connects to a standby only when that standby becomes the leader. A slow lookup at that
+//! moment would use up most of the worker's session, so all peers are looked up in advance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the results are read. Connections start lookups too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks up the hosts at intervals, and reports each change of their problems, until the future is dropped.
+/// Looks up the hosts at intervals, and reports each change of their problems, until the future is
+/// dropped.
 pub(crate) async fn monitor_hosts(context: ConnectionContext, hosts: BTreeSet<String>) {
     let resolver = Resolver::global();
     let mut reported = None;

@@ -11,8 +11,8 @@ use crate::connection::FrameSender;
 
 pub(crate) enum EventLoopMessage {
     Input(NodeInput),
-    /// Frames that were received together. One by one, the first would begin a round and a sync of the log without the
-    /// others.
+    /// Frames that were received together. One by one, the first would begin a round and a sync of
+    /// the log without the others.
     Frames {
         conn: ConnId,
         frames: Vec<Bytes>,

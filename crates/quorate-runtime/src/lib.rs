@@ -1,10 +1,12 @@
-//! An internal crate, whose API can change in any release: depend on `quorate` or `quorate-service` instead.
+//! An internal crate, whose API can change in any release: depend on `quorate` or `quorate-service`
+//! instead.
 //!
-//! quorate's nodes are state machines without I/O. To run in production, a node needs threads, sockets, files and
-//! timers, and this crate provides them.
+//! quorate's nodes are state machines without I/O. To run in production, a node needs threads,
+//! sockets, files and timers, and this crate provides them.
 //!
-//! The runtime passes bytes and the time to any [`Node`](quorate_node::io::Node), and leaves all decisions to the node.
-//! It runs Kafka's controllers and brokers, and the replicas of `quorate-service`.
+//! The runtime passes bytes and the time to any [`Node`](quorate_node::io::Node), and leaves all
+//! decisions to the node. It runs Kafka's controllers and brokers, and the replicas of
+//! `quorate-service`.
 //!
 //! A running node ([`NodeHandle`]) consists of:
 //!
@@ -16,13 +18,14 @@
 //! | **tokio tasks** | own the sockets: read and write whole frames |
 //! | a **handshake thread** for each listener with TLS | computes the TLS handshakes of accepted connections |
 //!
-//! These parts communicate through queues. All nodes in a process may share one tokio runtime, and must share one
-//! [`Clock`].
+//! These parts communicate through queues. All nodes in a process may share one tokio runtime, and
+//! must share one [`Clock`].
 //!
 //! - [`LogDirectory`] opens a node's directory, and [`format_if_new`] formats a new directory.
-//! - [`BootstrapDirectory`] opens a directory that may still be empty. A node with an empty directory bootstraps a new
-//!   cluster or joins an existing cluster.
-//! - [`NodeHandle`] starts a node, reads its metrics, and stops the node, either gracefully or as if it had crashed.
+//! - [`BootstrapDirectory`] opens a directory that may still be empty. A node with an empty
+//!   directory bootstraps a new cluster or joins an existing cluster.
+//! - [`NodeHandle`] starts a node, reads its metrics, and stops the node, either gracefully or as
+//!   if it had crashed.
 //! - [`message_channel`] delivers messages from other threads and tasks to a running node.
 //! - [`FramedStream`] is a connection that is served by one of your tasks instead of by a node.
 //! - `http` serves probes and metrics on a separate thread. It needs the feature `http`.

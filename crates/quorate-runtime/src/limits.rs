@@ -8,44 +8,48 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Limits {
-    /// The largest frame that is accepted, in bytes (Kafka: `socket.request.max.bytes`). It is never more
-    /// than half of [`max_memory_bytes`](Limits::max_memory_bytes).
+    /// The largest frame that is accepted, in bytes (Kafka: `socket.request.max.bytes`). It is
+    /// never more than half of [`max_memory_bytes`](Limits::max_memory_bytes).
     pub max_frame_bytes: usize,
-    /// The largest frame that is accepted before the peer has authenticated, on listeners that require SASL
-    /// (Kafka: `sasl.server.max.receive.size`, whose default of 512 KiB is meant for Kerberos).
+    /// The largest frame that is accepted before the peer has authenticated, on listeners that
+    /// require SASL (Kafka: `sasl.server.max.receive.size`, whose default of 512 KiB is meant for
+    /// Kerberos).
     pub max_login_frame_bytes: usize,
-    /// Requests of one connection that may be in flight. A request is in flight until its response is
-    /// written.
+    /// Requests of one connection that may be in flight. A request is in flight until its response
+    /// is written.
     pub max_in_flight_per_connection: usize,
-    /// Requests of all connections that may wait for the node's response, besides one of each connection.
+    /// Requests of all connections that may wait for the node's response, besides one of each
+    /// connection.
     pub max_unanswered_requests: usize,
-    /// About how many bytes all accepted connections may hold: requests until their responses are written,
-    /// and responses until the peers have read them. Above it, connections are closed.
+    /// About how many bytes all accepted connections may hold: requests until their responses are
+    /// written, and responses until the peers have read them. Above it, connections are closed.
     ///
-    /// The node gets requests of about a fifth of this at a time, and holds them until it drops their frames, also if
-    /// their connections are closed. Further requests wait, except those of Raft and heartbeats.
+    /// The node gets requests of about a fifth of this at a time, and holds them until it drops
+    /// their frames, also if their connections are closed. Further requests wait, except those of
+    /// Raft and heartbeats.
     pub max_memory_bytes: usize,
-    /// The expected size of the first responses of a connection, if any request may have a large one. A request in flight
-    /// then counts at least like the recent responses, so a connection with large ones has fewer in flight. With `None`
-    /// only the sizes of the requests count.
+    /// The expected size of the first responses of a connection, if any request may have a large
+    /// one. A request in flight then counts at least like the recent responses, so a connection
+    /// with large ones has fewer in flight. With `None` only the sizes of the requests count.
     pub initial_response_bytes: Option<usize>,
-    /// How long connecting to another node may take, including TLS. The lookup of its host name does not count.
+    /// How long connecting to another node may take, including TLS. The lookup of its host name
+    /// does not count.
     pub connect_timeout: Duration,
     /// How long the TLS handshake of an accepted connection may take.
     pub tls_handshake_timeout: Duration,
-    /// How long the SASL login on a connection that a broker accepts for its storage may take, from the end of the TLS
-    /// handshake.
+    /// How long the SASL login on a connection that a broker accepts for its storage may take, from
+    /// the end of the TLS handshake.
     pub login_timeout: Duration,
     /// An accepted connection without traffic is closed after this time; `None` means never (Kafka:
     /// `connections.max.idle.ms`).
     pub idle_timeout: Option<Duration>,
-    /// How long a connection stays open after its TLS handshake failed, which slows down clients that
-    /// reconnect at once (Kafka: `connection.failed.authentication.delay.ms`).
+    /// How long a connection stays open after its TLS handshake failed, which slows down clients
+    /// that reconnect at once (Kafka: `connection.failed.authentication.delay.ms`).
     pub tls_failure_delay: Duration,
     /// The quotas of accepted connections.
     pub quotas: ConnectionQuotaConfig,
-    /// How many file descriptors of the process accepted connections may use, regardless of the quotas. Each uses one,
-    /// and the node needs others for its files and its outbound connections.
+    /// How many file descriptors of the process accepted connections may use, regardless of the
+    /// quotas. Each uses one, and the node needs others for its files and its outbound connections.
     pub max_accepted_connections: usize,
 }
 

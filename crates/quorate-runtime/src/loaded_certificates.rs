@@ -42,7 +42,8 @@ impl LoadedCertificates {
         all
     }
 
-    /// The [current](Self::current) certificates, and the [error of their files](Self::set_reload_error).
+    /// The [current](Self::current) certificates, and the
+    /// [error of their files](Self::set_reload_error).
     pub fn status(&self) -> CertificateStatus {
         let loaded = self.current();
         let listeners = self.listeners.lock();
@@ -50,8 +51,9 @@ impl LoadedCertificates {
         CertificateStatus { loaded, reload_error }
     }
 
-    /// Sets or clears the reason why changed stores are rejected. Every node that uses one of these listeners'
-    /// configurations reports it in its health and its metrics, so it must not contain a secret.
+    /// Sets or clears the reason why changed stores are rejected. Every node that uses one of these
+    /// listeners' configurations reports it in its health and its metrics, so it must not contain a
+    /// secret.
     pub fn set_reload_error(&self, error: Option<&str>) {
         for (_, tls) in self.listeners.lock().iter() {
             *tls.reload_error().lock() = error.map(str::to_owned);

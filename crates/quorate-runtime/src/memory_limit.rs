@@ -1,9 +1,10 @@
 //! Limits the memory that accepted connections hold in their buffers.
 //!
-//! - If all connections together hold too much memory, those are closed that have held most for longest
-//!   without progress. A peer that reads its responses makes progress. One that holds less than an equal share
-//!   is never closed, and protected ones are closed last.
-//! - A connection frees its memory only when its task runs again. Until then no large frame is read further.
+//! - If all connections together hold too much memory, those are closed that have held most for
+//!   longest without progress. A peer that reads its responses makes progress. One that holds less
+//!   than an equal share is never closed, and protected ones are closed last.
+//! - A connection frees its memory only when its task runs again. Until then no large frame is read
+//!   further.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -72,7 +73,8 @@ impl MemoryLimit {
         })
     }
 
-    /// Adds a connection that holds no memory yet. A protected connection is closed only after all others.
+    /// Adds a connection that holds no memory yet. A protected connection is closed only after all
+    /// others.
     pub(crate) fn add_connection(self: &Arc<Self>, is_protected: bool) -> MemoryAccount {
         let usage = ConnectionUsage {
             last_active: self.clock.mono(),
@@ -93,7 +95,8 @@ impl MemoryLimit {
 
     /// Closes connections until the others hold less memory than allowed.
     fn close_to_free_memory(&self) {
-        // The search takes long with many connections, so it makes room for more than the next read.
+        // The search takes long with many connections, so it makes room for more than the next
+        // read.
         let target_bytes = self.max_bytes - self.max_bytes / 16;
 
         let connections = self.connections.lock();
@@ -105,7 +108,8 @@ impl MemoryLimit {
         let all = connections.values().map(|it| (usage_of(it), it));
         let mut holding: Vec<_> = all.filter(|((bytes, _), _)| *bytes > 0).collect();
 
-        // A pending Fetch is idle for long, but closing it frees nothing. All below the share stay within the target.
+        // A pending Fetch is idle for long, but closing it frees nothing. All below the share stay
+        // within the target.
         let share_bytes = target_bytes / holding.len().max(1);
         holding.retain(|((bytes, _), _)| *bytes > share_bytes);
         holding.sort_by_key(|((_, weight), it)| (it.is_protected, Reverse(*weight)));
@@ -152,10 +156,11 @@ impl MemoryAccount {
         usage.release_memory(bytes, &self.limit.held_bytes);
     }
 
-    /// Waits until more may be read of a frame of which `received_bytes` have arrived. It never returns if this connection
-    /// has to be closed.
+    /// Waits until more may be read of a frame of which `received_bytes` have arrived. It never
+    /// returns if this connection has to be closed.
     ///
-    /// With many busy connections, all others could fill their buffers before a closed one has dropped its own.
+    /// With many busy connections, all others could fill their buffers before a closed one has
+    /// dropped its own.
     pub(crate) async fn wait_for_room(&self, received_bytes: usize) {
         if received_bytes <= SMALL_REQUEST_BYTES_MAX {
             return;

@@ -10,8 +10,9 @@ use quorate_node::io::{MessageHandler, Now};
 
 use crate::inbox::{EventLoopMessage, Inbox};
 
-/// A channel to a node that [`NodeHandle::start_with_messages`](crate::NodeHandle::start_with_messages) is going to
-/// start. It is unbounded: a sender that can produce many messages must wait for their results.
+/// A channel to a node that
+/// [`NodeHandle::start_with_messages`](crate::NodeHandle::start_with_messages) is going to start.
+/// It is unbounded: a sender that can produce many messages must wait for their results.
 pub fn message_channel<T>() -> (MessageSender<T>, MessageReceiver<T>) {
     let (inbox, messages) = Inbox::new();
     let sender = MessageSender { inbox: inbox.clone(), message: PhantomData };
@@ -30,7 +31,8 @@ impl<T: Send + 'static> MessageSender<T> {
         self.inbox.send_message(EventLoopMessage::Message(Box::new(message)));
     }
 
-    /// A waker that makes the node run a round without a message, for state that it shares with other threads.
+    /// A waker that makes the node run a round without a message, for state that it shares with
+    /// other threads.
     pub fn waker(&self) -> Waker {
         Waker::from(Arc::new(self.inbox.clone()))
     }
@@ -58,7 +60,8 @@ pub struct MessageReceiver<T> {
 /// Passes a message to a node.
 pub(crate) type DeliverMessage<N> = fn(&mut N, Now, Box<dyn Any + Send>);
 
-/// The [`DeliverMessage`] of a node that takes messages. The types of the channel ensure that the message fits.
+/// The [`DeliverMessage`] of a node that takes messages. The types of the channel ensure that the
+/// message fits.
 pub(crate) fn deliver_message<N>(node: &mut N, now: Now, message: Box<dyn Any + Send>)
 where
     N: MessageHandler<Message: 'static>,

@@ -133,8 +133,8 @@ pub enum NodeError {
     /// A thread of the node panicked, which is a bug in quorate.
     #[error("a thread of the node panicked, which is a bug in quorate")]
     Panicked,
-    /// The disk did not finish its last job. Everything that was acknowledged is safe, but the log was not
-    /// closed cleanly and stays locked until the process ends.
+    /// The disk did not finish its last job. Everything that was acknowledged is safe, but the log
+    /// was not closed cleanly and stays locked until the process ends.
     #[error(
         "the disk does not respond: files were not closed within {} ms; the next start checks them",
         DISK_CLOSE_TIMEOUT.as_millis()
@@ -167,7 +167,8 @@ pub struct NodeHandle<M = NodeMetrics> {
 }
 
 impl<M> NodeHandle<M> {
-    /// Starts a node with these sockets. `worker` accesses its files, and `on_event` gets its events.
+    /// Starts a node with these sockets. `worker` accesses its files, and `on_event` gets its
+    /// events.
     ///
     /// # Errors
     /// If a listener cannot be used, or a thread cannot be started.
@@ -283,12 +284,14 @@ impl<M> NodeHandle<M> {
         };
         let event_loop_thread = {
             let ShutdownTokens { abort_token: aborted, stop_token: stopping } = shutdown.clone();
-            // The engine and the loader do not know their node, and a process can run several nodes.
+            // The engine and the loader do not know their node, and a process can run several
+            // nodes.
             let span = tracing::error_span!(target: "quorate.requests", parent: None, "node", name);
             spawn_thread(name.to_owned(), move || {
                 let _entered = span.enter();
 
-                // Closes the sockets even after a panic, so that other nodes notice that this one is gone.
+                // Closes the sockets even after a panic, so that other nodes notice that this one
+                // is gone.
                 let abort = aborted.drop_guard();
                 let reason = event_loop.run();
                 if reason == ExitReason::Stopped {

@@ -1,12 +1,13 @@
 //! Limits the memory of requests that are being handled.
 //!
-//! A complete frame waits in its connection until a [`MemoryPool`] has room for it. Until then, closing the connection
-//! frees it (`connection_quotas.rs`). Afterwards that frees nothing, because the request stays in the queues of the
-//! node. So it counts in its pool until it is dropped, whatever becomes of the connection.
+//! A complete frame waits in its connection until a [`MemoryPool`] has room for it. Until then,
+//! closing the connection frees it (`connection_quotas.rs`). Afterwards that frees nothing, because
+//! the request stays in the queues of the node. So it counts in its pool until it is dropped,
+//! whatever becomes of the connection.
 //!
-//! The pools are small, because a decoded request and its response take many times the memory of the frame. There are
-//! several, so that a request never waits for one that waits for it: a change needs the next Fetch to be committed, and
-//! that Fetch may need a login.
+//! The pools are small, because a decoded request and its response take many times the memory of
+//! the frame. There are several, so that a request never waits for one that waits for it: a change
+//! needs the next Fetch to be committed, and that Fetch may need a login.
 
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ impl MemoryPool {
     pub(crate) fn new(bytes: usize) -> MemoryPool {
         let bytes = bytes.clamp(2 * REQUEST_COST_MIN, 1 << 28);
 
-        // A request that needed the whole pool would wait for the slowest of the others, and hold up all behind it.
+        // A request that needed the whole pool would wait for the slowest of the others, and hold
+        // up all behind it.
         MemoryPool { free_bytes: Arc::new(Semaphore::new(bytes)), cost_max: bytes / 2 }
     }
 
@@ -40,7 +42,8 @@ impl MemoryPool {
     pub(crate) async fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let cost = bytes.clamp(REQUEST_COST_MIN, self.cost_max) as u32;
 
-        // An await would use up the task's budget, and so split the requests that have arrived together.
+        // An await would use up the task's budget, and so split the requests that have arrived
+        // together.
         if let Ok(reservation) = self.free_bytes.clone().try_acquire_many_owned(cost) {
             return Some(reservation);
         }
@@ -52,7 +55,8 @@ impl MemoryPool {
 /// The pools of a node.
 #[derive(Clone)]
 pub(crate) struct RequestMemory {
-    /// Logins and questions about the node. They wait for no commit, so they are answered also while the node is stuck.
+    /// Logins and questions about the node. They wait for no commit, so they are answered also
+    /// while the node is stuck.
     immediate: MemoryPool,
     small: MemoryPool,
     large: MemoryPool,
@@ -67,7 +71,8 @@ impl RequestMemory {
         }
     }
 
-    /// Waits until there is room for a request. It counts until the result, its clones and its slices are dropped.
+    /// Waits until there is room for a request. It counts until the result, its clones and its
+    /// slices are dropped.
     pub(crate) async fn admit(&self, frame: Bytes) -> Bytes {
         // No flood may delay these. They are tiny, and the node takes them first.
         if is_urgent_request(&frame) {

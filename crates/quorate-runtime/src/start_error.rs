@@ -49,7 +49,8 @@ pub enum StartError {
         /// The id of the controllers.
         reported: String,
     },
-    /// A controller does not accept the node: it rejects its certificate or its login, or denies it a permission.
+    /// A controller does not accept the node: it rejects its certificate or its login, or denies it
+    /// a permission.
     #[error(transparent)]
     Rejected(Box<dyn Error + Send + Sync>),
     /// The node has stopped before its start was complete.
@@ -58,7 +59,8 @@ pub enum StartError {
     /// The file with the node's vote is lost.
     #[error(transparent)]
     VoteLost(#[from] VoteLost),
-    /// `bootstrap.checkpoint` cannot be read, or a cluster cannot begin with its records. Format the directory again.
+    /// `bootstrap.checkpoint` cannot be read, or a cluster cannot begin with its records. Format
+    /// the directory again.
     #[error(transparent)]
     BootstrapRecords(Box<dyn Error + Send + Sync>),
     /// The log does not fit the node's configuration.
@@ -103,7 +105,8 @@ impl StartError {
     }
 }
 
-/// The reason why a node does not start with the content of a directory. The directory is unchanged.
+/// The reason why a node does not start with the content of a directory. The directory is
+/// unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DirectoryError {
@@ -116,7 +119,8 @@ pub enum DirectoryError {
         /// The directory.
         directory: PathBuf,
     },
-    /// The directory was restored, and there is no other node to ask whether the cluster still runs.
+    /// The directory was restored, and there is no other node to ask whether the cluster still
+    /// runs.
     #[error(
         "{directory} was restored from a backup, and the peers contain no other node. If other nodes of the \
          cluster still run, empty the directory and add them to the peers, and this one joins them again. If the \
@@ -135,7 +139,8 @@ pub enum DirectoryError {
         /// The directory.
         directory: PathBuf,
     },
-    /// The directory has records or a vote, but its `meta.properties` is from before the cluster bootstrap.
+    /// The directory has records or a vote, but its `meta.properties` is from before the cluster
+    /// bootstrap.
     #[error(
         "{directory} has a log, but its meta.properties is older than that; restore the file, or empty the \
          directory and let the node join again"

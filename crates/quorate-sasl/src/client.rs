@@ -1,5 +1,5 @@
-//! The client side of SASL on one outbound connection: SaslHandshake v1, then one SaslAuthenticate per
-//! message of the mechanism.
+//! The client side of SASL on one outbound connection: SaslHandshake v1, then one SaslAuthenticate
+//! per message of the mechanism.
 
 use std::time::Duration;
 

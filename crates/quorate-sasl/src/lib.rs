@@ -1,15 +1,16 @@
 //! An internal crate, whose API can change in any release: depend on `quorate` instead.
 //!
-//! Kafka's clients and servers authenticate with SASL (KIP-12, KIP-84, KIP-152, KIP-368). This crate implements both
-//! sides of the mechanisms PLAIN and SCRAM for quorate's nodes and clients.
+//! Kafka's clients and servers authenticate with SASL (KIP-12, KIP-84, KIP-152, KIP-368). This
+//! crate implements both sides of the mechanisms PLAIN and SCRAM for quorate's nodes and clients.
 //!
 //! - [`client::SaslClient`] logs in on a connection.
-//! - [`server::SaslServer`] authenticates the client of an accepted connection, and re-authenticates the client when
-//!   its session expires. The server looks up SCRAM credentials and delegation tokens in a [`server::ScramUsers`].
+//! - [`server::SaslServer`] authenticates the client of an accepted connection, and
+//!   re-authenticates the client when its session expires. The server looks up SCRAM credentials
+//!   and delegation tokens in a [`server::ScramUsers`].
 //! - [`scram`] encodes and verifies the messages of SCRAM.
 //!
-//! The crate does no I/O and reads no clock and no random source: the time is an argument, and [`Nonces`] derives
-//! nonces from a key. Passwords are compared in constant time and never logged.
+//! The crate does no I/O and reads no clock and no random source: the time is an argument, and
+//! [`Nonces`] derives nonces from a key. Passwords are compared in constant time and never logged.
 //!
 //! # Example
 //!
@@ -102,7 +103,8 @@ fn is_same_password(expected: &Secret, password: &str) -> bool {
 pub struct SaslConfig {
     /// The enabled mechanisms (`sasl.enabled.mechanisms`).
     pub mechanisms: BTreeMap<Mechanism, MechanismConfig>,
-    /// The delay of the error response to a failed login (`connection.failed.authentication.delay.ms`).
+    /// The delay of the error response to a failed login
+    /// (`connection.failed.authentication.delay.ms`).
     pub failure_delay: Duration,
 }
 
@@ -139,8 +141,8 @@ pub struct Credentials {
     pub username: String,
     /// The password.
     pub password: Secret,
-    /// Whether `username` and `password` are the id and the secret of a delegation token (`tokenauth`, only
-    /// with SCRAM).
+    /// Whether `username` and `password` are the id and the secret of a delegation token
+    /// (`tokenauth`, only with SCRAM).
     pub by_token: bool,
 }
 

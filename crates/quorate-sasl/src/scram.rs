@@ -8,8 +8,8 @@
 //!                                  ←   v=signature of the server key
 //! ```
 //!
-//! The server does not need the password. The last message proves to the client that the server knows the
-//! user's credential.
+//! The server does not need the password. The last message proves to the client that the server
+//! knows the user's credential.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -9,8 +9,8 @@
 //! | `Authenticated` | any request until the session expires | `Authenticated` |
 //! | | SaslHandshake to renew a session that can expire, at most once a second | `Authenticating` |
 //!
-//! Any other frame closes the connection. The caller delays the error response of a failed login, which
-//! slows down the guessing of passwords.
+//! Any other frame closes the connection. The caller delays the error response of a failed login,
+//! which slows down the guessing of passwords.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +35,8 @@ const ENTRIES_MAX: usize = 100;
 /// What to do after a frame.
 #[derive(Debug, PartialEq, Eq)]
 pub enum AuthOutcome {
-    /// Handle the frame as a request: the client is authenticated, or the API needs no authentication.
+    /// Handle the frame as a request: the client is authenticated, or the API needs no
+    /// authentication.
     Request,
     /// Send this response. The authentication continues.
     Respond(Bytes),
@@ -62,13 +63,14 @@ pub enum AuthOutcome {
     },
 }
 
-/// The users of SCRAM. A map from hash functions and names to credentials is the simplest implementation.
+/// The users of SCRAM. A map from hash functions and names to credentials is the simplest
+/// implementation.
 pub trait ScramUsers {
     /// The credential of a user.
     fn credential(&self, hash: ScramHash, user: &str) -> Option<ScramCredential>;
 
-    /// The owner and the credential of a delegation token (KIP-48) that is valid at `now`. Without this method,
-    /// clients cannot log in with tokens.
+    /// The owner and the credential of a delegation token (KIP-48) that is valid at `now`. Without
+    /// this method, clients cannot log in with tokens.
     fn delegation_token(
         &mut self,
         now: MonoTime,
@@ -104,8 +106,8 @@ struct MechanismContext<'a> {
 }
 
 impl MechanismContext<'_> {
-    /// Starts SCRAM for the user or token in a client's first message; `None` if it is unknown. A token id
-    /// is never looked up among the users, nor a user among the tokens.
+    /// Starts SCRAM for the user or token in a client's first message; `None` if it is unknown. A
+    /// token id is never looked up among the users, nor a user among the tokens.
     fn start_scram(
         &mut self,
         hash: ScramHash,
@@ -192,7 +194,8 @@ impl SaslServer {
         SaslServer::default()
     }
 
-    /// Processes a frame. Pass no more frames after [`AuthOutcome::Failed`] and [`AuthOutcome::Close`].
+    /// Processes a frame. Pass no more frames after [`AuthOutcome::Failed`] and
+    /// [`AuthOutcome::Close`].
     pub fn handle_frame(
         &mut self,
         now: MonoTime,

@@ -1,9 +1,11 @@
 //! Backups: the whole state of a service in one file.
 //!
-//! A backup has the format of those of controllers ([`BackupWriter`](quorate_storage::BackupWriter)), and is restored by the same code
-//! ([`write_directory`]). It contains the id of the deployment, and a snapshot at whose end the log continues, so offsets
-//! never repeat. It contains no voters. The nodes that are restored from it bootstrap a
-//! new deployment, so no directory of an earlier one can mix with them, not even one that was restored from the same file.
+//! A backup has the format of those of controllers
+//! ([`BackupWriter`](quorate_storage::BackupWriter)), and is restored by the same code
+//! ([`write_directory`]). It contains the id of the deployment, and a snapshot at whose end the log
+//! continues, so offsets never repeat. It contains no voters. The nodes that are restored from it
+//! bootstrap a new deployment, so no directory of an earlier one can mix with them, not even one
+//! that was restored from the same file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -49,7 +51,8 @@ pub enum BackupError {
         /// The service that was requested.
         expected: String,
     },
-    /// A record cannot be read or written, for example because it is from a later version of the service.
+    /// A record cannot be read or written, for example because it is from a later version of the
+    /// service.
     #[error("{0}")]
     Record(CodecError),
     /// The directory is not empty.
@@ -100,8 +103,9 @@ fn write_backup<S: StateMachine>(
     Ok(())
 }
 
-/// Nodes that have lost all disks begin another deployment, without any state. Nodes that are started from old
-/// copies keep the id, but their log diverges. Neither backup may replace the earlier one.
+/// Nodes that have lost all disks begin another deployment, without any state. Nodes that are
+/// started from old copies keep the id, but their log diverges. Neither backup may replace the
+/// earlier one.
 fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
     let before = earlier.cluster_id();
     let now = new.cluster_id();
@@ -116,16 +120,17 @@ fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
     (!is_restored).then(|| format!("it belongs to {before}, and {now} was not restored from it"))
 }
 
-/// Writes a backup from the directory of a node that is not running, for example of the only one that is left. It
-/// does not change the directory.
+/// Writes a backup from the directory of a node that is not running, for example of the only one
+/// that is left. It does not change the directory.
 ///
-/// The backup contains all records in the directory. The node may miss the last requests that were acknowledged,
-/// unless it led the service, and may have records of requests that were not acknowledged. If several nodes are
-/// left, use the backup with the largest returned position. `path` is treated as by
-/// [`RunningService::backup`](crate::RunningService::backup).
+/// The backup contains all records in the directory. The node may miss the last requests that were
+/// acknowledged, unless it led the service, and may have records of requests that were not
+/// acknowledged. If several nodes are left, use the backup with the largest returned position.
+/// `path` is treated as by [`RunningService::backup`](crate::RunningService::backup).
 ///
 /// # Errors
-/// If the directory is in use, damaged or belongs to another service, or the backup cannot be written.
+/// If the directory is in use, damaged or belongs to another service, or the backup cannot be
+/// written.
 pub fn backup_from_directory<S: StateMachine>(
     directory: impl AsRef<Path>,
     path: impl AsRef<Path>,
@@ -200,15 +205,17 @@ fn apply_records<S: StateMachine>(
     Ok(())
 }
 
-/// Creates the directory of node `id` from a backup. Do that for the nodes in the peers, with the same backup,
-/// and then start them as always. Requests that were completed before the
-/// backup are remembered. An interrupted call can be repeated.
+/// Creates the directory of node `id` from a backup. Do that for the nodes in the peers, with the
+/// same backup, and then start them as always. Requests that were completed before the backup are
+/// remembered. An interrupted call can be repeated.
 ///
-/// Restore no others: nodes that [only join](crate::StartMode::JoinOnly) start with empty directories. If the
-/// peers are a single node, start it [standalone](crate::StartMode::Standalone).
+/// Restore no others: nodes that [only join](crate::StartMode::JoinOnly) start with empty
+/// directories. If the peers are a single node, start it
+/// [standalone](crate::StartMode::Standalone).
 ///
-/// When all of them are running, they bootstrap a deployment with a new id. Stop the nodes of the service that the backup
-/// was taken from: they are rejected, but a majority of them would still serve clients.
+/// When all of them are running, they bootstrap a deployment with a new id. Stop the nodes of the
+/// service that the backup was taken from: they are rejected, but a majority of them would still
+/// serve clients.
 ///
 /// # Errors
 /// If the directory is not empty, or the backup is damaged or belongs to another service.

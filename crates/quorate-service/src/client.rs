@@ -1,8 +1,9 @@
 //! The client of a service.
 //!
-//! A request starts at the node that has responded last. If that refuses it, or is silent for a share of the
-//! timeout, the request is also sent to the next one, and so on. Earlier attempts stay open, so a short timeout does
-//! not cut off nodes that are only slow. While a large request or response makes progress, the client only waits.
+//! A request starts at the node that has responded last. If that refuses it, or is silent for a
+//! share of the timeout, the request is also sent to the next one, and so on. Earlier attempts stay
+//! open, so a short timeout does not cut off nodes that are only slow. While a large request or
+//! response makes progress, the client only waits.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -24,11 +25,12 @@ use crate::state_machine::{EncodingError, StateMachine};
 /// How long a request is retried by default, and at most.
 pub(crate) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
-/// After this time without a response the client tries another node, and earlier if its timeout is short.
+/// After this time without a response the client tries another node, and earlier if its timeout is
+/// short.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The requests that a client sends at a time. Further ones wait in the client: in a socket their attempts would time out,
-/// and the retries would add to the load.
+/// The requests that a client sends at a time. Further ones wait in the client: in a socket their
+/// attempts would time out, and the retries would add to the load.
 pub(crate) const IN_FLIGHT_REQUESTS_MAX: usize = 512;
 
 /// The pause between two attempts.
@@ -44,11 +46,13 @@ pub enum RequestError {
         /// The nodes that were tried.
         addresses: String,
     },
-    /// The request was sent, but there was no response in time. It may have taken effect, or may still do so.
+    /// The request was sent, but there was no response in time. It may have taken effect, or may
+    /// still do so.
     #[error("there was no response in time; the request may have taken effect, or may still do so")]
     OutcomeUnknown,
-    /// The request was not sent, because it has waited for half of its timeout behind others of the same client, which
-    /// sends 512 at a time. The service is too slow for them, or has no leader. The request had no effect.
+    /// The request was not sent, because it has waited for half of its timeout behind others of the
+    /// same client, which sends 512 at a time. The service is too slow for them, or has no leader.
+    /// The request had no effect.
     #[error(
         "the request was not sent, because too many earlier ones of this client still wait for the service; it had no \
          effect; submit fewer requests, and check that the service has a leader"
@@ -56,22 +60,24 @@ pub enum RequestError {
     Overloaded,
     /// The request, its records or its response are too large. The request had no effect.
     ///
-    /// A request may have 8 MiB, or [`StateMachine::MAX_REQUEST_BYTES`].
-    /// It may lead to 10,000 records, which may have 8 MiB together with the response,
-    /// because the log stores that for retries. The response to a request without records may have 30 MiB.
+    /// A request may have 8 MiB, or [`StateMachine::MAX_REQUEST_BYTES`]. It may lead to 10,000
+    /// records, which may have 8 MiB together with the response, because the log stores that for
+    /// retries. The response to a request without records may have 30 MiB.
     #[error(
         "the request had no effect because it exceeds a limit: 8 MiB for the request unless the service sets less, \
          10,000 records, 8 MiB for the records together with the response, 30 MiB for a response without records"
     )]
     TooLarge,
-    /// An earlier attempt with this id was completed, but the service has not kept its response: it keeps 256 MiB of
-    /// responses, and none above 1 MiB to a request without records. This attempt had no effect.
+    /// An earlier attempt with this id was completed, but the service has not kept its response: it
+    /// keeps 256 MiB of responses, and none above 1 MiB to a request without records. This attempt
+    /// had no effect.
     #[error(
         "an earlier attempt of the request was completed, but its response is no longer known; read the state to \
          see its outcome"
     )]
     ResponseLost,
-    /// The service panicked on this request. The leader's log has the reason. The request had no effect.
+    /// The service panicked on this request. The leader's log has the reason. The request had no
+    /// effect.
     #[error("the service failed on this request; the log of the leader has the reason")]
     Failed,
     /// This node did not receive the latest changes in time. Read from another one.
@@ -80,8 +86,8 @@ pub enum RequestError {
     /// The leader has rejected the change of the voters. The request had no effect.
     #[error("the leader has rejected the change: {0}")]
     Rejected(String),
-    /// The addresses belong to different deployments, or all belong to another one than this client's. The text names
-    /// them. The request had no effect.
+    /// The addresses belong to different deployments, or all belong to another one than this
+    /// client's. The text names them. The request had no effect.
     #[error("{0}")]
     WrongCluster(String),
     /// One side cannot read the messages of the other: they run different versions of the service.
@@ -89,11 +95,11 @@ pub enum RequestError {
     Incompatible(String),
 }
 
-/// A client of a service. It finds the leader, and retries requests whose outcome it does not know, which
-/// take effect only once. Clones share the connections.
+/// A client of a service. It finds the leader, and retries requests whose outcome it does not know,
+/// which take effect only once. Clones share the connections.
 ///
-/// A client stays with one deployment: the one with [its cluster id](Self::with_cluster_id), or else the one that it
-/// finds first. Restored nodes are a new deployment, and need a new client.
+/// A client stays with one deployment: the one with [its cluster id](Self::with_cluster_id), or
+/// else the one that it finds first. Restored nodes are a new deployment, and need a new client.
 pub struct Client<S> {
     connections: Arc<ClientConnections>,
     timeout: Duration,
@@ -120,7 +126,8 @@ impl<S> Clone for Client<S> {
 }
 
 impl<S: StateMachine> Client<S> {
-    /// A client of the nodes at these addresses, separated by commas. It connects when it is first used.
+    /// A client of the nodes at these addresses, separated by commas. It connects when it is first
+    /// used.
     pub fn new(addresses: &str) -> Client<S> {
         let addresses = addresses.split(',').map(|it| it.trim().to_owned());
         let config = connection_config(&ClientSecurity::default());
@@ -138,15 +145,16 @@ impl<S: StateMachine> Client<S> {
         Client { connections: Arc::new(connections), ..self }
     }
 
-    /// Sets how connections to the nodes are encrypted, for example with `ClientSecurity::from_pem` (feature `tls`). A
-    /// service authenticates its clients by their certificates, and supports no SASL credentials.
+    /// Sets how connections to the nodes are encrypted, for example with `ClientSecurity::from_pem`
+    /// (feature `tls`). A service authenticates its clients by their certificates, and supports no
+    /// SASL credentials.
     #[must_use]
     pub fn with_client_security(self, security: ClientSecurity) -> Client<S> {
         self.with_config(connection_config(&security))
     }
 
-    /// Uses only the nodes of the deployment with this id, which is `cluster.id` in their `meta.properties`. Without an
-    /// id, the client refuses addresses of different deployments.
+    /// Uses only the nodes of the deployment with this id, which is `cluster.id` in their
+    /// `meta.properties`. Without an id, the client refuses addresses of different deployments.
     #[must_use]
     pub fn with_cluster_id(self, cluster_id: &str) -> Client<S> {
         let mut config = self.connections.connector.config();
@@ -159,11 +167,12 @@ impl<S: StateMachine> Client<S> {
         self.connections.connector.cluster_id()
     }
 
-    /// Retries requests for this long: 30 s by default, and at most, because the service remembers a request
-    /// for a minute. A request tries every node within this time, also if some do not respond.
+    /// Retries requests for this long: 30 s by default, and at most, because the service remembers
+    /// a request for a minute. A request tries every node within this time, also if some do not
+    /// respond.
     ///
-    /// A large request or response may take longer while it moves at 16 KiB/s or more, unless the request was sent
-    /// twice or has an [id of yours](Self::submit_with_id).
+    /// A large request or response may take longer while it moves at 16 KiB/s or more, unless the
+    /// request was sent twice or has an [id of yours](Self::submit_with_id).
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Client<S> {
         let timeout = timeout.min(REQUEST_TIMEOUT_MAX);
@@ -178,12 +187,13 @@ impl<S: StateMachine> Client<S> {
         self.submit_encoded(ServiceRequestId::random(), S::encode(&request), false).await
     }
 
-    /// Submits a request with an id. If a request with this id has taken effect before, returns its response
-    /// and changes nothing. The service remembers the last 100,000 requests, and all of the last minute.
+    /// Submits a request with an id. If a request with this id has taken effect before, returns its
+    /// response and changes nothing. The service remembers the last 100,000 requests, and all of
+    /// the last minute.
     ///
     /// # Errors
-    /// See [`RequestError`]. After [`RequestError::OutcomeUnknown`] submit the request again with the same id. Its
-    /// timeout must end within a minute after the first submission began.
+    /// See [`RequestError`]. After [`RequestError::OutcomeUnknown`] submit the request again with
+    /// the same id. Its timeout must end within a minute after the first submission began.
     pub async fn submit_with_id(
         &self,
         id: ServiceRequestId,
@@ -231,7 +241,8 @@ impl<S: StateMachine> Client<S> {
         let attempts = Mutex::new(RequestAttempts::new(request)?);
         let deadline = Instant::now() + self.timeout;
 
-        // Under lasting overload each request would otherwise be sent just before its deadline, and none would succeed.
+        // Under lasting overload each request would otherwise be sent just before its deadline, and
+        // none would succeed.
         let permits = &self.connections.request_permits;
         let _permit = match permits.try_acquire() {
             Ok(permit) => Ok(permit),
@@ -248,8 +259,8 @@ impl<S: StateMachine> Client<S> {
         })
     }
 
-    /// Sends the request to one node after the other, with at most one open attempt for each. `None` if there is no
-    /// response at the deadline.
+    /// Sends the request to one node after the other, with at most one open attempt for each.
+    /// `None` if there is no response at the deadline.
     async fn send_until_response(
         &self,
         attempts: &Mutex<RequestAttempts>,
@@ -276,7 +287,8 @@ impl<S: StateMachine> Client<S> {
                 next_node = node + 1;
             }
 
-            // One timer serves all time limits, because timers are a large part of the cost of a request.
+            // One timer serves all time limits, because timers are a large part of the cost of a
+            // request.
             let expiries = open_attempts.keys().map(OpenAttempt::expires_at);
             let mut wait_end = expiries.fold(deadline.min(now + next_node_delay), Instant::min);
             let ended = loop {
@@ -316,7 +328,8 @@ impl<S: StateMachine> Client<S> {
         }
     }
 
-    /// The time until which the client waits for a transfer. Another attempt would compete with it for the link.
+    /// The time until which the client waits for a transfer. Another attempt would compete with it
+    /// for the link.
     fn postponed_until<'a>(
         &self,
         open_attempts: impl Iterator<Item = &'a OpenAttempt>,
@@ -325,7 +338,8 @@ impl<S: StateMachine> Client<S> {
     ) -> Option<Instant> {
         let until = open_attempts.filter_map(|it| it.postponed_until(self.timeout)).max()?;
 
-        // A retry must arrive while the service remembers the request, or the request could take effect twice.
+        // A retry must arrive while the service remembers the request, or the request could take
+        // effect twice.
         if attempts.lock().is_retry() {
             return (Instant::now() < deadline).then_some(until.min(deadline));
         }
@@ -362,7 +376,8 @@ impl<S: StateMachine> Client<S> {
         None
     }
 
-    /// The error of a request whose connection to a node has failed, unless another attempt may succeed.
+    /// The error of a request whose connection to a node has failed, unless another attempt may
+    /// succeed.
     fn final_error(
         &self,
         node: usize,
@@ -397,7 +412,8 @@ impl OpenAttempt {
 
     /// The time until which a transfer on its connection keeps the attempt open.
     fn postponed_until(&self, request_timeout: Duration) -> Option<Instant> {
-        // An earlier transfer says nothing about a node that has been silent for this whole attempt.
+        // An earlier transfer says nothing about a node that has been silent for this whole
+        // attempt.
         let silence_max = self.time_limit.min(request_timeout).min(self.began.elapsed());
         self.connection.get()?.progress().postponed_until(silence_max)
     }
@@ -438,8 +454,8 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = Client::<Nothing>::new(&silent.local_addr().unwrap().to_string());
 
-        // The time limits of the attempt and of its connection end together. The deadline is before a second attempt
-        // could count as late.
+        // The time limits of the attempt and of its connection end together. The deadline is before
+        // a second attempt could count as late.
         let attempts = Mutex::new(RequestAttempts::new(ClientRequest::Read).unwrap());
         let deadline = Instant::now() + 2 * ATTEMPT_TIMEOUT;
         assert_eq!(client.send_until_response(&attempts, deadline).await, None);

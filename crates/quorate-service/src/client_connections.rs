@@ -1,11 +1,12 @@
 //! The connections of a client to the nodes, and the node at which its next request starts.
 //!
-//! A node that does not respond cannot be told from a slow one. So the client goes by evidence only: it keeps a
-//! connection and a node while they respond. A request can be dropped at any time, by its timeout or by the
-//! caller, so the guards here do their work when they are dropped.
+//! A node that does not respond cannot be told from a slow one. So the client goes by evidence
+//! only: it keeps a connection and a node while they respond. A request can be dropped at any time,
+//! by its timeout or by the caller, so the guards here do their work when they are dropped.
 //!
-//! Any node forwards requests to the leader, but that costs a round trip and the time of that node. So a busy client
-//! looks for the leader. It does so beside its requests, which must not wait for a node that hangs.
+//! Any node forwards requests to the leader, but that costs a round trip and the time of that node.
+//! So a busy client looks for the leader. It does so beside its requests, which must not wait for a
+//! node that hangs.
 
 use std::io;
 use std::sync::Arc;
@@ -69,7 +70,8 @@ impl ClientConnections {
         ConnectionInUse { connections: self, node, connection, is_kept: false }
     }
 
-    /// Counts a request that this node has forwarded, and from time to time asks the others whether they lead.
+    /// Counts a request that this node has forwarded, and from time to time asks the others whether
+    /// they lead.
     pub(crate) fn on_request_forwarded(self: &Arc<Self>, follower: usize) {
         let count = self.forwarded_request_count.fetch_add(1, Ordering::Relaxed) + 1;
         if !count.is_multiple_of(FORWARDED_REQUESTS_PER_SEARCH) {
@@ -94,8 +96,8 @@ impl ClientConnections {
     }
 }
 
-/// The node at which a request has started. Later requests start at the one that has responded, or at the next one
-/// if none has.
+/// The node at which a request has started. Later requests start at the one that has responded, or
+/// at the next one if none has.
 pub(crate) struct FirstNode<'a> {
     connections: &'a ClientConnections,
     pub(crate) index: usize,
@@ -114,15 +116,17 @@ impl Drop for FirstNode<'_> {
             return;
         }
 
-        // Another request may have moved on already. Many requests that fail together must not return to the start.
+        // Another request may have moved on already. Many requests that fail together must not
+        // return to the start.
         let first = &self.connections.first_node;
         let relaxed = Ordering::Relaxed;
         let _ = first.compare_exchange(self.index, self.next_index, relaxed, relaxed);
     }
 }
 
-/// The connection of an attempt. Unless it is kept, later attempts open a new one: the peer may be gone without
-/// having closed it, and a load balancer may lead to another node. Other attempts that use it continue.
+/// The connection of an attempt. Unless it is kept, later attempts open a new one: the peer may be
+/// gone without having closed it, and a load balancer may lead to another node. Other attempts that
+/// use it continue.
 pub(crate) struct ConnectionInUse<'a> {
     connections: &'a ClientConnections,
     node: usize,
@@ -138,7 +142,8 @@ impl ConnectionInUse<'_> {
             let server = addresses[self.node].parse()?;
             let connection = connector.open(&server, time_limit.min(ATTEMPT_TIMEOUT)).await?;
 
-            // The connection would stay open when the node joins a deployment, which may be another one.
+            // The connection would stay open when the node joins a deployment, which may be another
+            // one.
             if connection.cluster_id().is_none() {
                 let source = io::Error::other("it belongs to no deployment yet");
                 return Err(ClientError::Connect { server, source });
@@ -146,7 +151,8 @@ impl ConnectionInUse<'_> {
             Ok(connection)
         };
 
-        // The future that connects is large. Without a box, every request would allocate and move room for it.
+        // The future that connects is large. Without a box, every request would allocate and move
+        // room for it.
         self.connection.get_or_try_init(|| Box::pin(connect())).await
     }
 

@@ -1,6 +1,7 @@
 //! The requests of clients to nodes. Kafka's Envelope requests contain them.
 //!
-//! Their bytes are defined in [`quorate_protocol::extensions`]. The service encodes its own requests and responses.
+//! Their bytes are defined in [`quorate_protocol::extensions`]. The service encodes its own
+//! requests and responses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -107,7 +108,8 @@ pub(crate) fn decode_read_response(bytes: &[u8]) -> Option<i64> {
     Some(ServiceReadResponse::decode(0, &mut Reader::new(bytes)).ok()?.end_offset)
 }
 
-/// The attempts of a client to get a response to a request, without I/O. Several may be open at a time.
+/// The attempts of a client to get a response to a request, without I/O. Several may be open at a
+/// time.
 #[derive(Debug)]
 pub(crate) struct RequestAttempts {
     request: ClientRequest,
@@ -159,7 +161,8 @@ impl RequestAttempts {
         self.attempt_timeout
     }
 
-    /// Gives later attempts more time. Otherwise a large response would never arrive on a slow network.
+    /// Gives later attempts more time. Otherwise a large response would never arrive on a slow
+    /// network.
     pub(crate) fn on_attempt_timeout(&mut self) {
         self.attempt_timeout = self.attempt_timeout.saturating_mul(2);
     }
@@ -199,8 +202,8 @@ impl RequestAttempts {
             // The attempt may have reached the leader, so it still counts as possibly effective.
             ErrorCode::NetworkException => Ok(None),
 
-            // The leader does not remember such an attempt if it had no effect. A later one could then take effect
-            // after the caller was told otherwise.
+            // The leader does not remember such an attempt if it had no effect. A later one could
+            // then take effect after the caller was told otherwise.
             _ if attempt.claims_to_be_alone && self.possibly_effective_count > 1 => Ok(None),
 
             ErrorCode::None => {
@@ -268,7 +271,8 @@ impl RequestOrigin {
         }
     }
 
-    /// The Envelope that forwards the request within this deployment. `None` if it was forwarded before.
+    /// The Envelope that forwards the request within this deployment. `None` if it was forwarded
+    /// before.
     pub(crate) fn forwarding_envelope(
         self,
         request: &Bytes,
@@ -298,9 +302,9 @@ pub(crate) fn attempt_timeout(envelope: &EnvelopeRequest) -> Duration {
     millis.map_or(ATTEMPT_TIMEOUT, Duration::from_millis)
 }
 
-/// How long a node waits for the leader's response to an attempt with this time limit. The rest is for the way to
-/// the client. Requests of all clients share the connection to the leader, and a timeout closes it, so no client may
-/// choose a very short or long one.
+/// How long a node waits for the leader's response to an attempt with this time limit. The rest is
+/// for the way to the client. Requests of all clients share the connection to the leader, and a
+/// timeout closes it, so no client may choose a very short or long one.
 pub(crate) fn forward_timeout(attempt_timeout: Duration) -> Duration {
     attempt_timeout.clamp(ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX) * 2 / 3
 }

@@ -1,17 +1,19 @@
 //! The requests that have changed the state, with their responses.
 //!
-//! A client that does not know the outcome of a request retries it with the same id. If the first attempt was
-//! committed, the client gets its response, and the state does not change again. The responses are part of
-//! the replicated state, so this also holds after a change of the leader.
+//! A client that does not know the outcome of a request retries it with the same id. If the first
+//! attempt was committed, the client gets its response, and the state does not change again. The
+//! responses are part of the replicated state, so this also holds after a change of the leader.
 //!
-//! Responses can be large, so some are not kept. The id of their request is, because it must never take effect twice.
+//! Responses can be large, so some are not kept. The id of their request is, because it must never
+//! take effect twice.
 //!
 //! The age of a request is measured by a [`ServiceClock`], because wall clocks jump and differ.
 //!
-//! The state is cloned in every round, so a map by id would copy several nodes for each request. Instead the
-//! [`CompletedRequests`] are a queue, of which a round copies only the last chunk. Their index is not copied: all clones
-//! write to the same [`IndexTable`]s, and check what they find there against their own queue. Every node keeps the
-//! index, so that a new leader need not build it.
+//! The state is cloned in every round, so a map by id would copy several nodes for each request.
+//! Instead the [`CompletedRequests`] are a queue, of which a round copies only the last chunk.
+//! Their index is not copied: all clones write to the same [`IndexTable`]s, and check what they
+//! find there against their own queue. Every node keeps the index, so that a new leader need not
+//! build it.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -35,7 +37,8 @@ const TOTAL_RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 const CHUNK_REQUESTS: usize = 128;
 const CHUNK_RESPONSE_BYTES: usize = 16 * 1024;
 
-/// A new request lets at most this many chunks be forgotten, so the first one after a quiet time does not free all.
+/// A new request lets at most this many chunks be forgotten, so the first one after a quiet time
+/// does not free all.
 const FORGOTTEN_CHUNKS_MAX: usize = 64;
 
 /// The requests in one table of the index: as many as fit in 2^19 buckets.
@@ -46,8 +49,8 @@ const TABLE_REQUESTS: u64 = 7 << 16;
 pub struct ServiceRequestId(pub(crate) u128);
 
 impl ServiceRequestId {
-    /// A new id: the time in microseconds, followed by 72 random bits. A wrong clock costs the leader only a
-    /// little time.
+    /// A new id: the time in microseconds, followed by 72 random bits. A wrong clock costs the
+    /// leader only a little time.
     ///
     /// # Panics
     /// If the operating system has no random numbers.
@@ -72,12 +75,12 @@ pub(crate) enum Completion {
     ResponseDropped,
 }
 
-/// The time at which a leader completes requests. It continues at the latest time in the log, with the leader's
-/// monotonic clock.
+/// The time at which a leader completes requests. It continues at the latest time in the log, with
+/// the leader's monotonic clock.
 ///
-/// So it never goes back, and is never faster than real time: no request is forgotten early. It stands still only from the
-/// last request of a leader to the start of the next one, when no request is added either: there are never more than
-/// those of a minute.
+/// So it never goes back, and is never faster than real time: no request is forgotten early. It
+/// stands still only from the last request of a leader to the start of the next one, when no
+/// request is added either: there are never more than those of a minute.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ServiceClock {
     start_ms: i64,
@@ -110,11 +113,13 @@ pub(crate) struct CompletedRequests {
     response_bytes: usize,
     /// The largest time of a request.
     latest_ms: i64,
-    /// The index of the full chunks, oldest first. One large table would stop the node for long when it grows.
+    /// The index of the full chunks, oldest first. One large table would stop the node for long
+    /// when it grows.
     tables: Arc<Vec<Arc<IndexTable>>>,
 }
 
-/// Finds up to [`TABLE_REQUESTS`] consecutive requests by their ids. It may also have requests that only a dropped clone had.
+/// Finds up to [`TABLE_REQUESTS`] consecutive requests by their ids. It may also have requests that
+/// only a dropped clone had.
 #[derive(Debug)]
 struct IndexTable {
     /// The number of the first request.
@@ -214,7 +219,8 @@ impl CompletedRequests {
         self.latest_ms = self.latest_ms.max(at_ms);
         self.forget_old_requests(at_ms);
 
-        // A copy of the last chunk has no free room, and would be moved several times while it grows.
+        // A copy of the last chunk has no free room, and would be moved several times while it
+        // grows.
         let last = Arc::make_mut(&mut self.last_chunk);
         last.entries.reserve_exact(CHUNK_REQUESTS - last.entries.len());
         last.push(request, completion, at_ms);
@@ -243,7 +249,8 @@ impl CompletedRequests {
         })
     }
 
-    /// Adds the requests of the last chunk to the index. Each misses the cache, and in one loop these misses overlap.
+    /// Adds the requests of the last chunk to the index. Each misses the cache, and in one loop
+    /// these misses overlap.
     fn index_last_chunk(&mut self) {
         let start = self.last_chunk_start;
         if self.tables.last().is_none_or(|table| self.end() - table.start > TABLE_REQUESTS) {

@@ -1,8 +1,8 @@
 //! A conformance suite for the records of a service.
 //!
-//! All nodes must come to the same state, whether they apply the records at once, in pieces, or after a snapshot.
-//! [`suite`] checks that with random records, and names the first violated [`StateProperty`]. The requests are tested by
-//! the simulator (feature `simulation`).
+//! All nodes must come to the same state, whether they apply the records at once, in pieces, or
+//! after a snapshot. [`suite`] checks that with random records, and names the first violated
+//! [`StateProperty`]. The requests are tested by the simulator (feature `simulation`).
 //!
 //! ```
 //! use quorate_service::conformance::{self, StateProperty};
@@ -61,9 +61,11 @@ impl<S: StateMachine> quorate_engine::ReplicatedState for RecordStateMachine<S> 
     }
 }
 
-/// A suite for the service. `new_records` creates random records, which must be valid in this order.
+/// A suite for the service. `new_records` creates random records, which must be valid in this
+/// order.
 ///
-/// `check` returns the first violation. `state_machine_tests!(suite)` expands to one test for each property.
+/// `check` returns the first violation. `state_machine_tests!(suite)` expands to one test for each
+/// property.
 pub fn suite<S: StateMachine>(
     new_records: impl Fn(&mut Rng) -> Vec<S::Record> + 'static,
 ) -> StateSuite<RecordStateMachine<S>> {

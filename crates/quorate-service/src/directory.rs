@@ -60,7 +60,8 @@ pub(crate) fn new_cluster_id<S: StateMachine>(rng: &mut Rng, status: &NodeStatus
     }
 }
 
-/// Whether the directory or the deployment with this `cluster.id` has begun with the backup that has this checksum.
+/// Whether the directory or the deployment with this `cluster.id` has begun with the backup that
+/// has this checksum.
 pub(crate) fn is_restored_from(cluster_id: &str, checksum: u32) -> bool {
     cluster_id.ends_with(&format!("~{checksum:08x}"))
 }

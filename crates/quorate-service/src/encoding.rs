@@ -1,9 +1,11 @@
 //! How the records and snapshots of a service are stored, in Kafka's record batches.
 //!
-//! The first byte of a record is its kind. The service encodes its own records, and the responses in the log.
+//! The first byte of a record is its kind. The service encodes its own records, and the responses
+//! in the log.
 //!
-//! Small changes can add up to a value of any size, and so to a record of a snapshot that no batch can hold. Such a
-//! record is split into fragments, which are records of their own. The log has none.
+//! Small changes can add up to a value of any size, and so to a record of a snapshot that no batch
+//! can hold. Such a record is split into fragments, which are records of their own. The log has
+//! none.
 
 use std::ops::Range;
 use std::{fmt, mem};
@@ -22,7 +24,8 @@ use crate::state_machine::{
     EncodingError, FullState, FullVersion, LogRecord, ServiceController, StateMachine,
 };
 
-/// The target size of a batch in a snapshot, in bytes. Larger records are split into fragments of this size.
+/// The target size of a batch in a snapshot, in bytes. Larger records are split into fragments of
+/// this size.
 const TARGET_BATCH_BYTES: usize = 256 * 1024;
 
 /// The largest initial capacity for the records of a batch, whose header may claim any number.
@@ -288,7 +291,8 @@ impl SnapshotEncoder {
         })
     }
 
-    /// Writes the values of the next batch, and returns their places in `buffer`. There are none after the last batch.
+    /// Writes the values of the next batch, and returns their places in `buffer`. There are none
+    /// after the last batch.
     fn write_values(&mut self, buffer: &mut Writer) -> Result<Vec<Range<usize>>, CodecError> {
         let mut values = Vec::new();
         while buffer.len() < TARGET_BATCH_BYTES {

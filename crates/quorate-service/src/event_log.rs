@@ -14,8 +14,8 @@ use crate::service::event_text;
 /// How often the numbers of suppressed events are checked.
 const SUPPRESSED_EVENTS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns the function that logs an event. A task of the current tokio runtime logs the numbers of the suppressed ones
-/// until the function is dropped.
+/// Returns the function that logs an event. A task of the current tokio runtime logs the numbers of
+/// the suppressed ones until the function is dropped.
 pub(crate) fn start(node: NodeId, clock: Clock) -> impl FnMut(NodeEvent) + Send {
     let limiter = Arc::new(Mutex::new(EventRateLimiter::new(EventKind::of_node_event)));
 

@@ -1,7 +1,8 @@
 //! Forwards the requests of clients to the leader.
 //!
-//! A request that is sent is a copy, which no longer counts for the memory of the clients' connections. So only few are
-//! sent at a time. The others wait here as they were received, and are dropped if their connection closes.
+//! A request that is sent is a copy, which no longer counts for the memory of the clients'
+//! connections. So only few are sent at a time. The others wait here as they were received, and are
+//! dropped if their connection closes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -3,13 +3,14 @@
 use quorate_types::Epoch;
 use tokio::sync::watch;
 
-/// Tells in which epoch a node leads, and waits for that to change. [`RunningService::leadership`](crate::RunningService::leadership)
-/// returns it.
+/// Tells in which epoch a node leads, and waits for that to change.
+/// [`RunningService::leadership`](crate::RunningService::leadership) returns it.
 ///
-/// **The answer can be stale.** A leader that is cut off notices that only after about three seconds, and a process can be
-/// paused for any time right after it has asked. Meanwhile another node may lead. But an epoch has at most one leader, and a
-/// later leader has a larger epoch. So send the epoch with all outside work as a fencing token, and let the receiver
-/// reject an epoch below the largest that it has seen. The service itself can compare it with
+/// **The answer can be stale.** A leader that is cut off notices that only after about three
+/// seconds, and a process can be paused for any time right after it has asked. Meanwhile another
+/// node may lead. But an epoch has at most one leader, and a later leader has a larger epoch. So
+/// send the epoch with all outside work as a fencing token, and let the receiver reject an epoch
+/// below the largest that it has seen. The service itself can compare it with
 /// [`Changes::epoch`](crate::Changes::epoch).
 ///
 /// ```
@@ -31,10 +32,11 @@ use tokio::sync::watch;
 pub struct Leadership(pub(crate) watch::Receiver<Option<Epoch>>);
 
 impl Leadership {
-    /// The epoch in which the node leads, as far as it knows. `None` if it does not lead, or has stopped.
+    /// The epoch in which the node leads, as far as it knows. `None` if it does not lead, or has
+    /// stopped.
     ///
-    /// Once a node leads, its [`local_state`](crate::RunningService::local_state) has everything that earlier leaders have
-    /// acknowledged.
+    /// Once a node leads, its [`local_state`](crate::RunningService::local_state) has everything
+    /// that earlier leaders have acknowledged.
     pub fn epoch(&self) -> Option<Epoch> {
         // A node that fails or is dropped cannot withdraw its last epoch.
         let has_stopped = self.0.has_changed().is_err();
@@ -44,8 +46,8 @@ impl Leadership {
         *self.0.borrow()
     }
 
-    /// Waits until the node leads, and returns the epoch; at once if it leads already. `None` when the node has
-    /// stopped.
+    /// Waits until the node leads, and returns the epoch; at once if it leads already. `None` when
+    /// the node has stopped.
     pub async fn acquired(&self) -> Option<Epoch> {
         let mut changes = self.0.clone();
         loop {
@@ -56,7 +58,8 @@ impl Leadership {
         }
     }
 
-    /// Waits until the node does not lead in this epoch: it has resigned, leads in a later one, or has stopped.
+    /// Waits until the node does not lead in this epoch: it has resigned, leads in a later one, or
+    /// has stopped.
     pub async fn lost(&self, epoch: Epoch) {
         // The error means that the node has stopped.
         let _ = self.0.clone().wait_for(|current| *current != Some(epoch)).await;

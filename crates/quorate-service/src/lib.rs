@@ -1,11 +1,12 @@
 //! Turns your state machine into a highly available service that is replicated with Raft.
 //!
-//! Some state, such as locks, counters or configuration, must stay consistent and available when a machine fails. With
-//! this crate you write only the state machine. The crate stores the state durably on several machines, usually three,
-//! and provides failover, snapshots, linearizable reads and a client that finds the leader.
+//! Some state, such as locks, counters or configuration, must stay consistent and available when a
+//! machine fails. With this crate you write only the state machine. The crate stores the state
+//! durably on several machines, usually three, and provides failover, snapshots, linearizable reads
+//! and a client that finds the leader.
 //!
-//! Implement [`StateMachine`], and start a [`ServiceSpec`] on each machine. You can then submit requests on any of
-//! those machines, or from elsewhere through a [`Client`]:
+//! Implement [`StateMachine`], and start a [`ServiceSpec`] on each machine. You can then submit
+//! requests on any of those machines, or from elsewhere through a [`Client`]:
 //!
 //! ```
 //! use quorate_service::prelude::*;
@@ -61,15 +62,19 @@
 //!
 //! # Guarantees
 //! - A response is sent only after a majority of the nodes has the request's records on disk.
-//! - A request takes effect once, even if the client retries the request because the outcome is unknown.
-//! - [`RunningService::read`] reflects every change that was acknowledged before the read began, even after a failover.
-//! - A node that is killed restarts from its files. A node that has lost its files rejoins the cluster.
+//! - A request takes effect once, even if the client retries the request because the outcome is
+//!   unknown.
+//! - [`RunningService::read`] reflects every change that was acknowledged before the read began,
+//!   even after a failover.
+//! - A node that is killed restarts from its files. A node that has lost its files rejoins the
+//!   cluster.
 //! - Each deployment has a random id, and rejects nodes from other deployments.
 //!
 //! # Limits
-//! Without the feature `tls`, connections are neither encrypted nor authenticated. Anyone who can connect to a node's
-//! port in [`Peers`] can then read and change the log, so allow only the other nodes to reach that port. Clients
-//! connect to a separate address ([`RunningService::listen`]), which accepts only requests to the service.
+//! Without the feature `tls`, connections are neither encrypted nor authenticated. Anyone who can
+//! connect to a node's port in [`Peers`] can then read and change the log, so allow only the other
+//! nodes to reach that port. Clients connect to a separate address ([`RunningService::listen`]),
+//! which accepts only requests to the service.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -19,7 +19,8 @@ pub(crate) fn bind_peer_listener(
         .map_err(|error| StartError::Listen { address, error })
 }
 
-/// The host to listen on. The others may reach this machine at an address that none of its interfaces has.
+/// The host to listen on. The others may reach this machine at an address that none of its
+/// interfaces has.
 fn default_host(advertised: &str) -> &str {
     match advertised.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => advertised,
@@ -48,8 +49,8 @@ fn bind_address(address: &Address) -> io::Result<TcpListener> {
     })
 }
 
-/// The address at which this process reaches its own listener. The address in the peers may not be reachable from
-/// here, or lead to another process.
+/// The address at which this process reaches its own listener. The address in the peers may not be
+/// reachable from here, or lead to another process.
 pub(crate) fn local_address(listener: &TcpListener) -> io::Result<SocketAddr> {
     let mut address = listener.local_addr()?;
     // `::` accepts IPv4 too, and containers often have no `::1`.

@@ -52,17 +52,19 @@ const APIS: [ApiKey; 11] = [
 /// The index of the listener for the other nodes.
 const PEER_LISTENER_INDEX: usize = 0;
 
-/// How long forwarded requests still wait after a change of the leader. The earlier one may respond, or be frozen.
+/// How long forwarded requests still wait after a change of the leader. The earlier one may
+/// respond, or be frozen.
 const EARLIER_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time limit of the leader transfer when a node stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// The requests in one round of the engine. A round costs no copy of the state, so it can be short: the followers then
-/// write its records while the leader handles the next requests.
+/// The requests in one round of the engine. A round costs no copy of the state, so it can be short:
+/// the followers then write its records while the leader handles the next requests.
 const ROUND_REQUESTS_MAX: usize = 32;
 
-/// The tagged fields and the elements of arrays in a frame. A request of Raft has a few for each voter.
+/// The tagged fields and the elements of arrays in a frame. A request of Raft has a few for each
+/// voter.
 const REQUEST_ENTRIES_MAX: usize = 1000;
 
 /// A node of a service.
@@ -258,7 +260,8 @@ impl<S: StateMachine> ServiceMember<S> {
             Some(ClientRequest::Submit { id, is_retry, request }) => {
                 let command = CommandId(self.add_pending_request(to));
                 let request = Command { id, request, is_retry };
-                // A retry that waits for longer than its client could find its first attempt forgotten.
+                // A retry that waits for longer than its client could find its first attempt
+                // forgotten.
                 let expires_at = now.mono + REQUEST_TIMEOUT_MAX;
                 self.replica.submit(command, Priority::Admin, request, Some(expires_at));
             }
@@ -423,7 +426,8 @@ impl<S: StateMachine> ServiceMember<S> {
         self.first_leader_high_watermark.is_some_and(|committed| end >= committed)
     }
 
-    /// Notes how far this node has to catch up. Its own high watermark does not tell: that follows its log.
+    /// Notes how far this node has to catch up. Its own high watermark does not tell: that follows
+    /// its log.
     fn record_first_leader_high_watermark(&mut self) {
         if self.first_leader_high_watermark.is_some() {
             return;
@@ -437,7 +441,8 @@ impl<S: StateMachine> ServiceMember<S> {
         }
     }
 
-    /// Follows the publication of the state, which a task that learns of the leadership may read at once.
+    /// Follows the publication of the state, which a task that learns of the leadership may read at
+    /// once.
     fn publish_leader_epoch(&self) {
         // The engine does not know if the node has lost its state.
         let has_state = self.committed_state.borrow().has_caught_up;
@@ -445,7 +450,8 @@ impl<S: StateMachine> ServiceMember<S> {
         self.leader_epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
     }
 
-    /// Drops the requests of a connection that still wait. They would take memory and time from other clients.
+    /// Drops the requests of a connection that still wait. They would take memory and time from
+    /// other clients.
     fn on_connection_closed(&mut self, now: Now, conn: ConnId) {
         self.connections.remove_connection(conn);
         self.pending_reads.retain(|_, to| to.conn() != conn);

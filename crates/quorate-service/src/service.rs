@@ -20,10 +20,12 @@ use crate::leadership::Leadership;
 use crate::listeners;
 use crate::state_machine::{FullVersion, StateMachine};
 
-/// How long a read waits until this node has the records that it must contain, unless they are still arriving.
+/// How long a read waits until this node has the records that it must contain, unless they are
+/// still arriving.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The limit of that wait. A node that is stuck still receives the responses to the requests that it forwards.
+/// The limit of that wait. A node that is stuck still receives the responses to the requests that
+/// it forwards.
 const READ_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// A committed state of a service, and its position in the log.
@@ -32,7 +34,8 @@ const READ_TIME_MAX: Duration = Duration::from_secs(600);
 pub struct CommittedState<T> {
     /// The state.
     pub state: T,
-    /// The offset after the last record that the state contains. Of two states, the newer one has the larger offset.
+    /// The offset after the last record that the state contains. Of two states, the newer one has
+    /// the larger offset.
     pub end: Offset,
 }
 
@@ -41,8 +44,8 @@ pub(crate) struct CommittedVersion<S: StateMachine> {
     pub(crate) version: FullVersion<S>,
     /// The offset after the last record, and the epoch of the node.
     pub(crate) end: OffsetAndEpoch,
-    /// Whether it has everything that was committed when the node started. Before that it is empty, or a state of
-    /// the past that the node passes while it loads the log.
+    /// Whether it has everything that was committed when the node started. Before that it is empty,
+    /// or a state of the past that the node passes while it loads the log.
     pub(crate) has_caught_up: bool,
 }
 
@@ -65,8 +68,9 @@ impl<S: StateMachine> CommittedVersion<S> {
     }
 }
 
-/// One running node of a service, from [`ServiceSpec::start`](crate::ServiceSpec::start). Dropping it stops the node as a crash would, and blocks until its
-/// threads have ended; [`shutdown`](RunningService::shutdown) does not.
+/// One running node of a service, from [`ServiceSpec::start`](crate::ServiceSpec::start). Dropping
+/// it stops the node as a crash would, and blocks until its threads have ended;
+/// [`shutdown`](RunningService::shutdown) does not.
 pub struct RunningService<S: StateMachine> {
     pub(crate) node: NodeHandle,
     pub(crate) directory: PathBuf,
@@ -101,8 +105,8 @@ impl ConnectionSecurity {
 }
 
 impl<S: StateMachine> RunningService<S> {
-    /// Submits a request and waits until its records are committed. Any node accepts it and forwards it to
-    /// the leader.
+    /// Submits a request and waits until its records are committed. Any node accepts it and
+    /// forwards it to the leader.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -122,8 +126,8 @@ impl<S: StateMachine> RunningService<S> {
         self.client.submit_with_id(id, request).await
     }
 
-    /// Reads the state with every change that was acknowledged before (a linearizable read).
-    /// This takes a round trip from the leader to a majority of the nodes, which concurrent reads share.
+    /// Reads the state with every change that was acknowledged before (a linearizable read). This
+    /// takes a round trip from the leader to a majority of the nodes, which concurrent reads share.
     ///
     /// # Errors
     /// See [`RequestError`]. A read never changes the state.
@@ -152,8 +156,8 @@ impl<S: StateMachine> RunningService<S> {
     /// Writes the state with every change that was acknowledged before into one file, which
     /// [`restore`](crate::restore) reads. `-`, a named pipe or a device gets it as a stream.
     ///
-    /// An earlier backup at this path is replaced once the new one is complete, and only if the log of this
-    /// deployment continues it, or this deployment was restored from it.
+    /// An earlier backup at this path is replaced once the new one is complete, and only if the log
+    /// of this deployment continues it, or this deployment was restored from it.
     ///
     /// # Errors
     /// [`BackupError::Read`] if the state cannot be read, and others if the file cannot be written.
@@ -171,26 +175,27 @@ impl<S: StateMachine> RunningService<S> {
     /// The committed state that this node knows. It may be older than what others have
     /// read, and does not change while the node is cut off from the leader.
     ///
-    /// `None` after a start, until the node has heard from a leader and has applied what that had committed. So it
-    /// stays `None` while no majority of the nodes runs. It is `Some` once [`read`](Self::read) has succeeded.
+    /// `None` after a start, until the node has heard from a leader and has applied what that had
+    /// committed. So it stays `None` while no majority of the nodes runs. It is `Some` once
+    /// [`read`](Self::read) has succeeded.
     pub fn local_state(&self) -> Option<CommittedState<S::State>> {
         self.committed_state.borrow().state_if_caught_up()
     }
 
-    /// Follows the committed state of this node, from the first one that [`local_state`](Self::local_state)
-    /// returns.
+    /// Follows the committed state of this node, from the first one that
+    /// [`local_state`](Self::local_state) returns.
     pub fn watch(&self) -> Watch<S> {
         Watch(self.committed_state.clone())
     }
 
-    /// Tells in which epoch this node leads, and waits for that to change. The answer can be stale; see
-    /// [`Leadership`]. It does not keep the node running.
+    /// Tells in which epoch this node leads, and waits for that to change. The answer can be stale;
+    /// see [`Leadership`]. It does not keep the node running.
     pub fn leadership(&self) -> Leadership {
         self.leadership.clone()
     }
 
-    /// Accepts [clients](Client) at this address, which accepts no requests of nodes. Without a host, as in
-    /// `:7001`, it listens on all interfaces, with IPv4 and IPv6.
+    /// Accepts [clients](Client) at this address, which accepts no requests of nodes. Without a
+    /// host, as in `:7001`, it listens on all interfaces, with IPv4 and IPv6.
     ///
     /// # Errors
     /// If the address cannot be used.
@@ -202,8 +207,8 @@ impl<S: StateMachine> RunningService<S> {
         })
     }
 
-    /// Accepts clients at this address until the process is interrupted or terminated. Then stops the
-    /// node cleanly.
+    /// Accepts clients at this address until the process is interrupted or terminated. Then stops
+    /// the node cleanly.
     ///
     /// # Errors
     /// If the address cannot be used, or the node fails.
@@ -225,8 +230,8 @@ impl<S: StateMachine> RunningService<S> {
     /// Removes a node that will not return. Stop it first, or it joins again.
     ///
     /// # Errors
-    /// [`RequestError::Rejected`] if the node is not a voter, or if no majority of the remaining voters
-    /// runs. Nothing has changed then, nor after [`RequestError::Unavailable`]. After
+    /// [`RequestError::Rejected`] if the node is not a voter, or if no majority of the remaining
+    /// voters runs. Nothing has changed then, nor after [`RequestError::Unavailable`]. After
     /// [`RequestError::OutcomeUnknown`] the node may be removed, now or later.
     pub async fn remove_voter(&self, id: NodeId) -> Result<(), RequestError> {
         self.client.remove_voter(id.0).await

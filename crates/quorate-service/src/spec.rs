@@ -34,8 +34,8 @@ use crate::state_dropper::StateDropper;
 use crate::state_machine::StateMachine;
 use crate::{event_log, listeners};
 
-/// The log grows to this many times the last snapshot before the next one. So snapshots are a fifth of what a busy
-/// service writes (Ongaro's thesis, 5.1.2).
+/// The log grows to this many times the last snapshot before the next one. So snapshots are a fifth
+/// of what a busy service writes (Ongaro's thesis, 5.1.2).
 const SNAPSHOT_EXPANSION_FACTOR: u64 = 4;
 
 /// The configuration of one node of a service. The [crate](crate) has an example.
@@ -53,8 +53,8 @@ pub struct ServiceSpec<S> {
 }
 
 impl<S: StateMachine> ServiceSpec<S> {
-    /// The member `node` of `peers`, with its files in `directory`, which is created if it does not exist. The other
-    /// nodes get the same `peers`.
+    /// The member `node` of `peers`, with its files in `directory`, which is created if it does not
+    /// exist. The other nodes get the same `peers`.
     pub fn new(
         state_machine: S,
         node: NodeId,
@@ -80,17 +80,19 @@ impl<S: StateMachine> ServiceSpec<S> {
         ServiceSpec { start_mode, ..self }
     }
 
-    /// Listens for the other nodes at this address, such as `10.0.0.7:7101`, `[::1]:7101`, or `:7101` for all
-    /// interfaces. They still connect to the address in [`Peers`], which may be translated on its way.
+    /// Listens for the other nodes at this address, such as `10.0.0.7:7101`, `[::1]:7101`, or
+    /// `:7101` for all interfaces. They still connect to the address in [`Peers`], which may be
+    /// translated on its way.
     ///
-    /// By default a node listens on the port that it has in the peers. It uses all interfaces, unless its host
-    /// there is `localhost` or a loopback address.
+    /// By default a node listens on the port that it has in the peers. It uses all interfaces,
+    /// unless its host there is `localhost` or a loopback address.
     pub fn with_bind_address(self, address: &str) -> ServiceSpec<S> {
         ServiceSpec { bind_address: Some(address.to_owned()), ..self }
     }
 
-    /// Serves `/livez`, `/readyz` and `/metrics` over HTTP at this address, such as `:9404`, without authentication.
-    /// The listener opens before the node reads its files, and closes with the node. It needs the feature `http`.
+    /// Serves `/livez`, `/readyz` and `/metrics` over HTTP at this address, such as `:9404`,
+    /// without authentication. The listener opens before the node reads its files, and closes with
+    /// the node. It needs the feature `http`.
     #[cfg(feature = "http")]
     pub fn with_http_address(self, address: &str) -> ServiceSpec<S> {
         ServiceSpec { http_address: Some(address.to_owned()), ..self }
@@ -102,11 +104,13 @@ impl<S: StateMachine> ServiceSpec<S> {
         ServiceSpec { security: tls.security.clone(), ..self }
     }
 
-    /// Starts the node on the current tokio runtime. It returns without waiting for the other nodes.
+    /// Starts the node on the current tokio runtime. It returns without waiting for the other
+    /// nodes.
     ///
-    /// A new service begins when all of them are running with empty directories. Later a majority is enough. A node
-    /// that has lost its files joins the service again. Until a node knows which is the case, it waits and logs for
-    /// whom. A service with a single node needs [`StartMode::Standalone`].
+    /// A new service begins when all of them are running with empty directories. Later a majority
+    /// is enough. A node that has lost its files joins the service again. Until a node knows which
+    /// is the case, it waits and logs for whom. A service with a single node needs
+    /// [`StartMode::Standalone`].
     ///
     /// # Errors
     /// If the peers do not contain this node, if the directory does not fit
@@ -196,8 +200,9 @@ fn limits() -> Limits {
     let mut limits = Limits::default();
     // All tasks of a client share one connection.
     limits.max_in_flight_per_connection = IN_FLIGHT_REQUESTS_MAX;
-    // A connection that exceeds the memory is closed, and the responses to its retried requests are written to the
-    // log. So it has few requests in flight until its responses prove small, and room if they suddenly grow.
+    // A connection that exceeds the memory is closed, and the responses to its retried requests are
+    // written to the log. So it has few requests in flight until its responses prove small, and
+    // room if they suddenly grow.
     limits.initial_response_bytes = Some(2 * 1024 * 1024);
     limits.max_memory_bytes = IN_FLIGHT_REQUESTS_MAX * 256 * 1024;
     limits.max_frame_bytes = 32 * 1024 * 1024;

@@ -1,6 +1,7 @@
 //! Frees copies of the state beside the event loop.
 //!
-//! A copy may share nothing with the committed state any more. Freeing it then takes as long as the state is large.
+//! A copy may share nothing with the committed state any more. Freeing it then takes as long as the
+//! state is large.
 
 use tokio::sync::mpsc;
 
@@ -9,8 +10,8 @@ use tokio::sync::mpsc;
 pub(crate) struct StateDropper(Option<mpsc::UnboundedSender<Box<dyn Send>>>);
 
 impl StateDropper {
-    /// Drops one state after the other on a blocking thread of the current tokio runtime. The queue stays short, because
-    /// freeing a copy is faster than making it.
+    /// Drops one state after the other on a blocking thread of the current tokio runtime. The queue
+    /// stays short, because freeing a copy is faster than making it.
     pub(crate) fn in_background() -> StateDropper {
         let (sender, mut states) = mpsc::unbounded_channel();
         tokio::spawn(async move {

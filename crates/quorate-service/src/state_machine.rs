@@ -16,7 +16,8 @@ use crate::encoding::apply_change;
 use crate::state_dropper::StateDropper;
 use crate::state_versions::{SpeculativeState, StateVersion};
 
-/// A larger response to a request without records is not written to the log. A retry computes it again.
+/// A larger response to a request without records is not written to the log. A retry computes it
+/// again.
 const STORED_READ_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// About the memory that a waiting response takes besides its bytes.
@@ -25,40 +26,45 @@ const RESPONSE_OVERHEAD_BYTES: usize = 128;
 /// The reason why a value cannot be encoded or decoded.
 pub type EncodingError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A replicated service: its state, the records that change it, and the requests that lead to records.
+/// A replicated service: its state, the records that change it, and the requests that lead to
+/// records.
 ///
-/// Only the leader handles requests. Every node applies the records in the same order. The value itself
-/// holds configuration only; it is not replicated.
+/// Only the leader handles requests. Every node applies the records in the same order. The value
+/// itself holds configuration only; it is not replicated.
 pub trait StateMachine: Sized + Send + 'static {
     /// The replicated state. It is cloned for every read and for every snapshot, so clones must
     /// be cheap, like those of [`OrdMap`](crate::OrdMap).
     type State: Clone + Default + Send + Sync + 'static;
-    /// One change of the state. Records stay in the log, so later versions of the service must be able to
-    /// read them: add fields with `#[serde(default)]`, and new variants at any place.
+    /// One change of the state. Records stay in the log, so later versions of the service must be
+    /// able to read them: add fields with `#[serde(default)]`, and new variants at any place.
     type Record: Serialize + DeserializeOwned + Clone + Send + Sync + 'static;
     /// A request of a client.
     type Request: Serialize + DeserializeOwned + Send + 'static;
     /// The response to a request, including the errors of the service.
     type Response: Serialize + DeserializeOwned + Send + 'static;
 
-    /// The largest encoded request that is decoded; 8 MiB by default, and at most. A larger one fails with
-    /// [`RequestError::TooLarge`](crate::RequestError::TooLarge).
+    /// The largest encoded request that is decoded; 8 MiB by default, and at most. A larger one
+    /// fails with [`RequestError::TooLarge`](crate::RequestError::TooLarge).
     ///
-    /// The leader decodes one request at a time. That can take ten times its size, and a hundred times with types like
-    /// `serde_json::Value`. So set what your requests need, if you do not trust all clients.
+    /// The leader decodes one request at a time. That can take ten times its size, and a hundred
+    /// times with types like `serde_json::Value`. So set what your requests need, if you do not
+    /// trust all clients.
     const MAX_REQUEST_BYTES: usize = client_request::MAX_REQUEST_BYTES;
 
     /// Applies a record. The result may depend on nothing but the state and the record.
     ///
-    /// It must have no other effect. It runs several times for a record: on every node, on several copies of the state,
-    /// and again after a restart. It also runs for records that are never committed.
+    /// It must have no other effect. It runs several times for a record: on every node, on several
+    /// copies of the state, and again after a restart. It also runs for records that are never
+    /// committed.
     fn apply(state: &mut Self::State, record: &Self::Record);
 
-    /// The records that lead from the empty state to `state`. Unlike those of a request, they may have any size.
+    /// The records that lead from the empty state to `state`. Unlike those of a request, they may
+    /// have any size.
     fn snapshot(state: Self::State) -> impl Iterator<Item = Self::Record> + Send + 'static;
 
-    /// Handles a request: pushes records, which are applied at once, and returns the response. It is sent when
-    /// a majority of the nodes has the records on disk. All records of a request are committed together.
+    /// Handles a request: pushes records, which are applied at once, and returns the response. It
+    /// is sent when a majority of the nodes has the records on disk. All records of a request are
+    /// committed together.
     ///
     /// A panic fails this request only, and its records are dropped.
     ///
@@ -75,8 +81,8 @@ pub trait StateMachine: Sized + Send + 'static {
         None
     }
 
-    /// Called on the leader at regular intervals, for example to remove what has expired. Its records may be
-    /// committed in several steps.
+    /// Called on the leader at regular intervals, for example to remove what has expired. Its
+    /// records may be committed in several steps.
     ///
     /// # Errors
     /// Return what [`Changes::push`] returned.
@@ -87,8 +93,8 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Encodes requests, responses and records; as JSON by default.
     ///
-    /// Clients and nodes need the same encoding. The log contains records in the encoding of earlier versions, so
-    /// do not change it for them ([`encode_record`](Self::encode_record)).
+    /// Clients and nodes need the same encoding. The log contains records in the encoding of
+    /// earlier versions, so do not change it for them ([`encode_record`](Self::encode_record)).
     ///
     /// ```
     /// use quorate_service::prelude::*;
@@ -147,7 +153,8 @@ pub trait StateMachine: Sized + Send + 'static {
     /// Decodes what [`encode`](Self::encode) has encoded.
     ///
     /// # Errors
-    /// If the value cannot be decoded, for example because another version of the service has encoded it.
+    /// If the value cannot be decoded, for example because another version of the service has
+    /// encoded it.
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
         Ok(serde_json::from_slice(bytes)?)
     }
@@ -168,8 +175,9 @@ pub trait StateMachine: Sized + Send + 'static {
         Self::decode(bytes)
     }
 
-    /// The name of the service, which is written to its files. Nodes of another service are rejected. By
-    /// default it is the name of the type, so return the old name if you rename the type.
+    /// The name of the service, which is written to its files. Nodes of another service are
+    /// rejected. By default it is the name of the type, so return the old name if you rename the
+    /// type.
     fn name() -> &'static str {
         let full_name = std::any::type_name::<Self>();
         let path = full_name.split('<').next().unwrap_or(full_name);
@@ -191,7 +199,8 @@ impl<S: StateMachine> Changes<'_, S> {
     /// Adds a record and applies it to [`state`](Self::state).
     ///
     /// # Errors
-    /// If there are more records than one batch may have. The request fails whatever is returned then.
+    /// If there are more records than one batch may have. The request fails whatever is returned
+    /// then.
     pub fn push(&mut self, record: S::Record) -> Result<(), EarlyReturn> {
         self.proposal.push(record)
     }
@@ -201,14 +210,14 @@ impl<S: StateMachine> Changes<'_, S> {
         self.proposal.now_ms()
     }
 
-    /// The offset of the next record in the log: a number that is larger than all earlier ones, which can
-    /// serve as a fencing token.
+    /// The offset of the next record in the log: a number that is larger than all earlier ones,
+    /// which can serve as a fencing token.
     pub fn next_offset(&self) -> Offset {
         self.proposal.next_offset()
     }
 
-    /// The epoch of this leader. A request that only the leader may make can carry the epoch of its sender
-    /// ([`Leadership`](crate::Leadership)), and be rejected if that is another one.
+    /// The epoch of this leader. A request that only the leader may make can carry the epoch of its
+    /// sender ([`Leadership`](crate::Leadership)), and be rejected if that is another one.
     pub fn epoch(&self) -> Epoch {
         self.proposal.epoch()
     }
@@ -267,7 +276,8 @@ pub(crate) fn reload_record<S: StateMachine>(record: S::Record) -> (Vec<u8>, S::
 pub(crate) enum LogRecord {
     /// An encoded record of the service.
     Change(Bytes),
-    /// A request that led to the records before it, its time on the [`ServiceClock`], and its response.
+    /// A request that led to the records before it, its time on the [`ServiceClock`], and its
+    /// response.
     Completed { request: ServiceRequestId, at_ms: i64, completion: Completion },
 }
 
@@ -333,7 +343,8 @@ impl<S: StateMachine> Default for FullVersion<S> {
 /// A request with the id that recognizes its retries.
 pub(crate) struct Command {
     pub(crate) id: ServiceRequestId,
-    /// The encoded request. It is decoded only when it is handled, so that a queue takes little memory.
+    /// The encoded request. It is decoded only when it is handled, so that a queue takes little
+    /// memory.
     pub(crate) request: Bytes,
     pub(crate) is_retry: bool,
 }
@@ -355,7 +366,8 @@ pub(crate) struct ServiceController<S> {
 /// Called after each request and each tick of the leader.
 pub(crate) type OnHandled = Box<dyn Fn(HandlerCall) + Send>;
 
-/// A call of [`StateMachine::handle`] or [`StateMachine::tick`] on a leader. Its records may be lost later.
+/// A call of [`StateMachine::handle`] or [`StateMachine::tick`] on a leader. Its records may be
+/// lost later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HandlerCall {
     /// `None` for a tick.
@@ -377,7 +389,8 @@ impl HandlerCall {
 }
 
 impl<S: StateMachine> ServiceController<S> {
-    /// The changes of a request or a tick, on a state without the records that the engine has dropped.
+    /// The changes of a request or a tick, on a state without the records that the engine has
+    /// dropped.
     fn begin_changes<'a>(&self, proposal: &'a mut Proposal<'_, Self>) -> Changes<'a, S> {
         let version = &Proposal::state(proposal).state;
         if !proposal.soft_state().speculative.is_state_of(version) {
@@ -462,8 +475,8 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
         let response = proposal.soft_state_mut().speculative.store(response);
         self.report_call(proposal, Some(command.id));
 
-        // A request without an effect need not be remembered, unless another attempt may still arrive: that
-        // must not take effect after this response.
+        // A request without an effect need not be remembered, unless another attempt may still
+        // arrive: that must not take effect after this response.
         if has_effect || (command.is_retry && !is_completed) {
             let is_stored = has_effect || response.len() <= STORED_READ_RESPONSE_BYTES_MAX;
             let completion = if is_stored {

@@ -1,20 +1,24 @@
 //! Versions of a service's state that cost no copy of it.
 //!
-//! The engine keeps a version of the state for each round, to publish it or to return to it. If those were clones, the
-//! next change would copy a path of nodes of the user's map with all their keys and values, which takes longer than
-//! everything else that a node does for a request. So the user's state is changed in place, and a [`StateVersion`] is
-//! only a position in the list of records that follow the committed state:
+//! The engine keeps a version of the state for each round, to publish it or to return to it. If
+//! those were clones, the next change would copy a path of nodes of the user's map with all their
+//! keys and values, which takes longer than everything else that a node does for a request. So the
+//! user's state is changed in place, and a [`StateVersion`] is only a position in the list of
+//! records that follow the committed state:
 //!
 //! - Every node has the committed state. [`StateVersion::commit`] applies records to it.
-//! - The leader also has a [`SpeculativeState`], to which it applies records when they are pushed. It begins as a clone of the
-//!   committed state, and shares less with it the more is changed.
-//! - Only readers and snapshots clone the committed state, and so does the leader to undo a failed request.
-//! - Readers wait while the committed state changes. So a large commit is applied to a clone, which then replaces it.
-//! - The list has encoded records. Each is decoded, applied and freed before the next one, so that the allocator reuses
-//!   the same memory for all of them.
+//! - The leader also has a [`SpeculativeState`], to which it applies records when they are pushed.
+//!   It begins as a clone of the committed state, and shares less with it the more is changed.
+//! - Only readers and snapshots clone the committed state, and so does the leader to undo a failed
+//!   request.
+//! - Readers wait while the committed state changes. So a large commit is applied to a clone, which
+//!   then replaces it.
+//! - The list has encoded records. Each is decoded, applied and freed before the next one, so that
+//!   the allocator reuses the same memory for all of them.
 //!
-//! A version is valid until a later one is committed, or a record is pushed to an earlier one. The engine never returns to
-//! such a version: it pushes to an earlier one only when it has dropped all later ones.
+//! A version is valid until a later one is committed, or a record is pushed to an earlier one. The
+//! engine never returns to such a version: it pushes to an earlier one only when it has dropped all
+//! later ones.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,7 +32,8 @@ use crate::encoding::apply_change;
 use crate::state_dropper::StateDropper;
 use crate::state_machine::StateMachine;
 
-/// A commit with more records is applied to a clone, so that readers wait for a few milliseconds at most.
+/// A commit with more records is applied to a clone, so that readers wait for a few milliseconds at
+/// most.
 const IN_PLACE_RECORDS_MAX: usize = 1000;
 
 /// The size of an allocation for small records and responses.
@@ -85,8 +90,9 @@ impl<S: StateMachine> StateVersion<S> {
         is_large.then(|| self.try_to_state()).transpose()
     }
 
-    /// Makes this version the committed state, with the result of [`prepare_commit`](Self::prepare_commit). Returns the
-    /// state that it has replaced, if any. After an error no version has a state.
+    /// Makes this version the committed state, with the result of
+    /// [`prepare_commit`](Self::prepare_commit). Returns the state that it has replaced, if any.
+    /// After an error no version has a state.
     pub(crate) fn commit(
         &self,
         prepared: Result<Option<S::State>, StateError>,
@@ -179,7 +185,8 @@ impl<S: StateMachine> SpeculativeState<S> {
         SpeculativeState { state, record_count, buffer: BytesMut::new(), dropper: dropper.clone() }
     }
 
-    /// Whether this is the state of the leader's version. It is not if the engine has dropped the records of a request.
+    /// Whether this is the state of the leader's version. It is not if the engine has dropped the
+    /// records of a request.
     pub(crate) fn is_state_of(&self, version: &StateVersion<S>) -> bool {
         self.record_count == version.record_count
     }
@@ -188,8 +195,8 @@ impl<S: StateMachine> SpeculativeState<S> {
         &self.state
     }
 
-    /// Keeps an encoded record or response until its commit. Small ones share an allocation, because the allocator is slow
-    /// to free many at once.
+    /// Keeps an encoded record or response until its commit. Small ones share an allocation,
+    /// because the allocator is slow to free many at once.
     pub(crate) fn store(&mut self, encoded: Vec<u8>) -> Bytes {
         if encoded.len() > BUFFER_BYTES / 8 {
             return encoded.into();

@@ -21,8 +21,9 @@ pub trait Process: Node {
     /// Its replica of the log, unless it is a client.
     fn quorum(&self) -> Option<&Quorum>;
 
-    /// The number of records it has handled, from which its CPU time is computed. Each counts once when it
-    /// is appended or applied, and again when it is published. It decreases when records are truncated.
+    /// The number of records it has handled, from which its CPU time is computed. Each counts once
+    /// when it is appended or applied, and again when it is published. It decreases when records
+    /// are truncated.
     fn handled_record_count(&self) -> i64 {
         0
     }
@@ -58,7 +59,8 @@ pub trait SimulatedCluster: Sized {
     /// How long a follower waits for a response of the leader before it starts an election.
     fn fetch_timeout(&self) -> Duration;
 
-    /// Starts the process of a machine. `disk` has the files and the recovered log; clients have none.
+    /// Starts the process of a machine. `disk` has the files and the recovered log; clients have
+    /// none.
     ///
     /// # Errors
     /// If the process cannot start from that disk.
@@ -89,7 +91,8 @@ pub trait SimulatedCluster: Sized {
         Ok(())
     }
 
-    /// An output of a process is about to be executed. Returns the output to execute in its place, if any.
+    /// An output of a process is about to be executed. Returns the output to execute in its place,
+    /// if any.
     fn intercept_output(
         simulation: &mut Simulation<Self>,
         id: NodeId,
@@ -108,8 +111,9 @@ pub trait SimulatedCluster: Sized {
         Ok(())
     }
 
-    /// The process `id` has sent a frame to a client that is no machine, but part of the cluster itself. `conn` is the
-    /// client's socket if it has one in the network. Otherwise it is the connection that the cluster has passed in
+    /// The process `id` has sent a frame to a client that is no machine, but part of the cluster
+    /// itself. `conn` is the client's socket if it has one in the network. Otherwise it is the
+    /// connection that the cluster has passed in
     /// [`NodeInput::Accepted`](quorate_node::io::NodeInput::Accepted).
     fn on_frame_to_cluster(&mut self, id: NodeId, conn: ConnId, frame: Bytes) {
         let _ = (id, conn, frame);

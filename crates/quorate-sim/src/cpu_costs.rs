@@ -17,9 +17,9 @@ pub struct CpuCosts {
 }
 
 impl CpuCosts {
-    /// Measured with `benches/compare` on a fast machine: 81,500 heartbeats a second; 0.7 µs to create and apply a
-    /// partition change, 0.2 µs to encode it; 1 µs to compute the difference of two images after
-    /// one change.
+    /// Measured with `benches/compare` on a fast machine: 81,500 heartbeats a second; 0.7 µs to
+    /// create and apply a partition change, 0.2 µs to encode it; 1 µs to compute the difference of
+    /// two images after one change.
     pub const MEASURED: CpuCosts =
         CpuCosts { per_frame: Duration::from_micros(12), per_record: Duration::from_micros(1) };
 

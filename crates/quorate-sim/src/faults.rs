@@ -107,7 +107,8 @@ impl<C: SimulatedCluster> Simulation<C> {
         self.note(None, || format!("wall clocks jump by {by_ms} ms"));
     }
 
-    /// Freezes a process, like SIGSTOP. Its clock goes on, and its kernel accepts connections and frames.
+    /// Freezes a process, like SIGSTOP. Its clock goes on, and its kernel accepts connections and
+    /// frames.
     pub fn pause(&mut self, id: NodeId, time: Duration) {
         let Some(machine) = self.machines.get_mut(&id) else {
             return;
@@ -212,8 +213,8 @@ impl<C: SimulatedCluster> Simulation<C> {
         }
     }
 
-    /// Makes a machine look as if its process had crashed, as a proxy beside it does when it restarts: its connections are
-    /// reset, and new ones are refused for some time.
+    /// Makes a machine look as if its process had crashed, as a proxy beside it does when it
+    /// restarts: its connections are reset, and new ones are refused for some time.
     pub fn refuse_connections(&mut self, id: NodeId, time: Duration) {
         self.refusing_until.insert(id, self.now + time);
         self.reset_connections_of(id);

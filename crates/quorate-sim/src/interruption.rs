@@ -1,7 +1,7 @@
 //! One more fault at a chosen event of a history.
 //!
-//! A history is the same until that event, so repeating it with an interruption at each of its events
-//! covers every moment at which a process can end, and every event that can be late.
+//! A history is the same until that event, so repeating it with an interruption at each of its
+//! events covers every moment at which a process can end, and every event that can be late.
 
 use std::fmt;
 use std::str::FromStr;
@@ -33,8 +33,8 @@ pub enum InterruptionKind {
     Kill,
     /// Its machine loses power.
     PowerLoss,
-    /// The event is late, and so is everything that waits behind it: on the same link, the same disk or
-    /// in the same process.
+    /// The event is late, and so is everything that waits behind it: on the same link, the same
+    /// disk or in the same process.
     Late,
 }
 

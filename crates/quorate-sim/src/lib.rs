@@ -1,9 +1,11 @@
-//! A deterministic simulator for testing replicated nodes under crashes, network faults and disk faults.
+//! A deterministic simulator for testing replicated nodes under crashes, network faults and disk
+//! faults.
 //!
-//! Many bugs in distributed systems need a rare sequence of failures, which is hard to trigger and harder to reproduce
-//! on real machines. This simulator runs the same nodes as the real runtime, but in virtual time, on a simulated
-//! network and simulated disks. It injects faults, and checks Raft's invariants at every step. The same seed always
-//! produces the same run, so you can replay any failure.
+//! Many bugs in distributed systems need a rare sequence of failures, which is hard to trigger and
+//! harder to reproduce on real machines. This simulator runs the same nodes as the real runtime,
+//! but in virtual time, on a simulated network and simulated disks. It injects faults, and checks
+//! Raft's invariants at every step. The same seed always produces the same run, so you can replay
+//! any failure.
 //!
 //! | To test … | use |
 //! |---|---|
@@ -15,8 +17,8 @@
 //!
 //! The module `kafka` needs the feature `kafka`, which is enabled by default.
 //!
-//! Where POSIX or TCP allows several behaviours, the simulator picks from the worst cases. For example, a crash can
-//! lose writes that were not synced.
+//! Where POSIX or TCP allows several behaviours, the simulator picks from the worst cases. For
+//! example, a crash can lose writes that were not synced.
 //!
 //! ```
 //! # #[cfg(feature = "kafka")] {
@@ -58,9 +60,11 @@ pub use event_counts::EventCounts;
 pub use interruption::{Interruption, InterruptionKind, ParseInterruptionError};
 pub use violation::{CheckResult, InvariantViolation};
 
-/// The engine of the simulator, for `quorate-service` and for our own binary and tests. It can change in any release.
+/// The engine of the simulator, for `quorate-service` and for our own binary and tests. It can
+/// change in any release.
 ///
-/// The engine cannot move to an internal crate, because the module `kafka` adds inherent methods to `Simulation`.
+/// The engine cannot move to an internal crate, because the module `kafka` adds inherent methods to
+/// `Simulation`.
 #[doc(hidden)]
 pub mod __private {
     #[cfg(feature = "shards")]

@@ -92,7 +92,8 @@ pub struct Machine<P> {
     pub write_failed: bool,
     /// How far its wall clock is ahead of the others, in milliseconds.
     pub clock_offset_ms: i64,
-    /// The speed of the monotonic clock that its process sees. All times in this struct are virtual.
+    /// The speed of the monotonic clock that its process sees. All times in this struct are
+    /// virtual.
     pub clock_rate: ClockRate,
     /// Its disk.
     pub disk: SimDisk,

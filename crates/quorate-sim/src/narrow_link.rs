@@ -36,7 +36,8 @@ pub(crate) struct NarrowLink {
 }
 
 impl NarrowLink {
-    /// Queues an event. Returns whether the link was idle, so that a transmission must be scheduled.
+    /// Queues an event. Returns whether the link was idle, so that a transmission must be
+    /// scheduled.
     fn push(&mut self, flow: Flow, event: NetworkEvent) -> bool {
         match self.buffers.iter_mut().find(|buffer| buffer.flow == flow) {
             Some(buffer) => buffer.events.push_back(event),
@@ -52,7 +53,8 @@ impl NarrowLink {
         self.buffers.retain(|buffer| buffer.flow != flow);
     }
 
-    /// The next segment, and for how long it occupies the link. The last segment of a frame is the frame.
+    /// The next segment, and for how long it occupies the link. The last segment of a frame is the
+    /// frame.
     fn transmit(&mut self) -> Option<(Flow, NetworkEvent, Duration)> {
         self.is_busy = !self.buffers.is_empty();
         let mut buffer = self.buffers.pop_front()?;

@@ -43,7 +43,8 @@ pub enum QueuedEvent {
         /// The event.
         event: NetworkEvent,
     },
-    /// A process gets a result from its own kernel: of a connection attempt, a close, a probe or a lookup.
+    /// A process gets a result from its own kernel: of a connection attempt, a close, a probe or a
+    /// lookup.
     Input {
         /// The machine.
         machine: NodeId,

@@ -483,8 +483,8 @@ impl<C: SimulatedCluster> Simulation<C> {
 
             // Simulated connections need no lookup.
             NodeOutput::MonitorHosts { .. } => {}
-            // Host names in `.invalid` never have an address (RFC 2606), nor do those with a space. All
-            // others have one here.
+            // Host names in `.invalid` never have an address (RFC 2606), nor do those with a space.
+            // All others have one here.
             NodeOutput::Resolve { lookup, mut hosts } => {
                 hosts.retain(|host| !host.ends_with(".invalid") && !host.contains(' '));
                 let after = self.net.latency(&mut self.rng);

@@ -9,8 +9,8 @@ use quorate_protocol::batch::{BatchError, BatchView, MAX_BATCH_BYTES};
 use crate::error::{IoContext, StorageError};
 use crate::vfs::{OpenMode, Vfs, VfsFile, read_chunk};
 
-/// Reads the batches of a segment or a snapshot, which can be much larger than the memory, until the end of
-/// the file or the first invalid batch. Checksums are not verified.
+/// Reads the batches of a segment or a snapshot, which can be much larger than the memory, until
+/// the end of the file or the first invalid batch. Checksums are not verified.
 #[derive(Debug)]
 pub struct BatchReader {
     path: PathBuf,
@@ -57,8 +57,8 @@ impl BatchReader {
         }
     }
 
-    /// After the last batch: the number of remaining bytes, and why they are not a batch. Without an error
-    /// they are the start of a batch, which a running node may still be writing.
+    /// After the last batch: the number of remaining bytes, and why they are not a batch. Without
+    /// an error they are the start of a batch, which a running node may still be writing.
     pub fn trailing_bytes(self) -> Result<(u64, Option<BatchError>), StorageError> {
         let size = self.file.len().context("read", &self.path)?;
         Ok((size.saturating_sub(self.position), self.error))

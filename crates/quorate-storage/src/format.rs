@@ -53,8 +53,8 @@ impl FormatSpec {
         }
     }
 
-    /// The records of `bootstrap.checkpoint`: `metadata.version`, the other features above level 0 by name,
-    /// and the other records. `kraft.version` is a control record and not among them.
+    /// The records of `bootstrap.checkpoint`: `metadata.version`, the other features above level 0
+    /// by name, and the other records. `kraft.version` is a control record and not among them.
     pub(crate) fn bootstrap_records(&self) -> Vec<VersionedRecord> {
         let mut features: Vec<&(String, i16)> = self
             .features
@@ -77,8 +77,8 @@ impl FormatSpec {
     }
 }
 
-/// Formats a log directory: writes `bootstrap.checkpoint`, the initial snapshot of a dynamic quorum, and
-/// finally `meta.properties`, which marks the directory as formatted.
+/// Formats a log directory: writes `bootstrap.checkpoint`, the initial snapshot of a dynamic
+/// quorum, and finally `meta.properties`, which marks the directory as formatted.
 ///
 /// # Errors
 /// If the directory is already formatted or contains a metadata log, or a file cannot be written.

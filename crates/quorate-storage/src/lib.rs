@@ -1,29 +1,33 @@
 //! Crash-safe storage for a KRaft node, in Kafka's file formats.
 //!
-//! A Raft node must not forget its log or its vote when it crashes. This crate reads, writes and recovers the files
-//! that hold this state: the segments of the metadata log, its snapshots, `quorum-state` and `meta.properties`. Use the
-//! crate as the disk layer of your own node, or to inspect a log directory.
+//! A Raft node must not forget its log or its vote when it crashes. This crate reads, writes and
+//! recovers the files that hold this state: the segments of the metadata log, its snapshots,
+//! `quorum-state` and `meta.properties`. Use the crate as the disk layer of your own node, or to
+//! inspect a log directory.
 //!
-//! Apache Kafka can start from a directory that this crate wrote, and vice versa. All code is synchronous and accesses
-//! files through a small trait, [`vfs::Vfs`]. The crate implements this trait for the operating system's file system,
-//! and for a simulated disk that loses unsynced data. `vfs::conformance` tests other implementations.
+//! Apache Kafka can start from a directory that this crate wrote, and vice versa. All code is
+//! synchronous and accesses files through a small trait, [`vfs::Vfs`]. The crate implements this
+//! trait for the operating system's file system, and for a simulated disk that loses unsynced data.
+//! `vfs::conformance` tests other implementations.
 //!
-//! The crate works with batches, offsets and epochs. The only records that it decodes are the control records that Raft
-//! needs at startup. The caller is responsible for elections, the high watermark, threads and clocks, and decides what
-//! to append, when to sync and where to truncate.
+//! The crate works with batches, offsets and epochs. The only records that it decodes are the
+//! control records that Raft needs at startup. The caller is responsible for elections, the high
+//! watermark, threads and clocks, and decides what to append, when to sync and where to truncate.
 //!
-//! - [`MetadataLog`] writes a log. Other threads read it with a [`LogReader`] and delete old data with a
-//!   [`RetentionCleaner`]. [`RecoveredState`] is the state of the log when it was opened.
+//! - [`MetadataLog`] writes a log. Other threads read it with a [`LogReader`] and delete old data
+//!   with a [`RetentionCleaner`]. [`RecoveredState`] is the state of the log when it was opened.
 //! - [`LogFiles`] reads the files of any log, also while a node is running on them.
-//! - [`QuorumState`] and [`MetaProperties`] represent the files `quorum-state` and `meta.properties`.
+//! - [`QuorumState`] and [`MetaProperties`] represent the files `quorum-state` and
+//!   `meta.properties`.
 //! - [`format()`] formats a directory.
-//! - [`BackupWriter`] writes a backup. [`LogSource`] reads a backup, or a log directory that survived the loss of a
-//!   cluster.
+//! - [`BackupWriter`] writes a backup. [`LogSource`] reads a backup, or a log directory that
+//!   survived the loss of a cluster.
 //!
 //! Of these, only [`LogFiles`] is available without the default feature `write`.
 //!
-//! Opening a log repairs any damage that a crash can cause, and reports the repairs. Any other damage is an error that
-//! names the file, the position and what to do. [`MetadataLog::verify`] checks a log without modifying it.
+//! Opening a log repairs any damage that a crash can cause, and reports the repairs. Any other
+//! damage is an error that names the file, the position and what to do. [`MetadataLog::verify`]
+//! checks a log without modifying it.
 //!
 //! ```
 //! use std::path::Path;

@@ -15,8 +15,8 @@ use crate::vfs::{Vfs, replace_file};
 /// The maximum size of a valid file.
 const MAX_BYTES: u64 = 64 * 1024;
 
-/// The content of the file. Version 1 is written. In version 0, which is older than KRaft, every property is
-/// optional.
+/// The content of the file. Version 1 is written. In version 0, which is older than KRaft, every
+/// property is optional.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetaProperties {
     /// The cluster.

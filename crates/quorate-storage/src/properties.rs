@@ -1,11 +1,12 @@
-//! Parses Java properties files like `java.util.Properties`: `server.properties`, `meta.properties`, and the
-//! configuration of clients and tools.
+//! Parses Java properties files like `java.util.Properties`: `server.properties`,
+//! `meta.properties`, and the configuration of clients and tools.
 //!
-//! - A line that ends with an odd number of backslashes continues on the next line, without that line's
-//!   leading whitespace. Comments (`#`, `!`) do not continue.
-//! - A key ends at the first unescaped `=`, `:` or whitespace. Whitespace around the separator is ignored,
-//!   but not at the end of a value.
-//! - `\t`, `\n`, `\r`, `\f` and `\uXXXX` are escape sequences. Any other escaped character represents itself.
+//! - A line that ends with an odd number of backslashes continues on the next line, without that
+//!   line's leading whitespace. Comments (`#`, `!`) do not continue.
+//! - A key ends at the first unescaped `=`, `:` or whitespace. Whitespace around the separator is
+//!   ignored, but not at the end of a value.
+//! - `\t`, `\n`, `\r`, `\f` and `\uXXXX` are escape sequences. Any other escaped character
+//!   represents itself.
 //! - The encoding is Latin-1: `é` in a UTF-8 file is read as two characters, as in Kafka.
 //!
 //! Unlike Java, Rust cannot represent an unpaired surrogate (`\ud83d` alone), which becomes U+FFFD.
@@ -79,8 +80,8 @@ pub(crate) fn escape_value(value: &str, into: &mut String) {
     }
 }
 
-/// Formats a time in milliseconds since 1970 like Java's `Date` in UTC. A time outside the years 1970 to
-/// 9999 becomes the nearest one within them.
+/// Formats a time in milliseconds since 1970 like Java's `Date` in UTC. A time outside the years
+/// 1970 to 9999 becomes the nearest one within them.
 pub(crate) fn java_date(millis: i64) -> String {
     let start = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0);
     let time = start.saturating_add(jiff::SignedDuration::from_millis(millis.max(0)));

@@ -1,8 +1,8 @@
 //! `quorum-state`: the current epoch, its leader, and the node's vote.
 //!
-//! The file is one line of JSON. The version that is written depends on the `kraft.version`; both can be
-//! read. A node that loses this file might vote twice in an epoch. So the file is replaced atomically, and an
-//! unreadable file is not treated like a missing one.
+//! The file is one line of JSON. The version that is written depends on the `kraft.version`; both
+//! can be read. A node that loses this file might vote twice in an epoch. So the file is replaced
+//! atomically, and an unreadable file is not treated like a missing one.
 
 use quorate_types::{DirectoryId, Epoch, KRaftVersion, NodeId, ReplicaKey, Uuid};
 use serde_core::Serializer as _;
@@ -17,7 +17,8 @@ pub struct QuorumState {
     pub epoch: Epoch,
     /// Its leader, if known.
     pub leader: Option<NodeId>,
-    /// The candidate that this node voted for in the epoch. Version 0 does not contain its directory.
+    /// The candidate that this node voted for in the epoch. Version 0 does not contain its
+    /// directory.
     pub voted: Option<ReplicaKey>,
     /// The static voters, which only version 0 contains.
     pub voters: Vec<NodeId>,

@@ -21,8 +21,9 @@ pub struct RecoveredState {
     pub epochs: Vec<(Epoch, Offset)>,
     /// The first batches of the epochs in the latest snapshot and in the log.
     pub history: EpochHistory,
-    /// The `KRaftVersion` and `Voters` records of the latest snapshot and of the log after it, by offset.
-    /// Those of a snapshot have the offset before its end, which is −1 for the initial snapshot `0-0`.
+    /// The `KRaftVersion` and `Voters` records of the latest snapshot and of the log after it, by
+    /// offset. Those of a snapshot have the offset before its end, which is −1 for the initial
+    /// snapshot `0-0`.
     pub control: Vec<(Offset, ControlRecord)>,
     /// The snapshots in ascending order, including the initial one, `0-0`.
     pub snapshots: Vec<SnapshotInfo>,
@@ -58,8 +59,8 @@ pub enum RecoveredVote {
     NeverVoted,
     /// The content of `quorum-state`.
     Known(QuorumState),
-    /// The node may have voted, but the vote cannot be read. With this directory it must never vote or lead
-    /// again. It may follow leaders from epoch `min_epoch` on.
+    /// The node may have voted, but the vote cannot be read. With this directory it must never vote
+    /// or lead again. It may follow leaders from epoch `min_epoch` on.
     Lost {
         /// The file, `quorum-state`.
         path: PathBuf,
@@ -78,8 +79,8 @@ pub enum VoteLoss {
     Missing,
     /// The file cannot be parsed.
     Invalid(ParseError),
-    /// The file's epoch is lower than the log's. Since an epoch is written to the file first, the file is an
-    /// old copy, or the log's epoch is corrupt.
+    /// The file's epoch is lower than the log's. Since an epoch is written to the file first, the
+    /// file is an old copy, or the log's epoch is corrupt.
     Outdated {
         /// The file's epoch.
         epoch: Epoch,
@@ -118,8 +119,8 @@ pub enum RepairNote {
         /// What was wrong with them.
         found: BatchError,
     },
-    /// The log has a gap or a corrupt batch before the end of a snapshot, for example after an interrupted
-    /// deletion. It starts after the damage from now on.
+    /// The log has a gap or a corrupt batch before the end of a snapshot, for example after an
+    /// interrupted deletion. It starts after the damage from now on.
     DamageBeforeSnapshot {
         /// The damaged segment, or the one after the gap.
         path: PathBuf,
@@ -154,7 +155,8 @@ pub enum RepairNote {
         /// The snapshot.
         snapshot: OffsetAndEpoch,
     },
-    /// The log ends before the offset of a producer snapshot, which was the log's end when it was written.
+    /// The log ends before the offset of a producer snapshot, which was the log's end when it was
+    /// written.
     LostTail {
         /// The file.
         path: PathBuf,

@@ -30,8 +30,9 @@ impl Address {
         Address { host: host.into(), port }
     }
 
-    /// Parses the `host:port` of a listener, with the characters that Kafka allows. The host is empty for all
-    /// interfaces, and the port is 0 if the system chooses it. Brackets are optional, even for IPv6 addresses.
+    /// Parses the `host:port` of a listener, with the characters that Kafka allows. The host is
+    /// empty for all interfaces, and the port is 0 if the system chooses it. Brackets are optional,
+    /// even for IPv6 addresses.
     ///
     /// # Errors
     /// If the text has another form.
@@ -49,11 +50,11 @@ impl Address {
         Ok(Address::new(host, port.parse().map_err(|_| invalid())?))
     }
 
-    /// Whether `text` stands for all interfaces or for any port, as `0.0.0.0:9092` does. A server can listen on such an
-    /// address, but must not advertise it.
+    /// Whether `text` stands for all interfaces or for any port, as `0.0.0.0:9092` does. A server
+    /// can listen on such an address, but must not advertise it.
     ///
-    /// The text is a host, `host:port` or a URL, or several of them separated by commas. Any other text is not a
-    /// wildcard.
+    /// The text is a host, `host:port` or a URL, or several of them separated by commas. Any other
+    /// text is not a wildcard.
     pub fn is_wildcard(text: &str) -> bool {
         text.split(',').any(|text| {
             let without_scheme = text.split_once("://").map_or(text, |(_, rest)| rest);
@@ -99,7 +100,8 @@ impl From<&Endpoint> for Address {
 #[error("\"{0}\" is not of the form host:port")]
 pub struct InvalidAddress(pub String);
 
-/// Parses `host:port`, with brackets around an IPv6 address. Unlike a listener, it needs a host and a port.
+/// Parses `host:port`, with brackets around an IPv6 address. Unlike a listener, it needs a host and
+/// a port.
 impl FromStr for Address {
     type Err = InvalidAddress;
 

@@ -4,8 +4,9 @@ use crate::{Epoch, Offset, RecoveryPoint};
 
 /// The first batch of an epoch, which contains the `LeaderChange` record.
 ///
-/// Only one leader writes in an epoch, and it appends to a log that is fixed when it is elected. So two
-/// logs with the same first batch of an epoch are equal up to the end of the shorter part of that epoch.
+/// Only one leader writes in an epoch, and it appends to a log that is fixed when it is elected. So
+/// two logs with the same first batch of an epoch are equal up to the end of the shorter part of
+/// that epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct EpochStart {
@@ -20,8 +21,8 @@ pub struct EpochStart {
 /// The starts of the latest epochs of a log, also of those whose records are deleted.
 ///
 /// Raft takes two records with the same offset and epoch for the same record. That is wrong after
-/// directories were formatted again or replaced by old copies, because the epochs are then used a second
-/// time. The checksums tell such logs apart.
+/// directories were formatted again or replaced by old copies, because the epochs are then used a
+/// second time. The checksums tell such logs apart.
 ///
 /// ```
 /// use quorate_types::{Epoch, EpochHistory, EpochStart, Offset};
@@ -84,11 +85,12 @@ impl EpochHistory {
         self.committed_end = self.committed_end.min(end);
     }
 
-    /// All records before this offset are committed, as the log itself proves: a leader appends data
-    /// records only after the first record of its epoch is committed. Kafka's leaders do the same.
+    /// All records before this offset are committed, as the log itself proves: a leader appends
+    /// data records only after the first record of its epoch is committed. Kafka's leaders do the
+    /// same.
     ///
-    /// The high watermark is not stored, so after a restart this bound and the latest snapshot are all
-    /// that a node knows about commits.
+    /// The high watermark is not stored, so after a restart this bound and the latest snapshot are
+    /// all that a node knows about commits.
     pub fn committed_end(&self) -> Offset {
         self.committed_end
     }

@@ -6,7 +6,8 @@ use std::fmt;
 
 use crate::Uuid;
 
-/// The name of the topic whose only partition is the metadata log. Its id is [`Uuid::METADATA_TOPIC`].
+/// The name of the topic whose only partition is the metadata log. Its id is
+/// [`Uuid::METADATA_TOPIC`].
 pub const METADATA_TOPIC: &str = "__cluster_metadata";
 
 macro_rules! number {

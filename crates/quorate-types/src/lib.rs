@@ -1,9 +1,10 @@
 //! Basic types of a KRaft control plane: ids, offsets, epochs, replica keys, voter sets, the data
 //! of control records, SCRAM credentials, and Kafka's error codes.
 //!
-//! In Kafka's protocol, many different values are plain integers or UUIDs, which are easy to mix up. This crate gives
-//! each kind of value its own type, so the compiler rejects an offset in place of an epoch, or a directory id in place
-//! of a topic id. The other quorate crates use these types in their APIs.
+//! In Kafka's protocol, many different values are plain integers or UUIDs, which are easy to mix
+//! up. This crate gives each kind of value its own type, so the compiler rejects an offset in place
+//! of an epoch, or a directory id in place of a topic id. The other quorate crates use these types
+//! in their APIs.
 //!
 //! ```
 //! use quorate_types::{Epoch, NodeId, Offset, OffsetAndEpoch};

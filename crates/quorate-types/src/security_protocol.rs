@@ -19,7 +19,8 @@ impl SecurityProtocol {
         (0..=3).contains(&self.0)
     }
 
-    /// The protocol with this name of Kafka's configuration, such as `SASL_SSL`. The case does not matter.
+    /// The protocol with this name of Kafka's configuration, such as `SASL_SSL`. The case does not
+    /// matter.
     pub fn from_name(name: &str) -> Option<SecurityProtocol> {
         match name.to_uppercase().as_str() {
             "PLAINTEXT" => Some(SecurityProtocol::PLAINTEXT),

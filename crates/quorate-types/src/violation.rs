@@ -5,14 +5,16 @@ use std::fmt;
 /// An implementation of a trait violates a property, or a conformance suite was unable to check the
 /// property. `P` lists the properties of that trait.
 ///
-/// All conformance suites return this error. The output of `Debug` is made for people, because `unwrap` prints it.
+/// All conformance suites return this error. The output of `Debug` is made for people, because
+/// `unwrap` prints it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Violation<P> {
     /// The violated property.
     pub property: P,
     /// What is wrong.
     pub details: String,
-    /// The input that shows it, with its seed, in lines. It is empty if the input is always the same.
+    /// The input that shows it, with its seed, in lines. It is empty if the input is always the
+    /// same.
     pub case: String,
     /// Whether the suite failed because it had nothing to check, for example because the
     /// implementation refused every case. `details` then says how to change the suite.

@@ -1,4 +1,5 @@
-//! The three settings that every client of the controllers has: security, the cluster id and a timeout.
+//! The three settings that every client of the controllers has: security, the cluster id and a
+//! timeout.
 
 use std::time::Duration;
 
@@ -41,7 +42,8 @@ impl ConfiguredClient {
         ConfiguredClient::build(servers.to_owned(), ClientOptions::default())
     }
 
-    /// A client of the same servers with changed options. It shares no connection with earlier clones.
+    /// A client of the same servers with changed options. It shares no connection with earlier
+    /// clones.
     pub(crate) fn reconfigure(mut self, change: impl FnOnce(&mut ClientOptions)) -> Self {
         change(&mut self.options);
         ConfiguredClient::build(self.servers, self.options)

@@ -1,8 +1,8 @@
 //! KRaft, the metadata control plane of Apache Kafka, as Rust crates.
 //!
-//! The machines of a distributed system must agree on which machines are alive, where each partition
-//! of the data is stored, and which copy leads. quorate keeps this metadata in a log that a few
-//! *controllers* replicate with Raft. The *brokers*, which hold the data, register with the
+//! The machines of a distributed system must agree on which machines are alive, where each
+//! partition of the data is stored, and which copy leads. quorate keeps this metadata in a log that
+//! a few *controllers* replicate with Raft. The *brokers*, which hold the data, register with the
 //! controllers, send heartbeats, and follow the log.
 //!
 //! Four crates do this work without any I/O. They are re-exported here, and you can use each alone:
@@ -14,8 +14,8 @@
 //! | [`metadata`] | turns the log into immutable images and deltas | [`metadata::Loader`] |
 //! | [`broker`] | registers a node, sends heartbeats, shuts down gracefully | [`broker::Broker`] |
 //!
-//! This crate runs them in your program, on real sockets and disks and with Kafka's protocol. It also
-//! adds *shards*, which are partitions without replicas, and the *workers* that own them.
+//! This crate runs them in your program, on real sockets and disks and with Kafka's protocol. It
+//! also adds *shards*, which are partitions without replicas, and the *workers* that own them.
 //!
 //! | To … | start with |
 //! |---|---|
@@ -31,15 +31,16 @@
 //! | customize replica placement, topic policies or authorization | [`placement`], [`kafka`] |
 //! | replicate a state machine that has no workers | the crate `quorate-service` |
 //!
-//! Every kind of node has the same life cycle: create a spec, configure the spec with its `with_` methods, await
-//! `start`, and finally await `shutdown`. A node runs partly on your tokio runtime and partly on its own threads, and
-//! [logs](loggers) with `tracing`.
+//! Every kind of node has the same life cycle: create a spec, configure the spec with its `with_`
+//! methods, await `start`, and finally await `shutdown`. A node runs partly on your tokio runtime
+//! and partly on its own threads, and [logs](loggers) with `tracing`.
 //!
 //! # A controller with a manager, and a worker
 //!
-//! A *manager* is your code inside the controllers. It handles your requests on the active controller (the Raft
-//! leader), and stores its state in tables that are replicated to every worker. In this example, a client adds a route
-//! to a table, and a worker waits until the route arrives:
+//! A *manager* is your code inside the controllers. It handles your requests on the active
+//! controller (the Raft leader), and stores its state in tables that are replicated to every
+//! worker. In this example, a client adds a route to a table, and a worker waits until the route
+//! arrives:
 //!
 //! ```
 //! use quorate::ControllerSpec;
@@ -87,9 +88,9 @@
 //!
 //! # Three controllers with TLS, and a backup
 //!
-//! Each of the three machines runs this code with its own node id. On the first start, all three controllers must be
-//! running to bootstrap the cluster. After that, any two of them keep the cluster available. The example needs the
-//! feature `tls`.
+//! Each of the three machines runs this code with its own node id. On the first start, all three
+//! controllers must be running to bootstrap the cluster. After that, any two of them keep the
+//! cluster available. The example needs the feature `tls`.
 //!
 //! ```no_run
 //! use quorate::{ControllerSpec, NodeId};
@@ -106,9 +107,10 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Add a manager with `with_plugins`, as above. Workers, observers and clients get their certificates from
-//! `ClientSecurity::from_pem`. Pass the result to `with_client_security`, which every spec and client has. Only the
-//! low-level [`client::Client`] takes its [`connection_config`](ClientSecurity::connection_config) instead.
+//! Add a manager with `with_plugins`, as above. Workers, observers and clients get their
+//! certificates from `ClientSecurity::from_pem`. Pass the result to `with_client_security`, which
+//! every spec and client has. Only the low-level [`client::Client`] takes its
+//! [`connection_config`](ClientSecurity::connection_config) instead.
 //!
 //! # Features
 //!
@@ -122,8 +124,8 @@
 //!
 //! # The supporting crates
 //!
-//! [`engine`], [`placement`], [`protocol`], [`storage`], [`client`] and [`types`] can also be used alone.
-//! The `quorate` binary is in the crate `quorate-cli`.
+//! [`engine`], [`placement`], [`protocol`], [`storage`], [`client`] and [`types`] can also be used
+//! alone. The `quorate` binary is in the crate `quorate-cli`.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -196,7 +198,8 @@ pub use quorate_storage as storage;
 #[doc(inline)]
 pub use quorate_types as types;
 
-/// The audit events of a controller: who has changed what, and who was denied. They arrive as [`KafkaEvent`]s.
+/// The audit events of a controller: who has changed what, and who was denied. They arrive as
+/// [`KafkaEvent`]s.
 pub mod audit {
     #[doc(inline)]
     pub use quorate_kafka_node::audit::{
@@ -204,8 +207,8 @@ pub mod audit {
     };
 }
 
-/// The metrics of a running node, for your own monitoring. Read them through [`RunningController::metrics`] or
-/// [`RunningBroker::metrics`].
+/// The metrics of a running node, for your own monitoring. Read them through
+/// [`RunningController::metrics`] or [`RunningBroker::metrics`].
 pub mod metrics {
     #[doc(inline)]
     pub use quorate_kafka_node::health::OverdueShards;
@@ -223,8 +226,8 @@ pub mod metrics {
     pub use quorate_runtime::MetricsReader;
 }
 
-/// Customizes Kafka's controller: its settings, and the [`Plugins`](kafka::Plugins) that hold your policies and your
-/// authorizer.
+/// Customizes Kafka's controller: its settings, and the [`Plugins`](kafka::Plugins) that hold your
+/// policies and your authorizer.
 pub mod kafka {
     #[doc(no_inline)]
     pub use crate::metadata::authorizer;
@@ -241,8 +244,8 @@ pub mod kafka {
     };
 }
 
-/// Authentication with SASL PLAIN and SCRAM: the users that a [listener](ListenerSecurity) accepts, and the credentials
-/// that a [client](ClientSecurity) presents.
+/// Authentication with SASL PLAIN and SCRAM: the users that a [listener](ListenerSecurity) accepts,
+/// and the credentials that a [client](ClientSecurity) presents.
 pub mod sasl {
     #[doc(inline)]
     pub use quorate_sasl::{
@@ -250,8 +253,8 @@ pub mod sasl {
     };
 }
 
-/// TLS settings for a [listener](ListenerSecurity) and for a [client](ClientSecurity). This module needs the feature
-/// `tls`.
+/// TLS settings for a [listener](ListenerSecurity) and for a [client](ClientSecurity). This module
+/// needs the feature `tls`.
 #[cfg(feature = "tls")]
 pub mod tls {
     #[doc(inline)]
@@ -261,7 +264,8 @@ pub mod tls {
     };
 }
 
-/// For `quorate recover`, which passes types of internal crates. This module can change in any release.
+/// For `quorate recover`, which passes types of internal crates. This module can change in any
+/// release.
 #[doc(hidden)]
 pub mod __private {
     use quorate_metadata::MetadataImage;

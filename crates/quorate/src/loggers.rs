@@ -1,8 +1,9 @@
-//! The `tracing` targets that a controller logs to, for use in log filters. `docs/operations/logging.md` lists the log
-//! lines.
+//! The `tracing` targets that a controller logs to, for use in log filters.
+//! `docs/operations/logging.md` lists the log lines.
 //!
-//! Events and audit entries are logged inside the span `controller`, which records the controller's id. Log lines that
-//! any client can trigger are rate-limited. To receive the audit trail, subscribe at the level `info`.
+//! Events and audit entries are logged inside the span `controller`, which records the controller's
+//! id. Log lines that any client can trigger are rate-limited. To receive the audit trail,
+//! subscribe at the level `info`.
 
 /// Elections and the active controller.
 pub const QUORUM: &str = "quorate.quorum";
@@ -23,14 +24,14 @@ pub const MANAGER: &str = "quorate.manager";
 /// Denied requests. Kafka's logger for them has this name.
 pub const AUTHORIZER: &str = "kafka.authorizer.logger";
 
-/// The other events of a controller, such as warnings, and the events of a broker. In the binary it has the level of the
-/// root logger.
+/// The other events of a controller, such as warnings, and the events of a broker. In the binary it
+/// has the level of the root logger.
 pub const EVENTS: &str = "quorate.events";
 
-/// The target of the audit lines of changes. Keep it enabled: [`AUDIT`] or [`MANAGER`] decides when the request ends
-/// whether it is logged, so a later change of a level erases no line.
+/// The target of the audit lines of changes. Keep it enabled: [`AUDIT`] or [`MANAGER`] decides when
+/// the request ends whether it is logged, so a later change of a level erases no line.
 pub const CHANGES: &str = "quorate.audit.changes";
 
-/// The same for the lines of denials and failures; [`AUTHORIZER`] decides for denials. Any client can cause them, so do not
-/// let them displace the changes.
+/// The same for the lines of denials and failures; [`AUTHORIZER`] decides for denials. Any client
+/// can cause them, so do not let them displace the changes.
 pub const REJECTIONS: &str = "quorate.audit.rejections";

@@ -1,12 +1,13 @@
 //! Extends the controllers with your own request types and replicated tables.
 //!
-//! A control plane usually stores more than cluster membership, for example tenants, jobs or routes. A *manager* is the
-//! code that validates and applies changes to such state. It runs on the active controller, and its tables are
-//! replicated with the rest of the metadata.
+//! A control plane usually stores more than cluster membership, for example tenants, jobs or
+//! routes. A *manager* is the code that validates and applies changes to such state. It runs on the
+//! active controller, and its tables are replicated with the rest of the metadata.
 //!
-//! Implement [`Manager`], and pass your implementation to [`Plugins::with_manager`] on every controller. Test the
-//! manager with `ManagerHarness` (feature `test-util`), and send requests to it with [`ManagerClient`].
-//! [`quorate_controller::manager`] has an example, the rules and the limits.
+//! Implement [`Manager`], and pass your implementation to [`Plugins::with_manager`] on every
+//! controller. Test the manager with `ManagerHarness` (feature `test-util`), and send requests to
+//! it with [`ManagerClient`]. [`quorate_controller::manager`] has an example, the rules and the
+//! limits.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -48,7 +49,8 @@ pub struct ManagerClient<M> {
 }
 
 impl<M: Manager> ManagerClient<M> {
-    /// A client of the controllers at `servers`: `host:port`, separated by commas. It connects at its first call.
+    /// A client of the controllers at `servers`: `host:port`, separated by commas. It connects at
+    /// its first call.
     ///
     /// # Errors
     /// If an address is invalid.
@@ -63,8 +65,8 @@ impl<M: Manager> ManagerClient<M> {
         self
     }
 
-    /// Calls only the cluster with this id, and ignores the controllers of other clusters. Without an id, the client
-    /// refuses addresses of different clusters.
+    /// Calls only the cluster with this id, and ignores the controllers of other clusters. Without
+    /// an id, the client refuses addresses of different clusters.
     #[must_use]
     pub fn with_cluster_id(mut self, cluster_id: &str) -> ManagerClient<M> {
         self.inner = self.inner.reconfigure(|it| it.cluster_id = Some(cluster_id.to_owned()));
@@ -78,10 +80,11 @@ impl<M: Manager> ManagerClient<M> {
         self
     }
 
-    /// Sends a request to the active controller, and returns the response once the changes are committed.
+    /// Sends a request to the active controller, and returns the response once the changes are
+    /// committed.
     ///
-    /// The request is retried while controllers are down or elect a leader, for 30 s by default. So the manager
-    /// can get it more than once.
+    /// The request is retried while controllers are down or elect a leader, for 30 s by default. So
+    /// the manager can get it more than once.
     ///
     /// # Errors
     /// See [`ManagerCallError`].
@@ -134,8 +137,8 @@ impl<M> fmt::Debug for ManagerClient<M> {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ManagerCallError {
-    /// The manager or its controller has refused the request, or it could not be encoded. This attempt has changed
-    /// nothing; an earlier one whose response was lost may have.
+    /// The manager or its controller has refused the request, or it could not be encoded. This
+    /// attempt has changed nothing; an earlier one whose response was lost may have.
     #[error("{0}")]
     Refused(ApiError),
     /// Controllers responded, but none could handle the request in time. It may have taken effect.
@@ -152,8 +155,8 @@ pub enum ManagerCallError {
     /// The request has taken effect, but its response does not fit the manager's type.
     #[error("{0}")]
     InvalidResponse(ApiError),
-    /// The login failed, the server has no manager, or no active controller responded in time. In the last case the
-    /// request may have taken effect.
+    /// The login failed, the server has no manager, or no active controller responded in time. In
+    /// the last case the request may have taken effect.
     #[error(transparent)]
     Client(#[from] ClientError),
 }

@@ -96,7 +96,8 @@ impl Admin {
             .try_collect::<()>()
             .await?;
 
-        // The name is stored last, so that nobody adopts a tenant that the controllers have refused.
+        // The name is stored last, so that nobody adopts a tenant that the controllers have
+        // refused.
         self.manager.call(&Request::Create { name: name.to_owned(), tenant }).await?;
         self.storage.write_tenant(name, &tenant).await
     }
@@ -120,7 +121,8 @@ impl Admin {
         self.storage.write_tombstone(tenant.data_id).await
     }
 
-    /// Deletes a tenant that only the storage has. The workers remove its data in their next cleanup.
+    /// Deletes a tenant that only the storage has. The workers remove its data in their next
+    /// cleanup.
     pub async fn delete_stored(&self, name: &str, data_id: Uuid) -> anyhow::Result<()> {
         let is_known = TENANTS.get(&self.image, name)?.is_some_and(|it| it.data_id == data_id);
         ensure!(!is_known, "the controllers know this tenant; delete it without --data-id");

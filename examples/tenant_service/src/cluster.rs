@@ -11,7 +11,8 @@ use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::{ClientSecurity, ObserverSpec};
 
-/// The files in the directory of `--tls`. The second has the key and the certificate of this process.
+/// The files in the directory of `--tls`. The second has the key and the certificate of this
+/// process.
 pub const AUTHORITY_FILE: &str = "ca.pem";
 pub const KEY_FILE: &str = "key.pem";
 
@@ -58,7 +59,8 @@ impl Cluster {
         Ok((cluster_id, update.image().clone()))
     }
 
-    /// Lets workers register, and workers and routers read the metadata. Neither can create or delete a tenant.
+    /// Lets workers register, and workers and routers read the metadata. Neither can create or
+    /// delete a tenant.
     pub async fn create_acls(&self) -> anyhow::Result<()> {
         let allow =
             |name: &str, operation: AclOperation, topic: &str, pattern: PatternType| AclCreation {

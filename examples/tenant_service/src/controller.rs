@@ -19,10 +19,12 @@ pub struct Options {
     /// The position of this controller's address in --controllers, from 1
     #[arg(long, env = "CONTROLLER_ID")]
     id: i32,
-    /// Runs the only controller of a cluster. With an empty directory it starts a new cluster, also after a lost disk
+    /// Runs the only controller of a cluster. With an empty directory it starts a new cluster, also
+    /// after a lost disk
     #[arg(long)]
     standalone: bool,
-    /// Creates a new cluster if the directories of all controllers are empty. Give it only at the first start
+    /// Creates a new cluster if the directories of all controllers are empty. Give it only at the
+    /// first start
     #[arg(long, env = "BOOTSTRAP")]
     bootstrap: bool,
     /// The directory of the metadata log
@@ -51,7 +53,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         .with_plugins(plugins)
         .with_broker_session_timeout(Duration::from_secs(options.session_seconds));
 
-    // Empty directories can also mean lost disks. A new cluster would then deny that any tenant exists.
+    // Empty directories can also mean lost disks. A new cluster would then deny that any tenant
+    // exists.
     if !options.bootstrap && !options.standalone {
         spec = spec.with_start_mode(StartMode::JoinOnly);
     }

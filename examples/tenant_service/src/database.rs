@@ -1,7 +1,8 @@
 //! The SlateDB database of one shard: its fence, its write buffer, and its deletion.
 //!
-//! SlateDB has its own fence, the *writer epoch* in its manifest. Each writer claims the next epoch, and the writes of earlier
-//! ones fail from then on. So this service does not store the epoch of the grant.
+//! SlateDB has its own fence, the *writer epoch* in its manifest. Each writer claims the next
+//! epoch, and the writes of earlier ones fail from then on. So this service does not store the
+//! epoch of the grant.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -65,8 +66,8 @@ impl Location {
     pub async fn read_fence(&self) -> anyhow::Result<Fence> {
         let manifest = self.admin().read_manifest(None).await?;
 
-        // After a deletion, an old writer can store its manifest again. The tombstone is older than such a manifest, so it is
-        // read second.
+        // After a deletion, an old writer can store its manifest again. The tombstone is older than
+        // such a manifest, so it is read second.
         if self.is_deleted().await? {
             return Ok(Fence::Deleted);
         }
@@ -130,7 +131,8 @@ impl Location {
         Ok(())
     }
 
-    /// Opens the database as the writer with `epoch`. Fails unless the newest writer has the epoch before it.
+    /// Opens the database as the writer with `epoch`. Fails unless the newest writer has the epoch
+    /// before it.
     ///
     /// The database retries failed requests without a limit, so it outlasts an outage of the store.
     async fn claim(&self, epoch: u64) -> anyhow::Result<Db> {
@@ -172,13 +174,15 @@ impl Location {
     }
 }
 
-/// An open database. Unlike a `Db`, it also closes when it is dropped, as it is if a call times out.
+/// An open database. Unlike a `Db`, it also closes when it is dropped, as it is if a call times
+/// out.
 pub struct Database {
     pub db: Db,
     pub location: Location,
     /// The writer epoch that this worker has claimed.
     pub epoch: u64,
-    /// An upper bound of the writes that SlateDB keeps in memory, and that the next owner would replay.
+    /// An upper bound of the writes that SlateDB keeps in memory, and that the next owner would
+    /// replay.
     buffered_bytes: Arc<Mutex<usize>>,
     max_buffered_bytes: usize,
     stop: DropGuard,
@@ -192,7 +196,8 @@ impl Database {
         epoch: u64,
         max_buffered_bytes: usize,
     ) -> anyhow::Result<Database> {
-        // A claim that is dropped halfway would leave SlateDB's tasks running. So it has its own task.
+        // A claim that is dropped halfway would leave SlateDB's tasks running. So it has its own
+        // task.
         let opening = tokio::spawn(async move {
             let db = match location.claim(epoch).await {
                 Ok(db) => db,

@@ -15,7 +15,8 @@ use crate::storage::Storage;
 /// Returns a file that the database at `root` needs and lacks, or `root` if there is no database.
 /// Nothing refers to the newest files of the log, so their loss goes unnoticed.
 pub async fn find_missing_file(storage: &Storage, root: &Path) -> anyhow::Result<Option<Path>> {
-    // This request comes first, because it returns a denial at once. SlateDB would retry without a limit.
+    // This request comes first, because it returns a denial at once. SlateDB would retry without a
+    // limit.
     let listing = storage.store.list(Some(root)).map_ok(|object| object.location);
     let listed: HashSet<Path> = listing.try_collect().await?;
 

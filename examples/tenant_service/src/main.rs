@@ -1,4 +1,5 @@
-//! A key-value service for many tenants: the program of `docs/tenant-service.md`, which takes it to production.
+//! A key-value service for many tenants: the program of `docs/tenant-service.md`, which takes it to
+//! production.
 //!
 //! ```text
 //! client ── HTTP ──► router ── HTTP ──► worker ──► one SlateDB per shard, in an object store
@@ -37,7 +38,8 @@ use crate::admin::Admin;
 use crate::cluster::Cluster;
 use crate::tenants::{Settings, Tenants};
 
-/// The levels without `RUST_LOG`. SlateDB reports the errors of the storage only as it retries them.
+/// The levels without `RUST_LOG`. SlateDB reports the errors of the storage only as it retries
+/// them.
 const DEFAULT_LOG_LEVELS: &str = "info,slatedb=warn,slatedb::retrying_object_store=info";
 
 #[derive(Parser)]
@@ -96,9 +98,11 @@ enum Command {
         #[command(flatten)]
         options: admin::Options,
     },
-    /// After a restore of the controllers, adopts the stored tenants that the backup lacks, and repeats later deletions
+    /// After a restore of the controllers, adopts the stored tenants that the backup lacks, and
+    /// repeats later deletions
     Adopt {
-        /// Also accepts the storage of other controllers. If their cluster still runs, this breaks it
+        /// Also accepts the storage of other controllers. If their cluster still runs, this breaks
+        /// it
         #[arg(long)]
         take_over: bool,
         #[command(flatten)]
@@ -208,7 +212,8 @@ impl Shutdown {
         let _ = self.0.clone().wait_for(|is_requested| *is_requested).await;
     }
 
-    /// Runs a future until a shutdown is requested. A start needs this, because it waits for the controllers without a limit.
+    /// Runs a future until a shutdown is requested. A start needs this, because it waits for the
+    /// controllers without a limit.
     async fn interrupt<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             output = future => Some(output),

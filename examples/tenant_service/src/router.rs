@@ -1,4 +1,5 @@
-//! A router: it forwards each request of a client to the owner of its key, and retries while that is safe.
+//! A router: it forwards each request of a client to the owner of its key, and retries while that
+//! is safe.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use crate::cluster::Cluster;
 use crate::tenants::{TENANTS, is_valid_key};
 use crate::{Shutdown, probe, serve};
 
-/// How long a request is retried. It outlasts the session of a dead worker, and the opening of its shards.
+/// How long a request is retried. It outlasts the session of a dead worker, and the opening of its
+/// shards.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long one worker may take. A frozen worker accepts connections, and never responds.
@@ -178,7 +180,8 @@ impl Forwarder {
 
             match self.send(&route, request).await {
                 Attempt::Done(response) => return response,
-                // A write that ran twice could undo another client's write in between. So only the client may retry it.
+                // A write that ran twice could undo another client's write in between. So only the
+                // client may retry it.
                 Attempt::Unknown(reason) if !request.method.is_safe() => {
                     tracing::warn!("a write to {} has an unknown outcome: {reason}", route.address);
                     let text = "the write may or may not have taken effect\n";
@@ -192,8 +195,9 @@ impl Forwarder {
         unavailable("no worker has accepted the request")
     }
 
-    /// Controllers that were restored from a backup lack the newer tenants. A 404 would tell a client
-    /// that its key does not exist, so a worker has to confirm that the storage lacks the tenant too.
+    /// Controllers that were restored from a backup lack the newer tenants. A 404 would tell a
+    /// client that its key does not exist, so a worker has to confirm that the storage lacks the
+    /// tenant too.
     async fn respond_to_unknown_tenant(&self, tenant: &str, deadline: Instant) -> Response {
         let not_found = (StatusCode::NOT_FOUND, "there is no such tenant\n");
         if check_topic_name(tenant).is_err() {

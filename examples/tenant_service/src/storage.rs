@@ -229,7 +229,8 @@ impl Storage {
 
     /// Writes an object unless it exists.
     async fn write_once(&self, path: &Path, value: &impl Serialize) -> anyhow::Result<()> {
-        // MinIO drops the connection when it refuses a write with a body, which fails the next request too.
+        // MinIO drops the connection when it refuses a write with a body, which fails the next
+        // request too.
         if self.exists(path).await? {
             return Ok(());
         }
@@ -268,7 +269,8 @@ fn open_bucket(url: &str) -> object_store::Result<AmazonS3> {
     builder.with_config(key, read_timeout).build()
 }
 
-/// Some servers accept `If-None-Match` and ignore it. Two owners of a shard would then overwrite each other's writes.
+/// Some servers accept `If-None-Match` and ignore it. Two owners of a shard would then overwrite
+/// each other's writes.
 async fn check_conditional_writes(store: &dyn ObjectStore) -> anyhow::Result<()> {
     let path = Path::from("conditional-write-check");
     for _ in 0..2 {

@@ -1,4 +1,5 @@
-//! The manager, which runs in the controllers. A tenant is a single-owner topic with an entry in a table.
+//! The manager, which runs in the controllers. A tenant is a single-owner topic with an entry in a
+//! table.
 
 use quorate::manager::{ApiError, ErrorCode, Manager, Table, TopicSpec, Tx};
 use quorate::types::TopicId;

@@ -41,7 +41,8 @@ pub const LEAVE_SECONDS: u64 = 25;
 pub const MAX_SHARDS: usize = 100;
 pub const WRITE_BUFFER_MIB: usize = 512;
 
-/// Each `open` replays a buffer. If a restarted worker opened all its shards at once, all could time out.
+/// Each `open` replays a buffer. If a restarted worker opened all its shards at once, all could
+/// time out.
 const CONCURRENT_CALLS: usize = 16;
 
 /// How long a request may wait for memory. The router must get the refusal before it gives up.
@@ -50,7 +51,8 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a worker looks for remains of deleted tenants.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
-/// How long a request may delay the close of its shard. A write normally ends well before, with a known outcome.
+/// How long a request may delay the close of its shard. A write normally ends well before, with a
+/// known outcome.
 const CLOSING_GRACE: Duration = Duration::from_secs(3);
 
 /// How long the next owner waits for the flush of a shard.
@@ -78,7 +80,8 @@ pub struct Options {
     /// The most shards that this worker opens
     #[arg(long, default_value_t = MAX_SHARDS)]
     pub max_shards: usize,
-    /// The memory for recent writes, which is divided by --max-shards. The worker needs twice as much, and 1 GiB more
+    /// The memory for recent writes, which is divided by --max-shards. The worker needs twice as
+    /// much, and 1 GiB more
     #[arg(long, default_value_t = WRITE_BUFFER_MIB)]
     pub write_buffer_mib: usize,
     /// The time to hand the shards over after SIGTERM; use 7 with Docker's default of 10
@@ -179,7 +182,8 @@ impl ShardOwner for Databases {
     }
 
     async fn open(&self, shard: &ShardInfo, grant: Grant) -> Result<Shard, ShardError> {
-        // A deletion needs this check too: in the wrong storage it would succeed, and delete nothing.
+        // A deletion needs this check too: in the wrong storage it would succeed, and delete
+        // nothing.
         self.storage.check(shard.image()).await?;
 
         let is_being_deleted = shard.image().is_being_deleted(shard.topic_id());
@@ -198,11 +202,13 @@ impl ShardOwner for Databases {
             return Ok(Shard::default());
         }
 
-        // The command `create` may have died before it stored the name. No data may exist without one.
+        // The command `create` may have died before it stored the name. No data may exist without
+        // one.
         self.storage.write_tenant(shard.topic(), &tenant).await?;
 
-        // The order matters. A worker can be frozen at any point, and must not fence its successor when it wakes. If it was
-        // frozen before the check, the check fails. If it was frozen after it, the successor has taken this epoch.
+        // The order matters. A worker can be frozen at any point, and must not fence its successor
+        // when it wakes. If it was frozen before the check, the check fails. If it was frozen after
+        // it, the successor has taken this epoch.
         let epoch = location.read_next_epoch().await?;
         grant.check()?;
         let database = Database::open(location.clone(), epoch, self.buffer_bytes_per_shard).await?;
@@ -248,7 +254,8 @@ impl ShardOwner for Databases {
 
 type Worker = State<WorkerHandle<Databases>>;
 
-/// Responds with 200 if the storage has the tenant, and with 204 if it does not. Routers have no access to the storage.
+/// Responds with 200 if the storage has the tenant, and with 204 if it does not. Routers have no
+/// access to the storage.
 async fn find_stored_tenant(State(worker): Worker, Path(tenant): Path<String>) -> Response {
     match worker.owner().storage.has_tenant(&worker.metadata().image, &tenant).await {
         Ok(true) => StatusCode::OK.into_response(),
@@ -273,7 +280,8 @@ async fn handle(
         return (StatusCode::BAD_REQUEST, "the shard or the key is invalid").into_response();
     };
 
-    // A write goes on if the router disconnects. In a task of its own, it keeps counting against the limits.
+    // A write goes on if the router disconnects. In a task of its own, it keeps counting against
+    // the limits.
     let response = tokio::spawn(respond(worker, method, tenant, routed, key, body)).await;
     response.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
@@ -309,7 +317,8 @@ async fn respond(
 
     let mut operation = Operation::Read;
     if !method.is_safe() {
-        // A write of a former owner would have an unknown outcome, and could bring back objects of a deleted tenant.
+        // A write of a former owner would have an unknown outcome, and could bring back objects of
+        // a deleted tenant.
         if let Err(refusal) = confirm(database, shard.grant()).await {
             return refuse(refusal);
         }
@@ -364,7 +373,8 @@ async fn execute(
             reservation.write(key, value).await?.await_durable().await?
         }
         Operation::Read => {
-            // By default a read sees writes that are only in memory, and that a crash would take back.
+            // By default a read sees writes that are only in memory, and that a crash would take
+            // back.
             let durable = ReadOptions {
                 durability_filter: DurabilityLevel::Remote,
                 ..ReadOptions::default()
@@ -377,8 +387,8 @@ async fn execute(
     Ok(found)
 }
 
-/// Checks that this worker still owns the shard. With a valid lease it returns at once. Without one the store decides, so
-/// the controllers can be down.
+/// Checks that this worker still owns the shard. With a valid lease it returns at once. Without one
+/// the store decides, so the controllers can be down.
 async fn confirm(database: &Database, grant: &Grant) -> anyhow::Result<()> {
     let is_newest_fence = || async { timeout(CONFIRM_TIMEOUT, database.is_newest_writer()).await? };
     Ok(grant.confirm(is_newest_fence).await?)

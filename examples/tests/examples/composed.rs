@@ -1,4 +1,5 @@
-//! The placer and the manager of the example `composed`, in the suite and on real sockets and disks.
+//! The placer and the manager of the example `composed`, in the suite and on real sockets and
+//! disks.
 
 #[allow(dead_code, reason = "the full node replaces the function that composes the controller")]
 #[path = "../../composed/search.rs"]

@@ -1,4 +1,5 @@
-//! The example `custom_authorizer` decides with its own rules, the super users of its file, and the ACLs.
+//! The example `custom_authorizer` decides with its own rules, the super users of its file, and the
+//! ACLs.
 #![allow(clippy::disallowed_methods)] // The test waits.
 
 use std::fs;
@@ -56,7 +57,8 @@ fn log_in(port: u16, user: &str) -> Connection {
     wait_for(|| Connection::open(&format!("localhost:{port}"), &config).ok())
 }
 
-/// Whether the client may delete a topic. None exists, which only a client with the permission learns.
+/// Whether the client may delete a topic. None exists, which only a client with the permission
+/// learns.
 fn can_delete(client: &Connection, topic: &str) -> bool {
     let topic = delete_topics::DeleteTopicState { name: Some(topic.into()), ..Default::default() };
     let request =

@@ -52,7 +52,8 @@ fn slow_acknowledged_topics_survive_twenty_kills() {
                 )
             })
             .collect();
-        // The kill comes during later creates, or in every fourth round perhaps before the first one.
+        // The kill comes during later creates, or in every fourth round perhaps before the first
+        // one.
         if round % 4 != 0 {
             created.recv_timeout(TIMEOUT).unwrap();
         }

@@ -1,4 +1,5 @@
-//! The examples as processes, and the unit tests of the examples that `cargo test` builds as programs.
+//! The examples as processes, and the unit tests of the examples that `cargo test` builds as
+//! programs.
 
 mod common;
 mod composed;

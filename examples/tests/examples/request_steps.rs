@@ -17,7 +17,8 @@ use serde_json::Value;
 
 use crate::common::{ChildGuard, TIMEOUT, program, signal};
 
-/// Finds steps in this order. Each is given as the kind of node, the step, and a part of the message.
+/// Finds steps in this order. Each is given as the kind of node, the step, and a part of the
+/// message.
 #[track_caller]
 fn find_in_order<'a, const N: usize>(
     lines: &'a [Value],

@@ -1,4 +1,5 @@
-//! The sharded store: its manager in memory, its workers in the simulator, and its commands as processes.
+//! The sharded store: its manager in memory, its workers in the simulator, and its commands as
+//! processes.
 #![allow(clippy::disallowed_methods)] // The test waits.
 
 use std::collections::BTreeMap;
@@ -364,7 +365,8 @@ fn without_controllers_a_worker_serves_only_while_the_file_shows_its_fence() {
         assert_eq!([ask("PUT", index, "k v"), ask("GET", index, "k")], ["OK", "VALUE v"]);
     }
 
-    // A successor, a lost file, a shortened one, and a deleted one that late appends have filled again.
+    // A successor, a lost file, a shortened one, and a deleted one that late appends have filled
+    // again.
     let mut files = files_in(&site.directory.path().join("shared"));
     files.retain(|file| file.extension().is_none());
     files.sort();
@@ -544,7 +546,8 @@ fn a_full_shard_refuses_to_grow_also_on_its_next_worker_and_other_shards_are_ser
     let _controllers = site.start_controllers("c", &["--bootstrap"]);
     site.run(&["create", "users", &SHARDS.to_string()]);
 
-    // Two such values fit into a shard. With the overwritten ones, the file is read in several parts.
+    // Two such values fit into a shard. With the overwritten ones, the file is read in several
+    // parts.
     let value = "x".repeat(100_000);
     for (number, keys) in [(3, &["a", "a", "a", "b"][..]), (4, &[])] {
         let address = site.address(number);

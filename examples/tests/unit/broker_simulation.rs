@@ -39,7 +39,8 @@ fn histories_with_data_violate_no_invariant() {
     assert!(acknowledged > 500 && consumed > 500 && leader_changes > 16);
 }
 
-/// The seeds are among those whose controllers fence crashed brokers. They run until both live and dead brokers were fenced.
+/// The seeds are among those whose controllers fence crashed brokers. They run until both live and
+/// dead brokers were fenced.
 #[test]
 fn no_record_is_lost_when_live_brokers_are_fenced_as_crashed() {
     let mut fencings = 0;

@@ -1,5 +1,5 @@
-//! The dependencies between the crates equal the table in `docs/architecture.md`. Dependencies that must never
-//! be added to the table are listed here.
+//! The dependencies between the crates equal the table in `docs/architecture.md`. Dependencies that
+//! must never be added to the table are listed here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -156,7 +156,8 @@ fn only_the_runtime_does_io() {
         let manifest = tree::read(&path.join("Cargo.toml"));
         let mut dependencies = dependencies(&manifest);
         if name == "quorate-client" || name == "quorate-sim" {
-            // The client's connections are behind a feature. So is the simulator's runtime for the code of users.
+            // The client's connections are behind a feature. So is the simulator's runtime for the
+            // code of users.
             dependencies.retain(|it| !is_optional(&manifest, it));
         }
         let found: Vec<_> = dependencies.intersection(&runtimes).collect();

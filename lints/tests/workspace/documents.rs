@@ -9,7 +9,8 @@ use crate::markdown::Page;
 use crate::tree;
 use crate::type_names::declared_name;
 
-/// A name with one of these endings is a file of the repository. Kafka's tools and data files have others.
+/// A name with one of these endings is a file of the repository. Kafka's tools and data files have
+/// others.
 const SOURCE_ENDINGS: [&str; 7] = [".rs", ".py", ".md", ".toml", ".patch", ".yml", ".txt"];
 
 /// Names in the documentation that belong to other projects and do not occur in our code.
@@ -62,7 +63,8 @@ impl Paths {
         SOURCE_ENDINGS.iter().any(is_source) || starts_in_repository
     }
 
-    /// Whether a path below `directory` ends with `name`. Pages abbreviate paths to their last parts.
+    /// Whether a path below `directory` ends with `name`. Pages abbreviate paths to their last
+    /// parts.
     fn contains(&self, directory: &str, name: &str) -> bool {
         let name = name.trim_start_matches("../").trim_start_matches("./");
         self.0.iter().any(|path| path.starts_with(directory) && path.ends_with(name))
@@ -192,8 +194,8 @@ fn is_identifier_char(char: char) -> bool {
     char.is_ascii_alphanumeric() || char == '_'
 }
 
-/// The segments of the item that a span names: `Raft`, `Raft::append`, `tick_interval()`, `log_tests!`.
-/// `None` for other code.
+/// The segments of the item that a span names: `Raft`, `Raft::append`, `tick_interval()`,
+/// `log_tests!`. `None` for other code.
 fn named_item(code: &str) -> Option<Vec<&str>> {
     let name = code.split(['(', '!', '<']).next()?;
     let segments: Vec<&str> = name.split("::").collect();
@@ -203,8 +205,9 @@ fn named_item(code: &str) -> Option<Vec<&str>> {
     segments.iter().all(is_identifier).then_some(segments)
 }
 
-/// Whether the sources have an item. This does not resolve names as the compiler does: each segment must occur
-/// in the crate that the path begins with, and a member must be defined in a file that names its type.
+/// Whether the sources have an item. This does not resolve names as the compiler does: each segment
+/// must occur in the crate that the path begins with, and a member must be defined in a file that
+/// names its type.
 fn is_defined(segments: &[&str], sources: &[Source]) -> bool {
     // The facade `quorate` re-exports all crates, so its items can be anywhere.
     let (directory, segments) = match segments {
@@ -359,7 +362,8 @@ fn links_lead_to_files_and_headings() {
     assert_none(&problems);
 }
 
-/// The code of this page is one program, so it cannot run as doctests. It is compiled and tested as an example.
+/// The code of this page is one program, so it cannot run as doctests. It is compiled and tested as
+/// an example.
 #[test]
 fn the_guide_to_managers_has_the_code_of_its_example() {
     let page = tree::read(&tree::root().join("docs/manager.md"));

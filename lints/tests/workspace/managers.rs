@@ -4,8 +4,8 @@
 use crate::sources::{code_lines, contains_identifier, is_test_file};
 use crate::tree;
 
-/// For each directory, the identifiers that it must not contain. Besides the modules, these are the names
-/// through which `ManagerState` and the root of the crate would lead to them.
+/// For each directory, the identifiers that it must not contain. Besides the modules, these are the
+/// names through which `ManagerState` and the root of the crate would lead to them.
 const FORBIDDEN_IDENTIFIERS: [(&str, &[&str]); 4] = [
     (
         "heartbeat",

@@ -1,5 +1,5 @@
-//! Rules for source files: a maximum length, documentation, no unsafe code, no text as a public error, and no
-//! clocks, threads, I/O or random order in the deterministic crates.
+//! Rules for source files: a maximum length, documentation, no unsafe code, no text as a public
+//! error, and no clocks, threads, I/O or random order in the deterministic crates.
 
 use std::path::{Path, PathBuf};
 
@@ -27,8 +27,8 @@ const DETERMINISTIC_CRATES: [&str; 15] = [
     "quorate-kafka-node",
 ];
 
-/// The only I/O in these crates: the operating system's file system behind the `Vfs` trait, and the client's
-/// connections behind a feature.
+/// The only I/O in these crates: the operating system's file system behind the `Vfs` trait, and the
+/// client's connections behind a feature.
 const EXEMPT_PATHS: [&str; 2] =
     ["crates/quorate-storage/src/vfs/os.rs", "crates/quorate-client/src/transport/"];
 
@@ -98,8 +98,9 @@ fn violations(file: &str, source: &str) -> Vec<String> {
     found
 }
 
-/// The declarations that other modules rely on, each in one line and with the number of its first line: `pub`
-/// functions, fields and aliases, the items of `pub` traits and enums, and the errors of conversions.
+/// The declarations that other modules rely on, each in one line and with the number of its first
+/// line: `pub` functions, fields and aliases, the items of `pub` traits and enums, and the errors
+/// of conversions.
 fn public_declarations(source: &str) -> Vec<(usize, String)> {
     let mut declarations = Vec::new();
     let mut in_public_item = false;

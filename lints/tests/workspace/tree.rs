@@ -24,7 +24,8 @@ pub fn crates() -> Vec<(String, PathBuf)> {
     crates
 }
 
-/// The crates, and the packages `quorate-NAME` in the directories `NAME` beside them, which are not published.
+/// The crates, and the packages `quorate-NAME` in the directories `NAME` beside them, which are not
+/// published.
 pub fn packages() -> Vec<(String, PathBuf)> {
     let others = ["benches", "examples", "fuzz", "lints", "test-support"]
         .map(|it| (format!("quorate-{it}"), root().join(it)));

@@ -1,8 +1,9 @@
 //! Puts load on a quorum of controllers and prints the measurements as one line of JSON.
 //!
 //! It creates topics one after the other and with many clients, creates large topics, sends
-//! heartbeats, follows the log, and measures the failover after a crash of the active controller. It
-//! works with any implementation: `benches/compare` runs it with quorate and with Kafka's controllers.
+//! heartbeats, follows the log, and measures the failover after a crash of the active controller.
+//! It works with any implementation: `benches/compare` runs it with quorate and with Kafka's
+//! controllers.
 //!
 //! There are no real brokers. The program registers some ids and sends their heartbeats.
 

@@ -1,4 +1,5 @@
-//! Three members of etcd, and their load. The Go program in `benches/etcd_load` sends it with etcd's official client.
+//! Three members of etcd, and their load. The Go program in `benches/etcd_load` sends it with
+//! etcd's official client.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -1,8 +1,9 @@
 //! The floor of the load: three processes that do nothing but the syncs and the round trips.
 //!
-//! The leader sends all bytes that have arrived to both followers, and all three append and sync them. When the leader
-//! and the first follower are done, each complete put gets one byte as its response. Nothing is decoded, checked, kept in
-//! memory or written to a snapshot, and the client has no timeouts and retries nothing.
+//! The leader sends all bytes that have arrived to both followers, and all three append and sync
+//! them. When the leader and the first follower are done, each complete put gets one byte as its
+//! response. Nothing is decoded, checked, kept in memory or written to a snapshot, and the client
+//! has no timeouts and retries nothing.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -29,7 +30,8 @@ pub struct FloorArgs {
     followers: Vec<String>,
 }
 
-/// Serves one connection: that of the client, or that of the leader. The response to the leader is a byte for each put too.
+/// Serves one connection: that of the client, or that of the leader. The response to the leader is
+/// a byte for each put too.
 pub fn run_server(args: FloorArgs) -> anyhow::Result<()> {
     let mut file = File::create(&args.file)?;
     let listener = TcpListener::bind(&args.listener)?;

@@ -1,15 +1,17 @@
-//! Compares the puts of a key-value service with those of etcd on this machine, and prints the results as JSON.
+//! Compares the puts of a key-value service with those of etcd on this machine, and prints the
+//! results as JSON.
 //!
 //! ```text
 //! cargo run --profile dist -p quorate-benches --bin service_load > benches/results/service.json
 //! ```
 //!
-//! In each round both, and the [`floor`], get three new processes with empty directories and their default settings. Tasks share one client
-//! and put values of 256 bytes under random keys, each one after the other. The results are the medians of the rounds, and
-//! their lowest and highest figures.
+//! In each round both, and the [`floor`], get three new processes with empty directories and their
+//! default settings. Tasks share one client and put values of 256 bytes under random keys, each one
+//! after the other. The results are the medians of the rounds, and their lowest and highest
+//! figures.
 //!
-//! This program does not link the library of the benchmarks, so that it uses the system's allocator. It needs Linux,
-//! and for the comparison etcd and Go.
+//! This program does not link the library of the benchmarks, so that it uses the system's
+//! allocator. It needs Linux, and for the comparison etcd and Go.
 #![allow(clippy::disallowed_methods)] // This program waits and measures time.
 
 #[allow(dead_code)]
@@ -338,7 +340,8 @@ impl Servers {
         for id in self.0.iter().map(Child::id).chain([std::process::id()]) {
             let stat = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
             let (_, after_name) = stat.rsplit_once(") ").context("/proc has another format")?;
-            // The user and the system time, and those of the children that have ended, such as etcd's client.
+            // The user and the system time, and those of the children that have ended, such as
+            // etcd's client.
             for field in after_name.split(' ').skip(11).take(4) {
                 ticks += field.parse::<f64>()?;
             }

@@ -1,8 +1,9 @@
 //! Clients that write and read all the time, and the check of their reads.
 //!
-//! Each shard has one key, which one client sets to 1, 2, 3 and so on. Such a register is linearizable exactly if each read
-//! returns no version that is written later, and none older than a write or read that had ended before it began
-//! (Lamport, "On Interprocess Communication"). So two numbers for each key are enough to check every read.
+//! Each shard has one key, which one client sets to 1, 2, 3 and so on. Such a register is
+//! linearizable exactly if each read returns no version that is written later, and none older than
+//! a write or read that had ended before it began (Lamport, "On Interprocess Communication"). So
+//! two numbers for each key are enough to check every read.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,7 +23,8 @@ use tokio::time::{sleep, timeout};
 pub const STORE: &str = "load";
 pub const SHARDS: i32 = 1000;
 
-/// There are as many readers as writers. Each pauses between two requests, so that the machine is not saturated.
+/// There are as many readers as writers. Each pauses between two requests, so that the machine is
+/// not saturated.
 const WRITERS: i32 = 16;
 const PAUSE: Duration = Duration::from_millis(10);
 

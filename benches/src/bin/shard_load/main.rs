@@ -1,4 +1,5 @@
-//! Runs `examples/sharded_store/main.rs` as processes under load and faults, and checks each read for linearizability.
+//! Runs `examples/sharded_store/main.rs` as processes under load and faults, and checks each read
+//! for linearizability.
 //!
 //! ```sh
 //! # All scenarios, about three minutes:

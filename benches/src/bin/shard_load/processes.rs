@@ -1,6 +1,7 @@
 //! The processes of a cluster, and the network between them.
 //!
-//! In a network namespace each process runs as a user of its own, so that a routing rule can drop its packets.
+//! In a network namespace each process runs as a user of its own, so that a routing rule can drop
+//! its packets.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;

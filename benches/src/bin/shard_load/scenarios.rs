@@ -1,4 +1,5 @@
-//! The scenarios and their goals. Each has a new cluster: three controllers, five workers and 1,000 shards.
+//! The scenarios and their goals. Each has a new cluster: three controllers, five workers and 1,000
+//! shards.
 
 use std::fs::File;
 use std::io::Write;
@@ -112,8 +113,8 @@ fn is_correct(counts: &Counts) -> bool {
     counts.stale_reads.load(SeqCst) == 0 && counts.failed_requests.load(SeqCst) == 0
 }
 
-/// Goal: nothing is lost, no read is stale, and no request fails. A replacement of all workers moves each shard at most
-/// 1.1 times.
+/// Goal: nothing is lost, no read is stale, and no request fails. A replacement of all workers
+/// moves each shard at most 1.1 times.
 async fn replace_all_workers(setup: Setup) -> Outcome {
     let (mut cluster, load) = start_under_load(setup).await?;
     let mut times = Vec::new();
@@ -141,7 +142,8 @@ fn grant_count(cluster: &Cluster) -> i64 {
     shards.map(|(_, shard)| i64::from(shard.leader_epoch.0)).sum()
 }
 
-/// Goal: every worker is within 10 % of the mean after 10 s, with at most 1.2 times the fewest moves.
+/// Goal: every worker is within 10 % of the mean after 10 s, with at most 1.2 times the fewest
+/// moves.
 async fn join_worker(setup: Setup) -> Outcome {
     let mut cluster = Cluster::start(setup).await?;
     cluster.add_workers(WORKERS - 1).await?;
@@ -167,8 +169,8 @@ async fn join_worker(setup: Setup) -> Outcome {
     Ok((is_met, format!("{counts}; even after {:.1} s; {moves} moves", time.as_secs_f64())))
 }
 
-/// Goal: a median of at most 10 ms or 15 syncs. The pause is the longest time between two responses to a client that reads
-/// without a break.
+/// Goal: a median of at most 10 ms or 15 syncs. The pause is the longest time between two responses
+/// to a client that reads without a break.
 async fn measure_pause(setup: Setup) -> Outcome {
     let (cluster, _load) = start_under_load(setup).await?;
     cluster.set_balancer_paused(true).await?;
@@ -326,7 +328,8 @@ async fn drain_large_worker(setup: Setup) -> Outcome {
     Ok((is_met, format!("{:.2} s; heartbeats: {heartbeats}", time.as_secs_f64())))
 }
 
-/// Registers a worker that stays fenced, and returns its heartbeat. That takes the same path as those of the others.
+/// Registers a worker that stays fenced, and returns its heartbeat. That takes the same path as
+/// those of the others.
 async fn register_probe(cluster: &Cluster) -> anyhow::Result<BrokerHeartbeatRequest> {
     let mut features = Features::supported();
     features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);

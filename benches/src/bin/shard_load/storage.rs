@@ -8,7 +8,8 @@ use tokio::sync::Mutex;
 
 use quorate_examples::sharded_store::Storage;
 
-/// Delays each read of a whole file. That is the warm-up of a shard, in `prepare` or else in `open`.
+/// Delays each read of a whole file. That is the warm-up of a shard, in `prepare` or else in
+/// `open`.
 pub struct ColdReads<S> {
     pub inner: S,
     pub delay: Duration,

@@ -17,14 +17,17 @@ use crate::shards::{LeaseClock, LocalShards, ShardCall, ShardCallResult, WorkerC
 /// The heartbeat interval of a worker until it knows its session.
 pub const FIRST_WORKER_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A worker keeps its lease although several heartbeats are lost, or the controllers elect a new leader.
+/// A worker keeps its lease although several heartbeats are lost, or the controllers elect a new
+/// leader.
 const HEARTBEATS_PER_SESSION: u32 = 6;
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 impl Broker {
-    /// A worker that has not started. It has no directories, and the interval and the [timeout](crate::BrokerLifecycleManager::request_timeout) of its heartbeats follow from its session.
+    /// A worker that has not started. It has no directories, and the interval and the
+    /// [timeout](crate::BrokerLifecycleManager::request_timeout) of its heartbeats follow from its
+    /// session.
     ///
     /// The driver runs its [calls](Broker::poll_shard_call), and sets a [waker](Broker::set_waker).
     pub fn for_worker(
@@ -39,7 +42,8 @@ impl Broker {
 
         let shards = LocalShards::new(lifecycle.node_id, config, clock);
 
-        // Its replicas never get an image, so they have no jobs. A broker without any directory would count as failed.
+        // Its replicas never get an image, so they have no jobs. A broker without any directory
+        // would count as failed.
         let storage = ReplicaStorageConfig::new(vec![(DirectoryId::UNASSIGNED, PathBuf::new())]);
         Broker { shards: Some(shards), ..Broker::create(lifecycle, cache, storage) }
     }
@@ -49,7 +53,8 @@ impl Broker {
         self.shards.is_some()
     }
 
-    /// When the lease of a worker expires, by its [`LeaseClock`]; `None` for a broker or a worker without a lease.
+    /// When the lease of a worker expires, by its [`LeaseClock`]; `None` for a broker or a worker
+    /// without a lease.
     pub fn lease_expires_at(&self) -> Option<MonoTime> {
         self.shards.as_ref()?.lease_expires_at()
     }
@@ -59,21 +64,22 @@ impl Broker {
         self.shards.as_ref().is_some_and(LocalShards::has_passed_trial)
     }
 
-    /// Tells a worker whether records of the metadata log are on their way to it. While they are, the
-    /// controller renews the lease although the worker lags, for up to three session timeouts.
+    /// Tells a worker whether records of the metadata log are on their way to it. While they are,
+    /// the controller renews the lease although the worker lags, for up to three session timeouts.
     pub fn set_catching_up(&mut self, is_catching_up: bool) {
         if let Some(shards) = &mut self.shards {
             shards.is_catching_up = is_catching_up;
         }
     }
 
-    /// The next call of a worker's owner. Take all of them after the outputs, and run them concurrently.
+    /// The next call of a worker's owner. Take all of them after the outputs, and run them
+    /// concurrently.
     pub fn poll_shard_call(&mut self, now: MonoTime) -> Option<ShardCall> {
         self.shards.as_mut()?.poll_call(now)
     }
 
-    /// A call has ended. Its report is sent at the next [`Tick`](super::BrokerInput::Tick), which is due at once, so
-    /// that the results of one round share a heartbeat.
+    /// A call has ended. Its report is sent at the next [`Tick`](super::BrokerInput::Tick), which
+    /// is due at once, so that the results of one round share a heartbeat.
     pub fn on_shard_call_done(&mut self, result: ShardCallResult) {
         if let Some(shards) = &mut self.shards {
             shards.on_call_done(result);
@@ -81,15 +87,16 @@ impl Broker {
         }
     }
 
-    /// Adds a [measurement](crate::shards::ShardRunner::measure_loads) of a worker's loads. Heartbeats report their averages.
+    /// Adds a [measurement](crate::shards::ShardRunner::measure_loads) of a worker's loads.
+    /// Heartbeats report their averages.
     pub fn on_shard_loads(&mut self, loads: BTreeMap<PartitionId, u64>) {
         if let Some(shards) = &mut self.shards {
             shards.set_loads(loads);
         }
     }
 
-    /// The shards that were still open at the end of a worker's [leave timeout](WorkerConfig::leave_timeout), each as its
-    /// name and what it was waiting for.
+    /// The shards that were still open at the end of a worker's
+    /// [leave timeout](WorkerConfig::leave_timeout), each as its name and what it was waiting for.
     pub fn unclosed_shards(&self) -> &[String] {
         self.shards.as_ref().map_or(&[], LocalShards::unclosed_shards)
     }
@@ -114,7 +121,8 @@ impl Broker {
         if let Some(session_timeout) = shards.session_timeout() {
             let interval = (session_timeout / HEARTBEATS_PER_SESSION)
                 .clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
-            // A renewal waits for the disks of the controllers. One that is given up too early never arrives.
+            // A renewal waits for the disks of the controllers. One that is given up too early
+            // never arrives.
             let timeout = (session_timeout / 3).max(HEARTBEAT_TIMEOUT_MIN);
             self.lifecycle.set_heartbeat_timing(interval, timeout);
 

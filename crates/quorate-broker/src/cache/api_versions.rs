@@ -81,9 +81,9 @@ impl ApiVersionManager {
 }
 
 impl MetadataCache {
-    /// Handles ApiVersions on the broker `node`. Returns the response and the version to encode it in. `request` is
-    /// `None` if it could not be decoded because its version is unknown. `kraft_version` comes from
-    /// Raft.
+    /// Handles ApiVersions on the broker `node`. Returns the response and the version to encode it
+    /// in. `request` is `None` if it could not be decoded because its version is unknown.
+    /// `kraft_version` comes from Raft.
     pub fn handle_api_versions_request(
         &self,
         node: NodeId,
@@ -97,7 +97,8 @@ impl MetadataCache {
             return (0, unsupported_version_response());
         };
 
-        // The address in the client's metadata now belongs to another broker, or to another cluster (KIP-1242).
+        // The address in the client's metadata now belongs to another broker, or to another cluster
+        // (KIP-1242).
         let is_misdirected = request
             .cluster_id
             .as_deref()
@@ -180,8 +181,8 @@ fn api_version_to_wire((key, range): (i16, VersionRange)) -> ApiVersion {
 
 /// The response to an ApiVersions request whose version the server does not know (KIP-511).
 ///
-/// Encode the response in version 0, which every client can decode. It lists only the versions of ApiVersions, so that
-/// the client can retry with one of them.
+/// Encode the response in version 0, which every client can decode. It lists only the versions of
+/// ApiVersions, so that the client can retry with one of them.
 pub fn unsupported_version_response() -> ApiVersionsResponse {
     let range = VersionRange { min: 0, max: API_VERSIONS_MAX_VERSION };
     ApiVersionsResponse {

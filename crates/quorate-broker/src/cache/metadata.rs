@@ -208,7 +208,8 @@ impl TopicsBuilder<'_> {
             return (self.topic_response(topic), false);
         }
 
-        // A coordinator creates its own topic. With the defaults of other topics it would lose its state to retention.
+        // A coordinator creates its own topic. With the defaults of other topics it would lose its
+        // state to retention.
         let missing = missing_topic_error(name);
         let create = missing == ErrorCode::UnknownTopicOrPartition
             && !is_internal_topic(name)

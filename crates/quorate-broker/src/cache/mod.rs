@@ -6,7 +6,8 @@
 //! sees older metadata than before.
 //!
 //! The active controller handles changes. Topic configurations are handled elsewhere, because they
-//! need the definitions of all configuration keys. Permissions are an argument, the [`ClientAuthorizer`].
+//! need the definitions of all configuration keys. Permissions are an argument, the
+//! [`ClientAuthorizer`].
 
 mod api_versions;
 mod describe_cluster;

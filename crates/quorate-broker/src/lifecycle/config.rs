@@ -26,12 +26,13 @@ pub struct LifecycleConfig {
     pub incarnation: IncarnationId,
     /// The listeners that clients and other brokers connect to.
     pub listeners: Vec<RegisteredListener>,
-    /// The levels of each feature that this broker supports. The controller rejects the broker unless
-    /// these ranges include all levels that the cluster has finalized.
+    /// The levels of each feature that this broker supports. The controller rejects the broker
+    /// unless these ranges include all levels that the cluster has finalized.
     ///
     /// The default includes [`Features::TABLES`], which a cluster with a manager requires.
     pub features: BTreeMap<String, VersionRange>,
-    /// The supported levels of the user's program. They are listed only together with the feature for tables.
+    /// The supported levels of the user's program. They are listed only together with the feature
+    /// for tables.
     pub program_levels: ProgramLevels,
     /// `broker.rack`
     pub rack: Option<String>,
@@ -43,7 +44,8 @@ pub struct LifecycleConfig {
     /// one id, and the ids must be unique in the cluster and survive restarts.
     ///
     /// The default is one id that is derived from the node id. If your broker stores replicas on
-    /// disks, keep a random id on each disk instead, so that the controller notices a replaced disk.
+    /// disks, keep a random id on each disk instead, so that the controller notices a replaced
+    /// disk.
     pub directories: Vec<DirectoryId>,
     /// The epoch of the previous process after a clean shutdown. See
     /// [`clean_shutdown`](crate::clean_shutdown).
@@ -54,7 +56,8 @@ pub struct LifecycleConfig {
     pub registration_timeout: Duration,
     /// `log.dir.failure.timeout.ms`
     pub directory_failure_timeout: Duration,
-    /// The timeout of a controlled shutdown. That of a worker counts from the last response to a heartbeat.
+    /// The timeout of a controlled shutdown. That of a worker counts from the last response to a
+    /// heartbeat.
     pub controlled_shutdown_timeout: Duration,
     /// Set for a worker, by [`Broker::for_worker`](crate::Broker::for_worker).
     pub worker: Option<WorkerRegistration>,
@@ -62,8 +65,8 @@ pub struct LifecycleConfig {
 
 impl LifecycleConfig {
     /// Creates a configuration that a controller accepts as it is. The broker uses Kafka's default
-    /// intervals, supports [all of Kafka's features](Features::supported) and users' tables, and has one
-    /// [log directory](Self::directories).
+    /// intervals, supports [all of Kafka's features](Features::supported) and users' tables, and
+    /// has one [log directory](Self::directories).
     ///
     /// Add [`listeners`](Self::listeners) if clients or other brokers need to find this broker.
     pub fn new(broker: NodeId, cluster_id: &str, incarnation: IncarnationId) -> LifecycleConfig {

@@ -26,7 +26,8 @@ pub enum BrokerState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ShutdownReason {
-    /// [`LifecycleInput::Stop`], or [`LifecycleInput::BeginControlledShutdown`] when the broker had no leaderships to hand over.
+    /// [`LifecycleInput::Stop`], or [`LifecycleInput::BeginControlledShutdown`] when the broker had
+    /// no leaderships to hand over.
     Requested,
     /// The controller has approved the controlled shutdown.
     Controlled,
@@ -66,14 +67,14 @@ pub enum LifecycleInput {
         registered_epoch: Option<BrokerEpoch>,
     },
     /// The registration in the log is incomplete: it has no directories, because `metadata.version`
-    /// did not support them, or it lacks the feature for users' tables. Register again; the epoch stays
-    /// the same.
+    /// did not support them, or it lacks the feature for users' tables. Register again; the epoch
+    /// stays the same.
     RegisterAgain,
-    /// The log shows that the cluster has a manager. From now on the registration lists the feature for
-    /// users' tables; an earlier one is retried. Further inputs of this kind have no effect.
+    /// The log shows that the cluster has a manager. From now on the registration lists the feature
+    /// for users' tables; an earlier one is retried. Further inputs of this kind have no effect.
     ManagerFound,
-    /// The broker has caught up and recovers its replicas. That can take minutes, so the heartbeats until
-    /// [`ReadyToUnfence`](LifecycleInput::ReadyToUnfence) have the normal interval.
+    /// The broker has caught up and recovers its replicas. That can take minutes, so the heartbeats
+    /// until [`ReadyToUnfence`](LifecycleInput::ReadyToUnfence) have the normal interval.
     RecoveryStarted,
     /// The broker is ready to serve clients. Its next heartbeats request unfencing.
     ReadyToUnfence,

@@ -17,8 +17,8 @@
 //!
 //! Invariants:
 //! - One request is pending at a time. If another one is urgent, it is sent as soon as the pending
-//!   one succeeds. After a failure the broker waits for the heartbeat interval before it retries it.
-//!   After a timeout it does not wait if the interval is shorter than [`REQUEST_TIMEOUT`].
+//!   one succeeds. After a failure the broker waits for the heartbeat interval before it retries
+//!   it. After a timeout it does not wait if the interval is shorter than [`REQUEST_TIMEOUT`].
 //! - Lost, repeated and late responses only delay the broker. It repeats its registration with the
 //!   same incarnation id, so it gets the same epoch.
 //! - The state never goes back. A fenced broker keeps its state. Its heartbeats still
@@ -352,7 +352,8 @@ impl BrokerLifecycleManager {
         let is_outdated = self.lists_tables && !listed_tables;
         if !response.error_code.is_none() {
             let is_expected = if self.config.worker.is_some() {
-                // The first attempt can come before the controllers have registered, and attempts are frequent.
+                // The first attempt can come before the controllers have registered, and attempts
+                // are frequent.
                 self.rejection_count % WORKER_REJECTIONS_PER_EVENT != 1
             } else {
                 // In a cluster with tables, this is the normal response to the first registration.
@@ -472,8 +473,8 @@ impl BrokerLifecycleManager {
     /// Handles passed deadlines.
     fn check_deadlines(&mut self, now: MonoTime) {
         if let Some(expired) = self.in_flight.take_if_expired(now) {
-            // Each attempt waits for a commit of its own, so on slow disks all would be late. A worker
-            // sets another timeout when it knows its session.
+            // Each attempt waits for a commit of its own, so on slow disks all would be late. A
+            // worker sets another timeout when it knows its session.
             if matches!(expired, PendingRequest::Registration { .. })
                 && self.config.worker.is_some()
             {

@@ -1,8 +1,8 @@
 //! A conformance suite for implementations of [`ReplicaStorage`].
 //!
-//! [`check_replica_storage`] makes random calls in an order that a broker could, restarts the storage
-//! now and then, and checks which replicas it recovers. It writes no records. The simulator with data
-//! in `quorate-sim` tests the replication of those.
+//! [`check_replica_storage`] makes random calls in an order that a broker could, restarts the
+//! storage now and then, and checks which replicas it recovers. It writes no records. The simulator
+//! with data in `quorate-sim` tests the replication of those.
 //!
 //! ```
 //! use quorate_broker::replicas::{ReplicaStorage, conformance};
@@ -40,8 +40,9 @@ pub enum ReplicaStorageProperty {
     Succeeds,
     /// `assign` starts the ISR of a leader.
     StartsLeaders,
-    /// After `close` and a restart, `recover` finds each replica in its directory, also one that is no longer assigned.
-    /// A storage that keeps nothing of replicas without records may find none instead.
+    /// After `close` and a restart, `recover` finds each replica in its directory, also one that is
+    /// no longer assigned. A storage that keeps nothing of replicas without records may find none
+    /// instead.
     KeepsReplicas,
     /// A replica is gone after `remove`, also one that is set aside.
     DeletesReplicas,
@@ -52,8 +53,8 @@ const BROKER: NodeId = NodeId(1);
 
 type Outcome<T = ()> = Result<T, (ReplicaStorageProperty, String)>;
 
-/// Makes `steps` random changes to a new storage. `directories` exist and have no replicas. `restart`
-/// gets the closed storage and returns the one of the next process.
+/// Makes `steps` random changes to a new storage. `directories` exist and have no replicas.
+/// `restart` gets the closed storage and returns the one of the next process.
 ///
 /// # Errors
 /// The first violated property, or a property that the steps were too few to exercise.
@@ -148,8 +149,8 @@ impl Model {
     }
 
     fn recover(&mut self, storage: &mut dyn ReplicaStorage) -> Outcome {
-        // One replica was removed while the broker was down. All others are named, so that the storage
-        // shows a replica that it should have deleted before.
+        // One replica was removed while the broker was down. All others are named, so that the
+        // storage shows a replica that it should have deleted before.
         let removed = self.random_partition();
         let all = (0..PARTITION_COUNT).map(|index| PartitionId::new(self.topic, index));
         let assigned: BTreeSet<_> = all.filter(|id| *id != removed).collect();

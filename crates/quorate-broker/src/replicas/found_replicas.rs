@@ -1,7 +1,9 @@
-//! Decides at the start in which directory each replica is, from the copies that the storage has found.
+//! Decides at the start in which directory each replica is, from the copies that the storage has
+//! found.
 //!
-//! An empty or older copy in place of the current one could become the leader. So a replica stays offline if its
-//! current copy may be in a directory that cannot be read, or cannot be told from an older one.
+//! An empty or older copy in place of the current one could become the leader. So a replica stays
+//! offline if its current copy may be in a directory that cannot be read, or cannot be told from an
+//! older one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +26,8 @@ pub(super) fn choose_directories(
         partition.and_then(|it| it.directory(broker)).unwrap_or(DirectoryId::UNASSIGNED)
     };
 
-    // Of two copies, the one that the metadata names has been in use. It names none after the replica has failed.
+    // Of two copies, the one that the metadata names has been in use. It names none after the
+    // replica has failed.
     let mut chosen = BTreeMap::new();
     for &(id, directory) in found {
         if named(id) == directory || !chosen.contains_key(&id) {

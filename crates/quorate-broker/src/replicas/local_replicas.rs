@@ -1,5 +1,5 @@
-//! The replicas of a broker, according to the metadata: their directories, their roles, and the next job
-//! for their storage.
+//! The replicas of a broker, according to the metadata: their directories, their roles, and the
+//! next job for their storage.
 //!
 //! | Phase | Next | When |
 //! |---|---|---|
@@ -78,7 +78,8 @@ pub struct LocalReplicas {
     replicas: BTreeMap<PartitionId, Replica>,
     /// The partitions led here whose ISR lacks a replica. They are updated when brokers change.
     under_replicated: BTreeSet<PartitionId>,
-    /// The replicas that are [lost](DirectoryId::LOST) here and not in the metadata, or the reverse.
+    /// The replicas that are [lost](DirectoryId::LOST) here and not in the metadata, or the
+    /// reverse.
     misreported: BTreeSet<PartitionId>,
     /// The changes for the next Assign.
     to_remove: Vec<Removal>,
@@ -337,8 +338,9 @@ impl LocalReplicas {
     }
 
     fn on_registration_changed(&mut self) {
-        // Older metadata is about an earlier process. It may lack replicas, which Recover would remove. It
-        // may also name this broker as leader, although a crash has cost it the end of its log.
+        // Older metadata is about an earlier process. It may lack replicas, which Recover would
+        // remove. It may also name this broker as leader, although a crash has cost it the end of
+        // its log.
         if self.phase == Phase::WaitingForRegistration && self.is_registered() {
             self.phase = Phase::Recovering;
             self.outputs.push_back(ReplicasOutput::RecoveryStarted);
@@ -404,8 +406,8 @@ impl LocalReplicas {
             changed.extend(&self.under_replicated);
         }
 
-        // The version decides whether directories are reported, and a broker's configuration has the
-        // default of `min.insync.replicas`.
+        // The version decides whether directories are reported, and a broker's configuration has
+        // the default of `min.insync.replicas`.
         let mut affects_all = delta.metadata_version().is_some();
         for change in delta.configs() {
             let resource = change.resource();
@@ -634,7 +636,8 @@ impl LocalReplicas {
         ReplicasOutput::Applied {
             end: self.image_end,
             registered_epoch: self.registered_epoch(),
-            // The controller elects leaders when it unfences the broker, and not when a lost replica returns.
+            // The controller elects leaders when it unfences the broker, and not when a lost
+            // replica returns.
             is_recovered: self.phase == Phase::Running && self.misreported.is_empty(),
         }
     }
@@ -648,8 +651,8 @@ impl LocalReplicas {
     }
 }
 
-/// The storage and its tasks can outlive a broker that has crashed or failed. They must neither accept
-/// appends nor wait for commits then.
+/// The storage and its tasks can outlive a broker that has crashed or failed. They must neither
+/// accept appends nor wait for commits then.
 impl Drop for LocalReplicas {
     fn drop(&mut self) {
         self.resign_all();

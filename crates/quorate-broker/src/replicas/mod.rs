@@ -18,36 +18,37 @@
 //! - The broker requests unfencing after Recover and the first Assign.
 //! - A heartbeat reports an offset of the metadata only when its jobs are done. The controller
 //!   grants a shutdown when all brokers report the offset that has moved the leaderships.
-//! - A stop is marked as clean only after Close. The controller then trusts that the broker has lost
-//!   no records (KIP-966).
+//! - A stop is marked as clean only after Close. The controller then trusts that the broker has
+//!   lost no records (KIP-966).
 //!
 //! # Directories
 //! A replica stays in the directory in which Recover finds it. A new one goes to the directory that
-//! the metadata names, or else to the one with the fewest replicas. An error or a panic in `recover`,
-//! `remove` or `close` costs the directory: its replicas become [`Idle`](ReplicaRole::Idle), and the controller
-//! moves their leaderships (KIP-858). A broker without a working directory shuts down.
+//! the metadata names, or else to the one with the fewest replicas. An error or a panic in
+//! `recover`, `remove` or `close` costs the directory: its replicas become
+//! [`Idle`](ReplicaRole::Idle), and the controller moves their leaderships (KIP-858). A broker
+//! without a working directory shuts down.
 //!
-//! Of two copies, the one that the metadata names is used, and the other is logged. While a directory
-//! is offline at the start, a replica that may be in it stays offline: an empty or older copy in its
-//! place could become the leader.
+//! Of two copies, the one that the metadata names is used, and the other is logged. While a
+//! directory is offline at the start, a replica that may be in it stays offline: an empty or older
+//! copy in its place could become the leader.
 //!
 //! # Failed replicas
 //! An error or a panic in `assign` [costs only that replica](ReplicaDirectory::fail_replica):
 //! 1. It becomes `Idle`, and the broker logs a warning.
-//! 2. The broker reports it in the directory [`LOST`](quorate_types::DirectoryId::LOST). The controller removes it from
-//!    the ISR and does not elect it.
-//! 3. The broker's stop is not clean, since the replica may lack records. So the next process is in no ELR, and its
-//!    storage may remove damaged records.
-//! 4. The next process assigns the replica again and reports its real directory. It requests unfencing when the
-//!    metadata shows that directory, because a report causes no election.
+//! 2. The broker reports it in the directory [`LOST`](quorate_types::DirectoryId::LOST). The
+//!    controller removes it from the ISR and does not elect it.
+//! 3. The broker's stop is not clean, since the replica may lack records. So the next process is in
+//!    no ELR, and its storage may remove damaged records.
+//! 4. The next process assigns the replica again and reports its real directory. It requests
+//!    unfencing when the metadata shows that directory, because a report causes no election.
 //!
 //! # Removals
-//! The storage learns a [`RemovalReason`] for each replica that leaves, also for those that Recover finds without an
-//! assignment. The broker logs the unknown ones.
+//! The storage learns a [`RemovalReason`] for each replica that leaves, also for those that Recover
+//! finds without an assignment. The broker logs the unknown ones.
 //!
 //! # Leaders
-//! A leader gets a [`SharedIsr`]. It reports appends and fetches there, and reads the high watermark.
-//! [`PartitionIsr`] lists the rules.
+//! A leader gets a [`SharedIsr`]. It reports appends and fetches there, and reads the high
+//! watermark. [`PartitionIsr`] lists the rules.
 //!
 //! Data in storage that all nodes reach needs no replicas; see [`shards`](crate::shards).
 //!

@@ -1,6 +1,7 @@
 //! Messages from the threads of a storage to the broker.
 //!
-//! Only rare events take this lock, which all partitions share: a proposed ISR, and a failed directory or replica.
+//! Only rare events take this lock, which all partitions share: a proposed ISR, and a failed
+//! directory or replica.
 
 use std::sync::Arc;
 use std::task::Waker;

@@ -9,34 +9,36 @@ use quorate_types::{
 
 use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 
-/// The in-sync replicas (ISR) and the high watermark of a partition, as its leader sees them during one
-/// leader epoch. It does no I/O and reads no clock.
+/// The in-sync replicas (ISR) and the high watermark of a partition, as its leader sees them during
+/// one leader epoch. It does no I/O and reads no clock.
 ///
 /// A broker keeps one for each partition that it leads, and hands it to its storage as a
 /// [`SharedIsr`](super::SharedIsr). Use this type directly only without such a broker.
 ///
 /// # Rules
-/// The controller elects a leader from the ISR or the eligible leader replicas (ELR) without comparing
-/// logs. So **every replica that the controller may elect must have all records below the high
-/// watermark.** These rules keep that true:
+/// The controller elects a leader from the ISR or the eligible leader replicas (ELR) without
+/// comparing logs. So **every replica that the controller may elect must have all records below the
+/// high watermark.** These rules keep that true:
 ///
 /// 1. The high watermark is the lowest log end in the ISR. It never decreases.
-/// 2. A proposed member counts at once, and a removed one until the controller confirms the removal.
-///    The controller may have accepted a proposal long before the leader learns of it (KIP-497).
-/// 3. The high watermark stands still while the ISR is smaller than `min.insync.replicas`. The replicas
-///    that have left such an ISR are in the ELR (KIP-966).
+/// 2. A proposed member counts at once, and a removed one until the controller confirms the
+///    removal. The controller may have accepted a proposal long before the leader learns of it
+///    (KIP-497).
+/// 3. The high watermark stands still while the ISR is smaller than `min.insync.replicas`. The
+///    replicas that have left such an ISR are in the ELR (KIP-966).
 /// 4. A follower is proposed only at the moment of a fetch, and only if that fetch reaches the high
-///    watermark and the start of the leader epoch. A new leader's high watermark can be lower than the
-///    old leader's (KAFKA-7128).
-/// 5. A follower is proposed only if it is unfenced, not shutting down (KIP-841), and registered with the
-///    broker epoch of its fetch. A broker that has restarted may have lost records (KIP-903).
+///    watermark and the start of the leader epoch. A new leader's high watermark can be lower than
+///    the old leader's (KAFKA-7128).
+/// 5. A follower is proposed only if it is unfenced, not shutting down (KIP-841), and registered
+///    with the broker epoch of its fetch. A broker that has restarted may have lost records
+///    (KIP-903).
 ///
 /// These rules keep the partition available:
 ///
 /// 6. A member that has not reached the leader's log end for `replica.lag.time.max.ms` is removed
 ///    (KIP-16).
-/// 7. The high watermark also waits for a follower that may join and keeps up. Under steady load that
-///    follower would otherwise never reach it (KAFKA-4485, KAFKA-15021).
+/// 7. The high watermark also waits for a follower that may join and keeps up. Under steady load
+///    that follower would otherwise never reach it (KAFKA-4485, KAFKA-15021).
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -46,9 +48,9 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// | pending | pending | any other error: the controller may have accepted an earlier copy |
 /// | pending | none | the metadata has a newer partition epoch |
 ///
-/// As in Kafka, a rejected member ends the proposal although its request may have been retried. If an
-/// earlier copy reaches the controller after that rejection, and the member is eligible again by then, it
-/// is in the ISR without being counted until the metadata arrives.
+/// As in Kafka, a rejected member ends the proposal although its request may have been retried. If
+/// an earlier copy reaches the controller after that rejection, and the member is eligible again by
+/// then, it is in the ISR without being counted until the metadata arrives.
 ///
 /// # Example
 /// ```
@@ -342,8 +344,8 @@ impl PartitionIsr {
 
         let mut isr = self.isr.clone();
         for follower in &mut self.followers {
-            // A member with the whole log does not lag, however long ago it has fetched. A member that
-            // has not fetched in this epoch gets the full time from the first check.
+            // A member with the whole log does not lag, however long ago it has fetched. A member
+            // that has not fetched in this epoch gets the full time from the first check.
             let has_whole_log = follower.log_end() == Some(self.log_end);
             if isr.contains(&follower.id) && (has_whole_log || follower.caught_up_at.is_none()) {
                 follower.caught_up_at = Some(now);
@@ -368,8 +370,9 @@ impl PartitionIsr {
             return self.resign();
         }
 
-        // The controller accepts a proposal only for its current partition epoch. So a newer state either
-        // contains the proposal or excludes it for good. An older state is behind a response.
+        // The controller accepts a proposal only for its current partition epoch. So a newer state
+        // either contains the proposal or excludes it for good. An older state is behind a
+        // response.
         if partition.partition_epoch > self.partition_epoch {
             self.partition_epoch = partition.partition_epoch;
             self.isr.clone_from(&partition.isr);
@@ -403,7 +406,8 @@ impl PartitionIsr {
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
             isr: proposal.isr.iter().copied().zip(proposal.broker_epochs.iter().copied()).collect(),
-            // After an unclean election the leader's log is the truth, so there is nothing to recover.
+            // After an unclean election the leader's log is the truth, so there is nothing to
+            // recover.
             leader_recovery: LeaderRecovery::Recovered,
         })
     }
@@ -468,7 +472,8 @@ impl PartitionIsr {
             return;
         }
 
-        // It may be far from the log end. Without the full time to get there it would leave again at once.
+        // It may be far from the log end. Without the full time to get there it would leave again
+        // at once.
         follower.caught_up_at = Some(now);
 
         let mut isr = self.isr.clone();
@@ -480,8 +485,8 @@ impl PartitionIsr {
         debug_assert_eq!(self.phase, Phase::Leading, "only a leader proposes an ISR");
         debug_assert!(self.proposal.is_none(), "a proposal replaces one that may be committed");
 
-        // The controller checks these epochs, because its registrations may be newer (KIP-903). They are
-        // fixed now: a later fetch may come from a new process that has lost the records.
+        // The controller checks these epochs, because its registrations may be newer (KIP-903).
+        // They are fixed now: a later fetch may come from a new process that has lost the records.
         let broker_epoch = |member: &NodeId| {
             if *member == self.leader {
                 return self.leader_broker_epoch;
@@ -539,8 +544,8 @@ impl Follower {
     }
 
     fn record_fetch(&mut self, fetch: Fetch) {
-        // Under steady load the log grows between any two fetches. A follower that has what the leader had
-        // at its previous fetch was caught up at that time.
+        // Under steady load the log grows between any two fetches. A follower that has what the
+        // leader had at its previous fetch was caught up at that time.
         let previous = self.last_fetch.replace(fetch);
         let reached = |earlier: &Fetch| fetch.offset >= earlier.leader_log_end;
         if let Some(earlier) = Some(fetch).filter(reached).or(previous.filter(reached)) {

@@ -6,7 +6,8 @@
 //! | has other replicas | moved | moved |
 //! | either, and a disaster recovery may be the cause | unknown | unknown |
 //!
-//! A disaster recovery can undo the creation of a topic and a reassignment. The replica may then be the only one with the records.
+//! A disaster recovery can undo the creation of a topic and a reassignment. The replica may then be
+//! the only one with the records.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -32,11 +33,13 @@ impl RemovalContext {
 
     /// A new image replaces the one that ends at `previous_end`.
     pub(super) fn on_image(&mut self, previous_end: Offset) {
-        // The new image may end before the last recovery, and still be the result of an earlier one.
+        // The new image may end before the last recovery, and still be the result of an earlier
+        // one.
         self.is_continued = self.last_recovery.is_none_or(|start| start <= previous_end);
     }
 
-    /// The reason for a replica that the previous image has assigned to this broker, and `image` does not.
+    /// The reason for a replica that the previous image has assigned to this broker, and `image`
+    /// does not.
     pub(super) fn reason_for_change(
         &self,
         image: &MetadataImage,
@@ -49,7 +52,8 @@ impl RemovalContext {
         }
     }
 
-    /// The reason for a replica that the storage has found, and that `image` does not assign to this broker.
+    /// The reason for a replica that the storage has found, and that `image` does not assign to
+    /// this broker.
     pub(super) fn reason_at_start(&self, image: &MetadataImage, id: PartitionId) -> RemovalReason {
         // Nothing shows whether the replica is older than a recovery.
         match image.topics().partition(id) {

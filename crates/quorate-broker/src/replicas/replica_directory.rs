@@ -1,4 +1,5 @@
-//! The log directories of a broker: their failure and that of single replicas, and the choice of one for a new replica.
+//! The log directories of a broker: their failure and that of single replicas, and the choice of
+//! one for a new replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -60,8 +61,8 @@ impl ReplicaDirectory {
         self.0.was_closed_cleanly
     }
 
-    /// Takes the directory offline until the broker restarts, for example after a failed append. The
-    /// broker logs the first `reason`, and the controller elects other leaders.
+    /// Takes the directory offline until the broker restarts, for example after a failed append.
+    /// The broker logs the first `reason`, and the controller elects other leaders.
     pub fn fail(&self, reason: impl fmt::Display) {
         let reason = reason.to_string();
         if !self.0.has_failed.swap(true, Ordering::SeqCst) {
@@ -165,8 +166,8 @@ impl ReplicaDirectories {
         self.is_online(id) && self.failed_replicas.insert((partition, id))
     }
 
-    /// The directory for a new replica: the one that the metadata names, or else the emptiest. Cordoned
-    /// ones are the last choice (KIP-1066).
+    /// The directory for a new replica: the one that the metadata names, or else the emptiest.
+    /// Cordoned ones are the last choice (KIP-1066).
     pub(super) fn choose(
         &self,
         named: Option<DirectoryId>,

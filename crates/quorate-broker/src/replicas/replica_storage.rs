@@ -41,13 +41,13 @@ pub trait ReplicaStorage: Send {
 
     /// Opens or creates a replica in `replica.directory`, and gives it its role.
     ///
-    /// Called again when anything in `replica` changes, so the role and the leader epoch can be the same
-    /// as before. The leader epoch never decreases.
+    /// Called again when anything in `replica` changes, so the role and the leader epoch can be the
+    /// same as before. The leader epoch never decreases.
     ///
     /// # Errors
-    /// If the replica cannot be used. It is [offline](ReplicaDirectory::fail_replica) until the broker restarts, and
-    /// gets no other role than [`Idle`](ReplicaRole::Idle) meanwhile. If the cause is the whole directory,
-    /// [fail](ReplicaDirectory::fail) that as well.
+    /// If the replica cannot be used. It is [offline](ReplicaDirectory::fail_replica) until the
+    /// broker restarts, and gets no other role than [`Idle`](ReplicaRole::Idle) meanwhile. If the
+    /// cause is the whole directory, [fail](ReplicaDirectory::fail) that as well.
     fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()>;
 
     /// Stops a replica, and either deletes or quarantines its records, depending on `reason`. The
@@ -63,7 +63,8 @@ pub trait ReplicaStorage: Send {
         reason: RemovalReason,
     ) -> io::Result<()>;
 
-    /// Stops writing to a directory and syncs all its replicas. Called last, once for each directory.
+    /// Stops writing to a directory and syncs all its replicas. Called last, once for each
+    /// directory.
     ///
     /// After a clean stop the controller may elect this broker without any other replica, so every
     /// record must be durable by then.
@@ -80,11 +81,12 @@ pub enum RemovalReason {
     Deleted,
     /// The partition was reassigned to other brokers, which have its records. Delete this copy.
     Moved,
-    /// The metadata does not explain the replica, so this may be the last copy of its records. **Set them aside,** under a
-    /// name that no replica has and that replaces nothing. Kafka's brokers rename the directory to `…-stray`.
+    /// The metadata does not explain the replica, so this may be the last copy of its records.
+    /// **Set them aside,** under a name that no replica has and that replaces nothing. Kafka's
+    /// brokers rename the directory to `…-stray`.
     ///
-    /// The metadata may have been recovered from an older source. A topic that was deleted while the broker was down
-    /// cannot be told from that.
+    /// The metadata may have been recovered from an older source. A topic that was deleted while
+    /// the broker was down cannot be told from that.
     Unknown,
 }
 
@@ -112,7 +114,8 @@ pub enum ReplicaRole {
     /// It accepts appends and fetches. Stop fetching, then call [`SharedIsr::start`].
     /// Each leader epoch has its own [`SharedIsr`].
     Leader(SharedIsr),
-    /// It copies the leader's log. In a new leader epoch it first truncates what the leader does not have.
+    /// It copies the leader's log. In a new leader epoch it first truncates what the leader does
+    /// not have.
     Follower(FollowedLeader),
     /// It does nothing: the partition has no leader, the broker is shutting down or has lost its
     /// registration, or the replica or its directory has failed.
@@ -129,9 +132,10 @@ pub struct FollowedLeader {
     pub address: Option<Address>,
     /// This broker.
     pub follower: NodeId,
-    /// The epoch of this broker. The leader needs it to tell this process from an earlier one (KIP-903).
+    /// The epoch of this broker. The leader needs it to tell this process from an earlier one
+    /// (KIP-903).
     pub follower_epoch: BrokerEpoch,
-    /// Whether this broker is in the ISR. A follower outside it must keep reporting to the leader, also
-    /// when there is nothing to copy.
+    /// Whether this broker is in the ISR. A follower outside it must keep reporting to the leader,
+    /// also when there is nothing to copy.
     pub is_in_isr: bool,
 }

@@ -14,13 +14,15 @@ use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offse
 use super::PartitionIsr;
 use super::notifications::{Notification, Notifications};
 
-/// The [`PartitionIsr`] of a leader epoch, for any thread. Clones are equal and refer to the same one.
+/// The [`PartitionIsr`] of a leader epoch, for any thread. Clones are equal and refer to the same
+/// one.
 ///
 /// The storage reports appends and fetches. The broker applies the metadata, removes followers that
-/// lag, sends proposals, and ends the epoch. So the high watermark can move without a call of the storage.
+/// lag, sends proposals, and ends the epoch. So the high watermark can move without a call of the
+/// storage.
 ///
-/// Each partition has its own lock. It covers both the proposals and the high watermark, so the high
-/// watermark cannot pass a follower while that is being proposed.
+/// Each partition has its own lock. It covers both the proposals and the high watermark, so the
+/// high watermark cannot pass a follower while that is being proposed.
 ///
 /// All times are those of the broker's monotonic clock.
 #[derive(Clone)]
@@ -126,8 +128,8 @@ impl SharedIsr {
         self.0.state.lock().isr.is_committed(end)
     }
 
-    /// Waits until the high watermark reaches `end`. It has no timeout, works on any executor, and can be
-    /// dropped at any time.
+    /// Waits until the high watermark reaches `end`. It has no timeout, works on any executor, and
+    /// can be dropped at any time.
     ///
     /// # Errors
     /// `NOT_LEADER_OR_FOLLOWER` if the epoch ends first.

@@ -9,8 +9,8 @@ use quorate_types::{DirectoryId, catch_panic};
 
 use super::{AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage};
 
-/// Work for the storage. [`run`](StorageJob::run) it and pass the result back to the broker, which has
-/// no other job until then. The [module](super) lists the jobs.
+/// Work for the storage. [`run`](StorageJob::run) it and pass the result back to the broker, which
+/// has no other job until then. The [module](super) lists the jobs.
 #[derive(Debug)]
 #[must_use = "the broker waits for the result"]
 pub struct StorageJob(pub(super) Job);
@@ -35,8 +35,9 @@ pub struct StorageJobResult {
 impl StorageJob {
     /// Calls the methods of `storage` that this job requires, and blocks until they have returned.
     ///
-    /// An `assign` that returns an error or panics [fails its replica](ReplicaDirectory::fail_replica), and any other
-    /// call [fails its directory](ReplicaDirectory::fail). The remaining calls are still made.
+    /// An `assign` that returns an error or panics
+    /// [fails its replica](ReplicaDirectory::fail_replica), and any other call
+    /// [fails its directory](ReplicaDirectory::fail). The remaining calls are still made.
     pub fn run(self, storage: &mut dyn ReplicaStorage) -> StorageJobResult {
         let mut found = Vec::new();
         match self.0 {
@@ -77,7 +78,8 @@ fn assign(storage: &mut dyn ReplicaStorage, replica: &AssignedReplica) {
     let assigned = catch_failure(|| {
         storage.assign(replica)?;
 
-        // Otherwise the partition would have a leader that refuses everything, and nobody would know why.
+        // Otherwise the partition would have a leader that refuses everything, and nobody would
+        // know why.
         match &replica.role {
             ReplicaRole::Leader(isr) if isr.is_waiting_for_start() => {
                 Err(io::Error::other("it did not call SharedIsr::start for the leader"))

@@ -1,4 +1,5 @@
-//! One call of a [`ShardOwner`](super::ShardOwner), on its way from the broker to the runner and back.
+//! One call of a [`ShardOwner`](super::ShardOwner), on its way from the broker to the runner and
+//! back.
 
 use std::sync::Arc;
 use std::task::Waker;

@@ -1,7 +1,7 @@
 //! How many calls of its owner a worker runs at a time.
 //!
-//! Calls that share a slow disk all finish late. If they time out together and are retried together, none ever finishes.
-//! So the limit adapts, like a congestion window:
+//! Calls that share a slow disk all finish late. If they time out together and are retried
+//! together, none ever finishes. So the limit adapts, like a congestion window:
 //!
 //! | Event | The limit |
 //! |---|---|
@@ -53,8 +53,9 @@ impl ConcurrencyLimit {
         }
     }
 
-    /// A call that has started at `started_at` has timed out. It is one of `running_count`. For the first
-    /// call of its round, returns how many rounds in a row have passed without any success; else zero.
+    /// A call that has started at `started_at` has timed out. It is one of `running_count`. For the
+    /// first call of its round, returns how many rounds in a row have passed without any success;
+    /// else zero.
     pub(super) fn on_timeout(
         &mut self,
         now: MonoTime,

@@ -1,16 +1,18 @@
-//! Lets concurrent requests share the reads with which the storage confirms a grant whose lease has expired.
+//! Lets concurrent requests share the reads with which the storage confirms a grant whose lease has
+//! expired.
 //!
-//! A read of the storage that shows the owner's fence as the newest proves that no successor had served anything when
-//! that read *began*. So a request may use only a check that began after the request had read or written. One check runs
-//! at a time, and the requests that arrive meanwhile share the next one.
+//! A read of the storage that shows the owner's fence as the newest proves that no successor had
+//! served anything when that read *began*. So a request may use only a check that began after the
+//! request had read or written. One check runs at a time, and the requests that arrive meanwhile
+//! share the next one.
 
 use parking_lot::Mutex;
 
 use super::NotOwner;
 use super::waiters::Waiters;
 
-/// Why [`Grant::confirm`](super::Grant::confirm) has failed. Refuse a read. The outcome of a write that is already
-/// durable is unknown.
+/// Why [`Grant::confirm`](super::Grant::confirm) has failed. Refuse a read. The outcome of a write
+/// that is already durable is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfirmError {

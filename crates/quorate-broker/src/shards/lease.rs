@@ -1,16 +1,18 @@
 //! The lease of a worker, and the grants that depend on it.
 //!
-//! The leader epoch fences writes. Reads from memory reach no storage that could reject them, so they need a promise of
-//! the controller instead: it gives the worker's shards to nobody else before the session ends. The request path
-//! compares a deadline with the clock, because a frozen process runs no callback.
+//! The leader epoch fences writes. Reads from memory reach no storage that could reject them, so
+//! they need a promise of the controller instead: it gives the worker's shards to nobody else
+//! before the session ends. The request path compares a deadline with the clock, because a frozen
+//! process runs no callback.
 //!
-//! 1. **A renewal counts from the sending of its heartbeat.** The session counts from the arrival, which is later. The
-//!    response can be delayed for any time.
-//! 2. **The lease is a tenth shorter than the session,** because the two clocks run at different rates.
-//! 3. **A renewal counts only when the log is applied up to the end that it names,** and the grants that were lost
-//!    there have ended. A fresh lease with an old image would revive them.
-//! 4. **An expired lease only suspends the grants.** After an outage of the controllers they are valid again.
-//!    Meanwhile the storage can [confirm](Grant::confirm) them.
+//! 1. **A renewal counts from the sending of its heartbeat.** The session counts from the arrival,
+//!    which is later. The response can be delayed for any time.
+//! 2. **The lease is a tenth shorter than the session,** because the two clocks run at different
+//!    rates.
+//! 3. **A renewal counts only when the log is applied up to the end that it names,** and the grants
+//!    that were lost there have ended. A fresh lease with an old image would revive them.
+//! 4. **An expired lease only suspends the grants.** After an outage of the controllers they are
+//!    valid again. Meanwhile the storage can [confirm](Grant::confirm) them.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -29,8 +31,8 @@ use super::waiters::Waiters;
 /// The renewals that wait for the log. Each active controller adds at most one.
 const PENDING_RENEWALS_MAX: usize = 8;
 
-/// The clock of a lease. It must keep counting while the machine is suspended. If it cannot be read, it returns the largest
-/// time, at which no lease is valid.
+/// The clock of a lease. It must keep counting while the machine is suspended. If it cannot be
+/// read, it returns the largest time, at which no lease is valid.
 pub type LeaseClock = Arc<dyn Fn() -> MonoTime + Send + Sync>;
 
 /// Why this worker must not serve a shard now. The client should look up the owner, and retry.
@@ -40,11 +42,12 @@ pub enum NotOwner {
     /// The shard is not open on this worker, its grant has ended, or its topic is being deleted.
     #[error("the shard is not open on this worker")]
     NotOpen,
-    /// The worker has not reached the controllers for almost a session. The shard may be valid here again later.
+    /// The worker has not reached the controllers for almost a session. The shard may be valid here
+    /// again later.
     #[error("the worker's lease has expired, so another worker may own the shard")]
     LeaseExpired,
-    /// The request was routed with another topic id or number of shards than this worker knows. The router or the worker
-    /// is behind, so the client has to compute the shard again.
+    /// The request was routed with another topic id or number of shards than this worker knows. The
+    /// router or the worker is behind, so the client has to compute the shard again.
     #[error("the request was routed with another topic id or number of shards than the worker has")]
     RouteMismatch,
 }
@@ -65,7 +68,8 @@ struct SharedLease {
     releases: Mutex<(Vec<Release>, Option<Waker>)>,
 }
 
-/// The right to serve one shard. Two grants for a shard are never valid at once, if the worker has a lease.
+/// The right to serve one shard. Two grants for a shard are never valid at once, if the worker has
+/// a lease.
 ///
 /// Clones share the grant.
 #[derive(Clone)]
@@ -87,21 +91,22 @@ struct GrantState {
 }
 
 impl Grant {
-    /// The fencing token. Every later grant for the shard has a larger one, so the storage must reject a write with a
-    /// smaller one than it has seen.
+    /// The fencing token. Every later grant for the shard has a larger one, so the storage must
+    /// reject a write with a smaller one than it has seen.
     pub fn epoch(&self) -> LeaderEpoch {
         self.0.epoch
     }
 
     /// Checks that no other worker can own the shard yet. It reads the clock and two atomics.
     ///
-    /// Call it **after** a read from memory, and before the response: the process can be frozen between any two
-    /// statements. It does not replace the [fence](Self::epoch) for writes.
+    /// Call it **after** a read from memory, and before the response: the process can be frozen
+    /// between any two statements. It does not replace the [fence](Self::epoch) for writes.
     ///
     /// # Errors
     /// If the grant has ended, or the lease has expired.
     pub fn check(&self) -> Result<(), NotOwner> {
-        // A renewal is stored after the grants that were lost before it have ended. So the deadline is read first.
+        // A renewal is stored after the grants that were lost before it have ended. So the deadline
+        // is read first.
         let deadline = MonoTime(self.0.lease.deadline.load(Ordering::Acquire));
         if self.has_ended() {
             return Err(NotOwner::NotOpen);
@@ -112,20 +117,24 @@ impl Grant {
         Ok(())
     }
 
-    /// Like [`check`](Self::check), but without a valid lease it asks the storage. So a worker can keep serving while the
-    /// controllers are down. It is safe only if every `open` fences the storage durably before it reads.
+    /// Like [`check`](Self::check), but without a valid lease it asks the storage. So a worker can
+    /// keep serving while the controllers are down. It is safe only if every `open` fences the
+    /// storage durably before it reads.
     ///
-    /// Call it **after** the read or the durable write, and before every response that reveals state, which includes
-    /// "not found" and a failed compare-and-set. Never acknowledge a write that is only in a buffer.
+    /// Call it **after** the read or the durable write, and before every response that reveals
+    /// state, which includes "not found" and a failed compare-and-set. Never acknowledge a write
+    /// that is only in a buffer.
     ///
-    /// `is_newest_fence` reads the storage, bypassing every cache, and returns whether the newest fence there is the one
-    /// that `open` wrote for this grant. Missing or shortened data is `false`, which [releases](Self::release) the grant.
-    /// Give the read a timeout, because concurrent requests share it and wait for it. It is not called while the lease is
-    /// valid. A worker that is configured without a lease always asks the storage.
+    /// `is_newest_fence` reads the storage, bypassing every cache, and returns whether the newest
+    /// fence there is the one that `open` wrote for this grant. Missing or shortened data is
+    /// `false`, which [releases](Self::release) the grant. Give the read a timeout, because
+    /// concurrent requests share it and wait for it. It is not called while the lease is valid. A
+    /// worker that is configured without a lease always asks the storage.
     ///
     /// # Errors
-    /// If the grant has ended, or the storage has not confirmed it. After a durable write, the outcome of that write is
-    /// then unknown: the next owner may have read it. Do not report it as a refusal.
+    /// If the grant has ended, or the storage has not confirmed it. After a durable write, the
+    /// outcome of that write is then unknown: the next owner may have read it. Do not report it as
+    /// a refusal.
     pub async fn confirm<F, E>(
         &self,
         is_newest_fence: impl FnOnce() -> F,
@@ -158,19 +167,21 @@ impl Grant {
 
     /// Completes when the shard begins to close, or the grant ends. It is cancel safe.
     ///
-    /// A shard is closed only after its last request, and nobody serves it meanwhile. So a request that can take long,
-    /// such as a download or a subscription, selects on this and ends early.
+    /// A shard is closed only after its last request, and nobody serves it meanwhile. So a request
+    /// that can take long, such as a download or a subscription, selects on this and ends early.
     pub async fn closing(&self) {
         self.0.closing_waiters.wait_for(|| self.is_closing().then_some(())).await;
     }
 
-    /// Whether [`closing`](Self::closing) has completed. Running requests may still finish, but new ones are refused.
+    /// Whether [`closing`](Self::closing) has completed. Running requests may still finish, but new
+    /// ones are refused.
     pub fn is_closing(&self) -> bool {
         self.0.is_closing.load(Ordering::Acquire)
     }
 
-    /// Gives up a shard that this worker cannot serve any more, for example after a failed write. The grant ends, the
-    /// shard is closed as [lost](super::CloseReason::Lost), and the controller tries another worker.
+    /// Gives up a shard that this worker cannot serve any more, for example after a failed write.
+    /// The grant ends, the shard is closed as [lost](super::CloseReason::Lost), and the controller
+    /// tries another worker.
     pub fn release(&self, reason: impl fmt::Display) {
         if self.0.has_ended.swap(true, Ordering::AcqRel) {
             return;
@@ -186,7 +197,8 @@ impl Grant {
         }
     }
 
-    /// The number of shards that requests must have been routed with; 0 if the topic is being deleted.
+    /// The number of shards that requests must have been routed with; 0 if the topic is being
+    /// deleted.
     pub(super) fn shard_count(&self) -> i32 {
         self.0.shard_count.load(Ordering::Acquire)
     }
@@ -292,8 +304,8 @@ impl Lease {
         self.pending_renewals.push_back(Renewal { sent_at, log_end });
     }
 
-    /// Extends the lease by the renewals that name at most `applied_end`. The grants that were lost before it must have
-    /// ended.
+    /// Extends the lease by the renewals that name at most `applied_end`. The grants that were lost
+    /// before it must have ended.
     pub(super) fn apply_renewals(&mut self, applied_end: Offset, session_timeout: Duration) {
         let length = session_timeout - session_timeout / 10;
         self.pending_renewals.retain(|renewal| {

@@ -9,11 +9,12 @@ use quorate_metadata::PartitionId;
 use quorate_protocol::extensions::{Extension, ShardLoad, ShardLoads};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 
-/// A measurement counts as at most this many times the average. Otherwise one absurd value would outweigh the true
-/// ones for most of an hour.
+/// A measurement counts as at most this many times the average. Otherwise one absurd value would
+/// outweigh the true ones for most of an hour.
 const SPIKE_FACTOR_MAX: f64 = 1000.0;
 
-/// Smaller averages are sent as this one. They come from a few requests a minute, so their differences are chance.
+/// Smaller averages are sent as this one. They come from a few requests a minute, so their
+/// differences are chance.
 const AVERAGE_MIN: f64 = 0.1;
 
 /// The average of a shard's load since it was opened here, as [`ShardLoad::WINDOW`] defines it.
@@ -33,12 +34,14 @@ impl Average {
     }
 }
 
-/// The averages. Each is sent at most once after a measurement, since the next one makes up for a lost heartbeat.
+/// The averages. Each is sent at most once after a measurement, since the next one makes up for a
+/// lost heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct MeasuredLoads {
     loads: BTreeMap<PartitionId, Average>,
     unsent_count: usize,
-    /// A new measurement continues after this shard. Otherwise the last ones of a large worker would never be sent.
+    /// A new measurement continues after this shard. Otherwise the last ones of a large worker
+    /// would never be sent.
     last_sent: Option<PartitionId>,
 }
 
@@ -47,7 +50,8 @@ impl MeasuredLoads {
     pub(super) fn add_measurement(&mut self, loads: BTreeMap<PartitionId, u64>) {
         let averages = loads.into_iter().map(|(id, load)| match self.loads.get(&id) {
             Some(average) => (id, average.with_measurement(load)),
-            // The shard has been open for only a part of the first second, and its clients are still finding it.
+            // The shard has been open for only a part of the first second, and its clients are
+            // still finding it.
             None => (id, Average::default()),
         });
         self.loads = averages.collect();

@@ -34,7 +34,8 @@ pub(super) enum Duty {
 }
 
 impl Duty {
-    /// The duty of `worker`. A shard that closes has the reason that `close_reason` returns for its target.
+    /// The duty of `worker`. A shard that closes has the reason that `close_reason` returns for its
+    /// target.
     pub(super) fn of(
         shard: &Partition,
         worker: NodeId,
@@ -77,7 +78,8 @@ pub(super) enum Step {
 pub(super) enum Lane {
     /// Closes, discards, and the opens of shards that have not failed.
     Regular,
-    /// The opens of shards that have failed. If they hang, they must not take all places of a lowered limit.
+    /// The opens of shards that have failed. If they hang, they must not take all places of a
+    /// lowered limit.
     Retry,
     Prepare,
 }
@@ -107,7 +109,8 @@ pub(super) struct LocalShard {
     pub(super) announced: Option<LeaderEpoch>,
     /// The move for which `prepare` was called, until `open` or `discard` is.
     prepared_for: Option<PartitionEpoch>,
-    /// The duty whose last report is made. The metadata shows it until the controller has acted on that.
+    /// The duty whose last report is made. The metadata shows it until the controller has acted on
+    /// that.
     finished: Option<Duty>,
     is_stopping: bool,
     pub(super) call: Option<RunningCall>,
@@ -219,8 +222,8 @@ impl LocalShard {
     pub(super) fn on_released(&mut self, epoch: LeaderEpoch, reason: String) -> Option<Outcome> {
         self.grant.as_ref().filter(|grant| grant.epoch() == epoch)?;
 
-        // A flush that has begun may still succeed, so the successor waits for it. Otherwise the report does not wait for
-        // `close`, which is likely to hang on the storage that has failed.
+        // A flush that has begun may still succeed, so the successor waits for it. Otherwise the
+        // report does not wait for `close`, which is likely to hang on the storage that has failed.
         let is_flushing = self.call.as_ref().is_some_and(
             |call| matches!(call.step, Step::Close(reason) if reason != CloseReason::Lost),
         );
@@ -241,7 +244,8 @@ impl LocalShard {
             (Some(_), Duty::Close(_, reason)) => Some(Step::Close(reason)),
             (Some(_), _) => None,
 
-            // A worker opens also a shard that is to be closed at once, so that its owner can delete it.
+            // A worker opens also a shard that is to be closed at once, so that its owner can
+            // delete it.
             (None, Duty::Own(epoch) | Duty::Close(epoch, _)) if !self.is_finished() => {
                 Some(Step::Open(epoch))
             }
@@ -329,7 +333,8 @@ impl LocalShard {
         }
     }
 
-    /// The running call has reached its deadline. Whatever the metadata asks for waits for that call, so it fails.
+    /// The running call has reached its deadline. Whatever the metadata asks for waits for that
+    /// call, so it fails.
     pub(super) fn on_timeout(&mut self, reason: String) -> Option<Outcome> {
         self.abandon();
         self.fail(reason)
@@ -355,7 +360,8 @@ impl LocalShard {
         Some((kind, epoch, reason))
     }
 
-    /// Whether the last report of the current duty is made. To own and to close under one grant are one duty.
+    /// Whether the last report of the current duty is made. To own and to close under one grant are
+    /// one duty.
     fn is_finished(&self) -> bool {
         self.finished.is_some_and(|finished| {
             finished == self.duty

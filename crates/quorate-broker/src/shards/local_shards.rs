@@ -1,4 +1,5 @@
-//! All shards of a worker: it turns changes of the metadata into calls, and their results into reports.
+//! All shards of a worker: it turns changes of the metadata into calls, and their results into
+//! reports.
 //!
 //! A report is sent with the next heartbeat, and again until a response acknowledges it.
 
@@ -121,8 +122,8 @@ impl LocalShards {
         (self.image_end, self.image.broker(self.worker).map(|broker| broker.epoch))
     }
 
-    /// The length of the session, if the image has the registration of this process. An older image is about an earlier
-    /// process with this id, whose grants are not this one's.
+    /// The length of the session, if the image has the registration of this process. An older image
+    /// is about an earlier process with this id, whose grants are not this one's.
     pub(crate) fn session_timeout(&self) -> Option<Duration> {
         let own =
             self.image.broker(self.worker).filter(|broker| Some(broker.epoch) == self.epoch)?;
@@ -350,7 +351,8 @@ impl LocalShards {
     /// `shard` is `None` if the metadata does not name this worker for it.
     fn update_shard(&mut self, id: PartitionId, shard: Option<&Partition>) {
         let close_reason = |target: Option<NodeId>| {
-            // Only the mark in the log counts. A topic that is absent may have been lost in a disaster recovery.
+            // Only the mark in the log counts. A topic that is absent may have been lost in a
+            // disaster recovery.
             if self.image.is_being_deleted(id.topic) {
                 return CloseReason::Deleted;
             }
@@ -452,7 +454,8 @@ impl LocalShards {
         Some(ShardCall { shard, method, cancellation })
     }
 
-    /// A call that blocks its thread cannot be dropped. So it keeps a deadline, at which later duties fail too.
+    /// A call that blocks its thread cannot be dropped. So it keeps a deadline, at which later
+    /// duties fail too.
     fn on_timeout(&mut self, now: MonoTime, id: PartitionId) {
         let Some(call) = self.shards.get_mut(&id).and_then(|shard| shard.call.as_mut()) else {
             return;
@@ -481,8 +484,9 @@ impl LocalShards {
         self.report(id, outcome);
     }
 
-    /// Fails the calls that have not started. If the storage hangs, each would wait for the timeouts of all before it, while
-    /// another worker could serve its shard. A close gets a second chance with fewer calls at a time, because it flushes.
+    /// Fails the calls that have not started. If the storage hangs, each would wait for the
+    /// timeouts of all before it, while another worker could serve its shard. A close gets a second
+    /// chance with fewer calls at a time, because it flushes.
     fn give_up_waiting_calls(&mut self, fruitless_rounds: u32) {
         let waiting = self.other_calls.waiting.iter().chain(&self.retries.waiting);
         for id in Vec::from_iter(waiting.copied()) {
@@ -532,7 +536,8 @@ impl LocalShards {
 
     /// The lane that has a waiting call, and room for it.
     fn next_lane(&self) -> Option<Lane> {
-        // A worker that falls behind with opening prepares no further shards, so that their owners keep serving.
+        // A worker that falls behind with opening prepares no further shards, so that their owners
+        // keep serving.
         if self.other_calls.waiting.is_empty() && self.retries.waiting.is_empty() {
             let has_room = self.prepares.running_count < self.prepare_limit.current();
             return has_room.then_some(Lane::Prepare);
@@ -554,8 +559,8 @@ impl LocalShards {
         is_due(&self.retries).then_some(Lane::Retry)
     }
 
-    /// Whether the controller must learn of an `open` before it begins. If the shard kills this worker at once, nothing else
-    /// tells the controller that the shard has ever arrived here.
+    /// Whether the controller must learn of an `open` before it begins. If the shard kills this
+    /// worker at once, nothing else tells the controller that the shard has ever arrived here.
     fn needs_announcement(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
         self.image.shard_failure(id).is_some_and(|failure| failure.has_crashes())
             && self.shards.get(&id).is_some_and(|shard| shard.announced != Some(epoch))
@@ -617,7 +622,8 @@ impl fmt::Debug for LocalShards {
     }
 }
 
-/// The number of a topic's shards, or 0 if it is being deleted: a write would be acknowledged, and deleted next.
+/// The number of a topic's shards, or 0 if it is being deleted: a write would be acknowledged, and
+/// deleted next.
 fn served_shard_count(image: &MetadataImage, topic: TopicId) -> i32 {
     let topic = image.topics().by_id(topic).filter(|_| !image.is_being_deleted(topic));
     topic.map_or(0, |topic| topic.partition_count().try_into().unwrap_or(i32::MAX))

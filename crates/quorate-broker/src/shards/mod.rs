@@ -1,4 +1,5 @@
-//! The worker's side of single-owner topics: it prepares, opens and closes shards as the metadata says.
+//! The worker's side of single-owner topics: it prepares, opens and closes shards as the metadata
+//! says.
 //!
 //! | Part | Does |
 //! |---|---|
@@ -7,9 +8,9 @@
 //! | `LocalShards`, inside a [`Broker`](crate::Broker) | decides the order and the deadlines of the calls, and what to report |
 //! | [`ShardRunner`] | makes a future of each call, and holds the open shards for the request path |
 //!
-//! Nothing here does I/O or needs a particular async runtime. A driver takes each [`ShardCall`] from the broker, spawns
-//! its future, and passes the result back. `WorkerSpec` of the crate `quorate` does that with tokio, and the simulator
-//! in virtual time.
+//! Nothing here does I/O or needs a particular async runtime. A driver takes each [`ShardCall`]
+//! from the broker, spawns its future, and passes the result back. `WorkerSpec` of the crate
+//! `quorate` does that with tokio, and the simulator in virtual time.
 
 mod call;
 mod concurrency_limit;
@@ -55,12 +56,12 @@ pub struct WorkerConfig {
     pub call_timeout: Duration,
     /// How long `prepare` may take; two minutes by default.
     pub prepare_timeout: Duration,
-    /// How long the worker may take to leave; 25 seconds by default. After half of it, the worker closes its remaining
-    /// shards without a handover.
+    /// How long the worker may take to leave; 25 seconds by default. After half of it, the worker
+    /// closes its remaining shards without a handover.
     pub leave_timeout: Duration,
-    /// The most calls of `prepare` at a time, and the most other calls; 256 by default. They have separate limits,
-    /// so that a shard that nobody serves never waits for a warm-up. A worker lowers a limit while calls time out, and
-    /// raises it again when they succeed.
+    /// The most calls of `prepare` at a time, and the most other calls; 256 by default. They have
+    /// separate limits, so that a shard that nobody serves never waits for a warm-up. A worker
+    /// lowers a limit while calls time out, and raises it again when they succeed.
     pub max_concurrent_calls: usize,
 }
 

@@ -9,24 +9,27 @@ use quorate_types::TopicId;
 
 use super::Grant;
 
-/// Any error of a [`ShardOwner`]. Its text is logged with that of its sources, and operators see its start.
+/// Any error of a [`ShardOwner`]. Its text is logged with that of its sources, and operators see
+/// its start.
 pub type ShardError = Box<dyn Error + Send + Sync>;
 
 /// Opens and closes the shards that the controller gives to this worker.
 ///
-/// In a planned move, the new owner's [`prepare`](Self::prepare) returns before the old owner's [`close`](Self::close)
-/// begins, and that returns before the new owner's [`open`](Self::open) begins. If an owner dies or is cut off, the next
-/// one opens when its lease has ended, without a `prepare`.
+/// In a planned move, the new owner's [`prepare`](Self::prepare) returns before the old owner's
+/// [`close`](Self::close) begins, and that returns before the new owner's [`open`](Self::open)
+/// begins. If an owner dies or is cut off, the next one opens when its lease has ended, without a
+/// `prepare`.
 ///
-/// Calls for one shard are in order, and calls for different shards run concurrently. They must not block the thread. A
-/// call that fails or panics costs only its shard. So does one that exceeds its [timeout](super::WorkerConfig): its future is
-/// dropped.
+/// Calls for one shard are in order, and calls for different shards run concurrently. They must not
+/// block the thread. A call that fails or panics costs only its shard. So does one that exceeds its
+/// [timeout](super::WorkerConfig): its future is dropped.
 pub trait ShardOwner: Send + Sync + 'static {
     /// An open shard.
     type Shard: Send + Sync + 'static;
 
-    /// Warms up for a shard that another worker still serves and changes. It must not write the shard's data. The
-    /// next call for the shard is `open` or [`discard`](Self::discard), also if this one has failed or was dropped.
+    /// Warms up for a shard that another worker still serves and changes. It must not write the
+    /// shard's data. The next call for the shard is `open` or [`discard`](Self::discard), also if
+    /// this one has failed or was dropped.
     ///
     /// # Errors
     /// The move is cancelled. If the owner is leaving, the shard moves without a warm-up.
@@ -41,14 +44,14 @@ pub trait ShardOwner: Send + Sync + 'static {
         async {}
     }
 
-    /// Opens a shard. First fence its storage with [`Grant::epoch`], so that no earlier owner can write to it any more,
-    /// and then read it.
+    /// Opens a shard. First fence its storage with [`Grant::epoch`], so that no earlier owner can
+    /// write to it any more, and then read it.
     ///
-    /// Do not take missing data for a new shard: this worker may have been given the wrong storage. Create the data
-    /// before the topic, or check first that the storage belongs to this cluster.
+    /// Do not take missing data for a new shard: this worker may have been given the wrong storage.
+    /// Create the data before the topic, or check first that the storage belongs to this cluster.
     ///
-    /// A shard without an owner is also opened to be deleted. If an earlier deletion has failed, a part of its data is
-    /// gone; [`MetadataImage::is_being_deleted`] tells.
+    /// A shard without an owner is also opened to be deleted. If an earlier deletion has failed, a
+    /// part of its data is gone; [`MetadataImage::is_being_deleted`] tells.
     ///
     /// # Errors
     /// The controller tries another worker, after a pause that grows.
@@ -58,9 +61,10 @@ pub trait ShardOwner: Send + Sync + 'static {
         grant: Grant,
     ) -> impl Future<Output = Result<Self::Shard, ShardError>> + Send;
 
-    /// Closes a shard when no request uses it any more. Unless it is [lost](CloseReason::Lost), flush here: the next owner
-    /// waits for that as long as this worker has its session. A pause or a network fault can end the session at any
-    /// time, so the flush has to be fenced like every write.
+    /// Closes a shard when no request uses it any more. Unless it is [lost](CloseReason::Lost),
+    /// flush here: the next owner waits for that as long as this worker has its session. A pause or
+    /// a network fault can end the session at any time, so the flush has to be fenced like every
+    /// write.
     ///
     /// # Errors
     /// The next owner opens the shard anyway, as after a crash. A deletion is tried again.
@@ -70,19 +74,21 @@ pub trait ShardOwner: Send + Sync + 'static {
         reason: CloseReason,
     ) -> impl Future<Output = Result<(), ShardError>> + Send;
 
-    /// The present load of an open shard, in a unit that all workers and topics share. The balancer evens out the sums.
-    /// Without loads, which is the default, it evens out the numbers of shards.
+    /// The present load of an open shard, in a unit that all workers and topics share. The balancer
+    /// evens out the sums. Without loads, which is the default, it evens out the numbers of shards.
     ///
-    /// It is called once a second for each shard. Return a present value, such as bytes in memory, or the work since the
-    /// last call, such as `shard.requests.swap(0, Relaxed)`. Do not average: the library does that over about a minute,
-    /// and keeps the average when the shard moves. An average below 0.1 counts as 0.1.
+    /// It is called once a second for each shard. Return a present value, such as bytes in memory,
+    /// or the work since the last call, such as `shard.requests.swap(0, Relaxed)`. Do not average:
+    /// the library does that over about a minute, and keeps the average when the shard moves. An
+    /// average below 0.1 counts as 0.1.
     fn load(&self, shard: &Self::Shard) -> Option<u64> {
         let _ = shard;
         None
     }
 }
 
-/// The owner of shards that have no state, for a worker that only needs to know which ones it has, or has none.
+/// The owner of shards that have no state, for a worker that only needs to know which ones it has,
+/// or has none.
 impl ShardOwner for () {
     type Shard = ();
 
@@ -105,8 +111,9 @@ pub enum CloseReason {
     WorkerStops,
     /// Its topic is deleted. Delete its data; only this reason allows that.
     Deleted,
-    /// The grant has ended without a handover, and another worker may own the shard already. Free its memory. A
-    /// flush is safe behind the fence of its storage, which rejects it if another owner has opened the shard.
+    /// The grant has ended without a handover, and another worker may own the shard already. Free
+    /// its memory. A flush is safe behind the fence of its storage, which rejects it if another
+    /// owner has opened the shard.
     Lost,
 }
 
@@ -124,8 +131,8 @@ impl ShardInfo {
         &self.topic
     }
 
-    /// The id of its topic. Key shared data by this and not by the name: a topic that is created again has the same
-    /// name, and its epochs start at zero.
+    /// The id of its topic. Key shared data by this and not by the name: a topic that is created
+    /// again has the same name, and its epochs start at zero.
     pub fn topic_id(&self) -> TopicId {
         self.id.topic
     }
@@ -135,14 +142,15 @@ impl ShardInfo {
         self.id.index
     }
 
-    /// The finalized [level of your program](MetadataImage::program_level) when the call began. Write a new form of the
-    /// shard's data only from its level on. The level can rise while the shard is open.
+    /// The finalized [level of your program](MetadataImage::program_level) when the call began.
+    /// Write a new form of the shard's data only from its level on. The level can rise while the
+    /// shard is open.
     pub fn program_level(&self) -> i16 {
         self.image.program_level()
     }
 
-    /// The metadata when the call began, with the topic's configuration and a manager's tables. Do not keep it for long:
-    /// it holds the memory of everything that changes afterwards.
+    /// The metadata when the call began, with the topic's configuration and a manager's tables. Do
+    /// not keep it for long: it holds the memory of everything that changes afterwards.
     pub fn image(&self) -> &MetadataImage {
         &self.image
     }

@@ -18,7 +18,8 @@ use super::{
     ShardRef,
 };
 
-/// The open shards by topic name and index. A lost shard can still be there beside one of a new topic with its name.
+/// The open shards by topic name and index. A lost shard can still be there beside one of a new
+/// topic with its name.
 type ShardMap<S> = BTreeMap<Arc<str>, BTreeMap<i32, Vec<OpenShard<S>>>>;
 
 /// An owner with its open shards.
@@ -41,19 +42,20 @@ impl<O: ShardOwner> ShardRunner<O> {
     /// The shard that a router has chosen, for one request.
     ///
     /// # Errors
-    /// If it is not open here, has begun to close, or the lease has expired. Also if the router had another topic id or
-    /// number of shards.
+    /// If it is not open here, has begun to close, or the lease has expired. Also if the router had
+    /// another topic id or number of shards.
     pub fn shard(&self, topic: &str, routed: ShardRef) -> Result<OpenShard<O::Shard>, NotOwner> {
         let shard = self.unconfirmed_shard(topic, routed)?;
         shard.grant().check()?;
         Ok(shard)
     }
 
-    /// Like [`shard`](Self::shard), but also when the lease has expired. The request must [confirm](Grant::confirm) the
-    /// grant before it responds.
+    /// Like [`shard`](Self::shard), but also when the lease has expired. The request must
+    /// [confirm](Grant::confirm) the grant before it responds.
     ///
     /// # Errors
-    /// If the shard is not open here, or has begun to close. Also if the router had another topic id or number of shards.
+    /// If the shard is not open here, or has begun to close. Also if the router had another topic
+    /// id or number of shards.
     pub fn unconfirmed_shard(
         &self,
         topic: &str,
@@ -103,8 +105,9 @@ impl<O: ShardOwner> ShardRunner<O> {
         open
     }
 
-    /// Asks the owner for the [load](ShardOwner::load) of each open shard. Call it about once a second, and pass the
-    /// result to [`Broker::on_shard_loads`](crate::Broker::on_shard_loads). A shard for which it panics has no load.
+    /// Asks the owner for the [load](ShardOwner::load) of each open shard. Call it about once a
+    /// second, and pass the result to [`Broker::on_shard_loads`](crate::Broker::on_shard_loads). A
+    /// shard for which it panics has no load.
     pub fn measure_loads(&self) -> BTreeMap<PartitionId, u64> {
         // The owner may use this runner, so the lock is released first.
         let mut open = Vec::new();
@@ -235,8 +238,8 @@ fn error_with_causes(error: &dyn Error) -> String {
 
 /// An open shard, for the time of one request. It dereferences to your [`ShardOwner::Shard`].
 ///
-/// The shard is closed only when all of these are dropped, so do not keep one. A long request ends when
-/// [`Grant::closing`] completes.
+/// The shard is closed only when all of these are dropped, so do not keep one. A long request ends
+/// when [`Grant::closing`] completes.
 pub struct OpenShard<S>(Arc<SharedShard<S>>);
 
 struct SharedShard<S> {

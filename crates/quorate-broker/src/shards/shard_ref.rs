@@ -1,14 +1,16 @@
-//! How a request names its shard, so that the worker can tell whether the router had the same metadata.
+//! How a request names its shard, so that the worker can tell whether the router had the same
+//! metadata.
 
 use std::fmt;
 use std::str::FromStr;
 
 use quorate_types::TopicId;
 
-/// The shard that a router has chosen, and what the choice was based on. It travels with the request.
+/// The shard that a router has chosen, and what the choice was based on. It travels with the
+/// request.
 ///
-/// A name and an index are not enough. After a topic was created again or has got more shards, an outdated router sends a
-/// key to a shard in which no other router looks for it.
+/// A name and an index are not enough. After a topic was created again or has got more shards, an
+/// outdated router sends a key to a shard in which no other router looks for it.
 ///
 /// Put the three fields on your wire, or the text, which has no spaces:
 ///

@@ -370,7 +370,8 @@ fn shards_that_wait_behind_hanging_opens_are_given_back_at_the_first_timeout() {
     assert!(worker.next_call().is_none());
 }
 
-/// A request that confirms its grant. Its check of the storage returns what `storage` holds, as soon as that is set.
+/// A request that confirms its grant. Its check of the storage returns what `storage` holds, as
+/// soon as that is set.
 fn confirm<'a>(
     grant: &'a Grant,
     check_count: &'a Cell<u32>,

@@ -6,7 +6,8 @@ use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
 
-/// The tasks that wait for a change. Make the change first, and then call [`wake_all`](Self::wake_all).
+/// The tasks that wait for a change. Make the change first, and then call
+/// [`wake_all`](Self::wake_all).
 #[derive(Default)]
 pub(super) struct Waiters(Mutex<Wakers>);
 
@@ -16,7 +17,8 @@ struct Wakers {
     by_key: BTreeMap<u64, Waker>,
 }
 
-/// Removes the waker of a future that is dropped. Every request may wait, and most end before the change.
+/// Removes the waker of a future that is dropped. Every request may wait, and most end before the
+/// change.
 struct Registration<'a> {
     waiters: &'a Waiters,
     key: u64,

@@ -1,5 +1,5 @@
-//! `quorate dump`: prints segments, snapshots and `bootstrap.checkpoint` in the format of Kafka's dump
-//! tool, or as JSON.
+//! `quorate dump`: prints segments, snapshots and `bootstrap.checkpoint` in the format of Kafka's
+//! dump tool, or as JSON.
 
 mod print_records;
 
@@ -16,9 +16,9 @@ use crate::output::{self, error_with_causes, escape_invisible, escape_path};
 
 /// Print the records of segments and snapshots.
 ///
-/// Reads the files of a metadata log: segments (`….log`), snapshots (`….checkpoint`) and `bootstrap.checkpoint`. You
-/// can read the files while a node is using them. The output is the same as that of
-/// `kafka-dump-log --cluster-metadata-decoder`.
+/// Reads the files of a metadata log: segments (`….log`), snapshots (`….checkpoint`) and
+/// `bootstrap.checkpoint`. You can read the files while a node is using them. The output is the
+/// same as that of `kafka-dump-log --cluster-metadata-decoder`.
 #[derive(Debug, clap::Args)]
 pub struct Dump {
     /// The segment or snapshot files to print.

@@ -1,7 +1,8 @@
 //! `quorate format`: formats a controller's log directories like Kafka's `kafka-storage format`.
 //!
 //! 1. Validate the configuration and the arguments.
-//! 2. Check all directories. Fail if one is already formatted, or belongs to another cluster or node.
+//! 2. Check all directories. Fail if one is already formatted, or belongs to another cluster or
+//!    node.
 //! 3. Format the directories.
 
 mod scram;
@@ -29,15 +30,17 @@ const KRAFT_FEATURE: &str = "kraft.version";
 
 /// Format the log directories of a controller or a broker before its first start.
 ///
-/// Writes the same files as `kafka-storage format`: meta.properties and bootstrap.checkpoint in each log
-/// directory, and the voters of a new dynamic quorum in the metadata log directory.
+/// Writes the same files as `kafka-storage format`: meta.properties and bootstrap.checkpoint in
+/// each log directory, and the voters of a new dynamic quorum in the metadata log directory.
 ///
-/// Unless controller.quorum.voters is set, a controller needs one of these options: --standalone for a quorum with
-/// a single controller, --initial-controllers with the same list on each controller of a new quorum, or
-/// --no-initial-controllers for a controller that joins an existing quorum.
+/// Unless controller.quorum.voters is set, a controller needs one of these options: --standalone
+/// for a quorum with a single controller, --initial-controllers with the same list on each
+/// controller of a new quorum, or --no-initial-controllers for a controller that joins an existing
+/// quorum.
 #[derive(Debug, Args)]
 pub struct Format {
-    /// The node's configuration (a Kafka properties file) [default: the KAFKA_* variables, with a dynamic quorum].
+    /// The node's configuration (a Kafka properties file)
+    /// [default: the KAFKA_* variables, with a dynamic quorum].
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The cluster's id, which all of its nodes share. `quorate random-uuid` generates one.
@@ -116,7 +119,8 @@ impl Format {
             spec.initial_voters = initial_voters;
             quorate::storage::format(&OsVfs, dir, &spec)?;
 
-            // Otherwise a start with variables could not tell this directory from one of a new static quorum.
+            // Otherwise a start with variables could not tell this directory from one of a new
+            // static quorum.
             let joins = self.no_initial_controllers && node.controller_listener.is_some();
             if is_metadata && joins && settings.is_from_environment() {
                 let owner = ReplicaKey::new(spec.node, Some(spec.directory));
@@ -156,7 +160,8 @@ impl Format {
 
         let listener = &own.endpoint.name;
         if self.standalone {
-            // Like Kafka. The controller replaces localhost by its host name when it becomes the leader.
+            // Like Kafka. The controller replaces localhost by its host name when it becomes the
+            // leader.
             let host =
                 if own.has_configured_host { own.endpoint.host.as_str() } else { "localhost" };
             let address = Address::new(host, own.endpoint.port);

@@ -1,10 +1,12 @@
 //! `quorate recover`: writes a quorum of one controller that continues the history of a lost one.
 //!
-//! 1. Read and verify the sources. They must be of one cluster, and must not have diverged (`sources.rs`).
+//! 1. Read and verify the sources. They must be of one cluster, and must not have diverged
+//!    (`sources.rs`).
 //! 2. Let [`RecoveryPlan`] choose among them, and print what that means (`report.rs`).
-//! 3. Check that the directories of the configuration are empty, and that no old controller runs (`old_controllers.rs`).
-//! 4. With `--execute`, write the directories. `meta.properties` of the metadata log comes last, so nothing starts from
-//!    an interrupted run.
+//! 3. Check that the directories of the configuration are empty, and that no old controller runs
+//!    (`old_controllers.rs`).
+//! 4. With `--execute`, write the directories. `meta.properties` of the metadata log comes last, so
+//!    nothing starts from an interrupted run.
 
 mod old_controllers;
 mod report;
@@ -42,10 +44,10 @@ const CLOCK_SKEW_MS_MAX: i64 = 60 * 60 * 1000;
 
 /// Rebuild a quorum that has lost its majority, or whose addresses have all changed.
 ///
-/// By default, only prints a plan: what each source contains, which source is chosen, and what may be missing. With
-/// --execute, writes a new quorum into the empty directories of this controller's configuration, with this controller
-/// as the only voter. Then format the other controllers with --no-initial-controllers, and add them with
-/// `quorate quorum add`.
+/// By default, only prints a plan: what each source contains, which source is chosen, and what may
+/// be missing. With --execute, writes a new quorum into the empty directories of this controller's
+/// configuration, with this controller as the only voter. Then format the other controllers with
+/// --no-initial-controllers, and add them with `quorate quorum add`.
 ///
 /// Stop all old controllers first, and never start a controller from their directories again.
 #[derive(Debug, Args)]
@@ -53,28 +55,31 @@ pub struct Recover {
     /// The configuration of the controller to recover [default: the KAFKA_* variables].
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// A source to recover from: a backup, or the log directory of a controller or of a broker (the broker may be
-    /// running). Sources are only read. List every source that has survived.
+    /// A source to recover from: a backup, or the log directory of a controller or of a broker (the
+    /// broker may be running). Sources are only read. List every source that has survived.
     #[arg(long, value_name = "PATH", required = true, num_args = 1..)]
     from: Vec<PathBuf>,
     /// Write the directories. Without this option, nothing is changed.
     #[arg(long)]
     execute: bool,
-    /// Only test the sources: recover a controller in memory, and run it until it has committed a record. A rehearsal
-    /// needs no configuration, and is safe while the cluster is running.
+    /// Only test the sources: recover a controller in memory, and run it until it has committed a
+    /// record. A rehearsal needs no configuration, and is safe while the cluster is running.
     #[arg(long, conflicts_with_all = ["execute", "config"])]
     rehearse: bool,
-    /// Treat the old controller at this address as stopped although the address accepts connections, for example
-    /// because a proxy listens there; can be repeated.
+    /// Treat the old controller at this address as stopped although the address accepts
+    /// connections, for example because a proxy listens there; can be repeated.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     assume_stopped: Vec<Address>,
-    /// Replace an earlier recovery, even though the topics and partitions that the plan lists will lose records.
+    /// Replace an earlier recovery, even though the topics and partitions that the plan lists will
+    /// lose records.
     #[arg(long)]
     accept_conflicts: bool,
-    /// Trust this machine's clock, and recover even though the sources contain records with timestamps in the future.
+    /// Trust this machine's clock, and recover even though the sources contain records with
+    /// timestamps in the future.
     #[arg(long)]
     trust_clock: bool,
-    /// The last level of your program that the cluster finalized. Needed if the sources predate that finalization.
+    /// The last level of your program that the cluster finalized. Needed if the sources predate
+    /// that finalization.
     #[arg(long, value_name = "LEVEL", value_parser = clap::value_parser!(i16).range(1..))]
     program_level: Option<i16>,
     /// How long to wait for each old controller, in seconds.
@@ -112,7 +117,8 @@ impl Recover {
         write_directories(&controller, cluster_id, &plan, &images)
             .context("the recovery is incomplete; remove the cause and repeat the command")?;
 
-        // The metadata does not tell a manager from that setting, unless the manager has stored something.
+        // The metadata does not tell a manager from that setting, unless the manager has stored
+        // something.
         let mut tables = images.chosen.tables().iter().map(|(key, _)| &key.table);
         let has_only_shards = settings.boolean_value("quorate.shards.enable")
             && tables.all(|name| name.starts_with(RESERVED_TABLE_PREFIX));
@@ -155,7 +161,8 @@ impl Recover {
     ) -> anyhow::Result<SourceImages> {
         let mut images = SourceImages::load(plan, sources)?;
 
-        // A recovery keeps the level of the one that it replaces, so the option must not be below that either.
+        // A recovery keeps the level of the one that it replaces, so the option must not be below
+        // that either.
         let replaced_level = images.replaced.as_ref().map_or(1, MetadataImage::program_level);
         if let Some(level) = self.program_level {
             let refusal = || format!("--program-level {level} is refused, and nothing was written");
@@ -178,8 +185,8 @@ impl Recover {
     fn check_configuration(&self, controller: &ControllerSettings) -> anyhow::Result<()> {
         let file = self.config.as_deref().unwrap_or(Path::new("KAFKA_LISTENERS")).display();
 
-        // Static voters have no directory ids. Two empty ones would elect each other, and an old one would have a vote.
-        // In the environment the key only names initial voters.
+        // Static voters have no directory ids. Two empty ones would elect each other, and an old
+        // one would have a vote. In the environment the key only names initial voters.
         if self.config.is_some() && controller.quorum.static_voters.is_some() {
             bail!(
                 "{file} sets controller.quorum.voters, but a recovered quorum is dynamic. On all controllers, \
@@ -195,7 +202,8 @@ impl Recover {
         Ok(())
     }
 
-    /// The margins grow with the time, which also decides whether an earlier recovery can be replaced.
+    /// The margins grow with the time, which also decides whether an earlier recovery can be
+    /// replaced.
     fn check_clock(&self, sources: &[SurvivingLog], now: WallTime) -> anyhow::Result<()> {
         let is_ahead = |at: WallTime| at.0.saturating_sub(now.0) > CLOCK_SKEW_MS_MAX;
         let ahead = sources.iter().find(|source| source.last_record_at.is_some_and(is_ahead));
@@ -292,7 +300,8 @@ fn check_directories(controller: &ControllerSettings, cluster_id: &str) -> anyho
     Ok(())
 }
 
-/// A controller stores nothing in its other directories. They may be formatted, also by an interrupted run.
+/// A controller stores nothing in its other directories. They may be formatted, also by an
+/// interrupted run.
 fn check_has_no_data(dir: &Path, controller: &ControllerSettings) -> anyhow::Result<()> {
     let entries = match OsVfs.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

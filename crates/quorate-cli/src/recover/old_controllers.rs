@@ -1,4 +1,5 @@
-//! Checks that no old controller runs. With others it could elect a leader, and the cluster would have two quorums.
+//! Checks that no old controller runs. With others it could elect a leader, and the cluster would
+//! have two quorums.
 //!
 //! | At an old address | Verdict |
 //! |---|---|

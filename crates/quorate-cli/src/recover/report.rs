@@ -227,7 +227,8 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
     let is_source = |voter: &_| sources.iter().any(|source| source.belongs_to(*voter));
     let present = chosen.voters.replica_keys().filter(is_source).count();
 
-    // A majority has every acknowledged record, and two majorities overlap. Not so across a recovery.
+    // A majority has every acknowledged record, and two majorities overlap. Not so across a
+    // recovery.
     let missed = missed_sources(plan, sources);
     let mut lines = Vec::new();
     if present >= chosen.voters.majority() && !plan.replaces_recovery() && missed.is_empty() {
@@ -276,7 +277,8 @@ fn missing_text(plan: &RecoveryPlan, sources: &[SurvivingLog]) -> String {
     lines.join("\n")
 }
 
-/// The sources with records that an earlier recovery has missed, and that this one does not bring back.
+/// The sources with records that an earlier recovery has missed, and that this one does not bring
+/// back.
 fn missed_sources<'a>(plan: &RecoveryPlan, sources: &'a [SurvivingLog]) -> Vec<&'a SurvivingLog> {
     // Kafka's snapshots list no recoveries, so another source may know those of the chosen log.
     let chosen_end = sources[plan.chosen].log.end();

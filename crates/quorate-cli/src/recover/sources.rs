@@ -12,7 +12,8 @@ use quorate_node::recovery::SourceSummary;
 
 use crate::output;
 
-/// A source, and what it holds. The metadata itself is not kept, since there may be a source for every broker.
+/// A source, and what it holds. The metadata itself is not kept, since there may be a source for
+/// every broker.
 pub struct SurvivingLog {
     pub path: PathBuf,
     pub log: LogSource,
@@ -43,7 +44,8 @@ impl SurvivingLog {
             .chain(voters.iter().flat_map(|(_, voter)| voter.endpoints.clone()))
             .collect();
 
-        // The workers of a manager may have the ids of controllers, but have directories of their own.
+        // The workers of a manager may have the ids of controllers, but have directories of their
+        // own.
         let has_combined_nodes = voters.replica_keys().any(|voter| {
             image.broker(voter.id).filter(|broker| broker.worker.is_none()).is_some_and(|broker| {
                 !image.has_manager()
@@ -66,7 +68,8 @@ impl SurvivingLog {
         })
     }
 
-    /// Where the old controllers listened for this listener. If none had its name, all their addresses.
+    /// Where the old controllers listened for this listener. If none had its name, all their
+    /// addresses.
     pub fn controller_addresses(&self, listener: &str) -> Vec<Address> {
         let is_known = self.controller_endpoints.iter().any(|it| it.name == listener);
         let endpoints = self.controller_endpoints.iter();
@@ -76,7 +79,8 @@ impl SurvivingLog {
             .collect()
     }
 
-    /// Whether this is the directory of that voter. An empty log may be that of a static voter with a new disk.
+    /// Whether this is the directory of that voter. An empty log may be that of a static voter with
+    /// a new disk.
     pub fn belongs_to(&self, voter: ReplicaKey) -> bool {
         let owner = self.log.owner().filter(|_| self.log.end().offset > Offset::ZERO);
         owner.is_some_and(|owner| {
@@ -161,7 +165,8 @@ fn last_record_time(files: &LogFiles<'_>) -> Result<Option<WallTime>, StorageErr
     Ok(Some(files.open_snapshot(*id)?.header()?.last_contained_log_timestamp))
 }
 
-/// The text of an error without its advice to empty the directory, which is meant for a node whose quorum is alive.
+/// The text of an error without its advice to empty the directory, which is meant for a node whose
+/// quorum is alive.
 fn without_advice(error: &StorageError) -> String {
     let text = error.to_string();
     text.split("; restore ").next().unwrap_or_default().to_owned()

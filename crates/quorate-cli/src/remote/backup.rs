@@ -12,18 +12,19 @@ use crate::output;
 
 /// Copy the metadata of a running quorum into one file.
 ///
-/// Also works with Kafka's own controllers. The backup contains every change that was acknowledged before the command
-/// started. Because that includes credentials, the file is readable only by its owner. Inspect a backup with
-/// `quorate snapshot show`, and restore it with `quorate recover`.
+/// Also works with Kafka's own controllers. The backup contains every change that was acknowledged
+/// before the command started. Because that includes credentials, the file is readable only by its
+/// owner. Inspect a backup with `quorate snapshot show`, and restore it with `quorate recover`.
 ///
-/// Use --bootstrap-controller. With ACLs, the principal needs Read on the topic quorate:observer. Kafka's
-/// controllers require ClusterAction and Alter on the cluster.
+/// Use --bootstrap-controller. With ACLs, the principal needs Read on the topic quorate:observer.
+/// Kafka's controllers require ClusterAction and Alter on the cluster.
 #[derive(Debug, Args)]
 pub struct Backup {
     #[command(flatten)]
     client: ClientArgs,
-    /// The destination: a file, a pipe, or - for standard output. An existing backup in the file is replaced only when
-    /// the new backup is complete, and only if the cluster's log is a continuation of the existing backup.
+    /// The destination: a file, a pipe, or - for standard output. An existing backup in the file is
+    /// replaced only when the new backup is complete, and only if the cluster's log is a
+    /// continuation of the existing backup.
     #[arg(short, long, value_name = "FILE")]
     output: PathBuf,
 }
@@ -46,7 +47,8 @@ impl Backup {
             backup.end.epoch
         );
 
-        // The standard error is no place for it either: after `2>&1` the text would damage the backup.
+        // The standard error is no place for it either: after `2>&1` the text would damage the
+        // backup.
         if !backup.is_standard_output {
             output::print_line(summary);
         }

@@ -20,7 +20,8 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// The controllers to connect to, and how.
 #[derive(Debug, Args)]
 pub struct ControllerArgs {
-    /// Controllers to connect to, as host:port separated by commas. The other voters are found through them.
+    /// Controllers to connect to, as host:port separated by commas. The other voters are found
+    /// through them.
     #[arg(
         long,
         value_name = "HOST:PORT,…",
@@ -31,8 +32,8 @@ pub struct ControllerArgs {
     bootstrap_controller: Vec<String>,
     #[command(flatten)]
     cluster: ExpectedCluster,
-    /// A properties file with TLS and authentication settings, using the same keys as Kafka's tools (security.protocol,
-    /// sasl.mechanism, sasl.jaas.config, ssl.truststore.location, …).
+    /// A properties file with TLS and authentication settings, using the same keys as Kafka's tools
+    /// (security.protocol, sasl.mechanism, sasl.jaas.config, ssl.truststore.location, …).
     #[arg(long, value_name = "FILE")]
     command_config: Option<PathBuf>,
     /// The timeout in seconds. A controller that does not respond within 3 s counts as unreachable.
@@ -76,7 +77,8 @@ impl ControllerArgs {
         read_metadata(&servers, &self.cluster, self.command_config.as_deref(), self.timeout())
     }
 
-    /// Calls `is_done` with the newest metadata, at once and then twice a second, until it returns true or fails.
+    /// Calls `is_done` with the newest metadata, at once and then twice a second, until it returns
+    /// true or fails.
     pub fn follow_metadata(
         &self,
         is_done: impl FnMut(&MetadataImage) -> anyhow::Result<bool>,
@@ -110,7 +112,8 @@ pub fn read_metadata(
     follow_metadata(servers, cluster, command_config, timeout, |_| Ok(true))
 }
 
-/// Returns the first metadata for which `is_done` returns true. The timeout limits only the wait for the first one.
+/// Returns the first metadata for which `is_done` returns true. The timeout limits only the wait
+/// for the first one.
 fn follow_metadata(
     servers: &str,
     cluster: &ExpectedCluster,

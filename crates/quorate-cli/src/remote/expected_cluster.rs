@@ -4,12 +4,12 @@ use std::sync::{Arc, OnceLock};
 
 use clap::Args;
 
-/// The cluster of `--cluster-id`, or else the first one that the command has found. Clones share what was found, so a
-/// command cannot read one cluster and change another.
+/// The cluster of `--cluster-id`, or else the first one that the command has found. Clones share
+/// what was found, so a command cannot read one cluster and change another.
 #[derive(Debug, Clone, Args)]
 pub struct ExpectedCluster {
-    /// Use only servers of the cluster with this id. Without this option, it is an error if the addresses belong to
-    /// different clusters.
+    /// Use only servers of the cluster with this id. Without this option, it is an error if the
+    /// addresses belong to different clusters.
     #[arg(long, value_name = "ID", allow_hyphen_values = true)]
     cluster_id: Option<String>,
     #[arg(skip)]

@@ -21,8 +21,9 @@ const UNCHECKED_NODES: &str = "Routers, observers and workers that are not regis
 
 /// Show the versions that the nodes support, and finish an upgrade.
 ///
-/// The feature quorate.program.version is the version of your own program, and quorate.tables.version is the version of
-/// quorate's metadata format. All other features are Kafka's.
+/// The feature quorate.program.version is the version of your own program, and
+/// quorate.tables.version is the version of quorate's metadata format. All other features are
+/// Kafka's.
 #[derive(Debug, Args)]
 pub struct FeaturesCommand {
     #[command(subcommand)]
@@ -33,7 +34,8 @@ pub struct FeaturesCommand {
 enum Command {
     /// Show the finalized level of each feature, and the levels that the registered nodes support.
     ///
-    /// Fetches all metadata from the controllers. With ACLs, the principal needs Read on the topic quorate:observer.
+    /// Fetches all metadata from the controllers. With ACLs, the principal needs Read on the topic
+    /// quorate:observer.
     List {
         #[command(flatten)]
         controllers: ControllerArgs,
@@ -41,11 +43,12 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Finalize a feature level. Versions that do not support the level can no longer run, so you cannot roll back.
+    /// Finalize a feature level. Versions that do not support the level can no longer run, so you
+    /// cannot roll back.
     ///
-    /// The request is refused while any registered node, even a fenced node, does not support the level. For quorate's
-    /// own features, a controller that has left the voters and no longer runs does not count. With ACLs, the
-    /// principal needs Alter on the cluster.
+    /// The request is refused while any registered node, even a fenced node, does not support the
+    /// level. For quorate's own features, a controller that has left the voters and no longer runs
+    /// does not count. With ACLs, the principal needs Alter on the cluster.
     Finalize(Finalize),
 }
 

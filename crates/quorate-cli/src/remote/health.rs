@@ -15,23 +15,24 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Report the cluster's problems, or check whether a node can be stopped safely.
 ///
-/// Queries every controller, and so also works without a leader. Reports split brain, voters that are silent or have
-/// lost their directory, disks that hang or are nearly full, slow disks and links, lost files, unreachable addresses,
-/// fenced brokers, partitions that are offline or below their minimum ISR, shards that are not served, ejected workers,
-/// and certificates that expire or are rejected. The exit code is 0 only if there is no problem. With ACLs, the
-/// principal needs Describe on the cluster.
+/// Queries every controller, and so also works without a leader. Reports split brain, voters that
+/// are silent or have lost their directory, disks that hang or are nearly full, slow disks and
+/// links, lost files, unreachable addresses, fenced brokers, partitions that are offline or below
+/// their minimum ISR, shards that are not served, ejected workers, and certificates that expire or
+/// are rejected. The exit code is 0 only if there is no problem. With ACLs, the principal needs
+/// Describe on the cluster.
 #[derive(Debug, Args)]
 pub struct Health {
     #[command(flatten)]
     controllers: ControllerArgs,
-    /// Only check whether this controller, broker or worker can be stopped. Without the node, a majority of the voters
-    /// must be live, every partition must keep a leader and its minimum ISR, and another worker must be able to take
-    /// over each of the node's shards.
+    /// Only check whether this controller, broker or worker can be stopped. Without the node, a
+    /// majority of the voters must be live, every partition must keep a leader and its minimum ISR,
+    /// and another worker must be able to take over each of the node's shards.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
     without: Option<i32>,
-    /// With --without: ignore partitions that need all their replicas, such as partitions with one replica, and all
-    /// shards. Writes to these partitions, and to shards that no other worker can take over, fail while the node is
-    /// stopped.
+    /// With --without: ignore partitions that need all their replicas, such as partitions with one
+    /// replica, and all shards. Writes to these partitions, and to shards that no other worker can
+    /// take over, fail while the node is stopped.
     #[arg(long, requires = "without")]
     ignore_non_redundant: bool,
     /// Report a certificate this many days before it expires.

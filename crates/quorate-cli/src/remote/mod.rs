@@ -1,8 +1,8 @@
 //! Commands that send requests to a running cluster.
 //!
-//! A request can be sent to any broker, or to the active controller, which every controller knows. If there
-//! is none or it changes, the request is retried until the timeout. Permanent errors, such as the address of
-//! a controller instead of a broker, are reported at once.
+//! A request can be sent to any broker, or to the active controller, which every controller knows.
+//! If there is none or it changes, the request is retried until the timeout. Permanent errors, such
+//! as the address of a controller instead of a broker, are reported at once.
 #![allow(clippy::disallowed_methods)] // It waits and reads the clock.
 
 pub mod backup;
@@ -63,8 +63,8 @@ pub struct ClientArgs {
     bootstrap_controller: Vec<String>,
     #[command(flatten)]
     cluster: ExpectedCluster,
-    /// A properties file with TLS and authentication settings, using the same keys as Kafka's tools (security.protocol,
-    /// sasl.mechanism, sasl.jaas.config, ssl.truststore.location, …).
+    /// A properties file with TLS and authentication settings, using the same keys as Kafka's tools
+    /// (security.protocol, sasl.mechanism, sasl.jaas.config, ssl.truststore.location, …).
     #[arg(long, value_name = "FILE")]
     command_config: Option<PathBuf>,
     /// The timeout in seconds.
@@ -73,7 +73,8 @@ pub struct ClientArgs {
     /// The client of all requests, once it has connected.
     #[arg(skip)]
     connected: OnceCell<Client>,
-    /// The settings of `--command-config`, once they are read. A command that runs for days must not depend on the file.
+    /// The settings of `--command-config`, once they are read. A command that runs for days must
+    /// not depend on the file.
     #[arg(skip)]
     security: OnceCell<ClientSecurity>,
 }
@@ -121,7 +122,8 @@ impl ClientArgs {
         i32::try_from(self.timeout().as_millis()).unwrap_or(i32::MAX)
     }
 
-    /// Sends a request until there is a response without a retriable error. `error` is the error code of a response.
+    /// Sends a request until there is a response without a retriable error. `error` is the error
+    /// code of a response.
     pub fn send_with_retries<R: ApiRequest>(
         &self,
         request: &R,
@@ -195,12 +197,14 @@ impl ClientArgs {
         })
     }
 
-    /// Makes calls of the library. The outer error means that there was no response, the inner one that a call has failed.
+    /// Makes calls of the library. The outer error means that there was no response, the inner one
+    /// that a call has failed.
     pub fn administer<T>(
         &self,
         calls: impl AsyncFnOnce(&AdminClient) -> Result<T, AdminError>,
     ) -> anyhow::Result<Result<T, AdminError>> {
-        // The first connection checks that the addresses fit their option, and fixes the cluster of the whole command.
+        // The first connection checks that the addresses fit their option, and fixes the cluster of
+        // the whole command.
         self.retry_until_success(|_| Ok(()))?;
 
         let timed_out = format!("no response within {} s; `quorate health` says why", self.timeout);
@@ -221,7 +225,8 @@ impl ClientArgs {
         self.read_metadata_of(&self.servers(), None)
     }
 
-    /// Reads the metadata of other servers, which are controllers. `config` replaces the file of `--command-config`.
+    /// Reads the metadata of other servers, which are controllers. `config` replaces the file of
+    /// `--command-config`.
     pub fn read_metadata_of(
         &self,
         servers: &str,
@@ -281,7 +286,8 @@ fn client_security(file: Option<&Path>) -> Result<ClientSecurity, SettingsError>
     Ok(file.map(settings::load_client_security).transpose()?.unwrap_or_default())
 }
 
-/// The configuration in the file of `--command-config`, if there is one, with this cluster and timeout.
+/// The configuration in the file of `--command-config`, if there is one, with this cluster and
+/// timeout.
 fn connection_config(
     cluster: &ExpectedCluster,
     file: Option<&Path>,

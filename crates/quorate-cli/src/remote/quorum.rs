@@ -28,7 +28,8 @@ pub struct Quorum {
 enum Command {
     /// Show the leader, its epoch and the voters.
     ///
-    /// The exit code is 1 if the leader has not heard from a voter for 3 s. Without a leader, use `quorate health`.
+    /// The exit code is 1 if the leader has not heard from a voter for 3 s. Without a leader, use
+    /// `quorate health`.
     Status(QueryArgs),
     /// Show the replication progress of each controller and broker.
     Replication(QueryArgs),
@@ -36,9 +37,10 @@ enum Command {
     Remove(RemoveVoter),
     /// Remove the registration of a controller that is permanently gone.
     ///
-    /// Until then, the controller blocks the levels of Kafka's features that it did not support. First remove the
-    /// controller from the voters and stop it, because a running controller registers again. The cluster needs
-    /// metadata.version 4.4-IV2. With ACLs, the principal needs Alter on the cluster.
+    /// Until then, the controller blocks the levels of Kafka's features that it did not support.
+    /// First remove the controller from the voters and stop it, because a running controller
+    /// registers again. The cluster needs metadata.version 4.4-IV2. With ACLs, the principal needs
+    /// Alter on the cluster.
     Unregister {
         #[command(flatten)]
         client: ClientArgs,

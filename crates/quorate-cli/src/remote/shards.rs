@@ -10,8 +10,8 @@ use crate::output;
 
 /// Move and retry the shards of single-owner topics.
 ///
-/// `quorate topics describe --bootstrap-controller` shows their owners. With ACLs, the principal needs Alter on the
-/// cluster and DescribeConfigs on the topic.
+/// `quorate topics describe --bootstrap-controller` shows their owners. With ACLs, the principal
+/// needs Alter on the cluster and DescribeConfigs on the topic.
 #[derive(Debug, Args)]
 pub struct Shards {
     #[command(subcommand)]
@@ -20,7 +20,8 @@ pub struct Shards {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Start moving a shard: the target worker prepares, the current owner closes the shard, and the target opens it.
+    /// Start moving a shard: the target worker prepares, the current owner closes the shard, and
+    /// the target opens it.
     Move {
         /// The topic.
         topic: String,
@@ -33,15 +34,17 @@ enum Command {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// End the quarantine of one shard, of a topic or of all topics, so that the shards are assigned to workers again.
+    /// End the quarantine of one shard, of a topic or of all topics, so that the shards are
+    /// assigned to workers again.
     ///
-    /// Fix the cause first. Otherwise each shard crashes one more worker, and is quarantined for twice as long.
+    /// Fix the cause first. Otherwise each shard crashes one more worker, and is quarantined for
+    /// twice as long.
     Retry {
         /// The topic.
         #[arg(required_unless_present = "all")]
         topic: Option<String>,
-        /// The index of the shard. If omitted, the command fetches all metadata, as `quorate table` does, and retries
-        /// all quarantined shards of the topic.
+        /// The index of the shard. If omitted, the command fetches all metadata, as `quorate table`
+        /// does, and retries all quarantined shards of the topic.
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
         shard: Option<i32>,
         /// Retry the quarantined shards of all topics.

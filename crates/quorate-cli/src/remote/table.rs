@@ -15,7 +15,8 @@ use crate::table_entry::{TableEntryJson, column_text};
 
 /// List the tables of a manager, or print the entries of one table.
 ///
-/// It fetches all metadata from the controllers. With ACLs, the principal needs Read on the topic quorate:observer.
+/// It fetches all metadata from the controllers. With ACLs, the principal needs Read on the topic
+/// quorate:observer.
 #[derive(Debug, Args)]
 pub struct Table {
     /// The table to print [default: list all tables with their sizes].

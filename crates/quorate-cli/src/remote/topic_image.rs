@@ -1,4 +1,5 @@
-//! Describes topics from the metadata of a controller, which also has the phases and the owners of shards.
+//! Describes topics from the metadata of a controller, which also has the phases and the owners of
+//! shards.
 
 use quorate::broker::cache::is_internal_topic;
 use quorate::metadata::shards::ShardPhase;

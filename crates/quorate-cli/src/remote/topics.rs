@@ -25,8 +25,8 @@ use crate::output;
 
 /// List, describe, create and delete topics.
 ///
-/// With --bootstrap-controller, `list`, `describe` and `delete` fetch all metadata. With ACLs, the principal then needs
-/// Read on the topic quorate:observer.
+/// With --bootstrap-controller, `list`, `describe` and `delete` fetch all metadata. With ACLs, the
+/// principal then needs Read on the topic quorate:observer.
 #[derive(Debug, Args)]
 pub struct Topics {
     #[command(subcommand)]
@@ -37,8 +37,8 @@ pub struct Topics {
 enum Command {
     /// List the names of the topics.
     List(ListTopics),
-    /// Show the partitions of topics with leaders, replicas and in-sync replicas. A controller also shows the phases
-    /// and owners of shards.
+    /// Show the partitions of topics with leaders, replicas and in-sync replicas. A controller also
+    /// shows the phases and owners of shards.
     Describe(DescribeTopics),
     /// Create topics.
     Create(CreateTopics),
@@ -83,8 +83,8 @@ struct CreateTopics {
     /// The number of replicas; the default is the cluster's.
     #[arg(short, long, value_name = "COUNT", default_value_t = -1, hide_default_value = true)]
     replication_factor: i16,
-    /// Create a single-owner topic, whose partitions are shards that each belong to one worker. The controllers must
-    /// run a manager, or set quorate.shards.enable=true.
+    /// Create a single-owner topic, whose partitions are shards that each belong to one worker. The
+    /// controllers must run a manager, or set quorate.shards.enable=true.
     #[arg(long, conflicts_with = "replication_factor")]
     single_owner: bool,
     /// A setting of the topics; may be repeated.
@@ -436,7 +436,8 @@ impl CreateTopics {
 
 impl DeleteTopics {
     fn run(&self) -> anyhow::Result<bool> {
-        // The request is retried if its response is lost. By then a name may belong to a new topic, but an id cannot.
+        // The request is retried if its response is lost. By then a name may belong to a new topic,
+        // but an id cannot.
         let mut names_by_id = BTreeMap::new();
         let mut outcomes = Vec::new();
         for (name, found) in self.look_up_ids()? {
@@ -503,7 +504,8 @@ impl DeleteTopics {
 
         let outcomes = response.responses.into_iter().map(|topic| {
             let result = match topic.error_code {
-                // An unknown id means that an earlier attempt or another client has deleted the topic.
+                // An unknown id means that an earlier attempt or another client has deleted the
+                // topic.
                 ErrorCode::None | ErrorCode::UnknownTopicId => Ok("deleted"),
                 code => Err(error_text(code, &topic.error_message)),
             };

@@ -1,4 +1,5 @@
-//! `quorate quorum transfer-leader`: moves the leadership, and waits for the result of the election.
+//! `quorate quorum transfer-leader`: moves the leadership, and waits for the result of the
+//! election.
 
 use clap::Args;
 use quorate::admin::{QuorumLeader, TransferOutcome};
@@ -11,9 +12,9 @@ use crate::output;
 
 /// Move the leadership to another voter, without a restart.
 ///
-/// The leader resigns as soon as the target voter has replicated the whole log. If the target is down or lagging,
-/// nothing changes. The exit code is 1 unless the target wins the election. With ACLs, the principal needs Alter on the
-/// cluster.
+/// The leader resigns as soon as the target voter has replicated the whole log. If the target is
+/// down or lagging, nothing changes. The exit code is 1 unless the target wins the election. With
+/// ACLs, the principal needs Alter on the cluster.
 #[derive(Debug, Args)]
 pub struct TransferLeader {
     #[command(flatten)]
@@ -38,7 +39,8 @@ struct TransferJson {
 }
 
 impl TransferLeader {
-    /// Sends the request, waits for the next leader, and prints the result. Returns whether it is the requested one.
+    /// Sends the request, waits for the next leader, and prints the result. Returns whether it is
+    /// the requested one.
     pub fn run(&self) -> anyhow::Result<bool> {
         let target = self.to.map(NodeId);
         let transfer = block_on(self.controllers.admin_client()?.transfer_leader(target))?;
@@ -58,7 +60,8 @@ impl TransferLeader {
     }
 }
 
-/// Compares the outcome with the request. Without a target, any voter but the previous leader may win.
+/// Compares the outcome with the request. Without a target, any voter but the previous leader may
+/// win.
 fn judge(
     target: Option<NodeId>,
     previous: Option<QuorumLeader>,

@@ -23,9 +23,9 @@ use crate::settings_source::load_settings;
 
 /// Make a running controller a voter.
 ///
-/// The controller must have been formatted with --no-initial-controllers and have caught up with the
-/// metadata log (`quorate quorum replication` shows it as an observer). Run this command on its machine,
-/// since the ids of the controller and of its directory are read from its files.
+/// The controller must have been formatted with --no-initial-controllers and have caught up with
+/// the metadata log (`quorate quorum replication` shows it as an observer). Run this command on its
+/// machine, since the ids of the controller and of its directory are read from its files.
 #[derive(Debug, Args)]
 pub struct AddVoter {
     #[command(flatten)]
@@ -40,9 +40,9 @@ pub struct AddVoter {
 
 /// Remove a controller from the voters.
 ///
-/// If the controller is running, it continues as an observer until it is stopped. `quorate quorum
-/// replication` shows ids and directory ids. The removal is rejected unless a majority of the remaining
-/// voters runs.
+/// If the controller is running, it continues as an observer until it is stopped.
+/// `quorate quorum replication` shows ids and directory ids. The removal is rejected unless a
+/// majority of the remaining voters runs.
 #[derive(Debug, Args)]
 pub struct RemoveVoter {
     #[command(flatten)]
@@ -136,7 +136,8 @@ fn send_voter_change<R: ApiRequest>(
     Outcome::new(result, may_take_effect.get())
 }
 
-/// Whether the leader may have received the voter change. The client also sends other requests, to find it.
+/// Whether the leader may have received the voter change. The client also sends other requests, to
+/// find it.
 fn may_have_been_handled(error: &ClientError) -> bool {
     match error {
         ClientError::Disconnected { api, .. } | ClientError::TimedOut { api, .. } => {
@@ -158,7 +159,8 @@ struct OutcomeJson<'a> {
 }
 
 impl Outcome {
-    /// The outcome from the result of the last attempt, and from whether any attempt may take effect.
+    /// The outcome from the result of the last attempt, and from whether any attempt may take
+    /// effect.
     fn new(
         result: anyhow::Result<VoterChangeResponse>,
         may_take_effect: bool,

@@ -23,8 +23,9 @@ pub struct Snapshot {
 enum Command {
     /// Show the brokers, topics and other metadata in a directory.
     ///
-    /// Reads the newest snapshot and the log after that snapshot. The command only reads, so it is safe while a node is
-    /// using the directory. The last records of the log may not be committed yet.
+    /// Reads the newest snapshot and the log after that snapshot. The command only reads, so it is
+    /// safe while a node is using the directory. The last records of the log may not be committed
+    /// yet.
     Show(ShowSnapshot),
 }
 

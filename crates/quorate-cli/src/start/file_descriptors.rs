@@ -2,10 +2,12 @@
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Descriptors that are reserved for files, for connections to other nodes, and for the HTTP listener.
+/// Descriptors that are reserved for files, for connections to other nodes, and for the HTTP
+/// listener.
 const RESERVED: u64 = 128 + quorate_runtime::http::MAX_CONNECTIONS as u64;
 
-/// Raises the process's limit to the maximum, as Java does. Returns how many descriptors accepted connections may use.
+/// Raises the process's limit to the maximum, as Java does. Returns how many descriptors accepted
+/// connections may use.
 pub fn raise_descriptor_limit() -> usize {
     let Ok((current, max)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return usize::MAX;

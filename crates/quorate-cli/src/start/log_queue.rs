@@ -1,11 +1,13 @@
 //! The queue between the threads that log and the thread that writes the lines.
 //!
-//! A write to stderr blocks for as long as the reader of a pipe does not read. A controller must still
-//! handle requests and signals then, so only one thread writes, and no other waits for it:
+//! A write to stderr blocks for as long as the reader of a pipe does not read. A controller must
+//! still handle requests and signals then, so only one thread writes, and no other waits for it:
 //!
 //! 1. A full queue drops its oldest lines. The newest line is the one that says why a process ends.
-//! 2. The audit lines of changes have a queue of their own, so that others cannot displace them. The order is kept.
-//! 3. Dropped lines, and lines whose write fails, are counted. Their number is written in their place.
+//! 2. The audit lines of changes have a queue of their own, so that others cannot displace them.
+//!    The order is kept.
+//! 3. Dropped lines, and lines whose write fails, are counted. Their number is written in their
+//!    place.
 //! 4. The end of the process waits for the writer only for a limited time.
 
 use std::collections::VecDeque;
@@ -16,7 +18,8 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// How many times more memory audit lines may take than the others. One request can cause ten thousand.
+/// How many times more memory audit lines may take than the others. One request can cause ten
+/// thousand.
 const AUDIT_BYTES_FACTOR: usize = 8;
 
 /// Log lines that are not written yet.
@@ -87,7 +90,8 @@ impl QueueState {
         Some((self.lines_mut(is_audit).pop_line()?, is_audit))
     }
 
-    /// Drops the oldest lines of a kind until the others have at most this size, but never the newest of all lines.
+    /// Drops the oldest lines of a kind until the others have at most this size, but never the
+    /// newest of all lines.
     fn shrink_to(&mut self, is_audit: bool, bytes: usize) {
         let newest = self.next_number.saturating_sub(1);
         let queued = self.lines_mut(is_audit);
@@ -101,8 +105,8 @@ impl QueueState {
 }
 
 impl LogQueue {
-    /// Starts the thread that writes to `output`. It flushes whenever the queue is empty. `report` makes the line for
-    /// dropped lines.
+    /// Starts the thread that writes to `output`. It flushes whenever the queue is empty. `report`
+    /// makes the line for dropped lines.
     pub fn start(
         max_bytes: usize,
         output: impl Write + Send + 'static,
@@ -139,8 +143,8 @@ impl LogQueue {
         self.changed.notify_all();
     }
 
-    /// Waits until the queued lines are written, for at most twice the timeout. After the first timeout only
-    /// the newest line is kept, so that a slow reader still gets it.
+    /// Waits until the queued lines are written, for at most twice the timeout. After the first
+    /// timeout only the newest line is kept, so that a slow reader still gets it.
     pub fn drain(&self, timeout: Duration) {
         if !self.wait_until_written(timeout) {
             let mut state = self.state.lock();
@@ -171,7 +175,8 @@ impl LogQueue {
             }
             let written = output.write_all(&line);
 
-            // A buffer that cannot be flushed keeps its lines, and rejects further ones when it is full.
+            // A buffer that cannot be flushed keeps its lines, and rejects further ones when it is
+            // full.
             if self.state.lock().is_empty() {
                 let _ = output.flush();
             }
@@ -183,7 +188,8 @@ impl LogQueue {
         }
     }
 
-    /// Waits for the next line. Returns it, whether it is an audit line, and all lines that were dropped before it.
+    /// Waits for the next line. Returns it, whether it is an audit line, and all lines that were
+    /// dropped before it.
     fn take_line(&self) -> (Vec<u8>, bool, DroppedLines) {
         let mut state = self.state.lock();
         loop {

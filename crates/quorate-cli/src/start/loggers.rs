@@ -29,8 +29,8 @@ pub struct LogLevels<S> {
 }
 
 impl<S> LogLevels<S> {
-    /// Parses `RUST_LOG`, such as `info,quorate.topics=debug`. The returned layer applies the levels to a
-    /// subscriber.
+    /// Parses `RUST_LOG`, such as `info,quorate.topics=debug`. The returned layer applies the
+    /// levels to a subscriber.
     pub fn new(rust_log: &str) -> (LogLevels<S>, Layer<Targets, S>) {
         // An empty value would mean the level ERROR.
         let rust_log = Some(rust_log).filter(|text| !text.is_empty());

@@ -1,5 +1,5 @@
-//! Writes log lines to stderr, one for each event, as text or JSON. All lines pass a [`LogQueue`], so no
-//! thread of the controller waits for stderr.
+//! Writes log lines to stderr, one for each event, as text or JSON. All lines pass a [`LogQueue`],
+//! so no thread of the controller waits for stderr.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::{self, Write as _};
@@ -33,7 +33,8 @@ use crate::output::escape_invisible;
 /// The memory for lines that stderr has not taken yet. It holds about 30,000 lines.
 const QUEUED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Queued lines share a write up to this size. Linux does not mix such a write to a pipe with those of other processes.
+/// Queued lines share a write up to this size. Linux does not mix such a write to a pipe with those
+/// of other processes.
 const WRITE_BYTES_MAX: usize = 4096;
 
 /// How long the end of the process waits for stderr to take all lines, and then the last one.
@@ -79,7 +80,8 @@ pub fn start_logging(format: LogFormat) -> anyhow::Result<Log> {
         .event_format(format);
     tracing_subscriber::registry().with(filter).with(lines).init();
 
-    // Rust's own hook writes to stderr. A thread that blocks there never ends, and the node never stops.
+    // Rust's own hook writes to stderr. A thread that blocks there never ends, and the node never
+    // stops.
     let panics = queue.clone();
     panic::set_hook(Box::new(move |info| {
         panics.push_line(format.line(Level::ERROR, panic_event(info)).into());
@@ -212,7 +214,8 @@ impl LogLineFormat {
             return line;
         }
 
-        // The journal removes this prefix, and files a line without one as information; see sd-daemon(3).
+        // The journal removes this prefix, and files a line without one as information; see
+        // sd-daemon(3).
         let priority = match level {
             Level::ERROR => 3,
             Level::WARN => 4,

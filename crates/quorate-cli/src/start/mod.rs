@@ -1,12 +1,13 @@
-//! `quorate start`: runs a controller with a properties file or environment variables until a signal stops it.
+//! `quorate start`: runs a controller with a properties file or environment variables until a
+//! signal stops it.
 //!
 //! 1. Read the configuration, and check that the log directories belong to this node.
-//! 2. Read the certificates and open all listeners, including that for metrics, so that a port in use is
-//!    reported before the node starts.
+//! 2. Read the certificates and open all listeners, including that for metrics, so that a port in
+//!    use is reported before the node starts.
 //! 3. Start the node. Without a file, it bootstraps or joins the cluster if the directory is empty.
 //! 4. Read the configuration again after SIGHUP, and reload the certificates.
-//! 5. After SIGTERM or SIGINT, transfer the leadership and close the files. A second signal ends the process
-//!    at once.
+//! 5. After SIGTERM or SIGINT, transfer the leadership and close the files. A second signal ends
+//!    the process at once.
 
 mod file_descriptors;
 mod log_queue;
@@ -38,14 +39,14 @@ use crate::settings_source;
 ///
 /// With a configuration file, format the controller's directories first (`quorate format`).
 ///
-/// Without a file, the settings come from the environment variables KAFKA_* and CLUSTER_ID, as in the container image
-/// apache/kafka. The controllers in KAFKA_CONTROLLER_QUORUM_VOTERS bootstrap a dynamic quorum once all of them are
-/// running with empty directories. If the cluster already exists, a controller with an empty directory replaces the
-/// voter that has the same id.
+/// Without a file, the settings come from the environment variables KAFKA_* and CLUSTER_ID, as in
+/// the container image apache/kafka. The controllers in KAFKA_CONTROLLER_QUORUM_VOTERS bootstrap a
+/// dynamic quorum once all of them are running with empty directories. If the cluster already
+/// exists, a controller with an empty directory replaces the voter that has the same id.
 ///
-/// SIGTERM or Ctrl-C shuts the controller down gracefully: it transfers the leadership and stops within a second.
-/// SIGHUP reloads certificates. The controller logs to stderr, one line per event; RUST_LOG selects the level (debug,
-/// info, warn).
+/// SIGTERM or Ctrl-C shuts the controller down gracefully: it transfers the leadership and stops
+/// within a second. SIGHUP reloads certificates. The controller logs to stderr, one line per event;
+/// RUST_LOG selects the level (debug, info, warn).
 #[derive(Debug, Clone, Args)]
 pub struct Start {
     /// The controller's configuration (a Kafka properties file) [default: the KAFKA_* variables].
@@ -138,7 +139,8 @@ impl Start {
         Ok(result.is_ok())
     }
 
-    /// Waits for a signal that stops the node, and returns its name; `None` if the node has stopped by itself.
+    /// Waits for a signal that stops the node, and returns its name; `None` if the node has stopped
+    /// by itself.
     async fn run_until_stopped(
         &self,
         node: &RunningController,

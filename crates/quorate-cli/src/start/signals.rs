@@ -7,7 +7,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Receives SIGTERM and SIGINT, and keeps one that arrives while nobody waits.
 ///
-/// The first process of a container has no default action for them. Without a handler they would be lost.
+/// The first process of a container has no default action for them. Without a handler they would be
+/// lost.
 pub struct StopSignals {
     terminate: Signal,
     interrupt: Signal,

@@ -1,9 +1,10 @@
 //! Reports the state of the controller to systemd (`Type=notify`; see sd_notify(3)).
 //!
-//! "Ready" means that the start has succeeded on this machine: the settings are valid, the listeners are open, and the
-//! log is loaded or the controller waits for the other initial voters. It does not depend on a leader. Otherwise the first of
-//! three controllers that are started in turn would block its `systemctl start`, and be killed at the timeout.
-//! Unlike `/readyz`, it does not wait until a controller with a new disk votes either, because that needs a leader.
+//! "Ready" means that the start has succeeded on this machine: the settings are valid, the
+//! listeners are open, and the log is loaded or the controller waits for the other initial voters.
+//! It does not depend on a leader. Otherwise the first of three controllers that are started in
+//! turn would block its `systemctl start`, and be killed at the timeout. Unlike `/readyz`, it does
+//! not wait until a controller with a new disk votes either, because that needs a leader.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -25,7 +26,8 @@ pub struct Notifier {
     phase: Arc<Mutex<Phase>>,
 }
 
-/// The phases of a controller, in their order. The status of an earlier one never replaces that of a later one.
+/// The phases of a controller, in their order. The status of an earlier one never replaces that of
+/// a later one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Starting,
@@ -54,7 +56,8 @@ impl Notifier {
         }
     }
 
-    /// Sets the line that `systemctl status` shows until the controller reports an election or a leader.
+    /// Sets the line that `systemctl status` shows until the controller reports an election or a
+    /// leader.
     pub fn notify_starting(&self, status: &str) {
         self.send_status(Phase::Starting, &format!("STATUS={status}"));
     }
@@ -91,8 +94,9 @@ impl Notifier {
     }
 }
 
-/// Whether stderr is connected to the journal; see `JOURNAL_STREAM` in systemd.exec(5). The variable alone does not
-/// prove that, because a process inherits it even if a script has redirected stderr.
+/// Whether stderr is connected to the journal; see `JOURNAL_STREAM` in systemd.exec(5). The
+/// variable alone does not prove that, because a process inherits it even if a script has
+/// redirected stderr.
 pub fn is_stderr_journal() -> bool {
     let Ok(stream) = std::env::var("JOURNAL_STREAM") else {
         return false;

@@ -1,4 +1,5 @@
-//! `quorate backup`: its outputs, a leader that is cut off, and a nightly job that runs through disasters.
+//! `quorate backup`: its outputs, a leader that is cut off, and a nightly job that runs through
+//! disasters.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, chown, symlink};
@@ -122,7 +123,8 @@ fn slow_a_leader_without_its_followers_gives_neither_a_backup_nor_a_first_image(
 fn two_quorums_with_one_cluster_id_give_no_backup() {
     let mut cluster = ProcessCluster::new(false);
 
-    // The first controller has another address than in the voters of the others, so they never meet.
+    // The first controller has another address than in the voters of the others, so they never
+    // meet.
     let config = cluster.path().join("c1.properties");
     let port = free_port();
     fs::write(

@@ -269,7 +269,8 @@ fn a_static_quorum_starts() {
     let status = cluster.status();
     assert_eq!(status["voters"].as_array().unwrap().len(), 3);
 
-    // Kafka's tools do not get the directories of static voters. Ours do, once the voters have reported them.
+    // Kafka's tools do not get the directories of static voters. Ours do, once the voters have
+    // reported them.
     let has_directory = |(id, voter): (i32, &Value)| {
         let meta = fs::read_to_string(cluster.path().join(format!("data-{id}/meta.properties")));
         voter["directoryId"].as_str().is_some_and(|directory| meta.unwrap().contains(directory))
@@ -363,7 +364,8 @@ fn tools_authenticate_over_tls_and_certificates_are_reloaded() {
     fs::copy(Path::new(TLS_DIR).join("server.pem"), cluster.path().join("server.pem")).unwrap();
     assert!(wait_until(|| without_first().0 == Some(0)), "{:?}", without_first());
 
-    // The settings that allow other names need no restart. The host name may go only if peers do not verify it.
+    // The settings that allow other names need no restart. The host name may go only if peers do
+    // not verify it.
     fs::write(cluster.path().join("server.pem"), rejected).unwrap();
     for id in 1..=3 {
         let file = cluster.path().join(format!("c{id}.properties"));

@@ -1,5 +1,5 @@
-//! A controller with damaged files repairs them, or does not start and reports the reason. It never starts with
-//! an empty log instead.
+//! A controller with damaged files repairs them, or does not start and reports the reason. It never
+//! starts with an empty log instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};

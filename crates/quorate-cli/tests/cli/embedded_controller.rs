@@ -1,4 +1,5 @@
-//! A standalone controller that runs in the test's process, as in a program that embeds the library.
+//! A standalone controller that runs in the test's process, as in a program that embeds the
+//! library.
 
 use std::path::Path;
 
@@ -8,7 +9,8 @@ use tokio::runtime::Runtime;
 
 use crate::process::{CommandLine, free_port};
 
-/// The controller with its runtime and a temporary directory for its log and for the files of the test.
+/// The controller with its runtime and a temporary directory for its log and for the files of the
+/// test.
 pub struct EmbeddedController {
     pub node: RunningController,
     pub runtime: Runtime,

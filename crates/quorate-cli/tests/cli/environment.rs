@@ -1,4 +1,5 @@
-//! Controllers that start from environment variables and empty directories, and their notifications to systemd.
+//! Controllers that start from environment variables and empty directories, and their notifications
+//! to systemd.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -65,7 +66,8 @@ impl Containers {
         self.command(id, &["quorum"]).args(arguments).args(options).output().unwrap()
     }
 
-    /// Waits until `quorate health`, sent to one controller, exits with that code and prints all the phrases.
+    /// Waits until `quorate health`, sent to one controller, exits with that code and prints all
+    /// the phrases.
     #[track_caller]
     fn wait_for_health(&self, id: usize, code: i32, phrases: &[&str]) {
         let address = format!("localhost:{}", self.ports[id - 1]);

@@ -1,5 +1,5 @@
-//! Frozen, killed and stopped processes, and full disks. Acknowledged changes are never lost, and the other
-//! controllers continue.
+//! Frozen, killed and stopped processes, and full disks. Acknowledged changes are never lost, and
+//! the other controllers continue.
 #![allow(clippy::disallowed_methods)] // It waits for processes.
 
 use std::fs;

@@ -1,4 +1,5 @@
-//! `quorate features`, and the program level in `health` and `recover`, with real workers and routers.
+//! `quorate features`, and the program level in `health` and `recover`, with real workers and
+//! routers.
 
 use std::fs;
 use std::ops::RangeInclusive;

@@ -8,7 +8,8 @@ use crate::cluster::start_broker;
 use crate::process::{run_quorate, wait_until};
 use crate::process_cluster::ProcessCluster;
 
-/// Runs a command until it ends with that code and prints all the phrases, for at most 30 s. Returns its output.
+/// Runs a command until it ends with that code and prints all the phrases, for at most 30 s.
+/// Returns its output.
 #[track_caller]
 fn wait_for(cluster: &ProcessCluster, command: &str, code: i32, phrases: &[&str]) -> String {
     let arguments: Vec<&str> = command.split(' ').chain(["--timeout", "8"]).collect();
@@ -66,7 +67,8 @@ fn slow_one_dead_controller_is_named_then_two_then_all() {
     wait_for(&cluster, "quorum status", 1, &["SILENT", &first_silent]);
     wait_for(&cluster, "quorum replication", 0, &["Follower (silent)"]);
 
-    // A frozen process accepts connections. The voters that are not named are found through the survivor.
+    // A frozen process accepts connections. The voters that are not named are found through the
+    // survivor.
     cluster.process(leader).signal("STOP");
     let leader_silent = format!("Voter {leader} has been silent for ");
     wait_for(&cluster, "health", 1, &["The quorum has no leader", &first_silent, &leader_silent]);
@@ -253,10 +255,11 @@ impl Transfer {
     }
 }
 
-/// Runs the transfer that `plan` gives for the present leader, and compares its output and its effect.
+/// Runs the transfer that `plan` gives for the present leader, and compares its output and its
+/// effect.
 ///
-/// On a loaded machine any election can begin or end unexpectedly. So a mismatch is added to `mismatches`, and a new
-/// transfer is planned. The third mismatch fails the test.
+/// On a loaded machine any election can begin or end unexpectedly. So a mismatch is added to
+/// `mismatches`, and a new transfer is planned. The third mismatch fails the test.
 #[track_caller]
 fn check_transfer(
     cluster: &ProcessCluster,

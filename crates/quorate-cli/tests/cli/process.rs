@@ -22,7 +22,8 @@ pub fn run_quorate(directory: &Path, arguments: &[&str]) -> Output {
         .expect("the binary starts")
 }
 
-/// Runs commands of the binary, whose arguments are separated by spaces, for a fixture with one controller.
+/// Runs commands of the binary, whose arguments are separated by spaces, for a fixture with one
+/// controller.
 pub trait CommandLine {
     /// The working directory of the commands.
     fn directory(&self) -> &Path;

@@ -1,4 +1,5 @@
-//! `quorate rebalance` and `quorate brokers` with brokers that run on the library, and so have no DescribeLogDirs.
+//! `quorate rebalance` and `quorate brokers` with brokers that run on the library, and so have no
+//! DescribeLogDirs.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -46,7 +46,8 @@ impl RecoveryDirectory {
         self.directory.path().join(name)
     }
 
-    /// Writes the directory of broker 4. Each epoch has its number, the time of its election, and its topics.
+    /// Writes the directory of broker 4. Each epoch has its number, the time of its election, and
+    /// its topics.
     fn write_log(&self, name: &str, cluster_id: &str, epochs: &[(i32, i64, u32)], partitions: i32) {
         let dir = self.path(name);
         fs::create_dir(&dir).unwrap();

@@ -1,6 +1,8 @@
-//! This version opens the directory and the backup of every earlier one, which are in `tests/formats`.
+//! This version opens the directory and the backup of every earlier one, which are in
+//! `tests/formats`.
 //!
-//! Those files never change. Before a release that changes the format, add the files of that release:
+//! Those files never change. Before a release that changes the format, add the files of that
+//! release:
 //!
 //! ```sh
 //! cargo test --workspace --test cli write_the_files_of_this_version -- --ignored

@@ -1,4 +1,5 @@
-//! A quorum and its tools with the files of a Kafka site: JKS stores, principal mapping rules and a JAAS file.
+//! A quorum and its tools with the files of a Kafka site: JKS stores, principal mapping rules and a
+//! JAAS file.
 
 use std::fs;
 use std::net::TcpStream;

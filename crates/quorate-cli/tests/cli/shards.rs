@@ -1,4 +1,5 @@
-//! The plain binary as the controller of workers that run on the library, and the commands for their shards.
+//! The plain binary as the controller of workers that run on the library, and the commands for
+//! their shards.
 
 use std::fs;
 use std::net::TcpListener;

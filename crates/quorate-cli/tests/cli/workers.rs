@@ -1,4 +1,5 @@
-//! `quorate brokers` and `quorate table` with a controller that has a manager, and no broker with a listener.
+//! `quorate brokers` and `quorate table` with a controller that has a manager, and no broker with a
+//! listener.
 
 use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
 use quorate::shards::WorkerSpec;

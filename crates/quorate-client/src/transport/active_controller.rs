@@ -1,13 +1,16 @@
 //! Finds the active controller, with no other permission than the request needs.
 //!
-//! The client tries the controller that was active last, then its bootstrap servers, then those that were active before:
+//! The client tries the controller that was active last, then its bootstrap servers, then those
+//! that were active before:
 //!
-//! 1. It checks that the server responds, so that no request is lost in a frozen one. Steps 1 and 2 have no effect, so
-//!    they run at several servers if the first is slow (`server_search.rs`).
-//! 2. Unless it has a reason to take the server for the active one, it asks DescribeCluster which one is. That needs
-//!    ALTER on the cluster, or the permission of an observer. After a refusal it never asks again, and tries each server in turn.
-//! 3. It sends the request. Only a response that says "not the active controller" makes it go on to the next server.
-//!    CreateDelegationToken must not run twice, so a request without an effect gets that response in its place.
+//! 1. It checks that the server responds, so that no request is lost in a frozen one. Steps 1 and 2
+//!    have no effect, so they run at several servers if the first is slow (`server_search.rs`).
+//! 2. Unless it has a reason to take the server for the active one, it asks DescribeCluster which
+//!    one is. That needs ALTER on the cluster, or the permission of an observer. After a refusal it
+//!    never asks again, and tries each server in turn.
+//! 3. It sends the request. Only a response that says "not the active controller" makes it go on to
+//!    the next server. CreateDelegationToken must not run twice, so a request without an effect
+//!    gets that response in its place.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,8 +45,9 @@ impl ClientInner {
         &self,
         request: &R,
     ) -> Result<R::Response, ClientError> {
-        // A leader that resigns during a voter change responds like one that never led, although the change may take
-        // effect. So it is never retried, and its receiver is always looked up. Both need the same permission.
+        // A leader that resigns during a voter change responds like one that never led, although
+        // the change may take effect. So it is never retried, and its receiver is always looked up.
+        // Both need the same permission.
         let is_voter_change =
             matches!(request.api(), ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter);
         let remembered = self.controllers.lock().active.clone();
@@ -89,7 +93,8 @@ impl ClientInner {
             self.forget_active_controller(&address);
             named.insert(address);
 
-            // A former leader probably knows its successor, and may be the only server that can be reached.
+            // A former leader probably knows its successor, and may be the only server that can be
+            // reached.
             if let Ok(Some(active)) = self.describe_active_controller(&server).await
                 && named.insert(active.clone())
             {
@@ -108,7 +113,8 @@ impl ClientInner {
         all.filter(|server| seen.insert(*server)).cloned().collect()
     }
 
-    /// Steps 1 and 2: a connection to a live server, and the active controller if the server was asked for it.
+    /// Steps 1 and 2: a connection to a live server, and the active controller if the server was
+    /// asked for it.
     async fn check_candidate(
         &self,
         is_presumed_active: bool,
@@ -127,8 +133,8 @@ impl ClientInner {
         !self.controllers.lock().once_active.is_empty()
     }
 
-    /// Whether a server refuses requests about tokens because it is not the active controller. The renewal of a token
-    /// without a secret changes nothing, and needs no permission.
+    /// Whether a server refuses requests about tokens because it is not the active controller. The
+    /// renewal of a token without a secret changes nothing, and needs no permission.
     async fn refuses_tokens(&self, server: &Connection) -> Result<bool, ClientError> {
         let response =
             self.send_unless_frozen(server, &RenewDelegationTokenRequest::default()).await?;
@@ -188,7 +194,8 @@ impl ClientInner {
         self.track_response(server.server(), exchange).await
     }
 
-    /// The address of the active controller, which every controller knows. `None` if this client cannot ask for it.
+    /// The address of the active controller, which every controller knows. `None` if this client
+    /// cannot ask for it.
     async fn describe_active_controller(
         &self,
         controller: &Connection,

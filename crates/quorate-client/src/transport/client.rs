@@ -26,7 +26,8 @@ const METADATA_AGE_MAX: Duration = Duration::from_secs(1);
 /// How long to wait for a topic that a broker does not know. It may have been created a moment ago.
 const NEW_TOPIC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The retries of a request to the active controller. Its caller limits their time, and that of the last attempt.
+/// The retries of a request to the active controller. Its caller limits their time, and that of the
+/// last attempt.
 const CONTROLLER_RETRIES: RetryPolicy = RetryPolicy::new(Duration::MAX, Duration::from_millis(500));
 
 /// The leader of a partition.
@@ -43,14 +44,17 @@ pub struct PartitionLeader {
 
 /// A client of a Kafka cluster.
 ///
-/// It connects to servers when they are needed, and again after a connection broke or its login expired. A request is
-/// sent only once, since the client cannot know whether it is safe to retry. Clones share connections and metadata.
+/// It connects to servers when they are needed, and again after a connection broke or its login
+/// expired. A request is sent only once, since the client cannot know whether it is safe to retry.
+/// Clones share connections and metadata.
 ///
-/// A server that does not accept a connection delays the next one by at most 250 ms. A server that leaves a request
-/// unanswered is tried last afterwards, also if the caller has dropped that request.
+/// A server that does not accept a connection delays the next one by at most 250 ms. A server that
+/// leaves a request unanswered is tried last afterwards, also if the caller has dropped that
+/// request.
 ///
-/// A client stays within [one cluster](ConnectionConfig::cluster_id). Unless it is given the id, its first connection
-/// asks all its servers for theirs, and waits up to half a second for silent ones.
+/// A client stays within [one cluster](ConnectionConfig::cluster_id). Unless it is given the id,
+/// its first connection asks all its servers for theirs, and waits up to half a second for silent
+/// ones.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<ClientInner>,
@@ -71,7 +75,8 @@ pub(super) struct ClientInner {
 }
 
 impl Client {
-    /// Connects to a cluster. `servers` are the addresses of some brokers, as `host:port` separated by commas.
+    /// Connects to a cluster. `servers` are the addresses of some brokers, as `host:port` separated
+    /// by commas.
     ///
     /// # Errors
     /// If none of the servers can be reached, or they belong to different clusters.
@@ -79,11 +84,12 @@ impl Client {
         Client::connect_with(servers, ConnectionConfig::default()).await
     }
 
-    /// Connects with TLS, credentials or timeouts. The servers may also be controllers, which know the active
-    /// controller but no topics.
+    /// Connects with TLS, credentials or timeouts. The servers may also be controllers, which know
+    /// the active controller but no topics.
     ///
     /// # Errors
-    /// If none of the servers can be reached, if either side rejects the other, or if they belong to different clusters.
+    /// If none of the servers can be reached, if either side rejects the other, or if they belong
+    /// to different clusters.
     pub async fn connect_with(
         servers: &str,
         config: ConnectionConfig,
@@ -123,13 +129,14 @@ impl Client {
         })
     }
 
-    /// The id of the cluster: the expected one, or else the one that the servers have named. `None` until they have.
+    /// The id of the cluster: the expected one, or else the one that the servers have named. `None`
+    /// until they have.
     pub fn cluster_id(&self) -> Option<&str> {
         self.shared.connector.cluster_id()
     }
 
-    /// The current leader of a partition, from metadata that is at most a second old. Waits for a leader if there is
-    /// none, for at most `request_timeout`.
+    /// The current leader of a partition, from metadata that is at most a second old. Waits for a
+    /// leader if there is none, for at most `request_timeout`.
     ///
     /// # Errors
     /// If the partition does not exist or has no leader, or if no broker responds.
@@ -166,8 +173,8 @@ impl Client {
         Ok(self.shared.metadata().snapshot().clone())
     }
 
-    /// Reports an error code in a response, such as `NOT_LEADER_OR_FOLLOWER`. If it means that the metadata is
-    /// outdated, [`leader`](Client::leader) requests it again.
+    /// Reports an error code in a response, such as `NOT_LEADER_OR_FOLLOWER`. If it means that the
+    /// metadata is outdated, [`leader`](Client::leader) requests it again.
     pub fn invalidate_metadata_on_error(&self, error: ErrorCode) {
         self.shared.metadata().request_update_on_error(error);
     }
@@ -181,11 +188,11 @@ impl Client {
         self.shared.send(&server, request).await
     }
 
-    /// Runs `check` against the servers of this client, and returns the first success. Use it to find a server with
-    /// some property, for example the leader.
+    /// Runs `check` against the servers of this client, and returns the first success. Use it to
+    /// find a server with some property, for example the leader.
     ///
-    /// A slow server does not delay the check of the next server, but its result still counts. Several checks may
-    /// therefore run concurrently, and must not have side effects.
+    /// A slow server does not delay the check of the next server, but its result still counts.
+    /// Several checks may therefore run concurrently, and must not have side effects.
     ///
     /// # Errors
     /// The error of each server, if none has passed.
@@ -208,7 +215,8 @@ impl Client {
                     Err(error) => Err(error.into()),
                 };
                 checked.map_err(|error| {
-                    // Only the caller can rank its errors, so the search gets one that says nothing.
+                    // Only the caller can rank its errors, so the search gets one that says
+                    // nothing.
                     errors.lock().push(error);
                     ClientError::NoMetadata
                 })
@@ -247,16 +255,19 @@ impl Client {
         Ok(self.shared.knows_controllers() || is_controller(&*self.shared.connect_to_any().await?))
     }
 
-    /// Sends a request to the active controller: directly if this client is connected to controllers, otherwise through
-    /// a broker, which forwards it.
+    /// Sends a request to the active controller: directly if this client is connected to
+    /// controllers, otherwise through a broker, which forwards it.
     ///
-    /// The client remembers the active controller, and needs no other permission than the request does. Without ALTER
-    /// on the cluster it cannot ask for the active controller and tries its servers in turn, so list all of them.
+    /// The client remembers the active controller, and needs no other permission than the request
+    /// does. Without ALTER on the cluster it cannot ask for the active controller and tries its
+    /// servers in turn, so list all of them.
     ///
-    /// A controller that becomes silent during the request is left when a probe has had no response for two seconds. The request is sent to another one only
-    /// if it has not been sent yet, or if the response says that the receiver is not the active controller. If all say
-    /// so, that response is returned. A slow request to a live controller is never retried. CreateDelegationToken and
-    /// changes of the voters are not retried after any response, because a leader that resigns may have begun them.
+    /// A controller that becomes silent during the request is left when a probe has had no response
+    /// for two seconds. The request is sent to another one only if it has not been sent yet, or if
+    /// the response says that the receiver is not the active controller. If all say so, that
+    /// response is returned. A slow request to a live controller is never retried.
+    /// CreateDelegationToken and changes of the voters are not retried after any response, because
+    /// a leader that resigns may have begun them.
     ///
     /// # Errors
     /// If there is no active controller, or no valid response in time.
@@ -277,14 +288,16 @@ impl Client {
         }
     }
 
-    /// An end of the metadata log that covers every change which was acknowledged before this call, and the epoch of the
-    /// leader that has committed it. The servers must be controllers, which may be Kafka's.
+    /// An end of the metadata log that covers every change which was acknowledged before this call,
+    /// and the epoch of the leader that has committed it. The servers must be controllers, which
+    /// may be Kafka's.
     ///
-    /// It waits for the leader's next commit, which takes up to half a second in an idle cluster, so a leader that is cut
-    /// off never passes. The client needs the permission to fetch the log.
+    /// It waits for the leader's next commit, which takes up to half a second in an idle cluster,
+    /// so a leader that is cut off never passes. The client needs the permission to fetch the log.
     ///
-    /// Controllers that were formatted or recovered separately are several quorums with one cluster id. To notice that, it
-    /// then waits for the other servers, for at most `wait_for_others`. Only a silent or cut off one needs that time.
+    /// Controllers that were formatted or recovered separately are several quorums with one cluster
+    /// id. To notice that, it then waits for the other servers, for at most `wait_for_others`. Only
+    /// a silent or cut off one needs that time.
     ///
     /// # Errors
     /// If no leader is confirmed within `request_timeout`, or all servers refuse this client.
@@ -305,14 +318,14 @@ impl Client {
         Box::pin(self.shared.confirm_leader(cluster_id, wait_for_others))
     }
 
-    /// Like [`send_to_controller`](Self::send_to_controller), for an idempotent request. It is retried
-    /// while there is no response, or one that `is_transient`, for at most `request_timeout` in all. If the last
-    /// attempt has a transient response, that is returned. A transfer that [makes progress](super::TransferProgress)
-    /// may end after that time.
+    /// Like [`send_to_controller`](Self::send_to_controller), for an idempotent request. It is
+    /// retried while there is no response, or one that `is_transient`, for at most
+    /// `request_timeout` in all. If the last attempt has a transient response, that is returned. A
+    /// transfer that [makes progress](super::TransferProgress) may end after that time.
     ///
     /// # Errors
-    /// At once after a [permanent](ClientError::is_permanent) error, such as a failed login. Otherwise
-    /// [`ClientError::ControllerTimedOut`].
+    /// At once after a [permanent](ClientError::is_permanent) error, such as a failed login.
+    /// Otherwise [`ClientError::ControllerTimedOut`].
     pub async fn send_with_retries<R: ApiRequest>(
         &self,
         request: &R,
@@ -330,7 +343,8 @@ impl Client {
             None
         };
 
-        // Progress prolongs only the running attempt. Otherwise large refusals could be retried forever.
+        // Progress prolongs only the running attempt. Otherwise large refusals could be retried
+        // forever.
         let started_at = Instant::now();
         let should_retry = |result: &Option<_>| result.is_none() && started_at.elapsed() < limit;
         let attempts = Box::pin(CONTROLLER_RETRIES.run(attempt, should_retry));
@@ -363,7 +377,8 @@ impl ClientInner {
         self.metadata.lock()
     }
 
-    /// The leader of a partition in the current metadata, or why it is missing and how long to wait for it.
+    /// The leader of a partition in the current metadata, or why it is missing and how long to wait
+    /// for it.
     fn find_leader(
         &self,
         topic: &str,
@@ -383,7 +398,8 @@ impl ClientInner {
         Ok(PartitionLeader { id: node.id, address: node.address, epoch: current.epoch })
     }
 
-    /// Updates the metadata if it is outdated. Retries the request until a broker responds, or until the deadline.
+    /// Updates the metadata if it is outdated. Retries the request until a broker responds, or
+    /// until the deadline.
     async fn update_metadata_until(&self, deadline: MonoTime) -> Result<(), ClientError> {
         let version = self.metadata().version();
         let _turn = self.update_lock.lock().await;
@@ -392,8 +408,8 @@ impl ClientInner {
             let now = self.now();
             let (is_current, next, due) = {
                 let mut metadata = self.metadata();
-                // After an update, metadata without a leader or a topic still counts as outdated. Without brokers
-                // the client has only returned to the bootstrap servers.
+                // After an update, metadata without a leader or a topic still counts as outdated.
+                // Without brokers the client has only returned to the bootstrap servers.
                 let is_updated =
                     metadata.version() > version && !metadata.snapshot().nodes.is_empty();
                 let is_current = is_updated || !metadata.needs_update(now);
@@ -498,8 +514,8 @@ impl ClientInner {
         connections.values().filter_map(|it| it.get()?.progress().postponed_until(limit)).max()
     }
 
-    /// Lets later requests open a new connection, unless this one has responded since that time. The requests on it
-    /// continue.
+    /// Lets later requests open a new connection, unless this one has responded since that time.
+    /// The requests on it continue.
     pub(super) fn discard_connection_if_silent(&self, server: &Address, since: Instant) {
         let mut connections = self.connections.lock();
         let connection = connections.get(server).and_then(|shared| shared.get());

@@ -1,15 +1,16 @@
 //! Keeps the connections of a client within one cluster.
 //!
-//! An address can pass to a server of another cluster, for example when containers restart. Most requests name no
-//! cluster, so that server would handle them. So:
+//! An address can pass to a server of another cluster, for example when containers restart. Most
+//! requests name no cluster, so that server would handle them. So:
 //!
 //! 1. Each new connection requests the cluster id of its server.
-//! 2. A client without an expected id compares the first id that it gets with those at all its other addresses. If
-//!    they differ, it uses none of the servers. Otherwise that id is the expected one from then on.
+//! 2. A client without an expected id compares the first id that it gets with those at all its
+//!    other addresses. If they differ, it uses none of the servers. Otherwise that id is the
+//!    expected one from then on.
 //! 3. A server of another cluster than the expected one is refused, like a server that is down.
 //!
-//! Step 2 waits only briefly for a silent server. So a client without an id can still choose the wrong cluster, if
-//! no server of the right one responds.
+//! Step 2 waits only briefly for a silent server. So a client without an id can still choose the
+//! wrong cluster, if no server of the right one responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -29,19 +30,22 @@ use crate::connection_protocol::FLEXIBLE_API_VERSIONS_VERSION;
 /// How long a silent server is waited for, beyond the time that the first server has needed.
 const SILENT_SERVER_WAIT: Duration = Duration::from_millis(500);
 
-/// The same once most servers have named their cluster. If they agree, a late one could not outvote them.
+/// The same once most servers have named their cluster. If they agree, a late one could not outvote
+/// them.
 const SILENT_MINORITY_WAIT: Duration = Duration::from_millis(150);
 
 /// Opens connections to the servers of one cluster. A server of another cluster counts as down.
 ///
-/// [`Client`](super::Client) already connects this way. Use the connector in a client that manages its own
-/// [`Connection`]s, so that an address which has passed to another cluster does not receive your requests.
+/// [`Client`](super::Client) already connects this way. Use the connector in a client that manages
+/// its own [`Connection`]s, so that an address which has passed to another cluster does not receive
+/// your requests.
 #[derive(Debug)]
 pub struct ClusterConnector {
     bootstrap_servers: BTreeSet<Address>,
     config: ConnectionConfig,
     cluster_id: OnceLock<String>,
-    /// It outlives the callers that stop waiting, so that callers with short timeouts complete it together.
+    /// It outlives the callers that stop waiting, so that callers with short timeouts complete it
+    /// together.
     comparison: Mutex<Option<Comparison>>,
 }
 
@@ -78,7 +82,8 @@ impl ClusterConnector {
         ConnectionConfig { cluster_id: self.cluster_id.get().cloned(), ..self.config.clone() }
     }
 
-    /// Connects to any server of the cluster. Silent servers cost the caller at most a quarter of its `time_limit`.
+    /// Connects to any server of the cluster. Silent servers cost the caller at most a quarter of
+    /// its `time_limit`.
     ///
     /// # Errors
     /// As [`Connection::open`], and [`ClientError::SeveralClusters`].
@@ -110,8 +115,8 @@ impl ClusterConnector {
         })
     }
 
-    /// Looks up all bootstrap servers at once. Otherwise slow lookups would hide the others from step 2, and would
-    /// delay the first failover.
+    /// Looks up all bootstrap servers at once. Otherwise slow lookups would hide the others from
+    /// step 2, and would delay the first failover.
     pub(super) fn prefetch_addresses(&self) {
         if self.config.socket_address.is_none() {
             for server in &self.bootstrap_servers {
@@ -120,7 +125,8 @@ impl ClusterConnector {
         }
     }
 
-    /// The expected id. If there is none yet, it is the one `found` at `server`, unless other servers contradict that.
+    /// The expected id. If there is none yet, it is the one `found` at `server`, unless other
+    /// servers contradict that.
     async fn learn_cluster_id(
         &self,
         server: &Address,
@@ -146,7 +152,8 @@ impl ClusterConnector {
             }
         }
 
-        // After a contradiction the next caller compares again, because the other server may be gone by then.
+        // After a contradiction the next caller compares again, because the other server may be
+        // gone by then.
         let cluster_ids = running.take().map(|ended| ended.cluster_ids).unwrap_or_default();
         check_one_cluster(cluster_ids)?;
         Ok(self.cluster_id.get_or_init(|| found.to_owned()))
@@ -202,8 +209,8 @@ pub(super) fn check_cluster_id(
 
 /// Step 1. `None` if the server has no cluster yet, or does not name it to this client.
 pub(super) async fn request_cluster_id(server: &Connection) -> Result<Option<String>, ClientError> {
-    // Brokers describe the cluster to anybody. Controllers do that only with a permission and a leader, so ours also
-    // name it in ApiVersions.
+    // Brokers describe the cluster to anybody. Controllers do that only with a permission and a
+    // leader, so ours also name it in ApiVersions.
     let is_broker = server.versions(ApiKey::Metadata).is_some();
     let api_versions = server.versions(ApiKey::ApiVersions);
     if !is_broker && api_versions.is_some_and(|it| it.max >= FLEXIBLE_API_VERSIONS_VERSION) {

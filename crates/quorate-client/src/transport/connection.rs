@@ -34,8 +34,9 @@ type AbandonedResponse = (oneshot::Receiver<ResponseResult>, Instant, Duration);
 
 /// A connection to one broker or controller.
 ///
-/// Requests can be sent concurrently; the server responds to them in order. After a timeout or an invalid response the
-/// connection is closed, also if the caller has stopped waiting. Use a [`Client`](super::Client) to find servers and to connect again.
+/// Requests can be sent concurrently; the server responds to them in order. After a timeout or an
+/// invalid response the connection is closed, also if the caller has stopped waiting. Use a
+/// [`Client`](super::Client) to find servers and to connect again.
 #[derive(Debug)]
 pub struct Connection {
     server: Address,
@@ -56,11 +57,13 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Connects to `host:port`, requests the server's API versions, and logs in if there are credentials.
+    /// Connects to `host:port`, requests the server's API versions, and logs in if there are
+    /// credentials.
     ///
     /// # Errors
-    /// If the server cannot be reached or does not respond in time, if either side rejects the other, or if the server
-    /// belongs to another cluster than the [expected one](ConnectionConfig::cluster_id).
+    /// If the server cannot be reached or does not respond in time, if either side rejects the
+    /// other, or if the server belongs to another cluster than the
+    /// [expected one](ConnectionConfig::cluster_id).
     pub async fn open(server: &str, config: &ConnectionConfig) -> Result<Connection, ClientError> {
         Connection::open_address(&server.parse()?, config).await
     }
@@ -75,7 +78,8 @@ impl Connection {
         within_connect_timeout(server, config, Connection::connect_boxed(server, config)).await
     }
 
-    /// Connects, and requests the cluster id of the server. It must be the expected one, if there is any.
+    /// Connects, and requests the cluster id of the server. It must be the expected one, if there
+    /// is any.
     pub(super) async fn open_and_identify(
         server: &Address,
         config: &ConnectionConfig,
@@ -83,7 +87,8 @@ impl Connection {
         let open = async {
             let mut connection = Connection::connect_boxed(server, config).await?;
 
-            // No request of the caller was sent, so the error must not say that one may have taken effect.
+            // No request of the caller was sent, so the error must not say that one may have taken
+            // effect.
             let found = request_cluster_id(&connection).await.map_err(|error| match error {
                 ClientError::TimedOut { timeout, .. } => connect_timeout_error(server, timeout),
                 ClientError::Disconnected { .. } => {
@@ -169,8 +174,8 @@ impl Connection {
         &self.server
     }
 
-    /// The cluster id that the server has reported. `None` if the server has reported none, or if the connection has
-    /// not asked: only a connection with an expected cluster id, or one from a
+    /// The cluster id that the server has reported. `None` if the server has reported none, or if
+    /// the connection has not asked: only a connection with an expected cluster id, or one from a
     /// [`ClusterConnector`](super::ClusterConnector), asks.
     pub fn cluster_id(&self) -> Option<&str> {
         self.cluster_id.as_deref()
@@ -259,8 +264,9 @@ impl Connection {
         }
     }
 
-    /// Waits for a response. If the caller stops waiting, the task of the connection continues. Otherwise callers with
-    /// shorter timeouts of their own would keep the connection to a silent server, and fill its queue.
+    /// Waits for a response. If the caller stops waiting, the task of the connection continues.
+    /// Otherwise callers with shorter timeouts of their own would keep the connection to a silent
+    /// server, and fill its queue.
     async fn wait_for_response(
         &self,
         response: oneshot::Receiver<ResponseResult>,
@@ -324,7 +330,8 @@ async fn run_connection(
 
     let write = async {
         while let Some(first) = queue.recv().await {
-            // tokio runs a woken task next, so this one would write each request alone, before the other callers run.
+            // tokio runs a woken task next, so this one would write each request alone, before the
+            // other callers run.
             tokio::task::yield_now().await;
 
             let mut frames = Vec::new();
@@ -344,7 +351,8 @@ async fn run_connection(
     };
 
     let read = async {
-        // It also reads without a pending request, to notice that the server has closed the connection.
+        // It also reads without a pending request, to notice that the server has closed the
+        // connection.
         while let Ok(frame) = read_frame(&mut reader, &progress).await {
             *last_response_at.lock() = Instant::now();
             let received = protocol.lock().handle_frame(&frame);

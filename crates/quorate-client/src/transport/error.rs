@@ -32,8 +32,8 @@ pub enum ClientError {
         /// The server's message.
         reason: String,
     },
-    /// The server belongs to another cluster than the expected one, or than the one that this client has used so far.
-    /// No request was sent.
+    /// The server belongs to another cluster than the expected one, or than the one that this
+    /// client has used so far. No request was sent.
     #[error(
         "{server} belongs to {}, not to {expected:?}; correct the address or the cluster id, or start this client \
          again if its cluster was replaced",
@@ -48,7 +48,8 @@ pub enum ClientError {
         found: Option<String>,
     },
     /// The addresses belong to different clusters, and the client has no
-    /// [cluster id](super::ConnectionConfig::cluster_id) that says which one is right. No request was sent.
+    /// [cluster id](super::ConnectionConfig::cluster_id) that says which one is right. No request
+    /// was sent.
     #[error(
         "the addresses belong to different clusters: {}; correct the addresses, or give the id of the right cluster",
         clusters_text(.clusters)
@@ -128,8 +129,8 @@ pub enum ClientError {
         /// The reason.
         reason: String,
     },
-    /// The time was over while the client looked for the active controller or waited for its response. The request
-    /// may have taken effect.
+    /// The time was over while the client looked for the active controller or waited for its
+    /// response. The request may have taken effect.
     #[error(
         "no active controller has responded to {api} within {timeout:?} ({reason}); the request may have taken \
          effect"
@@ -176,7 +177,8 @@ fn clusters_text(clusters: &BTreeMap<String, Vec<Address>>) -> String {
 }
 
 impl ClientError {
-    /// Whether every attempt fails until the credentials, the addresses or the cluster id are corrected.
+    /// Whether every attempt fails until the credentials, the addresses or the cluster id are
+    /// corrected.
     pub fn is_permanent(&self) -> bool {
         use ClientError::{Authentication, OtherCluster, SeveralClusters, Unsupported};
         matches!(

@@ -1,7 +1,7 @@
 //! Hedged requests: one request is attempted at several servers, and the first response counts.
 //!
-//! A silent server cannot be told from a slow one before a timeout. So a client starts an attempt at the next server
-//! after a short delay, and keeps the earlier attempts open.
+//! A silent server cannot be told from a slow one before a timeout. So a client starts an attempt
+//! at the next server after a short delay, and keeps the earlier attempts open.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,7 +10,8 @@ use std::time::Duration;
 
 /// The longest delay between two attempts with which every server is tried within `time_limit`.
 ///
-/// The last server gets twice the delay to respond. For example, three servers and 8 s give a delay of 2 s.
+/// The last server gets twice the delay to respond. For example, three servers and 8 s give a delay
+/// of 2 s.
 pub fn hedging_delay(time_limit: Duration, server_count: usize) -> Duration {
     let shares = u32::try_from(server_count).unwrap_or(u32::MAX).saturating_add(1);
     time_limit / shares
@@ -18,8 +19,8 @@ pub fn hedging_delay(time_limit: Duration, server_count: usize) -> Duration {
 
 /// The open attempts of a hedged request, for a client that chooses its servers itself.
 ///
-/// Each attempt is a future `F` with a key `K`, such as the address of its server. Dropping the set cancels all
-/// attempts.
+/// Each attempt is a future `F` with a key `K`, such as the address of its server. Dropping the set
+/// cancels all attempts.
 #[derive(Debug)]
 pub struct HedgedAttempts<K, F> {
     open: Vec<(K, Pin<Box<F>>)>,
@@ -32,7 +33,8 @@ impl<K, F> Default for HedgedAttempts<K, F> {
 }
 
 impl<K, F: Future> HedgedAttempts<K, F> {
-    /// Adds an attempt. Attempts make progress only while [`next_ended`](Self::next_ended) is awaited.
+    /// Adds an attempt. Attempts make progress only while [`next_ended`](Self::next_ended) is
+    /// awaited.
     pub fn push(&mut self, key: K, attempt: F) {
         self.open.push((key, Box::pin(attempt)));
     }
@@ -52,7 +54,8 @@ impl<K, F: Future> HedgedAttempts<K, F> {
         self.open.extract_if(.., |(key, _)| is_match(key)).map(|(key, _)| key).collect()
     }
 
-    /// Waits until an attempt ends, removes it, and returns its key and its result. Waits forever if none is open.
+    /// Waits until an attempt ends, removes it, and returns its key and its result. Waits forever
+    /// if none is open.
     ///
     /// This method is cancel safe: after a timeout, all attempts are still open.
     pub async fn next_ended(&mut self) -> (K, F::Output) {

@@ -1,15 +1,18 @@
 //! Finds the leader of the metadata log, and confirms that it has not been replaced.
 //!
-//! A leader that is cut off serves its log for seconds after its successor has acknowledged changes. Kafka's protocol has
-//! no linearizable read, so the client collects the evidence of Raft's section 8 itself:
+//! A leader that is cut off serves its log for seconds after its successor has acknowledged
+//! changes. Kafka's protocol has no linearizable read, so the client collects the evidence of
+//! Raft's section 8 itself:
 //!
 //! 1. It asks the leader for the end of its log, with a fetch beyond that end.
-//! 2. It waits until the high watermark is beyond that end. A majority has then fetched a record that was appended after
-//!    step 1, so no later leader existed before. An idle leader appends one every `metadata.max.idle.interval.ms`.
-//! 3. If the leader appends nothing, DescribeQuorum has to show two further fetches of a majority. One is not enough,
-//!    because it may have been sent before step 1.
+//! 2. It waits until the high watermark is beyond that end. A majority has then fetched a record
+//!    that was appended after step 1, so no later leader existed before. An idle leader appends one
+//!    every `metadata.max.idle.interval.ms`.
+//! 3. If the leader appends nothing, DescribeQuorum has to show two further fetches of a majority.
+//!    One is not enough, because it may have been sent before step 1.
 //!
-//! That proves nothing about another quorum with the same cluster id. So the searches from all servers must agree.
+//! That proves nothing about another quorum with the same cluster id. So the searches from all
+//! servers must agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,7 +34,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest pause before the next search from one server.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A leader that appends nothing for this time is asked for its voters. It is four times Kafka's default interval.
+/// A leader that appends nothing for this time is asked for its voters. It is four times Kafka's
+/// default interval.
 const IDLE_TIME: Duration = Duration::from_secs(2);
 
 /// Beyond the end of every log.
@@ -61,7 +65,8 @@ type Searches = JoinSet<Result<ConfirmedLeader, ClientError>>;
 type VoterFetches = BTreeMap<i32, BTreeSet<i64>>;
 
 impl ClientInner {
-    /// Starts from all servers at once, so that neither a silent one nor a replaced leader delays the result.
+    /// Starts from all servers at once, so that neither a silent one nor a replaced leader delays
+    /// the result.
     pub(super) async fn confirm_leader(
         &self,
         cluster_id: &str,
@@ -102,7 +107,8 @@ impl ClientInner {
             }
         }
 
-        // What a server has responded says more than that another one is down, unless it belongs to another cluster.
+        // What a server has responded says more than that another one is down, unless it belongs to
+        // another cluster.
         let rank = |error: &ClientError| {
             let is_foreign = matches!(
                 error,
@@ -146,7 +152,8 @@ async fn search_until_timeout(
         }
     };
 
-    // An attempt at a leader without a majority may never end, so the time limit is outside of the policy.
+    // An attempt at a leader without a majority may never end, so the time limit is outside of the
+    // policy.
     let attempts = RetryPolicy::new(Duration::MAX, RETRY_INTERVAL).run(attempt, Option::is_none);
     let result = timeout(config.request_timeout, attempts).await;
     result.ok().flatten().unwrap_or_else(|| Err(last_error.into_inner()))
@@ -259,8 +266,8 @@ async fn has_fetching_majority(
     Ok(2 * fetching_count > quorum.current_voters.len())
 }
 
-/// A leader may compute a timestamp from an age, so that of one fetch can vary by milliseconds. An idle follower fetches
-/// twice a second.
+/// A leader may compute a timestamp from an age, so that of one fetch can vary by milliseconds. An
+/// idle follower fetches twice a second.
 fn is_later_fetch(earlier_ms: i64, later_ms: i64) -> bool {
     later_ms.saturating_sub(earlier_ms) >= 250
 }

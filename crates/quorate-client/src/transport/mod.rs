@@ -38,24 +38,26 @@ pub use self::tcp::connect_tcp;
 pub struct ConnectionConfig {
     /// `client.id`: the name of this client in the logs and metrics of servers.
     pub client_id: String,
-    /// The cluster that the servers must belong to. A [`Client`] ignores the others. Without an id it refuses addresses
-    /// of different clusters, and stays with the cluster that it has found first.
+    /// The cluster that the servers must belong to. A [`Client`] ignores the others. Without an id
+    /// it refuses addresses of different clusters, and stays with the cluster that it has found
+    /// first.
     ///
-    /// Kafka's own controllers name their cluster only to clients with Alter on it. Other clients cannot check them.
+    /// Kafka's own controllers name their cluster only to clients with Alter on it. Other clients
+    /// cannot check them.
     pub cluster_id: Option<String>,
     /// The TLS configuration, if the servers use TLS.
     #[cfg(feature = "tls")]
     pub tls: Option<std::sync::Arc<rustls::ClientConfig>>,
     /// The credentials, if the servers require SASL.
     pub credentials: Option<Credentials>,
-    /// Where to connect instead of the address of the server, whose host name TLS still verifies. This suits a single
-    /// server in the same process, or behind a tunnel.
+    /// Where to connect instead of the address of the server, whose host name TLS still verifies.
+    /// This suits a single server in the same process, or behind a tunnel.
     pub socket_address: Option<SocketAddr>,
     /// `socket.connection.setup.timeout.ms`: how long connecting may take, with TLS and SASL. The
     /// [lookup of the host name](Resolver::resolve) does not count.
     pub connect_timeout: Duration,
-    /// `request.timeout.ms`: how long to wait for a response. [`Duration::MAX`] means no limit. A large request or
-    /// response may take longer while it [makes progress](TransferProgress).
+    /// `request.timeout.ms`: how long to wait for a response. [`Duration::MAX`] means no limit. A
+    /// large request or response may take longer while it [makes progress](TransferProgress).
     pub request_timeout: Duration,
 }
 

@@ -1,7 +1,7 @@
 //! Tells a frozen server from a slow request.
 //!
-//! A server responds to the requests of a connection in order, so a probe needs a connection of its own. It consists
-//! of ApiVersions, which needs no login and no permission.
+//! A server responds to the requests of a connection in order, so a probe needs a connection of its
+//! own. It consists of ApiVersions, which needs no login and no permission.
 
 use std::io;
 use std::time::Duration;
@@ -17,7 +17,8 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// A server that does not answer a probe within this time counts as frozen.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Waits for `work`, as long as the server answers probes or a transfer makes progress. Returns `None` otherwise.
+/// Waits for `work`, as long as the server answers probes or a transfer makes progress. Returns
+/// `None` otherwise.
 pub(super) async fn unless_frozen<T>(
     server: &Address,
     config: &ConnectionConfig,
@@ -41,8 +42,8 @@ async fn wait_until_frozen(
     loop {
         sleep(PROBE_INTERVAL).await;
 
-        // A refused or closed probe proves nothing: the server may have too many connections, or may be finishing
-        // its requests before it stops.
+        // A refused or closed probe proves nothing: the server may have too many connections, or
+        // may be finishing its requests before it stops.
         let config = ConnectionConfig {
             credentials: None,
             cluster_id: None,

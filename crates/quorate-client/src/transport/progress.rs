@@ -1,7 +1,8 @@
 //! Timeouts that do not discard a transfer which makes progress.
 //!
-//! On a slow link a large message can take longer than any fixed timeout, and each retry would fail in the same way.
-//! A timeout on silence alone is no solution, because a peer could hold memory forever by sending single bytes.
+//! On a slow link a large message can take longer than any fixed timeout, and each retry would fail
+//! in the same way. A timeout on silence alone is no solution, because a peer could hold memory
+//! forever by sending single bytes.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -14,17 +15,20 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// A slower transfer times out.
 const BYTES_PER_SECOND_MIN: f64 = 16.0 * 1024.0;
 
-/// A message of this size is a few packets. Such messages do not count, so heartbeats and retries postpone no timeout.
+/// A message of this size is a few packets. Such messages do not count, so heartbeats and retries
+/// postpone no timeout.
 const SMALL_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// The most time that a fast transfer can save up for a slow phase.
 const CREDIT_MAX: Duration = Duration::from_secs(30);
 
-/// The progress of large messages on a connection, which postpones timeouts. Clones share their state.
+/// The progress of large messages on a connection, which postpones timeouts. Clones share their
+/// state.
 ///
-/// Every 16 KiB of a message earn a second of credit, up to 30 s. A [timeout](Self::timeout) whose time is over waits
-/// until the credit is used up, or until the transfer has been silent for the length of the timeout. For example, with
-/// a timeout of 2 s, a response of 1 MiB may take a minute, but fails after a pause of 2 s.
+/// Every 16 KiB of a message earn a second of credit, up to 30 s. A [timeout](Self::timeout) whose
+/// time is over waits until the credit is used up, or until the transfer has been silent for the
+/// length of the timeout. For example, with a timeout of 2 s, a response of 1 MiB may take a
+/// minute, but fails after a pause of 2 s.
 #[derive(Debug, Clone, Default)]
 pub struct TransferProgress(Arc<Mutex<Option<Credit>>>);
 
@@ -35,7 +39,8 @@ struct Credit {
 }
 
 impl TransferProgress {
-    /// Records that `bytes` of a message were sent or received. A message of at most 4 KiB is ignored.
+    /// Records that `bytes` of a message were sent or received. A message of at most 4 KiB is
+    /// ignored.
     pub fn record(&self, bytes: usize, message_bytes: usize) {
         if message_bytes <= SMALL_MESSAGE_BYTES_MAX {
             return;
@@ -48,14 +53,16 @@ impl TransferProgress {
         *credit = Some(Credit { earned_at: now, ends_at: now + CREDIT_MAX.min(left + earned) });
     }
 
-    /// The time until which a timeout of length `limit` is postponed. `None` if no transfer makes progress now.
+    /// The time until which a timeout of length `limit` is postponed. `None` if no transfer makes
+    /// progress now.
     pub fn postponed_until(&self, limit: Duration) -> Option<Instant> {
         let credit = (*self.0.lock())?;
         let until = credit.ends_at.min(credit.earned_at + limit.min(CREDIT_MAX));
         (until > Instant::now()).then_some(until)
     }
 
-    /// Waits for `work` until `limit` after `started_at`, and beyond that time while a transfer makes progress.
+    /// Waits for `work` until `limit` after `started_at`, and beyond that time while a transfer
+    /// makes progress.
     ///
     /// # Errors
     /// If the time is over.

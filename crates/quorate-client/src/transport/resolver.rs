@@ -1,14 +1,18 @@
 //! Looks up host names, so that a slow name server does not make live servers unreachable.
 //!
-//! If the first of two name servers is silent, every lookup takes 5 s, which is longer than most connect timeouts.
+//! If the first of two name servers is silent, every lookup takes 5 s, which is longer than most
+//! connect timeouts.
 //!
-//! 1. Each name has at most one lookup at a time. The lookup outlives its callers, so a retry finds the result.
-//! 2. A new connection starts a new lookup, because the host may have moved, as a replaced pod does.
+//! 1. Each name has at most one lookup at a time. The lookup outlives its callers, so a retry finds
+//!    the result.
+//! 2. A new connection starts a new lookup, because the host may have moved, as a replaced pod
+//!    does.
 //! 3. If that lookup is slow or fails, the connection uses the last known addresses.
-//! 4. Each response of a name server replaces those addresses, also the response that the host is unknown.
+//! 4. Each response of a name server replaces those addresses, also the response that the host is
+//!    unknown.
 //!
-//! An old address may belong to another server by now. TLS still verifies the host name, and the cluster id is still
-//! checked.
+//! An old address may belong to another server by now. TLS still verifies the host name, and the
+//! cluster id is still checked.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs};
@@ -31,7 +35,8 @@ const RESULT_AGE_MAX: Duration = Duration::from_millis(100);
 /// See [`LookupProblem::Slow`].
 const SLOW_LOOKUP_TIME: Duration = Duration::from_secs(1);
 
-/// How long a caller waits for a host without known addresses. Each search domain can add 5 s to a lookup.
+/// How long a caller waits for a host without known addresses. Each search domain can add 5 s to a
+/// lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many hosts are remembered. Their names can come from the network.
@@ -40,10 +45,12 @@ const HOSTS_MAX: usize = 4096;
 /// A blocking lookup. An unknown host has no addresses, and is not an error.
 type LookUp = dyn Fn(&str) -> io::Result<Vec<IpAddr>> + Send + Sync;
 
-/// Looks up host names, and falls back to their last known addresses while the name servers are slow or down.
+/// Looks up host names, and falls back to their last known addresses while the name servers are
+/// slow or down.
 ///
-/// All connections of this crate use the [global](Resolver::global) resolver. Call it yourself to keep a lookup out of
-/// a timeout of your own, or to look up a host before you need it. An IP address needs no lookup.
+/// All connections of this crate use the [global](Resolver::global) resolver. Call it yourself to
+/// keep a lookup out of a timeout of your own, or to look up a host before you need it. An IP
+/// address needs no lookup.
 pub struct Resolver {
     look_up: Arc<LookUp>,
     hosts: Mutex<BTreeMap<String, watch::Sender<HostState>>>,
@@ -80,7 +87,8 @@ impl HostState {
 }
 
 impl Resolver {
-    /// The resolver that all clients and nodes of this process share. It uses the system's configuration.
+    /// The resolver that all clients and nodes of this process share. It uses the system's
+    /// configuration.
     pub fn global() -> &'static Resolver {
         static GLOBAL: LazyLock<Resolver> =
             LazyLock::new(|| Resolver::new(Arc::new(look_up_with_system)));
@@ -91,8 +99,8 @@ impl Resolver {
         Resolver { look_up, hosts: Mutex::default() }
     }
 
-    /// Returns the addresses of a host. Waits for at most 100 ms if earlier addresses are known, and otherwise for at
-    /// most 30 s.
+    /// Returns the addresses of a host. Waits for at most 100 ms if earlier addresses are known,
+    /// and otherwise for at most 30 s.
     ///
     /// # Errors
     /// `NotFound` if no address is known after that time. The message names the [`LookupProblem`].
@@ -119,8 +127,8 @@ impl Resolver {
         Ok(state.addresses.clone())
     }
 
-    /// Returns the addresses that the name servers report now, or none if the lookup fails. Use this method if an
-    /// outdated address would lead to a wrong decision. It has no timeout.
+    /// Returns the addresses that the name servers report now, or none if the lookup fails. Use
+    /// this method if an outdated address would lead to a wrong decision. It has no timeout.
     pub async fn resolve_current(&self, host: &str) -> Vec<IpAddr> {
         if let Ok(address) = host.parse() {
             return vec![address];
@@ -166,7 +174,8 @@ impl Resolver {
             let host = host.to_owned();
             let shared = state.clone();
 
-            // A lookup cannot be cancelled. On one of tokio's threads it would delay the shutdown of the runtime.
+            // A lookup cannot be cancelled. On one of tokio's threads it would delay the shutdown
+            // of the runtime.
             let spawned = thread::Builder::new().name("quorate-lookup".into()).spawn(move || {
                 let result = look_up(&host);
                 shared.send_modify(|state| state.end_lookup(result));
@@ -206,8 +215,8 @@ async fn wait_for_lookup(state: &mut watch::Receiver<HostState>) {
 }
 
 fn look_up_with_system(host: &str) -> io::Result<Vec<IpAddr>> {
-    // The standard library passes on only the text of an error. These are EAI_NONAME and EAI_NODATA in glibc, musl and
-    // macOS. Any other text keeps the last known addresses.
+    // The standard library passes on only the text of an error. These are EAI_NONAME and EAI_NODATA
+    // in glibc, musl and macOS. Any other text keeps the last known addresses.
     const UNKNOWN_HOST: [&str; 4] =
         ["not known", "No address", "does not resolve", "no usable address"];
 
@@ -232,7 +241,8 @@ pub(super) mod tests {
         vec![IpAddr::from([192, 0, 2, last])]
     }
 
-    /// A resolver that knows address 1 for "host", from an outdated lookup. Each lookup waits for the next result.
+    /// A resolver that knows address 1 for "host", from an outdated lookup. Each lookup waits for
+    /// the next result.
     pub(in crate::transport) async fn scripted_resolver()
     -> (Resolver, mpsc::Sender<io::Result<Vec<IpAddr>>>) {
         let (results, next) = mpsc::channel();

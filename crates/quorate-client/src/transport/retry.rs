@@ -25,12 +25,14 @@ pub struct RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// No attempt begins after `time_limit`, which may be [`Duration::MAX`]. The pauses grow to about `max_backoff`.
+    /// No attempt begins after `time_limit`, which may be [`Duration::MAX`]. The pauses grow to
+    /// about `max_backoff`.
     pub const fn new(time_limit: Duration, max_backoff: Duration) -> RetryPolicy {
         RetryPolicy { time_limit, max_backoff }
     }
 
-    /// Returns the first result that is not transient, or the last one. It does not interrupt an attempt.
+    /// Returns the first result that is not transient, or the last one. It does not interrupt an
+    /// attempt.
     pub async fn run<F: Future>(
         self,
         mut attempt: impl FnMut() -> F,

@@ -1,12 +1,15 @@
 //! Finds a server that responds.
 //!
-//! A silent server cannot be told from a slow one before a timeout, and the caller may not wait that long. So:
+//! A silent server cannot be told from a slow one before a timeout, and the caller may not wait
+//! that long. So:
 //!
-//! 1. If a server has not responded after a short delay, the next one is tried too. Earlier attempts stay open.
-//! 2. A server that fails or leaves a request unanswered comes last in later searches, until it responds again. A
-//!    caller can drop a request at any time, so a guard records this when it is dropped.
-//! 3. If nothing has arrived on its connection meanwhile, later requests open a new one. The server may be well, and only
-//!    the packets of that connection lost.
+//! 1. If a server has not responded after a short delay, the next one is tried too. Earlier
+//!    attempts stay open.
+//! 2. A server that fails or leaves a request unanswered comes last in later searches, until it
+//!    responds again. A caller can drop a request at any time, so a guard records this when it is
+//!    dropped.
+//! 3. If nothing has arrived on its connection meanwhile, later requests open a new one. The server
+//!    may be well, and only the packets of that connection lost.
 
 use std::time::Duration;
 
@@ -18,7 +21,8 @@ use super::client::ClientInner;
 use super::hedging::{HedgedAttempts, hedging_delay};
 use super::probe::PROBE_TIMEOUT;
 
-/// The head start of an attempt before the next one begins. It is shorter if the client's timeout is.
+/// The head start of an attempt before the next one begins. It is shorter if the client's timeout
+/// is.
 const ATTEMPT_DELAY_MAX: Duration = Duration::from_millis(250);
 const ATTEMPT_DELAY_MIN: Duration = Duration::from_millis(5);
 
@@ -48,7 +52,8 @@ impl FailedServers {
     }
 }
 
-/// The servers that a caller waits for, and since when. Those that are left when it is dropped have failed.
+/// The servers that a caller waits for, and since when. Those that are left when it is dropped have
+/// failed.
 struct AwaitedServers<'a> {
     client: &'a ClientInner,
     servers: Vec<(Address, Instant)>,
@@ -63,8 +68,8 @@ impl AwaitedServers<'_> {
 
 impl Drop for AwaitedServers<'_> {
     fn drop(&mut self) {
-        // The first server has had the most time, so it goes to the very end. Otherwise the next search could have the
-        // same order.
+        // The first server has had the most time, so it goes to the very end. Otherwise the next
+        // search could have the same order.
         for (server, since) in self.servers.drain(..).rev() {
             self.client.discard_connection_if_silent(&server, since);
             self.client.failed_servers.lock().insert(server);
@@ -106,7 +111,8 @@ impl<'a> ServerSearch<'a> {
         self.servers.insert(0, server);
     }
 
-    /// Returns the first attempt that succeeds, and drops the others. Their servers stay in the search.
+    /// Returns the first attempt that succeeds, and drops the others. Their servers stay in the
+    /// search.
     pub(super) async fn next_response<T, F>(
         &mut self,
         attempt: impl Fn(Address) -> F,
@@ -125,7 +131,8 @@ impl<'a> ServerSearch<'a> {
         let mut awaited = AwaitedServers { client: self.client, servers: Vec::new() };
         let mut attempts = HedgedAttempts::default();
         loop {
-            // A silent server must not hide what another one has said, such as that the password is wrong.
+            // A silent server must not hide what another one has said, such as that the password is
+            // wrong.
             let has_reason =
                 self.error_rank() > Some(ErrorRank::Down) && Instant::now() >= patience_end;
             if let Some(server) = untried.next() {
@@ -144,7 +151,8 @@ impl<'a> ServerSearch<'a> {
                     awaited.on_response(&server);
                     return Some((server, response));
                 }
-                // Another attempt could miss one of the clusters, and would take the other for the right one.
+                // Another attempt could miss one of the clusters, and would take the other for the
+                // right one.
                 Err(error @ ClientError::SeveralClusters { .. }) => {
                     self.error = Some(error);
                     return None;

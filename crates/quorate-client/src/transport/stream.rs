@@ -33,8 +33,8 @@ pub(super) async fn connect(
     };
     stream.set_nodelay(true)?;
 
-    // The system would accept megabytes at once, and hide their progress. This limit excludes the bytes in flight, so
-    // it does not slow down a long link. The connection also works without it.
+    // The system would accept megabytes at once, and hide their progress. This limit excludes the
+    // bytes in flight, so it does not slow down a long link. The connection also works without it.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(32 * 1024);
 
@@ -79,7 +79,8 @@ pub(super) async fn write_frames(
         }
         unsent = &unsent[written..];
 
-        // A socket with room also accepts bytes for a dead server. A full socket accepts only what has left it.
+        // A socket with room also accepts bytes for a dead server. A full socket accepts only what
+        // has left it.
         if has_waited {
             progress.record(written, message.len());
         }

@@ -16,11 +16,13 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Opens a TCP connection to the first address of a host that accepts it, with IPv4 or IPv6.
 ///
-/// An address that does not respond delays the next one by 250 ms, so it does not use up the caller's timeout. This
-/// function has no timeout of its own. To keep a slow lookup out of your timeout, call [`Resolver::resolve`] first.
+/// An address that does not respond delays the next one by 250 ms, so it does not use up the
+/// caller's timeout. This function has no timeout of its own. To keep a slow lookup out of your
+/// timeout, call [`Resolver::resolve`] first.
 ///
 /// # Errors
-/// If the host has no address, or all have failed. The error is `ConnectionRefused` if any address has refused.
+/// If the host has no address, or all have failed. The error is `ConnectionRefused` if any address
+/// has refused.
 pub async fn connect_tcp(server: &Address) -> io::Result<TcpStream> {
     connect_to_host(Resolver::global(), server, TcpStream::connect).await
 }
@@ -39,7 +41,8 @@ where
         connect_any(alternate_families(addresses.collect()), &connect)
     };
 
-    // The old address of a host that has moved is often silent, and must not use up the caller's timeout.
+    // The old address of a host that has moved is often silent, and must not use up the caller's
+    // timeout.
     let known = resolver.resolve(&server.host).await?;
     let moved = async {
         let current = resolver.resolve_current(&server.host).await;
@@ -52,7 +55,8 @@ where
     connect_to(&current).await
 }
 
-/// Keeps the order within IPv4 and IPv6, but takes turns: often all addresses of one family fail together.
+/// Keeps the order within IPv4 and IPv6, but takes turns: often all addresses of one family fail
+/// together.
 fn alternate_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let mut counts = [0, 0];
     let mut ranked = Vec::new();
@@ -90,7 +94,8 @@ where
 
         match result.map_err(io::Error::other)? {
             Ok(connection) => return Ok(connection),
-            // A refusal shows that no process listens. That says more than a missing route to another address.
+            // A refusal shows that no process listens. That says more than a missing route to
+            // another address.
             Err(_) if error.kind() == io::ErrorKind::ConnectionRefused => {}
             Err(failure) => error = failure,
         }

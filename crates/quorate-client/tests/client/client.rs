@@ -22,7 +22,8 @@ fn listen() -> (TcpListener, SocketAddr) {
     (listener, address)
 }
 
-/// Answers `requests` requests on each connection and then closes it. Metadata contains one broker, at `advertised`.
+/// Answers `requests` requests on each connection and then closes it. Metadata contains one broker,
+/// at `advertised`.
 fn serve(listener: TcpListener, advertised: SocketAddr, requests: usize) {
     let accept = move || {
         for stream in listener.incoming() {

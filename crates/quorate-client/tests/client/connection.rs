@@ -191,7 +191,8 @@ fn the_timeout_of_a_request_closes_the_connection_also_if_its_caller_has_given_u
     });
 }
 
-/// Requests a response of 30 KB. The server sends a chunk every 50 ms, and stops after `chunk_count` chunks.
+/// Requests a response of 30 KB. The server sends a chunk every 50 ms, and stops after
+/// `chunk_count` chunks.
 #[allow(clippy::disallowed_methods)]
 fn request_in_chunks(chunk_bytes: usize, chunk_count: usize) -> Result<(), ClientError> {
     let address = start_server_with_handshake(move |mut stream| {

@@ -58,7 +58,8 @@ pub fn parse_long(text: &str) -> Option<i64> {
     })
 }
 
-/// `Double.parseDouble`: decimal or hexadecimal, perhaps with a suffix for the type, `NaN`, `Infinity`.
+/// `Double.parseDouble`: decimal or hexadecimal, perhaps with a suffix for the type, `NaN`,
+/// `Infinity`.
 pub fn parse_double(text: &str) -> Option<f64> {
     let text = trim(text);
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -103,7 +104,8 @@ fn parse_hexadecimal_double(text: &str) -> Option<f64> {
         }
     }
 
-    // The power is applied in two halves, because it can be out of range although the result is not.
+    // The power is applied in two halves, because it can be out of range although the result is
+    // not.
     let half = (exponent / 2).clamp(-2000, 2000) as i32;
     let rest = (exponent - i64::from(half)).clamp(-2000, 2000) as i32;
     Some(value as f64 * 2f64.powi(half) * 2f64.powi(rest))

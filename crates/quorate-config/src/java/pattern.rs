@@ -6,8 +6,8 @@
 //! - look-behinds without a maximum length, or with quantified groups: `(?<!a*)`
 //! - intersections without a right side: `[a&&]`
 //! - characters by their Unicode name: `\N{DIGIT ONE}`
-//! - more than [`MAX_PATTERN_DEPTH`] nested groups or more than [`MAX_PATTERN_ITEMS`] items, for which Java may run
-//!   out of stack
+//! - more than [`MAX_PATTERN_DEPTH`] nested groups or more than [`MAX_PATTERN_ITEMS`] items, for
+//!   which Java may run out of stack
 
 use std::collections::BTreeSet;
 

@@ -56,14 +56,14 @@ impl HeartbeatStage {
 }
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
-    /// Handles BrokerHeartbeat: moves the broker to its next state, in steps, and responds with that
-    /// state.
+    /// Handles BrokerHeartbeat: moves the broker to its next state, in steps, and responds with
+    /// that state.
     ///
     /// `received_at` is when this node received the heartbeat. The session is extended from then,
     /// because a heartbeat proves nothing about the time that it spent in the queue.
     ///
-    /// The response to a worker renews its lease. Send it only after a majority has confirmed, since the heartbeat
-    /// arrived, that this controller still leads.
+    /// The response to a worker renews its lease. Send it only after a majority has confirmed,
+    /// since the heartbeat arrived, that this controller still leads.
     pub fn handle_heartbeat(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -81,7 +81,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             Err(error) => return Ok(reject_heartbeat(proposal, id, error)),
         };
 
-        // Its sender is gone, or has given up on the response. Elections that it has begun must still be completed.
+        // Its sender is gone, or has given up on the response. Elections that it has begun must
+        // still be completed.
         if proposal.managers().sessions.has_crashed_after(broker.id, received_at)
             && proposal.progress::<HeartbeatProgress>().is_none()
         {
@@ -137,8 +138,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         Ok(response(next_state.is_fenced(), next_state == BrokerControlState::ShutdownNow))
     }
 
-    /// Updates as many of the broker's partitions as this step allows. Returns the stage to continue
-    /// with, if there are more.
+    /// Updates as many of the broker's partitions as this step allows. Returns the stage to
+    /// continue with, if there are more.
     fn update_partitions(
         &self,
         proposal: &mut Proposal<'_, C>,

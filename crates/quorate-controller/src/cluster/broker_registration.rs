@@ -29,8 +29,9 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// 1. The cluster id is that of this cluster.
     /// 2. No other process with this broker id has an active session.
     /// 3. The broker does not migrate from ZooKeeper.
-    /// 4. Its directory ids are valid and unique, also among all brokers. A worker has none; it needs the feature for
-    ///    tables, an id that has no replicas, and an address that is no wildcard.
+    /// 4. Its directory ids are valid and unique, also among all brokers. A worker has none; it
+    ///    needs the feature for tables, an id that has no replicas, and an address that is no
+    ///    wildcard.
     /// 5. Its listeners are complete, and its own labels and weight are valid.
     /// 6. Its range for each feature includes the finalized level, and there is one for
     ///    `metadata.version`.
@@ -61,7 +62,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
         let fields = match proposal.image().broker(id) {
             Some(same) if same.incarnation == IncarnationId(request.incarnation_id) => {
-                // Kafka accepts this too. Each line costs its sender a record, which limits the rate.
+                // Kafka accepts this too. Each line costs its sender a record, which limits the
+                // rate.
                 if same.in_controlled_shutdown {
                     tracing::warn!(
                         target: "quorate.brokers",

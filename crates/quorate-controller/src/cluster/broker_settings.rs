@@ -9,11 +9,13 @@
 //!
 //! # Rules
 //!
-//! - **Nothing that a worker sends removes what an operator has set.** It could shed a label that keeps shards from it.
-//! - **The id decides whether the settings expire,** not the worker's claim to have drawn it. An ACL can bind a worker to
-//!   its id, and such a worker must not get rid of its settings by staying away.
-//! - **The start of an absence is in the log.** With a timer of the active controller, frequent failovers would keep the
-//!   settings of all past workers for ever.
+//! - **Nothing that a worker sends removes what an operator has set.** It could shed a label that
+//!   keeps shards from it.
+//! - **The id decides whether the settings expire,** not the worker's claim to have drawn it. An
+//!   ACL can bind a worker to its id, and such a worker must not get rid of its settings by staying
+//!   away.
+//! - **The start of an absence is in the log.** With a timer of the active controller, frequent
+//!   failovers would keep the settings of all past workers for ever.
 
 use std::time::Duration;
 
@@ -66,7 +68,8 @@ pub(super) fn push_unregistration<C: ControllerContext>(
     push_config(proposal, id, REGISTERED_WEIGHT_CONFIG, None)
 }
 
-/// Removes all settings of an id. The registration must be gone, so that no state has a draining broker without its mark.
+/// Removes all settings of an id. The registration must be gone, so that no state has a draining
+/// broker without its mark.
 pub(super) fn push_settings_removal<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: NodeId,
@@ -74,7 +77,8 @@ pub(super) fn push_settings_removal<C: ControllerContext>(
     BROKER_CONFIGS.into_iter().try_for_each(|key| push_config(proposal, id, key, None))
 }
 
-/// Records since when the drawn ids with settings are not registered, and removes the settings that have expired.
+/// Records since when the drawn ids with settings are not registered, and removes the settings that
+/// have expired.
 pub(super) fn expire_settings<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
 ) -> Result<(), EarlyReturn> {
@@ -97,7 +101,8 @@ pub(super) fn expire_settings<C: ControllerContext>(
 
     let now_ms = proposal.wall_time().0;
     for (id, since_ms) in absent {
-        // The next run does the rest. The shards must not wait for it, nor the batch become too large.
+        // The next run does the rest. The shards must not wait for it, nor the batch become too
+        // large.
         if proposal.is_budget_spent() {
             break;
         }

@@ -37,8 +37,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         Ok(ControllerRegistrationResponse { error_message, ..Default::default() })
     }
 
-    /// Handles UnregisterController: removes a controller that will not return. A running controller
-    /// registers again.
+    /// Handles UnregisterController: removes a controller that will not return. A running
+    /// controller registers again.
     pub fn handle_unregister_controller(
         &self,
         proposal: &mut Proposal<'_, C>,

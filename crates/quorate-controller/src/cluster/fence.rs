@@ -46,9 +46,9 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         Ok(next)
     }
 
-    /// The periodic task that fences every broker whose session has expired or that has crashed, one after
-    /// the other, in steps. A heartbeat before the last step cancels the fencing. Returns the delay of the next
-    /// run. The first one is due after
+    /// The periodic task that fences every broker whose session has expired or that has crashed,
+    /// one after the other, in steps. A heartbeat before the last step cancels the fencing. Returns
+    /// the delay of the next run. The first one is due after
     /// [`check_interval`](crate::heartbeat::BrokerSessionConfig::check_interval).
     pub fn run_session_expiry(
         &self,
@@ -86,8 +86,9 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     }
 
     /// Handles UnregisterBroker: removes the registration in steps, whether the broker is alive or
-    /// not. A worker whose lease may still be valid is refused. Its labels, weight and mark are removed too, also those of
-    /// a worker that has left: the next broker with that id may be another machine.
+    /// not. A worker whose lease may still be valid is refused. Its labels, weight and mark are
+    /// removed too, also those of a worker that has left: the next broker with that id may be
+    /// another machine.
     pub fn handle_unregister_broker(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -135,8 +136,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         Ok(done)
     }
 
-    /// Removes the registration of a broker or worker that has no replicas or shards, so that it takes one step. Its
-    /// labels, weight and mark are removed too, also if it is not registered.
+    /// Removes the registration of a broker or worker that has no replicas or shards, so that it
+    /// takes one step. Its labels, weight and mark are removed too, also if it is not registered.
     ///
     /// # Errors
     /// If the broker still has replicas or shards.

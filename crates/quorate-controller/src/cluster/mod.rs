@@ -18,8 +18,9 @@
 //! | any | its session expires, or it has crashed | it leaves the ISRs; it is fenced | fenced |
 //! | any | it is unregistered | it leaves the ISRs and ELRs; the registration is removed | none |
 //!
-//! A *worker* is a broker that owns [shards](quorate_metadata::shards) and has no replicas. It loses its shards where a
-//! broker leaves the ISRs, and is unregistered at the end of its controlled shutdown.
+//! A *worker* is a broker that owns [shards](quorate_metadata::shards) and has no replicas. It
+//! loses its shards where a broker leaves the ISRs, and is unregistered at the end of its
+//! controlled shutdown.
 //!
 //! # Rules
 //!
@@ -32,8 +33,8 @@
 //!   unfenced, and fences it again. In the other order a fenced broker would remain a leader.
 //! - **Brokers whose sessions have expired start to leave together.** Otherwise a partition would
 //!   move from one dead broker to the next.
-//! - **A worker with a lease is neither fenced nor unregistered while it has shards and a session.** It serves reads from
-//!   its memory until then.
+//! - **A worker with a lease is neither fenced nor unregistered while it has shards and a
+//!   session.** It serves reads from its memory until then.
 //! - **After an unclean shutdown a broker also leaves the ELRs.** It may have lost records that it
 //!   had acknowledged (KIP-966).
 //!
@@ -92,8 +93,8 @@ use crate::shards::ShardControlManager;
 /// so create one where you need it.
 ///
 /// A rejected request is a response with an error code, and the
-/// [`RejectionLog`](crate::RejectionLog) explains that code. The methods return an error only to end
-/// a step or a failed proposal: pass it on with `?`.
+/// [`RejectionLog`](crate::RejectionLog) explains that code. The methods return an error only to
+/// end a step or a failed proposal: pass it on with `?`.
 pub struct ClusterControlManager<'a, C> {
     replication: ReplicationControlManager<'a, C>,
     shards: ShardControlManager<'a, C>,

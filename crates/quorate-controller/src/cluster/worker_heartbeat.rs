@@ -2,15 +2,16 @@
 //!
 //! 1. The session is extended, if the worker follows the log and its renewals reach it.
 //! 2. The reports take their shards to the next phase.
-//! 3. A fenced worker is unfenced. One that is marked or leaves starts its next moves, and one that leaves is unregistered
-//!    after the last.
+//! 3. A fenced worker is unfenced. One that is marked or leaves starts its next moves, and one that
+//!    leaves is unregistered after the last.
 //! 4. The response renews the lease, and names an offset that the worker must apply first.
 //!
 //! # Rules
 //!
-//! - **The lease is renewed only together with the session,** which counts from a later time and is longer. The node
-//!   must send the response only after a majority has confirmed this controller. Then its successor has become active
-//!   after the heartbeat was sent, and the session that it starts outlasts the lease too.
+//! - **The lease is renewed only together with the session,** which counts from a later time and is
+//!   longer. The node must send the response only after a majority has confirmed this controller.
+//!   Then its successor has become active after the heartbeat was sent, and the session that it
+//!   starts outlasts the lease too.
 //! - **The renewal names an offset after every revocation, committed or not.** Fencing takes shards
 //!   in steps, and a heartbeat can cancel it. So a worker can have lost shards without ever being
 //!   fenced, and must learn that first.
@@ -123,7 +124,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 .add_to(&mut response.unknown_tags);
         }
 
-        // The response acknowledges reports, so with any it waits until their effects are committed.
+        // The response acknowledges reports, so with any it waits until their effects are
+        // committed.
         if reports.is_empty() {
             proposal.respond_early_if(|stable, latest| {
                 has_same_registration(C::image(stable), C::image(latest), id)

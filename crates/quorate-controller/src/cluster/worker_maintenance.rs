@@ -10,13 +10,14 @@ use super::broker_settings::{expire_settings, push_unregistration};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::shards::{end_recovery_lease_wait, find_overdue_workers};
 
-/// How long a worker with a drawn id stays registered without a session. Operators see meanwhile that it is gone.
+/// How long a worker with a drawn id stays registered without a session. Operators see meanwhile
+/// that it is gone.
 const ABSENT_WORKER_RETENTION: Duration = Duration::from_secs(60);
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
-    /// The periodic task of a controller with single-owner topics, in steps. It removes workers with a drawn id that are
-    /// gone, and later their settings. It gives unowned shards to workers, and completes the deletion of topics. Returns
-    /// the delay of the next run.
+    /// The periodic task of a controller with single-owner topics, in steps. It removes workers
+    /// with a drawn id that are gone, and later their settings. It gives unowned shards to workers,
+    /// and completes the deletion of topics. Returns the delay of the next run.
     pub fn run_shard_maintenance(
         &self,
         proposal: &mut Proposal<'_, C>,

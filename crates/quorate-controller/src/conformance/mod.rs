@@ -1,8 +1,8 @@
 //! A conformance suite for implementations of [`ControllerContext`], and a simple one.
 //!
-//! [`ContextSuite`] runs your controller on a [`SingleNode`](quorate_engine::SingleNode), plays three
-//! brokers, and names the first violated [`ContextProperty`]. It needs a function that turns a
-//! [`ManagerRequest`] into your command. It looks only at the state, never at your responses.
+//! [`ContextSuite`] runs your controller on a [`SingleNode`](quorate_engine::SingleNode), plays
+//! three brokers, and names the first violated [`ContextProperty`]. It needs a function that turns
+//! a [`ManagerRequest`] into your command. It looks only at the state, never at your responses.
 //!
 //! [`ManagerSandbox`] runs any calls of the managers as a command, for tests and examples.
 //!
@@ -109,8 +109,8 @@ pub struct ContextSuite<C: ControllerContext> {
 impl<C: ControllerContext> ContextSuite<C> {
     /// A suite for the controllers of `new_controller`, which accept brokers of `cluster_id`.
     ///
-    /// `to_command` returns the command for a request that was received at the given time, or `None`
-    /// if the controller has none.
+    /// `to_command` returns the command for a request that was received at the given time, or
+    /// `None` if the controller has none.
     pub fn new(
         cluster_id: &str,
         new_controller: impl Fn() -> C + 'static,

@@ -5,7 +5,8 @@
 //!
 //! The session needs more: each renewal makes the end of the log a *target*, which the worker must
 //! have applied by its next heartbeat. Behind a narrow link, one large topic makes all workers miss
-//! their targets. Fencing them would only write more log, so a worker that is catching up has longer.
+//! their targets. Fencing them would only write more log, so a worker that is catching up has
+//! longer.
 
 use std::time::Duration;
 

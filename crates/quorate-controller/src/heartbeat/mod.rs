@@ -21,8 +21,8 @@
 //!
 //! - **A broker is unfenced only after it has applied its registration.** With older metadata it
 //!   could act as the leader of partitions that its previous process has lost.
-//! - **A controlled shutdown waits for the other brokers.** Until they have applied the new leaders,
-//!   they send clients and fetches to the broker that stops.
+//! - **A controlled shutdown waits for the other brokers.** Until they have applied the new
+//!   leaders, they send clients and fetches to the broker that stops.
 //! - **A new active controller starts a full session for every unfenced broker.** It does not know
 //!   the last heartbeats, and brokers need time to find it. A fenced broker gets no session, so a
 //!   new process of it can register at once.
@@ -30,9 +30,10 @@
 //!   time may still wait in the controller's sockets.
 //! - **A heartbeat with a stale broker epoch does not extend the session.** It comes from a process
 //!   that has been replaced, and says nothing about the current one.
-//! - **A heartbeat from before a crash has no effect.** It may have waited in the queue, and would unfence a dead broker.
-//! - **After a crash the session lasts until the next heartbeat is overdue.** If the evidence was wrong, a second process
-//!   with the same id could otherwise replace a live broker.
+//! - **A heartbeat from before a crash has no effect.** It may have waited in the queue, and would
+//!   unfence a dead broker.
+//! - **After a crash the session lasts until the next heartbeat is overdue.** If the evidence was
+//!   wrong, a second process with the same id could otherwise replace a live broker.
 //!
 //! ```
 //! use std::time::Duration;

@@ -218,8 +218,9 @@ impl BrokerHeartbeatManager {
         state.crash = None;
     }
 
-    /// Records that the broker has closed its connections, so that it may have crashed. Until its next heartbeat a worker
-    /// gets no shards: workers often die together, and its shards would wait for the session of the next.
+    /// Records that the broker has closed its connections, so that it may have crashed. Until its
+    /// next heartbeat a worker gets no shards: workers often die together, and its shards would
+    /// wait for the session of the next.
     pub fn on_broker_disconnected(&mut self, id: NodeId) {
         if let Some(state) = self.brokers.get_mut(&id) {
             state.is_disconnected = true;
@@ -227,11 +228,12 @@ impl BrokerHeartbeatManager {
     }
 
     /// Records evidence that the broker's process is gone. The next
-    /// [expiry of sessions](crate::cluster::ClusterControlManager::run_session_expiry) fences it, so run that at once.
+    /// [expiry of sessions](crate::cluster::ClusterControlManager::run_session_expiry) fences it,
+    /// so run that at once.
     ///
-    /// The evidence may be wrong. So a later heartbeat cancels the fencing, and no other process can
-    /// take the broker's id until its next heartbeat is overdue. The call has no effect on a worker
-    /// with a lease, or on a broker that has since registered with another epoch.
+    /// The evidence may be wrong. So a later heartbeat cancels the fencing, and no other process
+    /// can take the broker's id until its next heartbeat is overdue. The call has no effect on a
+    /// worker with a lease, or on a broker that has since registered with another epoch.
     pub fn on_broker_crashed(&mut self, broker: &BrokerRegistration, now: MonoTime) {
         // If the worker is alive, it serves reads from its memory until the lease ends.
         if broker.worker.as_ref().is_some_and(|worker| worker.has_lease) {
@@ -245,7 +247,8 @@ impl BrokerHeartbeatManager {
             return;
         };
 
-        // The broker may have a longer interval than this controller assumes, and has to connect again.
+        // The broker may have a longer interval than this controller assumes, and has to connect
+        // again.
         let interval = self.config.heartbeat_interval;
         let overdue_at = last_heartbeat + interval.max(state.recent_silence) * 5 / 4;
 
@@ -277,7 +280,8 @@ impl BrokerHeartbeatManager {
         }
     }
 
-    /// Records that a worker's lease is renewed. Returns the offset up to which it must apply the log first.
+    /// Records that a worker's lease is renewed. Returns the offset up to which it must apply the
+    /// log first.
     pub(crate) fn record_renewal(&mut self, id: NodeId, log_end: Offset, now: MonoTime) -> Offset {
         if std::mem::take(&mut self.has_general_revocation) {
             let workers = self.brokers.values_mut().filter_map(|it| it.log_progress.as_mut());
@@ -291,7 +295,8 @@ impl BrokerHeartbeatManager {
         progress.renew(state.applied_offset, log_end, now)
     }
 
-    /// The current operation may take something from this worker, so its later renewals must wait for it.
+    /// The current operation may take something from this worker, so its later renewals must wait
+    /// for it.
     pub(crate) fn record_revocation(&mut self, id: NodeId) {
         if let Some(progress) = self.brokers.get_mut(&id).and_then(|it| it.log_progress.as_mut()) {
             progress.on_revocation();
@@ -317,9 +322,9 @@ impl BrokerHeartbeatManager {
         })
     }
 
-    /// Whether a broker is likely to be fenced soon: half of its session timeout has passed without a heartbeat, it has
-    /// disconnected, or it may have crashed. A broker without a session is also overdue, and so is a
-    /// worker that has lagged behind the log for that long.
+    /// Whether a broker is likely to be fenced soon: half of its session timeout has passed without
+    /// a heartbeat, it has disconnected, or it may have crashed. A broker without a session is also
+    /// overdue, and so is a worker that has lagged behind the log for that long.
     pub(crate) fn is_overdue(&self, id: NodeId, now: MonoTime) -> bool {
         let is_on_time = |state: &BrokerHeartbeatState| {
             !state.is_disconnected

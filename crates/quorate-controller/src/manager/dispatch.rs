@@ -16,14 +16,16 @@ use crate::ApiError;
 use crate::error::policy_error;
 use crate::quorum_controller::extension::ControllerExtension;
 
-/// Tasks run before requests. Without a pause, the tick would be due again in the same round, and fill it.
+/// Tasks run before requests. Without a pause, the tick would be due again in the same round, and
+/// fill it.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// A manager among the plugins.
 #[derive(Clone)]
 pub struct InstalledManager {
     manager: Arc<dyn RawManager>,
-    /// It is read in advance. The engine asks for it when a leadership begins, and a panic then would end that.
+    /// It is read in advance. The engine asks for it when a leadership begins, and a panic then
+    /// would end that.
     pub(crate) tick_interval: Duration,
 }
 
@@ -71,7 +73,8 @@ fn call_manager<C: ControllerExtension>(
     let response = installed.manager.handle_raw(&mut tx, request);
     tx.check_entry_bytes()?;
 
-    // The records are not appended yet, so a client that is refused here knows that nothing has changed.
+    // The records are not appended yet, so a client that is refused here knows that nothing has
+    // changed.
     let response = response?;
     check_payload_size("response", &response)?;
     Ok(response)

@@ -1,7 +1,8 @@
 //! The metadata as a manager sees it: without the topics that are being deleted.
 //!
-//! A single-owner topic and its entries stay in the metadata until its workers have deleted its shards. A manager that saw
-//! them would take a new create of that name for a retry, and acknowledge a topic that is about to vanish.
+//! A single-owner topic and its entries stay in the metadata until its workers have deleted its
+//! shards. A manager that saw them would take a new create of that name for a retry, and
+//! acknowledge a topic that is about to vanish.
 
 use std::sync::OnceLock;
 
@@ -13,8 +14,8 @@ use super::tx_proposal::TxProposal;
 /// A proposal, and a copy of its state without the topics that are being deleted.
 pub(super) struct ManagerView<'a> {
     proposal: &'a mut dyn TxProposal,
-    /// It is made at the first read that has something to hide, which takes time for each shard of those topics. From then
-    /// on it gets the same records as the proposal.
+    /// It is made at the first read that has something to hide, which takes time for each shard of
+    /// those topics. From then on it gets the same records as the proposal.
     copy: OnceLock<MetadataImage>,
 }
 
@@ -54,7 +55,8 @@ impl<'a> ManagerView<'a> {
 
         if let Some(copy) = self.copy.get_mut() {
             for record in &self.proposal.records()[start..] {
-                // The proposal has accepted the record, so it fails here only if it is about a hidden topic.
+                // The proposal has accepted the record, so it fails here only if it is about a
+                // hidden topic.
                 let _ = MetadataStateMachine::apply(copy, record, offset);
                 offset += 1;
             }

@@ -12,7 +12,8 @@ use crate::ApiError;
 /// The error of a full node whose cluster has not finalized the feature for tables yet.
 pub const TABLES_DISABLED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
-/// The maximum size of an encoded request or response. It is handled in one piece, on the thread that Raft needs too.
+/// The maximum size of an encoded request or response. It is handled in one piece, on the thread
+/// that Raft needs too.
 pub const MAX_PAYLOAD_BYTES: usize = 1 << 20;
 
 /// Encodes a request for the manager `M` as a CallManager request.
@@ -39,7 +40,8 @@ pub fn encode_request<M: Manager>(
 /// [`Response`](quorate_protocol::messages::Response), use `try_into`.
 ///
 /// # Errors
-/// The error in the message, or `CORRUPT_MESSAGE` if the request succeeded and its response cannot be decoded.
+/// The error in the message, or `CORRUPT_MESSAGE` if the request succeeded and its response cannot
+/// be decoded.
 pub fn decode_response<M: Manager>(response: CallManagerResponse) -> Result<M::Response, ApiError> {
     if !response.error_code.is_none() {
         return Err(ApiError { code: response.error_code, message: response.error_message });
@@ -54,8 +56,8 @@ pub fn decode_response<M: Manager>(response: CallManagerResponse) -> Result<M::R
     })
 }
 
-/// Whether a client should retry a request after this error: the controller is not active or is overloaded, or a
-/// new cluster has not enabled tables yet.
+/// Whether a client should retry a request after this error: the controller is not active or is
+/// overloaded, or a new cluster has not enabled tables yet.
 pub fn is_transient(error: ErrorCode) -> bool {
     matches!(error, ErrorCode::NotController | ErrorCode::RequestTimedOut | TABLES_DISABLED)
 }

@@ -1,9 +1,10 @@
 //! Your own requests, replicated tables and periodic task inside a controller.
 //!
-//! The built-in managers register brokers and elect leaders, but most systems have metadata of their
-//! own, such as schemas or tenants. A [`Manager`] handles the requests that change such metadata. It
-//! receives a [`Tx`], through which it reads the image and changes tables and topics atomically. The
-//! tables are part of the image, so snapshots and brokers need no further code for them.
+//! The built-in managers register brokers and elect leaders, but most systems have metadata of
+//! their own, such as schemas or tenants. A [`Manager`] handles the requests that change such
+//! metadata. It receives a [`Tx`], through which it reads the image and changes tables and topics
+//! atomically. The tables are part of the image, so snapshots and brokers need no further code for
+//! them.
 //!
 //! The same manager runs in a [`QuorumController`](crate::QuorumController) and in the full node of
 //! the crate `quorate`. This example uses `SingleNode`, from the engine's feature `test-util`:
@@ -46,19 +47,20 @@
 //!
 //! # Rules
 //!
-//! - **A request is one batch.** Its changes are committed together, before the response is sent. A request
-//!   without changes writes nothing. For a larger change, record the intention, and carry it out in
-//!   [`tick`](Manager::tick).
-//! - **Requests must be idempotent,** because a client cannot know what a controller did before it failed. So the
-//!   second run of a request must do no harm, and should respond like the first.
-//! - **A manager must not block.** It runs on the thread that handles heartbeats and Raft. For outside work,
-//!   follow the published metadata, and remove the entry when the work is done.
-//! - **There are no hooks in the controller's own commands,** since a panic in one would stop fencing. `tick`
-//!   sees their results.
-//! - **The node decides who may call the manager.** If the full node has an authorizer, clients need
-//!   ALTER on the cluster, which also lets them change ACLs and passwords. So admit clients that are
-//!   not administrators with `Plugins::with_manager_acl_topic`. A `QuorumController` admits everyone.
-//!   Finer rules are up to the manager, which knows the [principal](Tx::principal).
+//! - **A request is one batch.** Its changes are committed together, before the response is sent. A
+//!   request without changes writes nothing. For a larger change, record the intention, and carry
+//!   it out in [`tick`](Manager::tick).
+//! - **Requests must be idempotent,** because a client cannot know what a controller did before it
+//!   failed. So the second run of a request must do no harm, and should respond like the first.
+//! - **A manager must not block.** It runs on the thread that handles heartbeats and Raft. For
+//!   outside work, follow the published metadata, and remove the entry when the work is done.
+//! - **There are no hooks in the controller's own commands,** since a panic in one would stop
+//!   fencing. `tick` sees their results.
+//! - **The node decides who may call the manager.** If the full node has an authorizer, clients
+//!   need ALTER on the cluster, which also lets them change ACLs and passwords. So admit clients
+//!   that are not administrators with `Plugins::with_manager_acl_topic`. A `QuorumController`
+//!   admits everyone. Finer rules are up to the manager, which knows the
+//!   [principal](Tx::principal).
 //!
 //! # Errors of a manager
 //!
@@ -94,12 +96,12 @@ pub use crate::ApiError;
 
 const DEFAULT_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The part of a control plane that is particular to your system; see the [module](self). Pass it to
-/// [`QuorumController::with_manager`](crate::QuorumController::with_manager), or to
+/// The part of a control plane that is particular to your system; see the [module](self). Pass it
+/// to [`QuorumController::with_manager`](crate::QuorumController::with_manager), or to
 /// `Plugins::with_manager` of the full node.
 ///
-/// Any controller can become active, so the value holds only settings. State belongs in [tables](Tx::put) or in
-/// the [leader state](Tx::leader_state).
+/// Any controller can become active, so the value holds only settings. State belongs in
+/// [tables](Tx::put) or in the [leader state](Tx::leader_state).
 pub trait Manager: Send + Sync + 'static {
     /// A request of a client. It is sent as JSON.
     type Request: Serialize + DeserializeOwned;
@@ -115,9 +117,9 @@ pub trait Manager: Send + Sync + 'static {
     /// Runs periodically on the active controller, with the same limits as a request.
     ///
     /// # Errors
-    /// An error drops all changes of `tx`, and is logged. After an error, a panic or too many changes, the next
-    /// tick is delayed by 1 s, then by twice as long, up to 30 s. So skip an item that cannot proceed yet, instead
-    /// of returning its error.
+    /// An error drops all changes of `tx`, and is logged. After an error, a panic or too many
+    /// changes, the next tick is delayed by 1 s, then by twice as long, up to 30 s. So skip an item
+    /// that cannot proceed yet, instead of returning its error.
     fn tick(&self, tx: &mut Tx<'_>) -> Result<(), ApiError> {
         let _ = tx;
         Ok(())
@@ -129,8 +131,8 @@ pub trait Manager: Send + Sync + 'static {
     }
 }
 
-/// A [`Manager`] whose requests and responses are bytes. Every `Manager` is one. Implement it to use another
-/// encoding than JSON; clients then send
+/// A [`Manager`] whose requests and responses are bytes. Every `Manager` is one. Implement it to
+/// use another encoding than JSON; clients then send
 /// [`CallManagerRequest`](quorate_protocol::messages::CallManagerRequest) themselves.
 pub trait RawManager: Send + Sync + 'static {
     /// See [`Manager::handle`].

@@ -24,8 +24,8 @@ use crate::records::version_0_record;
 use crate::replication::check_new_topic_name;
 use crate::{ApiError, ItemError};
 
-/// The maximum size of the entries that one [`Tx`] writes, with their keys and the names of their tables. It leaves
-/// half of a batch to other records.
+/// The maximum size of the entries that one [`Tx`] writes, with their keys and the names of their
+/// tables. It leaves half of a batch to other records.
 pub const MAX_TX_ENTRY_BYTES: usize = 4 << 20;
 
 /// A topic to create.
@@ -45,8 +45,9 @@ impl TopicSpec {
 
     /// A topic with that many shards, each of which one worker owns at a time.
     ///
-    /// It can be created while no worker runs. The controller's placer chooses all owners.
-    /// Only the full node supports such topics; a [`QuorumController`](crate::QuorumController) refuses them.
+    /// It can be created while no worker runs. The controller's placer chooses all owners. Only the
+    /// full node supports such topics; a [`QuorumController`](crate::QuorumController) refuses
+    /// them.
     pub fn single_owner(name: impl Into<String>, shards: i32) -> TopicSpec {
         TopicSpec::new(name, shards, 1).with_config(SINGLE_OWNER_CONFIG, "true")
     }
@@ -62,11 +63,11 @@ impl TopicSpec {
     }
 }
 
-/// One request or tick of a [`Manager`](super::Manager). It sees its own changes at once. Others see all of them or
-/// none.
+/// One request or tick of a [`Manager`](super::Manager). It sees its own changes at once. Others
+/// see all of them or none.
 ///
-/// A method that returns an error has changed nothing, so the manager can go on. But once the changes exceed a
-/// limit, all of them are dropped, whatever the manager returns.
+/// A method that returns an error has changed nothing, so the manager can go on. But once the
+/// changes exceed a limit, all of them are dropped, whatever the manager returns.
 pub struct Tx<'a> {
     view: ManagerView<'a>,
     principal: Option<&'a Principal>,
@@ -85,25 +86,28 @@ impl<'a> Tx<'a> {
         Tx { view: ManagerView::new(proposal), principal, active_since, entry_bytes: 0 }
     }
 
-    /// The metadata, with the changes so far. A clone is cheap, and lets you iterate while you change.
+    /// The metadata, with the changes so far. A clone is cheap, and lets you iterate while you
+    /// change.
     ///
-    /// A deleted topic is absent at once, with its configuration and its entries, also while workers still delete its
-    /// shards. So whatever a request finds here is not about to vanish.
+    /// A deleted topic is absent at once, with its configuration and its entries, also while
+    /// workers still delete its shards. So whatever a request finds here is not about to vanish.
     pub fn image(&self) -> &MetadataImage {
         self.view.image()
     }
 
     /// The metadata as workers and observers see it: with the single-owner topics that
-    /// [are being deleted](MetadataImage::is_being_deleted). Use it to report the progress of a deletion, and not to
-    /// recognize a retry.
+    /// [are being deleted](MetadataImage::is_being_deleted). Use it to report the progress of a
+    /// deletion, and not to recognize a retry.
     pub fn image_with_deleted_topics(&self) -> &MetadataImage {
         self.view.proposal().state()
     }
 
-    /// The finalized [level of your program](quorate_metadata::ProgramLevels). Write a new form of a value only from
-    /// its level on, because until then a controller of the old version can become active.
+    /// The finalized [level of your program](quorate_metadata::ProgramLevels). Write a new form of
+    /// a value only from its level on, because until then a controller of the old version can
+    /// become active.
     ///
-    /// It is 1 until the controllers of a new cluster have registered. No entry can be written before that.
+    /// It is 1 until the controllers of a new cluster have registered. No entry can be written
+    /// before that.
     pub fn program_level(&self) -> i16 {
         self.image().program_level()
     }
@@ -113,7 +117,8 @@ impl<'a> Tx<'a> {
         self.principal
     }
 
-    /// The monotonic time. It means nothing on another controller, so keep it only in the leader state.
+    /// The monotonic time. It means nothing on another controller, so keep it only in the leader
+    /// state.
     pub fn now(&self) -> MonoTime {
         self.view.proposal().now()
     }
@@ -133,16 +138,18 @@ impl<'a> Tx<'a> {
         self.view.proposal_without_records().rng()
     }
 
-    /// A value in the memory of the active controller, such as the loads that workers report. There is one of each
-    /// type. It starts as the default in every leadership, and never reaches the log.
+    /// A value in the memory of the active controller, such as the loads that workers report. There
+    /// is one of each type. It starts as the default in every leadership, and never reaches the
+    /// log.
     ///
-    /// Its changes stay even if the request fails or panics. So change it after everything that can fail.
+    /// Its changes stay even if the request fails or panics. So change it after everything that can
+    /// fail.
     pub fn leader_state<T: Default + Send + 'static>(&mut self) -> &mut T {
         self.view.proposal_without_records().user_state().value()
     }
 
-    /// How many more records fit in the batch. An entry, a topic, a configuration and a partition take one each, and
-    /// `min.insync.replicas` takes two.
+    /// How many more records fit in the batch. An entry, a topic, a configuration and a partition
+    /// take one each, and `min.insync.replicas` takes two.
     pub fn remaining_records(&self) -> usize {
         self.view.proposal().remaining_batch_records()
     }
@@ -163,7 +170,8 @@ impl Tx<'_> {
         Ok(table.get(self.image(), key)?)
     }
 
-    /// Sets the value of a key, which then belongs to no topic. It writes nothing if that changes nothing.
+    /// Sets the value of a key, which then belongs to no topic. It writes nothing if that changes
+    /// nothing.
     ///
     /// # Errors
     /// If the entry cannot be encoded or is too large, or the cluster has not enabled tables.
@@ -254,15 +262,17 @@ impl Tx<'_> {
     }
 }
 
-/// Topics. Configurations are validated, and policies apply, as for Kafka's requests. The client's ACLs on topics and
-/// its mutation quota do not apply.
+/// Topics. Configurations are validated, and policies apply, as for Kafka's requests. The client's
+/// ACLs on topics and its mutation quota do not apply.
 impl Tx<'_> {
-    /// Creates a topic whose replicas or owners the controller's placer chooses, and returns its id.
+    /// Creates a topic whose replicas or owners the controller's placer chooses, and returns its
+    /// id.
     ///
     /// # Errors
-    /// `TOPIC_ALREADY_EXISTS` if the name is taken, and `INVALID_REPLICATION_FACTOR` if there are too few brokers.
-    /// `REASSIGNMENT_IN_PROGRESS` while workers still delete an earlier topic of that name.
-    /// Also if the name, a number, a configuration or the placer's result is invalid, or a policy rejects the topic.
+    /// `TOPIC_ALREADY_EXISTS` if the name is taken, and `INVALID_REPLICATION_FACTOR` if there are
+    /// too few brokers. `REASSIGNMENT_IN_PROGRESS` while workers still delete an earlier topic of
+    /// that name. Also if the name, a number, a configuration or the placer's result is invalid, or
+    /// a policy rejects the topic.
     pub fn create_topic(&mut self, topic: &TopicSpec) -> Result<TopicId, ApiError> {
         check_new_topic_name(self.image_with_deleted_topics(), &topic.0.name)?;
 
@@ -272,7 +282,8 @@ impl Tx<'_> {
     /// Adds partitions, so that the topic has `total`. It does nothing if the topic has that many.
     ///
     /// # Errors
-    /// If the topic does not exist or has more, there are too few brokers, or the placer's result is invalid.
+    /// If the topic does not exist or has more, there are too few brokers, or the placer's result
+    /// is invalid.
     pub fn add_partitions(&mut self, topic: &str, total: i32) -> Result<(), ApiError> {
         if usize::try_from(total) == Ok(self.topic(topic)?.partition_count()) {
             return Ok(());
@@ -287,11 +298,12 @@ impl Tx<'_> {
         self.apply(TxChange::CreatePartitions(&request))
     }
 
-    /// Sets a configuration of a topic, or deletes it if there is no value. It writes nothing if the topic has that
-    /// value.
+    /// Sets a configuration of a topic, or deletes it if there is no value. It writes nothing if
+    /// the topic has that value.
     ///
     /// # Errors
-    /// If the topic does not exist, the key or the value is invalid, or a policy rejects the change.
+    /// If the topic does not exist, the key or the value is invalid, or a policy rejects the
+    /// change.
     pub fn set_topic_config(
         &mut self,
         topic: &str,
@@ -302,11 +314,13 @@ impl Tx<'_> {
         self.apply(TxChange::SetTopicConfig { topic, key, value })
     }
 
-    /// Starts to move a partition to `replicas`. The others are removed when the new ones are in sync.
+    /// Starts to move a partition to `replicas`. The others are removed when the new ones are in
+    /// sync.
     ///
     /// # Errors
-    /// If the partition does not exist, or the replicas are not distinct, registered brokers. Also if a new one is
-    /// draining, or they violate more rules of the controller's placer than the present ones.
+    /// If the partition does not exist, or the replicas are not distinct, registered brokers. Also
+    /// if a new one is draining, or they violate more rules of the controller's placer than the
+    /// present ones.
     pub fn reassign(
         &mut self,
         topic: &str,
@@ -321,18 +335,20 @@ impl Tx<'_> {
         self.apply(TxChange::Reassign { topic, target: &target })
     }
 
-    /// Starts to move a shard of a single-owner topic: `worker` prepares, the owner closes, and `worker` opens. It does
-    /// nothing if the shard is there or on its way. The move is cancelled if `worker` fails to prepare.
+    /// Starts to move a shard of a single-owner topic: `worker` prepares, the owner closes, and
+    /// `worker` opens. It does nothing if the shard is there or on its way. The move is cancelled
+    /// if `worker` fails to prepare.
     ///
     /// An unowned shard opens at once, also one that is quarantined.
     ///
-    /// The balancer may move the shard again if the workers are uneven. To keep a shard on certain workers, give the
-    /// placer a rule; to decide all moves yourself, [pause](Self::set_balancer_paused) the balancer.
+    /// The balancer may move the shard again if the workers are uneven. To keep a shard on certain
+    /// workers, give the placer a rule; to decide all moves yourself,
+    /// [pause](Self::set_balancer_paused) the balancer.
     ///
     /// # Errors
-    /// If there is no such shard, or `worker` is not an active worker, has a mark, or violates more rules of the placer
-    /// than the owner. `REASSIGNMENT_IN_PROGRESS` while the shard closes
-    /// or opens for another worker.
+    /// If there is no such shard, or `worker` is not an active worker, has a mark, or violates more
+    /// rules of the placer than the owner. `REASSIGNMENT_IN_PROGRESS` while the shard closes or
+    /// opens for another worker.
     pub fn move_shard(&mut self, topic: &str, shard: i32, worker: NodeId) -> Result<(), ApiError> {
         if !self.topic(topic)?.is_single_owner() {
             let message = format!("The topic '{topic}' is replicated; use Tx::reassign.");
@@ -341,17 +357,20 @@ impl Tx<'_> {
         self.reassign(topic, shard, &[worker])
     }
 
-    /// Deletes a topic with its partitions, its configuration and its [entries](Self::put_for_topic).
+    /// Deletes a topic with its partitions, its configuration and its
+    /// [entries](Self::put_for_topic).
     ///
-    /// It does nothing if the topic is already deleted, so a retry is harmless. **Take the id from the request.** If the
-    /// manager looked up a name instead, a late retry would delete the next topic of that name. The client should look
-    /// up the id once, before its first attempt.
+    /// It does nothing if the topic is already deleted, so a retry is harmless. **Take the id from
+    /// the request.** If the manager looked up a name instead, a late retry would delete the next
+    /// topic of that name. The client should look up the id once, before its first attempt.
     ///
     /// The manager no longer sees the topic. But a single-owner topic keeps its name, and
-    /// [stays](Self::image_with_deleted_topics) for its workers, until they have deleted its shards.
+    /// [stays](Self::image_with_deleted_topics) for its workers, until they have deleted its
+    /// shards.
     ///
     /// # Errors
-    /// In the full node, if `quorate.protected.topics` matches the topic, or `delete.topic.enable` is off.
+    /// In the full node, if `quorate.protected.topics` matches the topic, or `delete.topic.enable`
+    /// is off.
     pub fn delete_topic(&mut self, topic: TopicId) -> Result<(), ApiError> {
         if self.image_with_deleted_topics().is_being_deleted(topic) {
             return Ok(());
@@ -359,8 +378,9 @@ impl Tx<'_> {
         self.apply(TxChange::DeleteTopic(topic))
     }
 
-    /// Like [`delete_topic`](Self::delete_topic), but if the topic is already being deleted, it gives up on the shards
-    /// that are quarantined or have failed five times. Their data stays in your storage.
+    /// Like [`delete_topic`](Self::delete_topic), but if the topic is already being deleted, it
+    /// gives up on the shards that are quarantined or have failed five times. Their data stays in
+    /// your storage.
     ///
     /// # Errors
     /// As for `delete_topic`.
@@ -377,11 +397,13 @@ impl Tx<'_> {
 }
 
 /// Brokers and workers. To list them, use [`brokers`](MetadataImage::brokers),
-/// [`broker_settings`](MetadataImage::broker_settings) and [`drain_progress`](MetadataImage::drain_progress) of the
-/// [image](Tx::image). Policies apply as for IncrementalAlterConfigs, and a call that changes nothing writes nothing. A
-/// worker that has left counts as registered as long as it has a label, a weight or a mark of an operator.
+/// [`broker_settings`](MetadataImage::broker_settings) and
+/// [`drain_progress`](MetadataImage::drain_progress) of the [image](Tx::image). Policies apply as
+/// for IncrementalAlterConfigs, and a call that changes nothing writes nothing. A worker that has
+/// left counts as registered as long as it has a label, a weight or a mark of an operator.
 impl Tx<'_> {
-    /// Sets a label, or removes it if there is no value. A label from a registration can only be overridden.
+    /// Sets a label, or removes it if there is no value. A label from a registration can only be
+    /// overridden.
     ///
     /// # Errors
     /// If the broker is not registered, or the name or the value is empty or contains `,` or `=`.
@@ -413,8 +435,9 @@ impl Tx<'_> {
         self.set_broker_config(id, WEIGHT_CONFIG, Some(&weight.to_string()))
     }
 
-    /// Marks a broker as draining. The balancer moves its shards and leaderships away. Its replicas are moved by
-    /// [`reassign`](Self::reassign) or `quorate rebalance`. Only the full node has a balancer.
+    /// Marks a broker as draining. The balancer moves its shards and leaderships away. Its replicas
+    /// are moved by [`reassign`](Self::reassign) or `quorate rebalance`. Only the full node has a
+    /// balancer.
     ///
     /// # Errors
     /// If the broker is not registered.
@@ -422,8 +445,8 @@ impl Tx<'_> {
         self.set_broker_config(id, MARK_CONFIG, Some(BrokerMark::Drain.name()))
     }
 
-    /// Marks a broker as demoted. The balancer moves its shards and leaderships away, and it keeps its replicas.
-    /// Only the full node has a balancer.
+    /// Marks a broker as demoted. The balancer moves its shards and leaderships away, and it keeps
+    /// its replicas. Only the full node has a balancer.
     ///
     /// # Errors
     /// If the broker is not registered.
@@ -439,8 +462,8 @@ impl Tx<'_> {
         self.set_broker_config(id, MARK_CONFIG, None)
     }
 
-    /// Removes the registration of a broker, with its labels, its weight and its mark. Stop its process first. If
-    /// the broker is not registered, it removes only the settings that are left.
+    /// Removes the registration of a broker, with its labels, its weight and its mark. Stop its
+    /// process first. If the broker is not registered, it removes only the settings that are left.
     ///
     /// # Errors
     /// If it still has replicas or shards.
@@ -489,7 +512,8 @@ impl fmt::Debug for Tx<'_> {
     }
 }
 
-/// The error for the manager. A proposal that has failed remembers why, and the engine reports that reason.
+/// The error for the manager. A proposal that has failed remembers why, and the engine reports that
+/// reason.
 fn to_api_error(error: ItemError) -> ApiError {
     match error {
         ItemError::Api(error) => error,

@@ -1,4 +1,5 @@
-//! Hides the controller's type from a [`Tx`](super::Tx), so that one manager runs in any controller.
+//! Hides the controller's type from a [`Tx`](super::Tx), so that one manager runs in any
+//! controller.
 
 use quorate_engine::Proposal;
 use quorate_metadata::{ConfigResource, MetadataImage};

@@ -1,7 +1,8 @@
 //! Brokers as a placer sees them, and the placer's rules in requests that name replicas.
 //!
-//! A new partition must obey all rules. A move must not violate more than the partition does already, so that it can be
-//! repaired one replica at a time. A cancellation is never checked: it only restores what was there.
+//! A new partition must obey all rules. A move must not violate more than the partition does
+//! already, so that it can be repaired one replica at a time. A cancellation is never checked: it
+//! only restores what was there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,8 +20,8 @@ use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
 use crate::records::NewPartition;
 
-/// Describes a broker or worker as the input of a placer or balancer, together with its drain or demotion mark. An
-/// unregistered broker is described as fenced.
+/// Describes a broker or worker as the input of a placer or balancer, together with its drain or
+/// demotion mark. An unregistered broker is described as fenced.
 pub fn describe_broker(image: &MetadataImage, id: NodeId) -> (UsableBroker, Option<BrokerMark>) {
     let registered = image.broker(id);
     let settings = image.broker_settings(id);
@@ -39,7 +40,8 @@ pub fn describe_broker(image: &MetadataImage, id: NodeId) -> (UsableBroker, Opti
     (broker, settings.mark)
 }
 
-/// Checks what a placer has returned. It may be a user's code, and its mistakes would stay in the log.
+/// Checks what a placer has returned. It may be a user's code, and its mistakes would stay in the
+/// log.
 pub(crate) fn check_placer_result(
     topic: &str,
     spec: PlacementSpec,

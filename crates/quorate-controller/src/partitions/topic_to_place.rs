@@ -21,8 +21,8 @@ pub struct TopicToPlace<'a, F> {
 }
 
 impl<'a, F: Fn(&str, Option<&str>) -> Option<String>> TopicToPlace<'a, F> {
-    /// The topic with this name. `effective_config` gets a key and the topic's own value, and applies the defaults like
-    /// [`ControllerContext::effective_topic_config`].
+    /// The topic with this name. `effective_config` gets a key and the topic's own value, and
+    /// applies the defaults like [`ControllerContext::effective_topic_config`].
     pub fn in_image(image: &'a MetadataImage, name: &'a str, effective_config: F) -> Self {
         let existing_topic = image.topics().by_name(name);
         TopicToPlace { image, name, new_configs: None, existing_topic, effective_config }

@@ -46,8 +46,9 @@ impl ControllerCommand {
         request_priority(self.request.key())
     }
 
-    /// The time at which the request's `timeout_ms` ends, if it has a positive one. Submit the command
-    /// with this time, so that a request which its client has given up does not run after a stall.
+    /// The time at which the request's `timeout_ms` ends, if it has a positive one. Submit the
+    /// command with this time, so that a request which its client has given up does not run after a
+    /// stall.
     pub fn expires_at(&self) -> Option<MonoTime> {
         let timeout = request_timeout(&self.request).filter(|timeout| !timeout.is_zero())?;
         Some(self.received_at + timeout)

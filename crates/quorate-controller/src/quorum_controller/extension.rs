@@ -1,7 +1,7 @@
 //! The places where Kafka's controller adds to a [`QuorumController`].
 //!
-//! A proposal belongs to one controller type, so Kafka's controller cannot pass its proposals to the
-//! `QuorumController` inside it. The code that both share is generic over this trait instead.
+//! A proposal belongs to one controller type, so Kafka's controller cannot pass its proposals to
+//! the `QuorumController` inside it. The code that both share is generic over this trait instead.
 
 use std::collections::BTreeMap;
 

@@ -43,8 +43,8 @@ const ELECTION_INTERVAL: Duration = Duration::from_secs(300);
 ///
 /// The result is Kafka's [`Response`](quorate_protocol::messages::Response) to that API, and a
 /// rejected request has an error code in it. Responses to brokers have no field for a message, so
-/// their reasons are logged, and kept in [`ManagerState::rejections`]. For any other API, the engine
-/// reports an error that names the API, and the command fails.
+/// their reasons are logged, and kept in [`ManagerState::rejections`]. For any other API, the
+/// engine reports an error that names the API, and the command fails.
 ///
 /// # Features
 ///
@@ -59,7 +59,8 @@ const ELECTION_INTERVAL: Duration = Duration::from_secs(300);
 ///   refuses both.
 /// - Authentication, authorization, quotas, policies, protected topics and `delete.topic.enable`.
 /// - Requests that change configurations, and their full validation. This controller validates each
-///   value of Kafka's topic keys by itself. It accepts unknown keys, so that your placer can read them.
+///   value of Kafka's topic keys by itself. It accepts unknown keys, so that your placer can read
+///   them.
 /// - Upgrades of feature levels, and the check that all nodes support a level.
 /// - The balancer, which moves leaders away from drained and demoted brokers.
 /// - The detection of crashed brokers, health checks, metrics, backups and disaster recovery.
@@ -90,8 +91,8 @@ impl QuorumController {
         QuorumController { placer: Arc::new(placer), ..self }
     }
 
-    /// Adds your own requests and tables, as a [`Manager`](crate::manager::Manager). A controller has
-    /// at most one, so this replaces any earlier one.
+    /// Adds your own requests and tables, as a [`Manager`](crate::manager::Manager). A controller
+    /// has at most one, so this replaces any earlier one.
     #[must_use]
     pub fn with_manager(self, manager: impl RawManager) -> QuorumController {
         QuorumController { manager: Some(InstalledManager::new(manager)), ..self }
@@ -112,8 +113,8 @@ impl QuorumController {
         self
     }
 
-    /// Sets how often leadership returns to the first replica of each partition. The default is five
-    /// minutes, and `None` means never.
+    /// Sets how often leadership returns to the first replica of each partition. The default is
+    /// five minutes, and `None` means never.
     #[must_use]
     pub fn with_preferred_election_interval(self, interval: Option<Duration>) -> QuorumController {
         QuorumController { preferred_election_interval: interval, ..self }

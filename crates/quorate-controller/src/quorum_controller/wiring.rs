@@ -1,5 +1,5 @@
-//! Passes requests, periodic tasks and the engine's notifications to the managers. Kafka's controller
-//! and [`QuorumController`](super::QuorumController) both use these functions.
+//! Passes requests, periodic tasks and the engine's notifications to the managers. Kafka's
+//! controller and [`QuorumController`](super::QuorumController) both use these functions.
 
 use std::time::Duration;
 

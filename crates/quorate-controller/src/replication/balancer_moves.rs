@@ -14,11 +14,13 @@ use crate::partitions::push_partition_change;
 use crate::shards::is_single_owner;
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Starts to move a shard, or elects another leader of a replicated partition. Returns whether it did.
+    /// Starts to move a shard, or elects another leader of a replicated partition. Returns whether
+    /// it did.
     ///
-    /// The move is dropped unless its source still has the open shard or leads, and its target is active and has no
-    /// mark. A shard must not violate more rules of the placer afterwards, and its target must
-    /// [accept moves](crate::ManagerState::accepts_shard_moves). A leader must be in the ISR.
+    /// The move is dropped unless its source still has the open shard or leads, and its target is
+    /// active and has no mark. A shard must not violate more rules of the placer afterwards, and
+    /// its target must [accept moves](crate::ManagerState::accepts_shard_moves). A leader must be
+    /// in the ISR.
     pub fn start_move(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -30,7 +32,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             return Ok(false);
         };
 
-        // Somebody else may have begun a move meanwhile, and a leader that recovers must finish that.
+        // Somebody else may have begun a move meanwhile, and a leader that recovers must finish
+        // that.
         if partition.is_reassigning()
             || partition.leader_recovery != LeaderRecovery::Recovered
             || planned.to == planned.from

@@ -3,8 +3,8 @@
 //! The caller sets the changes in a [`PartitionChangeBuilder`]. [`PartitionChangeBuilder::build`]
 //! completes them:
 //!
-//! 1. A reassignment completes if the added replicas are in sync. If it removes more replicas than it
-//!    adds, all its targets must be in sync.
+//! 1. A reassignment completes if the added replicas are in sync. If it removes more replicas than
+//!    it adds, all its targets must be in sync.
 //! 2. With ELR on, members that leave an ISR below the minimum size join the ELR.
 //! 3. A leader is elected. A leader from the ELR becomes the only member of the ISR, which may
 //!    complete a reassignment. An uncleanly elected leader also becomes the only member, and must
@@ -40,8 +40,8 @@ pub(super) struct PartitionChangeRules {
     pub metadata_version: MetadataVersion,
     /// Whether ELR is on.
     pub elr_enabled: bool,
-    /// The size of the ISR from which on the ELR is empty: the topic's `min.insync.replicas`, but at most
-    /// the number of replicas of partition 0.
+    /// The size of the ISR from which on the ELR is empty: the topic's `min.insync.replicas`, but
+    /// at most the number of replicas of partition 0.
     pub min_isr: usize,
     /// How a leader is elected.
     pub election: Election,
@@ -124,7 +124,8 @@ impl<'a> PartitionChangeBuilder<'a> {
     /// Completes the change with the brokers that are active now. Returns its record, or `None` if
     /// nothing differs.
     ///
-    /// Call it only once. It borrows the builder because a move is costly for millions of partitions.
+    /// Call it only once. It borrows the builder because a move is costly for millions of
+    /// partitions.
     pub fn build(
         &mut self,
         active: ActiveBrokers<'_>,
@@ -181,8 +182,9 @@ impl<'a> PartitionChangeBuilder<'a> {
             return;
         }
 
-        // A replica that stays and is down does not hold up the move of another one, as in Kafka 4.4.
-        // But if more replicas leave than come, the ISR would lose members without a replacement.
+        // A replica that stays and is down does not hold up the move of another one, as in Kafka
+        // 4.4. But if more replicas leave than come, the ISR would lose members without a
+        // replacement.
         let is_shrinking = self.target_adding.len() < self.target_removing.len();
         let awaited = if is_shrinking { &replicas } else { &*self.target_adding };
         if awaited.iter().all(|node| isr.contains(node)) {

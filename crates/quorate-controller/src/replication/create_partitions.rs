@@ -32,11 +32,12 @@ struct AddedPartitions {
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Adds partitions to a topic, so that it has `request.count`. The
-    /// [controller's placer](ControllerContext::placer) chooses their replicas, unless the request lists them.
+    /// [controller's placer](ControllerContext::placer) chooses their replicas, unless the request
+    /// lists them.
     ///
     /// # Errors
-    /// Those of [`count_new_partitions`]. Also if the listed replicas are invalid, there are too few
-    /// brokers, or the placer returns an invalid assignment.
+    /// Those of [`count_new_partitions`]. Also if the listed replicas are invalid, there are too
+    /// few brokers, or the placer returns an invalid assignment.
     pub fn create_partitions(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -92,12 +93,13 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 }
 
-/// The number of partitions that [`create_partitions`](ReplicationControlManager::create_partitions)
-/// would add, for example for a quota.
+/// The number of partitions that
+/// [`create_partitions`](ReplicationControlManager::create_partitions) would add, for example for a
+/// quota.
 ///
 /// # Errors
-/// If the topic does not exist, the request adds no partitions or too many, or it lists the replicas
-/// of another number of partitions.
+/// If the topic does not exist, the request adds no partitions or too many, or it lists the
+/// replicas of another number of partitions.
 pub fn count_new_partitions(
     image: &MetadataImage,
     request: &CreatePartitionsTopic,
@@ -149,9 +151,9 @@ fn added_partitions(
     }
     check_partition_count(count)?;
 
-    // The records that a disaster recovery has lost may have added these partitions already, and users fence their storage
-    // with the epochs. The recovery has raised the first partition beyond all lost epochs. A cluster without a manager or
-    // shards writes Kafka's records.
+    // The records that a disaster recovery has lost may have added these partitions already, and
+    // users fence their storage with the epochs. The recovery has raised the first partition beyond
+    // all lost epochs. A cluster without a manager or shards writes Kafka's records.
     let leader_epoch =
         if image.features().has_tables() { first.leader_epoch } else { LeaderEpoch(0) };
 

@@ -57,7 +57,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(ElectLeadersResponse { replica_election_results, ..Default::default() })
     }
 
-    /// The periodic task that moves leaders back to the preferred replicas, in steps. It passes over marked brokers.
+    /// The periodic task that moves leaders back to the preferred replicas, in steps. It passes
+    /// over marked brokers.
     pub fn run_preferred_leader_election(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -207,8 +208,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 }
 
-/// The response to an ElectLeaders request that fails as a whole, for example for lack of permission. The error is
-/// repeated for each partition that the request names.
+/// The response to an ElectLeaders request that fails as a whole, for example for lack of
+/// permission. The error is repeated for each partition that the request names.
 pub fn elect_leaders_error_response(
     request: &ElectLeadersRequest,
     error: &ApiError,

@@ -44,8 +44,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 
     /// Clears the ELRs of one topic, or of all. It must be in the same batch as a change of their
-    /// minimum ISR: with a lower one, leaders commit records that the ELR does not have. Does nothing
-    /// if ELR is off.
+    /// minimum ISR: with a lower one, leaders commit records that the ELR does not have. Does
+    /// nothing if ELR is off.
     pub fn clear_elr(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -58,8 +58,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 
     /// Call it before the record that turns ELR off, without which no ISR may be empty. The ELR
-    /// replaces each empty ISR, so that the partition gets a leader as soon as one of these replicas
-    /// is back.
+    /// replaces each empty ISR, so that the partition gets a leader as soon as one of these
+    /// replicas is back.
     pub fn move_elr_to_empty_isrs(
         &self,
         proposal: &mut Proposal<'_, C>,

@@ -39,7 +39,8 @@ pub struct IsrRemovalCursor {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BrokerToRemove {
     pub id: NodeId,
-    /// Whether it has all records that it acknowledged, as far as known. Only then it can join ELRs.
+    /// Whether it has all records that it acknowledged, as far as known. Only then it can join
+    /// ELRs.
     pub is_clean: bool,
 }
 
@@ -63,8 +64,8 @@ pub(super) struct PartitionChangeCache {
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Elects leaders of as many leaderless partitions as this step allows. Returns the position for
-    /// the next step, if there are more.
+    /// Elects leaders of as many leaderless partitions as this step allows. Returns the position
+    /// for the next step, if there are more.
     pub(crate) fn elect_missing_leaders(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -77,8 +78,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         })
     }
 
-    /// Elects a leader by the rules of its topic, if the partition has none. A replica that has just got a directory can
-    /// lead, and would otherwise wait for the periodic election.
+    /// Elects a leader by the rules of its topic, if the partition has none. A replica that has
+    /// just got a directory can lead, and would otherwise wait for the periodic election.
     pub(super) fn elect_if_leaderless(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -99,8 +100,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         )
     }
 
-    /// Removes a broker from as many ISRs, and then ELRs, as this step allows. Returns the cursor for
-    /// the next step, if there are more.
+    /// Removes a broker from as many ISRs, and then ELRs, as this step allows. Returns the cursor
+    /// for the next step, if there are more.
     ///
     /// The broker is not active from now on. After the last step the caller must fence it, or
     /// replace or remove its registration: that record ends the removal.

@@ -113,8 +113,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 
     /// Removes the replicas in failed directories of a broker from their ISRs, as many as this step
-    /// allows, and then the directories from its registration. Returns the cursor for the next step,
-    /// if there is more to do.
+    /// allows, and then the directories from its registration. Returns the cursor for the next
+    /// step, if there is more to do.
     pub(crate) fn remove_failed_directories(
         &self,
         proposal: &mut Proposal<'_, C>,

@@ -6,8 +6,8 @@
 //! replicas, KIP-966) are those that have left an ISR below its minimum size. They still have all
 //! committed records, because the leader of such an ISR commits nothing.
 //!
-//! The partitions of a *single-owner topic* have no replicas. Requests for them are passed on to the
-//! [shard manager](crate::shards).
+//! The partitions of a *single-owner topic* have no replicas. Requests for them are passed on to
+//! the [shard manager](crate::shards).
 //!
 //! # The states of a replica
 //!
@@ -35,12 +35,12 @@
 //!   has missed a change would undo it.
 //! - **A new member of an ISR must have its current broker epoch.** The replica that has caught up
 //!   may since have restarted with an empty disk (KIP-903).
-//! - **A reassignment completes when the added replicas are in sync,** so the removed ones are never
-//!   the only ones with the records.
+//! - **A reassignment completes when the added replicas are in sync,** so the removed ones are
+//!   never the only ones with the records.
 //! - **The result of a placer is checked.** It is the user's code, and an invalid assignment would
 //!   stay in the log.
-//! - **The rules of a placer also hold for replicas that a request names.** Otherwise the first reassignment would undo
-//!   what the placer has decided.
+//! - **The rules of a placer also hold for replicas that a request names.** Otherwise the first
+//!   reassignment would undo what the placer has decided.
 //!
 //! ```
 //! use quorate_controller::ItemError;
@@ -102,14 +102,15 @@ pub use crate::partitions::placement_rules::describe_broker;
 pub use crate::partitions::topic_to_place::TopicToPlace;
 use crate::shards::ShardControlManager;
 
-/// The maximum number of partitions that one call creates, which is limited by the number of records in a batch.
+/// The maximum number of partitions that one call creates, which is limited by the number of
+/// records in a batch.
 pub const MAX_NEW_PARTITIONS: i32 = 10_000;
 
 /// The replication manager of the controller `C`; see the [module](self). It has no state of its
 /// own, so create one where you need it.
 ///
-/// An [`EarlyReturn`](quorate_engine::EarlyReturn) ends a step or a failed proposal: pass it on with
-/// `?`. A method that returns an [`ApiError`](crate::ApiError) has pushed no records.
+/// An [`EarlyReturn`](quorate_engine::EarlyReturn) ends a step or a failed proposal: pass it on
+/// with `?`. A method that returns an [`ApiError`](crate::ApiError) has pushed no records.
 pub struct ReplicationControlManager<'a, C> {
     controller: &'a C,
     default_partitions: i32,
@@ -126,7 +127,8 @@ impl<'a, C: ControllerContext> ReplicationControlManager<'a, C> {
         }
     }
 
-    /// Sets `num.partitions` and `default.replication.factor`, which apply if a request for a new topic specifies −1.
+    /// Sets `num.partitions` and `default.replication.factor`, which apply if a request for a new
+    /// topic specifies −1.
     #[must_use]
     pub fn with_topic_defaults(mut self, partitions: i32, replication_factor: i16) -> Self {
         self.default_partitions = partitions;

@@ -16,7 +16,8 @@ pub(super) fn results_of_earlier_steps<'a, C: CommandHandler, R: Send + Sync + '
 }
 
 /// Handles the items in order, as many as this step allows, and returns all results in the same
-/// order. It uses the progress of the command, so only the handler of a whole command calls it, once.
+/// order. It uses the progress of the command, so only the handler of a whole command calls it,
+/// once.
 ///
 /// `items` must be the same in every step. `handle` sees the current state.
 ///

@@ -1,8 +1,8 @@
 //! AlterPartitionReassignments and ListPartitionReassignments (KIP-455).
 //!
 //! During a reassignment, a partition has the target replicas and those that are being removed. It
-//! completes when the added replicas are in the ISR, which may be at once. If it lowers the replication
-//! factor, all targets must be in the ISR.
+//! completes when the added replicas are in the ISR, which may be at once. If it lowers the
+//! replication factor, all targets must be in the ISR.
 
 use std::collections::BTreeMap;
 
@@ -45,8 +45,8 @@ struct ReassignmentResult {
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Handles AlterPartitionReassignments: starts, changes or cancels reassignments, each partition
-    /// independently, in steps.
+    /// Handles AlterPartitionReassignments: starts, changes or cancels reassignments, each
+    /// partition independently, in steps.
     pub fn handle_alter_partition_reassignments(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -100,11 +100,12 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 
     /// Moves one partition to the replicas of `target`, which may be more or fewer than it has.
-    /// Without replicas, its reassignment is cancelled. A shard moves to the one worker in `target`.
+    /// Without replicas, its reassignment is cancelled. A shard moves to the one worker in
+    /// `target`.
     ///
     /// # Errors
-    /// If the partition does not exist, the replicas are invalid or violate more rules of the placer than the present
-    /// ones, or there is nothing to cancel.
+    /// If the partition does not exist, the replicas are invalid or violate more rules of the
+    /// placer than the present ones, or there is nothing to cancel.
     pub(crate) fn reassign_partition(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -116,8 +117,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(())
     }
 
-    /// Pushes the record of a reassignment, if there is one, and the election that it makes possible. Returns whether
-    /// there was one.
+    /// Pushes the record of a reassignment, if there is one, and the election that it makes
+    /// possible. Returns whether there was one.
     fn push_reassignment(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -231,8 +232,8 @@ fn change_reassignment<'a>(
         return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
     }
 
-    // A replica that an earlier reassignment is adding may not have caught up, so it still counts as
-    // added.
+    // A replica that an earlier reassignment is adding may not have caught up, so it still counts
+    // as added.
     let joins = |node: &&NodeId| !before.has_replica(**node) || before.adding.contains(node);
     let mut adding: NodeList = target.iter().filter(joins).copied().collect();
     let mut removing: NodeList =

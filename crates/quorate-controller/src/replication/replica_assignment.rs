@@ -28,7 +28,8 @@ pub(super) fn check_partition_count(count: i32) -> Result<(), ApiError> {
 }
 
 /// Checks the replicas that a request lists: at least one, all registered, no new one on a cordoned
-/// or draining broker, no duplicates, and as many as `factor`. `current` are the replicas that the partition has.
+/// or draining broker, no duplicates, and as many as `factor`. `current` are the replicas that the
+/// partition has.
 pub(super) fn check_replica_assignment(
     image: &MetadataImage,
     replicas: &[NodeId],

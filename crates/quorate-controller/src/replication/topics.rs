@@ -46,7 +46,8 @@ impl TopicPlan {
         self.partitions.first().map_or(0, |partition| partition.replicas.len())
     }
 
-    /// The replicas of each partition, beginning with the preferred leader. A shard has its first owner, or none.
+    /// The replicas of each partition, beginning with the preferred leader. A shard has its first
+    /// owner, or none.
     pub fn replicas(&self) -> Vec<Vec<NodeId>> {
         self.partitions.iter().map(|partition| node_ids_from_wire(&partition.replicas)).collect()
     }
@@ -64,10 +65,10 @@ impl TopicPlan {
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Creates a topic with its configuration and its partitions, and returns its id.
     ///
-    /// The [controller's placer](ControllerContext::placer) chooses the replicas, unless `topic` lists
-    /// them. The caller validates the configuration.
-    /// With [`SINGLE_OWNER_CONFIG`](quorate_metadata::shards::SINGLE_OWNER_CONFIG) the
-    /// partitions are shards.
+    /// The [controller's placer](ControllerContext::placer) chooses the replicas, unless `topic`
+    /// lists them. The caller validates the configuration. With
+    /// [`SINGLE_OWNER_CONFIG`](quorate_metadata::shards::SINGLE_OWNER_CONFIG) the partitions are
+    /// shards.
     ///
     /// To decide on the topic after its replicas are known, use [`plan_topic`](Self::plan_topic).
     ///
@@ -90,8 +91,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ///
     /// # Errors
     /// If the name is taken or invalid, a configuration has no value, the numbers or the listed
-    /// replicas are invalid or violate a rule of the placer, there are too few brokers, or the placer refuses or returns
-    /// an invalid assignment.
+    /// replicas are invalid or violate a rule of the placer, there are too few brokers, or the
+    /// placer refuses or returns an invalid assignment.
     pub fn plan_topic(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -167,8 +168,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
     /// Deletes a topic. One record removes it with its partitions and its configuration.
     ///
-    /// A single-owner topic is only marked as deleted. It is removed when the owners have deleted its shards. A further
-    /// call gives up on those that are quarantined or have failed five times, and leaves their data behind.
+    /// A single-owner topic is only marked as deleted. It is removed when the owners have deleted
+    /// its shards. A further call gives up on those that are quarantined or have failed five times,
+    /// and leaves their data behind.
     ///
     /// # Errors
     /// If it does not exist.
@@ -220,8 +222,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 /// Checks that a new topic can have this name.
 ///
 /// # Errors
-/// If the name is taken or invalid, or differs from that of a topic only in `.` and `_`. The metrics
-/// of the two would have the same names.
+/// If the name is taken or invalid, or differs from that of a topic only in `.` and `_`. The
+/// metrics of the two would have the same names.
 pub fn check_new_topic_name(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
     check_name_is_available(image, name)?;
 
@@ -240,7 +242,8 @@ fn check_name_is_available(image: &MetadataImage, name: &str) -> Result<(), ApiE
     }
 
     if let Some(topic) = image.topics().by_name(name) {
-        // Clients take TOPIC_ALREADY_EXISTS for the success of an earlier attempt, and this topic is about to vanish.
+        // Clients take TOPIC_ALREADY_EXISTS for the success of an earlier attempt, and this topic
+        // is about to vanish.
         if image.is_being_deleted(topic.id()) {
             let message =
                 format!("Topic '{name}' is being deleted; retry when its workers have done that.");
@@ -254,8 +257,8 @@ fn check_name_is_available(image: &MetadataImage, name: &str) -> Result<(), ApiE
         .map_err(|error| ApiError::new(ErrorCode::InvalidTopicException, error.to_string()))
 }
 
-/// Collects the configuration of a topic in a CreateTopics request, for example to validate it before the topic is
-/// created. If a key is repeated, its last value is used.
+/// Collects the configuration of a topic in a CreateTopics request, for example to validate it
+/// before the topic is created. If a key is repeated, its last value is used.
 ///
 /// # Errors
 /// If a key has no value.

@@ -1,15 +1,16 @@
-//! Who may own a shard, or why nobody may. Placement, drains, `quorate health` and the commands all ask
-//! [`OwnerCandidates`], so they agree.
+//! Who may own a shard, or why nobody may. Placement, drains, `quorate health` and the commands all
+//! ask [`OwnerCandidates`], so they agree.
 //!
-//! 1. A worker is excluded if it is fenced, leaving, marked for a drain, or late with its heartbeats.
+//! 1. A worker is excluded if it is fenced, leaving, marked for a drain, or late with its
+//!    heartbeats.
 //! 2. Of the others, those remain that violate the fewest rules of the placer, and are below their
 //!    limit of shards.
-//! 3. They are sorted into tiers: first by failures, of this shard on the worker and of the worker in general; then
-//!    demoted workers last; then by [`WorkerRank`].
+//! 3. They are sorted into tiers: first by failures, of this shard on the worker and of the worker
+//!    in general; then demoted workers last; then by [`WorkerRank`].
 //! 4. The placer chooses within the first tier. If it refuses, it gets the next one.
 //!
-//! So a low rank or a demotion never leaves a shard without an owner. For example, a demoted worker gets a shard if it is
-//! the only one in that shard's pool.
+//! So a low rank or a demotion never leaves a shard without an owner. For example, a demoted worker
+//! gets a shard if it is the only one in that shard's pool.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -49,7 +50,8 @@ pub struct ChosenOwner {
     pub(super) tier: Tier,
 }
 
-/// Why no worker may own a shard. It is displayed as a clause, such as `no worker may own it; worker 4 is drained`.
+/// Why no worker may own a shard. It is displayed as a clause, such as
+/// `no worker may own it; worker 4 is drained`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoOwner {
     reason: String,
@@ -135,7 +137,8 @@ pub(super) struct Standing {
     pub(super) is_control: bool,
     /// Whether it is testing a suspect. Other shards would spoil the evidence.
     pub(super) is_testing: bool,
-    /// Whether it opens or prepares a shard. Finding out takes a pass over its shards, so that is done only on demand.
+    /// Whether it opens or prepares a shard. Finding out takes a pass over its shards, so that is
+    /// done only on demand.
     pub(super) is_receiving: Option<bool>,
 }
 
@@ -161,8 +164,8 @@ enum Exclusion {
     Silent,
 }
 
-/// The workers that can get shards now. Those that violate the fewest rules of the placer come first. Among them the order is
-/// by failures, then demoted workers last, then by [`WorkerRank`].
+/// The workers that can get shards now. Those that violate the fewest rules of the placer come
+/// first. Among them the order is by failures, then demoted workers last, then by [`WorkerRank`].
 #[derive(Debug, Default)]
 pub struct OwnerCandidates {
     /// Their counts include the shards that they prepare. They stay valid while only shards change.
@@ -175,9 +178,10 @@ pub struct OwnerCandidates {
 }
 
 impl OwnerCandidates {
-    /// The candidates in an image. `rank_of` returns the rank of an active worker that is not ejected, or `None` if it sends
-    /// no heartbeats. Only the active controller [knows](crate::ManagerState::worker_rank) that; others can assume that all
-    /// workers are trusted.
+    /// The candidates in an image. `rank_of` returns the rank of an active worker that is not
+    /// ejected, or `None` if it sends no heartbeats. Only the active controller
+    /// [knows](crate::ManagerState::worker_rank) that; others can assume that all workers are
+    /// trusted.
     pub fn new(
         image: &MetadataImage,
         rank_of: impl Fn(NodeId) -> Option<WorkerRank>,
@@ -238,8 +242,9 @@ impl OwnerCandidates {
         self.workers.is_empty().then(|| self.explain(None, None))
     }
 
-    /// The worker that takes a shard over when `owner` gives it up or stops. It is the emptiest one of its tier: in a rolling
-    /// replacement that is a new worker, and any other would pass the shard on when its own turn comes.
+    /// The worker that takes a shard over when `owner` gives it up or stops. It is the emptiest one
+    /// of its tier: in a rolling replacement that is a new worker, and any other would pass the
+    /// shard on when its own turn comes.
     ///
     /// # Errors
     /// If no other worker may own the shard. A panic of the placer is an error too.
@@ -259,8 +264,8 @@ impl OwnerCandidates {
     }
 
     /// The emptiest worker of a later tier that is emptier than `best`, and that is not known to be
-    /// worse. With `avoids_crash_loops`, it is in no crash loop unless `best` is, or so many workers
-    /// are that the others cannot take their shares.
+    /// worse. With `avoids_crash_loops`, it is in no crash loop unless `best` is, or so many
+    /// workers are that the others cannot take their shares.
     pub(super) fn choose_spill(
         &mut self,
         rng: &mut Rng,
@@ -507,8 +512,8 @@ fn count_violations(shard: ShardToPlace<'_>, worker: &UsableBroker) -> u32 {
     violations.ok().flatten().map_or(0, |it| it.count)
 }
 
-/// A placer that chooses at random spreads single shards unevenly. So it is asked twice, and the worker with fewer shards
-/// wins (Mitzenmacher, "The Power of Two Choices").
+/// A placer that chooses at random spreads single shards unevenly. So it is asked twice, and the
+/// worker with fewer shards wins (Mitzenmacher, "The Power of Two Choices").
 fn ask_placer(
     rng: &mut Rng,
     shard: ShardToPlace<'_>,

@@ -1,12 +1,14 @@
 //! Lets unowned shards wait for more workers when the first one arrives.
 //!
-//! Workers that start together arrive one after the other. The first would open every shard, and pass most of them on
-//! seconds later. Kafka's consumer groups wait for the same reason (`group.initial.rebalance.delay.ms`).
+//! Workers that start together arrive one after the other. The first would open every shard, and
+//! pass most of them on seconds later. Kafka's consumer groups wait for the same reason
+//! (`group.initial.rebalance.delay.ms`).
 //!
-//! The wait ends as soon as the cluster has as many workers as it had before. So a single worker that restarts does not wait.
+//! The wait ends as soon as the cluster has as many workers as it had before. So a single worker
+//! that restarts does not wait.
 //!
-//! A worker with an id of its own can register only after the session of its previous process. Shards
-//! wait for that registration too, because they could overload the other workers meanwhile.
+//! A worker with an id of its own can register only after the session of its previous process.
+//! Shards wait for that registration too, because they could overload the other workers meanwhile.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +19,8 @@ use quorate_types::{MonoTime, NodeId};
 const ARRIVAL_WAIT: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// A cluster that has had fewer workers for this long has shrunk. Until then its workers may be stopping one by one.
+/// A cluster that has had fewer workers for this long has shrunk. Until then its workers may be
+/// stopping one by one.
 const SIZE_MEMORY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -203,7 +203,8 @@ pub(super) fn revoke_crash<C: ControllerContext>(proposal: &mut Proposal<'_, C>,
         return;
     };
 
-    // A later crash of another worker still counts, but a failure that a worker has reported is none.
+    // A later crash of another worker still counts, but a failure that a worker has reported is
+    // none.
     let is_last_crash = |id: &PartitionId| {
         let failure = proposal.image().shard_failure(*id);
         failure

@@ -1,11 +1,13 @@
-//! Moves the shards off a worker that leaves, or that an operator has drained or demoted. One policy serves both, and does
-//! not depend on the balancer.
+//! Moves the shards off a worker that leaves, or that an operator has drained or demoted. One
+//! policy serves both, and does not depend on the balancer.
 //!
-//! 1. Up to `worker.moves.max` shards move at a time, each to the [successor](OwnerCandidates::choose_successor).
-//! 2. A new worker gets one shard as its trial, and the others wait up to [`SETTLE_TIME`] for it. In a rolling replacement
-//!    all shards then go to that worker, and move only once. A worker that leaves ends the wait after a quarter of its leave
-//!    timeout.
-//! 3. After that wait, a shard that still prepares on a worker that is not trusted goes to a trusted one instead.
+//! 1. Up to `worker.moves.max` shards move at a time, each to the
+//!    [successor](OwnerCandidates::choose_successor).
+//! 2. A new worker gets one shard as its trial, and the others wait up to [`SETTLE_TIME`] for it.
+//!    In a rolling replacement all shards then go to that worker, and move only once. A worker that
+//!    leaves ends the wait after a quarter of its leave timeout.
+//! 3. After that wait, a shard that still prepares on a worker that is not trusted goes to a
+//!    trusted one instead.
 //!
 //! The two cases differ only where the worker's future matters:
 //!
@@ -34,7 +36,8 @@ const SHARDS_PER_CHUNK: usize = 256;
 struct Drain {
     worker: NodeId,
     is_leaving: bool,
-    /// Whether the drain has just begun, so that its shards wait for trials. A stream of new workers must not stall it.
+    /// Whether the drain has just begun, so that its shards wait for trials. A stream of new
+    /// workers must not stall it.
     waits_for_trials: bool,
     candidates: OwnerCandidates,
 }
@@ -49,7 +52,8 @@ enum Decision {
 }
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// Starts the next moves of a worker, if it leaves or is marked. Each of its heartbeats calls this, and its reports make room.
+    /// Starts the next moves of a worker, if it leaves or is marked. Each of its heartbeats calls
+    /// this, and its reports make room.
     pub(crate) fn drain_worker(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -61,7 +65,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         };
         drain.waits_for_trials &= !skips_trials;
 
-        // A shard that has moved is no longer selected, so the first ones are those that move or are next.
+        // A shard that has moved is no longer selected, so the first ones are those that move or
+        // are next.
         let mut room = proposal.image().balancer_settings().max_worker_moves.max(1);
         let mut next = Some(SelectionPosition::default());
         let mut staying_topic = None;
@@ -116,7 +121,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                         it.choose_successor(rng, shard, Some(drain.worker))
                     });
 
-                // Two workers that are not trusted would take the shard from each other, and neither would finish.
+                // Two workers that are not trusted would take the shard from each other, and
+                // neither would finish.
                 match successor {
                     Ok(it) if it.rank == WorkerRank::Trusted => {
                         Decision::Start(ShardEvent::MoveRequested(it.worker))
@@ -171,7 +177,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         }
     }
 
-    /// Makes the shard the trial of a new worker, or lets it wait for one. `None` if no new worker may own it.
+    /// Makes the shard the trial of a new worker, or lets it wait for one. `None` if no new worker
+    /// may own it.
     fn decide_trial(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -224,8 +231,8 @@ impl Drain {
             ((is_leaving || is_marked) && has_shards).then(|| state.drain_start.unwrap_or(now));
         let waits_for_trials = now.since(state.drain_start?) < SETTLE_TIME;
 
-        // A drain does not wait for a trial to settle. But on read-only storage every trial opens, so
-        // a drain that has time waits for a worker that has failed before.
+        // A drain does not wait for a trial to settle. But on read-only storage every trial opens,
+        // so a drain that has time waits for a worker that has failed before.
         let state = &proposal.managers().shards;
         let health = |id| state.workers.get(&id).map(|worker| &worker.health);
         let must_settle = |id| !is_leaving && health(id).is_some_and(|it| it.was_suspended());

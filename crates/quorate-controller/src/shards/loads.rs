@@ -1,7 +1,8 @@
 //! The loads that workers report in their heartbeats. They never reach the log.
 //!
-//! An owner averages the load of a shard from the moment at which it has opened it. The controller continues the average
-//! of the earlier owners with that one, so a move does not change what is known about a shard.
+//! An owner averages the load of a shard from the moment at which it has opened it. The controller
+//! continues the average of the earlier owners with that one, so a move does not change what is
+//! known about a shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ impl Average {
             return later;
         }
 
-        // The measurements up to a full window have equal weights, and each further one lets the earlier ones fade.
+        // The measurements up to a full window have equal weights, and each further one lets the
+        // earlier ones fade.
         let earlier_count = self.count.min(ShardLoad::WINDOW);
         let count = earlier_count + later.count;
         let equal_count = count.min(ShardLoad::WINDOW);
@@ -127,7 +129,8 @@ mod tests {
 
     use super::*;
 
-    /// The load of a shard after its owners have reported these averages and counts, each with its epoch.
+    /// The load of a shard after its owners have reported these averages and counts, each with its
+    /// epoch.
     fn load_after(reports: &[(i32, u64, i16)]) -> u64 {
         let shard = PartitionId::new(TopicId(Uuid::from_bytes([7; 16])), 3);
         let mut loads = ReportedLoads::default();

@@ -19,7 +19,8 @@ use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::for_each_selected;
 use crate::records::{remove_topic_record, version_0_record};
 
-/// The intervals of the task while shards wait only for an `open`, while there are workers, and otherwise.
+/// The intervals of the task while shards wait only for an `open`, while there are workers, and
+/// otherwise.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,8 +51,9 @@ struct DeletionCursor {
 }
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// Reviews the ejections, gives unowned shards to workers, and completes the deletion of topics. It is the end of a
-    /// periodic task, whose progress it uses. Returns the delay of the next run.
+    /// Reviews the ejections, gives unowned shards to workers, and completes the deletion of
+    /// topics. It is the end of a periodic task, whose progress it uses. Returns the delay of the
+    /// next run.
     pub(crate) fn maintain_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -86,7 +88,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         })
     }
 
-    /// A worker was unfenced. Gives as many unowned shards to workers as this step allows. The periodic task assigns the others.
+    /// A worker was unfenced. Gives as many unowned shards to workers as this step allows. The
+    /// periodic task assigns the others.
     pub(crate) fn start_worker_session(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -102,7 +105,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         self.assign_shards(proposal, AssignmentCursor::default()).map(|_| ())
     }
 
-    /// Continues a pass over the unowned shards. Returns the cursor for the next step, if there are more.
+    /// Continues a pass over the unowned shards. Returns the cursor for the next step, if there are
+    /// more.
     fn assign_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -151,8 +155,8 @@ pub(crate) fn find_overdue_workers<C: ControllerContext>(proposal: &mut Proposal
     proposal.managers_mut().shards.overdue_workers = overdue;
 }
 
-/// The lost records may have given a shard to a worker that this log does not know. That worker is not waited for by a
-/// session, so all shards wait for the length of one.
+/// The lost records may have given a shard to a worker that this log does not know. That worker is
+/// not waited for by a session, so all shards wait for the length of one.
 pub(crate) fn end_recovery_lease_wait<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
 ) -> Result<(), EarlyReturn> {
@@ -187,8 +191,8 @@ fn update_workers<C: ControllerContext>(proposal: &mut Proposal<'_, C>) -> Resul
     review_workers(proposal)
 }
 
-/// Lets the owners close the shards of deleted topics, and removes the topics that are done. Returns the cursor for the
-/// next step, if there are more.
+/// Lets the owners close the shards of deleted topics, and removes the topics that are done.
+/// Returns the cursor for the next step, if there are more.
 fn continue_deletions<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     from: Option<DeletionCursor>,

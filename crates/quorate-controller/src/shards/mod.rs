@@ -1,18 +1,20 @@
-//! The shard manager decides which worker owns each shard of a single-owner topic. Any active worker
-//! can own a shard, and a shard has one owner at a time.
+//! The shard manager decides which worker owns each shard of a single-owner topic. Any active
+//! worker can own a shard, and a shard has one owner at a time.
 //!
-//! Shards have no requests of their own. The [cluster manager](crate::cluster) passes the heartbeats
-//! of workers on to this manager, and the [replication manager](crate::replication) the requests
-//! that name a single-owner topic.
+//! Shards have no requests of their own. The [cluster manager](crate::cluster) passes the
+//! heartbeats of workers on to this manager, and the [replication manager](crate::replication) the
+//! requests that name a single-owner topic.
 //!
-//! The partition record only stores their [phases](ShardPhase). Kafka's rules for replicas would complete a move before
-//! the owner has closed the shard, so `PartitionChangeBuilder` never sees these topics; `phases` decides.
+//! The partition record only stores their [phases](ShardPhase). Kafka's rules for replicas would
+//! complete a move before the owner has closed the shard, so `PartitionChangeBuilder` never sees
+//! these topics; `phases` decides.
 //!
 //! A planned move has these steps. Workers never talk to each other.
 //!
 //! 1. The shard is *preparing*. The target warms up while the owner serves, and reports.
 //! 2. The shard is *closing*. The owner stops serving, flushes, ends its grant, and reports.
-//! 3. The shard is *opening* at the target, with a new leader epoch. The target opens it, and reports.
+//! 3. The shard is *opening* at the target, with a new leader epoch. The target opens it, and
+//!    reports.
 //!
 //! | Module | decides |
 //! |---|---|
@@ -24,11 +26,12 @@
 //!
 //! # Rules
 //!
-//! - **A shard leaves its owner only after the owner's report, or after the end of its session.** Until then the owner
-//!   may serve reads from its memory.
-//! - **A report names the epoch that it is about.** A delayed one must not end a later grant, or start a later move.
-//! - **The controller has no timeouts for the steps.** A worker gives up on its own code and reports that, and a worker
-//!   that reports nothing loses its session.
+//! - **A shard leaves its owner only after the owner's report, or after the end of its session.**
+//!   Until then the owner may serve reads from its memory.
+//! - **A report names the epoch that it is about.** A delayed one must not end a later grant, or
+//!   start a later move.
+//! - **The controller has no timeouts for the steps.** A worker gives up on its own code and
+//!   reports that, and a worker that reports nothing loses its session.
 //! - **Every step is in the log,** so a new active controller continues all moves.
 
 mod assignment;
@@ -86,8 +89,8 @@ impl<'a, C: ControllerContext> ShardControlManager<'a, C> {
     }
 }
 
-/// What the active controller knows about shards and workers beyond the log. Its loss only makes a retry come sooner, and an
-/// ejection or a removal later.
+/// What the active controller knows about shards and workers beyond the log. Its loss only makes a
+/// retry come sooner, and an ejection or a removal later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShardLeaderState {
     pub(crate) active_since: MonoTime,
@@ -104,7 +107,8 @@ pub(crate) struct ShardLeaderState {
     pending_last_owners: BTreeMap<PartitionId, LastOwner>,
     /// Since when the workers with a drawn id have had no session.
     pub(crate) absent_workers: BTreeMap<NodeId, MonoTime>,
-    /// The workers that have sent no heartbeat for half a session. The cluster manager keeps it up to date.
+    /// The workers that have sent no heartbeat for half a session. The cluster manager keeps it up
+    /// to date.
     pub(crate) overdue_workers: BTreeSet<NodeId>,
 }
 

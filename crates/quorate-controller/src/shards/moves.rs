@@ -18,8 +18,8 @@ use crate::partitions::for_each_selected;
 use crate::partitions::placement_rules::check_rules_of_move;
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// The record that moves a shard to the one worker in `replicas`, or cancels its move if there are none. `None` if
-    /// the shard is there or on its way, so that a request can be retried.
+    /// The record that moves a shard to the one worker in `replicas`, or cancels its move if there
+    /// are none. `None` if the shard is there or on its way, so that a request can be retried.
     pub(crate) fn shard_move_record(
         &self,
         proposal: &Proposal<'_, C>,
@@ -83,8 +83,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         checked.ok()?.ok()?
     }
 
-    /// Ends the quarantine or the backoff of an unowned shard. It gets a worker now, unless it is a suspect that has to wait
-    /// for its turn.
+    /// Ends the quarantine or the backoff of an unowned shard. It gets a worker now, unless it is a
+    /// suspect that has to wait for its turn.
     pub(crate) fn retry_shard(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -109,7 +109,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         Ok(())
     }
 
-    /// Gives up on the shards of a deleted topic that keep failing, as many as fit into the batch. Their data stays.
+    /// Gives up on the shards of a deleted topic that keep failing, as many as fit into the batch.
+    /// Their data stays.
     pub(crate) fn abandon_failing_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -132,8 +133,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         Ok(())
     }
 
-    /// Takes as many shards as this step allows from a worker that has no lease. Returns the position for the next
-    /// step, if there are more.
+    /// Takes as many shards as this step allows from a worker that has no lease. Returns the
+    /// position for the next step, if there are more.
     pub(crate) fn take_shards(
         &self,
         proposal: &mut Proposal<'_, C>,

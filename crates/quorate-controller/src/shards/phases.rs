@@ -13,8 +13,8 @@
 //! | closing | the owner has deleted it | deleted |
 //! | unowned | its deletion is given up | deleted |
 //!
-//! No event leads from closing back to open, because the owner may have closed the shard already. It can get the shard
-//! again only with a new grant.
+//! No event leads from closing back to open, because the owner may have closed the shard already.
+//! It can get the shard again only with a new grant.
 
 use quorate_metadata::shards::ShardPhase;
 use quorate_types::NodeId;

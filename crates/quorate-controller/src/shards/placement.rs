@@ -25,7 +25,8 @@ pub(super) fn current_candidates<C: ControllerContext>(
     let image = proposal.image();
     let managers = proposal.managers();
 
-    // Workers often die together. The shards of one would wait for the session of the next, and count as causes of its crash.
+    // Workers often die together. The shards of one would wait for the session of the next, and
+    // count as causes of its crash.
     let mut candidates = OwnerCandidates::new(image, |id| {
         let is_silent = managers.shards.overdue_workers.contains(&id)
             || managers.isr_removals.is_leaving_isrs(id);

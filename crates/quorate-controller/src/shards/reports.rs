@@ -18,7 +18,8 @@ use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::ActiveBrokers;
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// Applies the reports of a worker. One that is outdated, or about a shard of another worker, changes nothing.
+    /// Applies the reports of a worker. One that is outdated, or about a shard of another worker,
+    /// changes nothing.
     pub(crate) fn apply_shard_reports(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -80,7 +81,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                 record_failure(proposal, id, owner, &report.reason)?;
                 push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor: None })?;
 
-                // The periodic task deletes a topic, and a second deletion can give up on the shard meanwhile.
+                // The periodic task deletes a topic, and a second deletion can give up on the shard
+                // meanwhile.
                 if !is_deleted {
                     candidates.remove_shard(owner);
                     self.assign_shard_now(proposal, candidates, id)?;
@@ -118,8 +120,9 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         }
     }
 
-    /// Gives a shard whose target has not prepared in time to another worker, unless all others rank lower. What delays the
-    /// target's `prepare` is likely to delay its `open` too, and nobody serves the shard now.
+    /// Gives a shard whose target has not prepared in time to another worker, unless all others
+    /// rank lower. What delays the target's `prepare` is likely to delay its `open` too, and nobody
+    /// serves the shard now.
     fn pass_over_target(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -141,8 +144,9 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor: Some(other) })
     }
 
-    /// Gives a shard whose grant has ended without a handover to one of the best workers. The target of its move has a warm
-    /// cache, so it is preferred unless it ranks lower: nobody serves the shard now, so it must not be a trial.
+    /// Gives a shard whose grant has ended without a handover to one of the best workers. The
+    /// target of its move has a warm cache, so it is preferred unless it ranks lower: nobody serves
+    /// the shard now, so it must not be a trial.
     pub(super) fn pass_shard_on(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -183,7 +187,8 @@ fn apply_target_report<C: ControllerContext>(
 
     let is_leaving = proposal.image().broker(owner).is_some_and(|it| it.in_controlled_shutdown);
 
-    // The target may have turned out bad since these moves began. Only the last one goes on, as a trial.
+    // The target may have turned out bad since these moves began. Only the last one goes on, as a
+    // trial.
     let counts = proposal.image().topics().broker_counts(target);
     let is_doomed = counts.replicas > counts.leaders + 1
         && candidates.standing(target).is_some_and(|it| it.rank >= WorkerRank::Suspended)
@@ -196,7 +201,8 @@ fn apply_target_report<C: ControllerContext>(
             count_failure(proposal, id, phase, target, &report.reason);
             confirm_failures(proposal, id, owner);
 
-            // An owner that leaves would start the next move at once, and never leave if no worker can prepare.
+            // An owner that leaves would start the next move at once, and never leave if no worker
+            // can prepare.
             if is_leaving { ShardEvent::CloseRequested } else { ShardEvent::TargetDropped }
         }
         _ => return Ok(()),

@@ -48,8 +48,8 @@ pub(crate) fn manual_shards_error() -> ApiError {
     ApiError::new(ErrorCode::InvalidReplicaAssignment, message)
 }
 
-/// Whether a record can end or change the grants of workers that have not asked for that: the deletion
-/// of a topic, or a new level.
+/// Whether a record can end or change the grants of workers that have not asked for that: the
+/// deletion of a topic, or a new level.
 ///
 /// Partition records do so only when a worker is fenced or a topic grows. Those operations report
 /// their revocations themselves.

@@ -147,8 +147,9 @@ impl ShardLeaderState {
 /// Notes what the heartbeat of a worker says about its lease. Returns whether its session must not
 /// be extended any more.
 ///
-/// A worker whose heartbeats arrive but whose responses are lost would hold its shards for ever, and
-/// serve none of them. If no worker has a lease, the cause is more likely here, and the shards stay.
+/// A worker whose heartbeats arrive but whose responses are lost would hold its shards for ever,
+/// and serve none of them. If no worker has a lease, the cause is more likely here, and the shards
+/// stay.
 pub(crate) fn has_forfeited_session<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     worker: &BrokerRegistration,

@@ -1,8 +1,8 @@
 //! A conformance suite for controllers, for the properties that all of them share.
 //!
-//! A [`HandlerSuite`] runs random commands on a [`SingleNode`], some of which expire, fail or are followed by a change of the
-//! leader. Its `check` names the first violated [`HandlerProperty`], and [`controller_tests!`](crate::controller_tests) expands
-//! to one test for each.
+//! A [`HandlerSuite`] runs random commands on a [`SingleNode`], some of which expire, fail or are
+//! followed by a change of the leader. Its `check` names the first violated [`HandlerProperty`],
+//! and [`controller_tests!`](crate::controller_tests) expands to one test for each.
 //!
 //! ```
 //! # use quorate_engine::{CommandHandler, EarlyReturn, Proposal, ReplicatedState};
@@ -74,10 +74,11 @@ pub enum HandlerProperty {
     NoPanic,
     /// Commands that run in steps end, and tasks are not always due at once.
     Terminates,
-    /// Commands and tasks propose only records that can be applied. A task whose records need several batches
-    /// [allows that](crate::Proposal::allow_split).
+    /// Commands and tasks propose only records that can be applied. A task whose records need
+    /// several batches [allows that](crate::Proposal::allow_split).
     ValidRecords,
-    /// A new leader can create its soft state and bootstrap, with an empty log and at any later time.
+    /// A new leader can create its soft state and bootstrap, with an empty log and at any later
+    /// time.
     Bootstrap,
     /// The soft state can be updated for every appended record and command, and after a failed one.
     SoftState,
@@ -85,8 +86,8 @@ pub enum HandlerProperty {
     Deterministic,
     /// A node that applies the log has the same state as the leader.
     SameStateOnStandby,
-    /// A failed command leaves the soft state as it was; see [`CommandHandler::on_command_failed`] and
-    /// [`HandlerSuite::describe_soft_state`].
+    /// A failed command leaves the soft state as it was; see [`CommandHandler::on_command_failed`]
+    /// and [`HandlerSuite::describe_soft_state`].
     FailedCommands,
 }
 
@@ -122,7 +123,8 @@ impl<C: CommandHandler> fmt::Debug for HandlerSuite<C> {
 }
 
 impl<C: CommandHandler> HandlerSuite<C> {
-    /// A suite with 30 histories. `new_command` creates a command, which may depend on the state of the node.
+    /// A suite with 30 histories. `new_command` creates a command, which may depend on the state of
+    /// the node.
     pub fn new(
         new_controller: impl Fn() -> C + 'static,
         new_command: impl Fn(&mut Rng, &SingleNode<C>) -> C::Command + 'static,
@@ -135,7 +137,8 @@ impl<C: CommandHandler> HandlerSuite<C> {
         }
     }
 
-    /// Also checks [`HandlerProperty::FailedCommands`]. `describe` returns what a command may count in the soft state.
+    /// Also checks [`HandlerProperty::FailedCommands`]. `describe` returns what a command may count
+    /// in the soft state.
     #[must_use]
     pub fn describe_soft_state(
         mut self,
@@ -173,8 +176,9 @@ where
     /// Checks one property.
     ///
     /// # Errors
-    /// The first violation. Violations of [`HandlerProperty::NoPanic`] and [`HandlerProperty::Terminates`] are always reported.
-    /// The check also fails if no command writes a record.
+    /// The first violation. Violations of [`HandlerProperty::NoPanic`] and
+    /// [`HandlerProperty::Terminates`] are always reported. The check also fails if no command
+    /// writes a record.
     pub fn check_property(
         &self,
         property: HandlerProperty,
@@ -351,8 +355,10 @@ where
     Err((property, format!("the state of a standby is {difference}")))
 }
 
-/// Expands to one test for each [`HandlerProperty`](crate::conformance::controller::HandlerProperty) of a controller. The argument is
-/// a [`HandlerSuite`](crate::conformance::controller::HandlerSuite), such as `HandlerSuite::new(|| Locks, |rng, _| random_request(rng))`.
+/// Expands to one test for each
+/// [`HandlerProperty`](crate::conformance::controller::HandlerProperty) of a controller. The
+/// argument is a [`HandlerSuite`](crate::conformance::controller::HandlerSuite), such as
+/// `HandlerSuite::new(|| Locks, |rng, _| random_request(rng))`.
 #[macro_export]
 macro_rules! controller_tests {
     ($suite:expr) => {

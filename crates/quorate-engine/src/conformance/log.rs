@@ -1,8 +1,8 @@
 //! A conformance suite for logs: everything that an engine relies on.
 //!
-//! Implement [`LogUnderTest`] for your log and a way to elect this node and to commit. [`check`] then appends to the
-//! log in random rounds, and names the first violated [`LogProperty`]. [`log_tests!`](crate::log_tests) expands to one
-//! test for each property.
+//! Implement [`LogUnderTest`] for your log and a way to elect this node and to commit. [`check`]
+//! then appends to the log in random rounds, and names the first violated [`LogProperty`].
+//! [`log_tests!`](crate::log_tests) expands to one test for each property.
 //!
 //! ```
 //! use quorate_engine::conformance::log::{self, LogUnderTest, LogProperty};
@@ -83,17 +83,21 @@ pub enum LogProperty {
     End,
     /// Committed records are those that were appended, at the same offsets and in the same epochs.
     Order,
-    /// The records of a batch are committed in one batch, so that no node ever applies a part of them.
+    /// The records of a batch are committed in one batch, so that no node ever applies a part of
+    /// them.
     WholeBatches,
-    /// [`Log::is_full`] returns true before the log refuses appends, and false when everything is committed.
+    /// [`Log::is_full`] returns true before the log refuses appends, and false when everything is
+    /// committed.
     IsFull,
-    /// An append that does not start at the end of the log fails with [`LogAppendError::NotLeader`].
+    /// An append that does not start at the end of the log fails with
+    /// [`LogAppendError::NotLeader`].
     UnexpectedBase,
     /// If one batch is too large, none is appended, and the next append starts at the same offset.
     AllOrNothing,
     /// Committed records stay when a leader is elected.
     KeepsCommitted,
-    /// An append in an earlier epoch fails with [`LogAppendError::NotLeader`], at the latest in its flush.
+    /// An append in an earlier epoch fails with [`LogAppendError::NotLeader`], at the latest in its
+    /// flush.
     StaleEpoch,
     /// After [`Log::resign`] appends fail until the next election.
     Resign,
@@ -141,12 +145,13 @@ pub trait LogUnderTest {
     /// Makes this node the leader of a new epoch. Returns the epoch and its first offset.
     fn become_leader(&mut self) -> (Epoch, Offset);
 
-    /// Waits until everything is committed. Returns all committed batches since the start of the log. Control batches
-    /// may be omitted.
+    /// Waits until everything is committed. Returns all committed batches since the start of the
+    /// log. Control batches may be omitted.
     fn commit(&mut self) -> Vec<DecodedBatch<Self::Record>>;
 }
 
-/// Each append is committed at once. [`MemoryLog::max_batch_records`] determines which batches are too large.
+/// Each append is committed at once. [`MemoryLog::max_batch_records`] determines which batches are
+/// too large.
 impl LogUnderTest for MemoryLog<u64> {
     type Record = u64;
 
@@ -283,7 +288,8 @@ impl<L: LogUnderTest> History<'_, L> {
         self.log_under_test.log().resign(epoch);
     }
 
-    /// Appends as the engine does: several times in a round, then a flush, and only if the log is not full.
+    /// Appends as the engine does: several times in a round, then a flush, and only if the log is
+    /// not full.
     fn run_rounds(&mut self) -> CheckResult {
         for _ in 0..1 + self.model.rng.index(3) {
             if self.log_under_test.log().is_full() {

@@ -6,9 +6,10 @@
 //! | [`state_machine`] | [`ReplicatedState`](crate::ReplicatedState) | [`state_machine_tests!`](crate::state_machine_tests) |
 //! | [`controller`] | [`CommandHandler`](crate::CommandHandler) | [`controller_tests!`](crate::controller_tests) |
 //!
-//! A suite uses an implementation as the engine does, in random histories, and returns the first [`Violation`]. The
-//! properties are checked in an order in which the violation of one often causes that of a later one. A suite also
-//! fails if it had nothing to check, for example because no command has written a record.
+//! A suite uses an implementation as the engine does, in random histories, and returns the first
+//! [`Violation`]. The properties are checked in an order in which the violation of one often causes
+//! that of a later one. A suite also fails if it had nothing to check, for example because no
+//! command has written a record.
 //!
 //! ```
 //! use quorate_engine::conformance::{log, state_machine};
@@ -105,10 +106,12 @@ impl Write for LimitedText {
     }
 }
 
-/// Checks a property with this many random histories. A violation of another property is ignored, because the check
-/// of that property finds it. But a panic is always reported, and so are the `fatal` properties.
+/// Checks a property with this many random histories. A violation of another property is ignored,
+/// because the check of that property finds it. But a panic is always reported, and so are the
+/// `fatal` properties.
 ///
-/// If other violations cut every history short, one of them is reported, because nothing was checked.
+/// If other violations cut every history short, one of them is reported, because nothing was
+/// checked.
 fn check_histories<P: Copy + Ord>(
     property: P,
     no_panic: P,

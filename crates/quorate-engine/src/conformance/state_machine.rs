@@ -1,8 +1,9 @@
 //! A conformance suite for state machines.
 //!
-//! A [`StateSuite`] applies random logs as the nodes of a cluster do: at once or in pieces, after a snapshot, and on clones
-//! of the state. All must end with the same state. Its `check` names the first violated [`StateProperty`], and
-//! [`state_machine_tests!`](crate::state_machine_tests) expands to one test for each.
+//! A [`StateSuite`] applies random logs as the nodes of a cluster do: at once or in pieces, after a
+//! snapshot, and on clones of the state. All must end with the same state. Its `check` names the
+//! first violated [`StateProperty`], and [`state_machine_tests!`](crate::state_machine_tests)
+//! expands to one test for each.
 //!
 //! ```
 //! use std::collections::BTreeMap;
@@ -69,7 +70,8 @@ pub enum StateProperty {
     Deterministic,
     /// A clone of the state does not change with the original.
     IndependentClones,
-    /// A log that is applied in pieces, each on a clone of the state, leads to the same state as at once.
+    /// A log that is applied in pieces, each on a clone of the state, leads to the same state as at
+    /// once.
     Pieces,
     /// A state equals the one that is loaded from its snapshot.
     Snapshot,
@@ -116,8 +118,8 @@ impl<M: ReplicatedState> fmt::Debug for StateSuite<M> {
 }
 
 impl<M: ReplicatedState> StateSuite<M> {
-    /// A suite with 100 random logs. `new_records` creates one. A record that is rejected is skipped, so the records
-    /// need not all be valid.
+    /// A suite with 100 random logs. `new_records` creates one. A record that is rejected is
+    /// skipped, so the records need not all be valid.
     pub fn new(new_records: impl Fn(&mut Rng) -> Vec<M::Record> + 'static) -> StateSuite<M> {
         StateSuite {
             new_records: Box::new(new_records),
@@ -376,8 +378,9 @@ where
     Err((property, format!("the state is {difference}")))
 }
 
-/// Expands to one test for each [`StateProperty`](crate::conformance::state_machine::StateProperty) of a state machine. The
-/// argument is a [`StateSuite`](crate::conformance::state_machine::StateSuite).
+/// Expands to one test for each [`StateProperty`](crate::conformance::state_machine::StateProperty)
+/// of a state machine. The argument is a
+/// [`StateSuite`](crate::conformance::state_machine::StateSuite).
 ///
 /// ```
 /// # use quorate_engine::{ReplicatedState, conformance::state_machine::StateSuite};

@@ -21,7 +21,8 @@ use crate::{
 /// because every command is promised a response.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Committed batches that the driver has not passed on for this long are reported, at this interval.
+/// Committed batches that the driver has not passed on for this long are reported, at this
+/// interval.
 const UNAPPLIED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// No command is handled while unconfirmed responses take this much memory.
@@ -37,8 +38,8 @@ const RESPONSE_OVERHEAD_BYTES: usize = 256;
 /// - **Leadership and commits** reach the engine in the order in which they happened.
 /// - **Backpressure.** While Raft waits for a slow disk, commands stay in the queue, and the node
 ///   remains the leader. Raft itself resigns only if the disk hangs for several seconds.
-/// - **Linearizable responses.** If a command of [`Priority::Admin`] writes no records, its response
-///   waits until a majority has confirmed that this node still leads. This uses Raft's
+/// - **Linearizable responses.** If a command of [`Priority::Admin`] writes no records, its
+///   response waits until a majority has confirmed that this node still leads. This uses Raft's
 ///   [reads](RaftInput::Read), so do not start any yourself: submit a command that writes nothing.
 ///
 /// # The event loop
@@ -122,8 +123,8 @@ impl<C: CommandHandler> RaftEngine<C> {
         }
     }
 
-    /// Queues a command. Exactly one [`EngineOutput::Response`] with this id follows, so the id must
-    /// differ from those of all pending commands.
+    /// Queues a command. Exactly one [`EngineOutput::Response`] with this id follows, so the id
+    /// must differ from those of all pending commands.
     ///
     /// The command fails with [`CommandError::NotActive`] if this node does not lead, or if no
     /// majority confirms a response without records within 5 s. It fails with
@@ -183,9 +184,9 @@ impl<C: CommandHandler> RaftEngine<C> {
         (start < self.high_watermark).then_some(start..self.high_watermark)
     }
 
-    /// Applies the batches at the start of [`unapplied_offsets`](Self::unapplied_offsets), with their
-    /// payloads decoded. Include the control batches, with empty payloads. Batches that are already
-    /// applied or not yet committed are ignored.
+    /// Applies the batches at the start of [`unapplied_offsets`](Self::unapplied_offsets), with
+    /// their payloads decoded. Include the control batches, with empty payloads. Batches that are
+    /// already applied or not yet committed are ignored.
     pub fn apply_committed(&mut self, batches: Vec<RaftBatch<Vec<C::Record>>>) {
         let committed = batches.into_iter().filter(|batch| batch.end <= self.high_watermark);
         let decoded: Vec<_> = committed.map(DecodedBatch::from).collect();
@@ -308,7 +309,8 @@ impl<C: CommandHandler> fmt::Debug for RaftEngine<C> {
     }
 }
 
-/// Converts a batch whose payload is decoded. Raft keeps no time of the append, so that time is zero.
+/// Converts a batch whose payload is decoded. Raft keeps no time of the append, so that time is
+/// zero.
 impl<R> From<RaftBatch<Vec<R>>> for DecodedBatch<R> {
     fn from(batch: RaftBatch<Vec<R>>) -> DecodedBatch<R> {
         let RaftBatch { base, end, epoch, payload, .. } = batch;

@@ -1,5 +1,5 @@
-//! A lease service as an example of a controller: a lease has a name and an owner, and expires unless it is
-//! renewed.
+//! A lease service as an example of a controller: a lease has a name and an owner, and expires
+//! unless it is renewed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,8 @@ pub const TTL: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Leases {
     pub is_bootstrapped: bool,
-    /// The owner and the fencing token of each lease. The token is the offset at which it was granted.
+    /// The owner and the fencing token of each lease. The token is the offset at which it was
+    /// granted.
     pub held: BTreeMap<String, (u32, Offset)>,
 }
 

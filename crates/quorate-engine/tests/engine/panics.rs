@@ -1,4 +1,5 @@
-//! A controller that panics: before the append one command or task fails, after it the leader resigns.
+//! A controller that panics: before the append one command or task fails, after it the leader
+//! resigns.
 
 use std::cell::Cell;
 use std::convert::Infallible;

@@ -1,9 +1,9 @@
-//! Random histories of a lease service on three nodes: commands, rounds, commits, elections that lose
-//! uncommitted records, control batches, snapshots.
+//! Random histories of a lease service on three nodes: commands, rounds, commits, elections that
+//! lose uncommitted records, control batches, snapshots.
 //!
-//! After each step, the stable state of every node equals the state that a second, simple reader of the log
-//! finds. Each granted lease stays in the log, no rejected one is ever there, and no response depends on a
-//! record that is not stable.
+//! After each step, the stable state of every node equals the state that a second, simple reader of
+//! the log finds. Each granted lease stays in the log, no rejected one is ever there, and no
+//! response depends on a record that is not stable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -348,8 +348,8 @@ fn records(batches: &[DecodedBatch<Record>]) -> impl Iterator<Item = (Offset, &R
     batches.iter().flat_map(move |batch| at(batch).zip(&batch.records))
 }
 
-/// The state that the log up to `end` makes visible, and where that ends, without any of the engine's
-/// code: transactions are looked up ahead instead of being held back.
+/// The state that the log up to `end` makes visible, and where that ends, without any of the
+/// engine's code: transactions are looked up ahead instead of being held back.
 pub fn expected_stable_state(batches: &[DecodedBatch<Record>], end: Offset) -> (Leases, Offset) {
     let log: Vec<(Offset, &Record)> = records(batches).filter(|(at, _)| *at < end).collect();
     let mut state = Leases::default();

@@ -70,7 +70,8 @@ fn queued_heartbeats_are_handled_before_a_task_expires_sessions() {
     assert!(node.engine.state().held.contains_key("a"), "expired unheard");
 }
 
-/// Submits more heartbeats than a round handles until the lease has expired; returns how long that took.
+/// Submits more heartbeats than a round handles until the lease has expired; returns how long that
+/// took.
 fn time_until_expiry(node: &mut TestNode) -> Duration {
     let begin = node.now;
     for _ in 0..8 {

@@ -1,14 +1,17 @@
-//! The details of an entry. A client chooses their names and their number, so it could pad a request to push a change
-//! out of a line. Each name is therefore cut by itself, and the parts of a change continue on further lines.
+//! The details of an entry. A client chooses their names and their number, so it could pad a
+//! request to push a change out of a line. Each name is therefore cut by itself, and the parts of a
+//! change continue on further lines.
 
 use std::sync::Arc;
 
 use super::{cut, quote};
 
-/// The maximum length of a name in the details, in bytes. Two of them fit in a line, also if all is escaped.
+/// The maximum length of a name in the details, in bytes. Two of them fit in a line, also if all is
+/// escaped.
 const NAME_BYTES_MAX: usize = 256;
 
-/// The maximum length of the details in one line, in bytes, without the note that something is left out.
+/// The maximum length of the details in one line, in bytes, without the note that something is left
+/// out.
 pub(super) const LINE_BYTES_MAX: usize = 4096;
 
 const SEPARATOR: &str = ", ";

@@ -1,7 +1,7 @@
 //! The resources of each audited API, and the description of their changes.
 //!
-//! The items come from the response, because only that says what has happened if a request names a resource twice.
-//! The request adds their details.
+//! The items come from the response, because only that says what has happened if a request names a
+//! resource twice. The request adds their details.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -45,7 +45,8 @@ impl Item {
     }
 }
 
-/// Selects the items of an event before they are formatted: all changes, and the first denials and failures.
+/// Selects the items of an event before they are formatted: all changes, and the first denials and
+/// failures.
 pub(super) struct ItemFilter<'a> {
     event: &'a AuditEvent,
     rejections_max: usize,
@@ -251,7 +252,8 @@ fn build_detailed_items<'a>(
     results: &'a [(String, ErrorCode)],
     by_resource: BTreeMap<&'a str, DetailLines>,
 ) -> Vec<Item> {
-    // A request can repeat a resource many times. So only its first change has all lines, and the others share one.
+    // A request can repeat a resource many times. So only its first change has all lines, and the
+    // others share one.
     let mut details: BTreeMap<_, _> = by_resource
         .into_iter()
         .map(|(resource, it)| (resource, (it.summary(), it.into_lines())))
@@ -301,7 +303,8 @@ fn created_topics(
     )
 }
 
-/// The response has no name for an id if the client may not describe the topic, or if the outcome is unknown.
+/// The response has no name for an id if the client may not describe the topic, or if the outcome
+/// is unknown.
 fn deleted_topics(filter: &ItemFilter<'_>, response: &DeleteTopicsResponse) -> Vec<Item> {
     let event = filter.event;
     let item = |it: &delete_topics::DeletableTopicResult| {

@@ -1,22 +1,26 @@
 //! The audit trail: who has changed what, and who was denied.
 //!
-//! A controller reports one [`AuditEvent`] for each [administrative](is_administrative) request when its result is
-//! known, and one for each other request that it denies. The event keeps the encoded request and the response, so it
-//! costs the event loop almost nothing. [`AuditEvent::entries`] decodes them; call it on another thread.
+//! A controller reports one [`AuditEvent`] for each [administrative](is_administrative) request
+//! when its result is known, and one for each other request that it denies. The event keeps the
+//! encoded request and the response, so it costs the event loop almost nothing.
+//! [`AuditEvent::entries`] decodes them; call it on another thread.
 //!
-//! Any client can send a huge request that is rejected, and its event must not displace others in a queue. So such a
-//! request, and one that is partly rejected, is decoded at once, in linear time. Its event keeps only the entries: those
-//! of all changes, and of the first [`MAX_KEPT_REJECTIONS`] denials and failures. A large request that is rejected as a
-//! whole is not decoded at all: it has one entry, for the cluster.
+//! Any client can send a huge request that is rejected, and its event must not displace others in a
+//! queue. So such a request, and one that is partly rejected, is decoded at once, in linear time.
+//! Its event keeps only the entries: those of all changes, and of the first [`MAX_KEPT_REJECTIONS`]
+//! denials and failures. A large request that is rejected as a whole is not decoded at all: it has
+//! one entry, for the cluster.
 //!
-//! There is no event for a request that only validates, unless it is denied, and none for a request that a controller
-//! rejects because it is not the active one. The client retries that at the active controller.
+//! There is no event for a request that only validates, unless it is denied, and none for a request
+//! that a controller rejects because it is not the active one. The client retries that at the
+//! active controller.
 //!
-//! A broker reports one event for each permission that it denies itself. It applies a [`RejectionLimiter`] first, and
-//! reports the number of the others as [`SuppressedLines`]. A controller leaves the limit to the receiver of its events.
+//! A broker reports one event for each permission that it denies itself. It applies a
+//! [`RejectionLimiter`] first, and reports the number of the others as [`SuppressedLines`]. A
+//! controller leaves the limit to the receiver of its events.
 //!
-//! Entries contain no secrets: no values of configurations, no credentials, no payloads of a manager, and no error
-//! messages, because those can quote a value.
+//! Entries contain no secrets: no values of configurations, no credentials, no payloads of a
+//! manager, and no error messages, because those can quote a value.
 
 mod details;
 mod items;
@@ -41,7 +45,8 @@ pub use self::results::AuditResult;
 use self::results::ResultCounts;
 use crate::controller::authorization::error_response;
 
-/// The maximum length of a name in a line, in bytes. Clients choose names, and a line repeats those of its request.
+/// The maximum length of a name in a line, in bytes. Clients choose names, and a line repeats those
+/// of its request.
 const NAME_BYTES_MAX: usize = 512;
 
 /// How many entries of denials a large request keeps, and how many of failures. The others are
@@ -51,8 +56,8 @@ pub const MAX_KEPT_REJECTIONS: usize = 100;
 /// A larger request is kept only if it can have many changes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
-/// Whether a controller audits all requests of this API. That includes every API that is neither listed here as a read
-/// nor reserved for nodes, so a new one cannot be forgotten.
+/// Whether a controller audits all requests of this API. That includes every API that is neither
+/// listed here as a read nor reserved for nodes, so a new one cannot be forgotten.
 pub fn is_administrative(api: ApiKey) -> bool {
     let is_between_nodes = required_cluster_operation(api) == Some(AclOperation::CLUSTER_ACTION);
     let is_read = matches!(
@@ -116,7 +121,8 @@ pub(crate) enum RequestOutcome {
     Responded(Response),
     /// The event has listed the items of the response, and has dropped it.
     Listed,
-    /// The client lacks a permission for the whole request, or for the only item of a broker's event.
+    /// The client lacks a permission for the whole request, or for the only item of a broker's
+    /// event.
     Denied { error: ErrorCode, reason: String },
     /// The request has changed nothing.
     Failed(ErrorCode),
@@ -124,7 +130,8 @@ pub(crate) enum RequestOutcome {
     Unknown,
 }
 
-/// A request and its outcome. It is displayed as a summary; [`entries`](AuditEvent::entries) has the resources.
+/// A request and its outcome. It is displayed as a summary; [`entries`](AuditEvent::entries) has
+/// the resources.
 #[derive(Clone, PartialEq)]
 pub struct AuditEvent {
     /// The client, also if a broker has forwarded its request.
@@ -144,7 +151,8 @@ pub struct AuditEvent {
     has_changed_log_levels: bool,
     /// The number of entries in a request that alters quotas.
     quota_entries: usize,
-    /// The metadata when the request arrived, if the request names topics by id or tokens by their secret.
+    /// The metadata when the request arrived, if the request names topics by id or tokens by their
+    /// secret.
     metadata: Option<Box<MetadataImage>>,
     token_key: Option<Secret>,
     outcome: RequestOutcome,
@@ -159,13 +167,15 @@ pub struct AuditEvent {
 impl Eq for AuditEvent {}
 
 impl AuditEvent {
-    /// The event of a request whose outcome is not known yet. It keeps nothing of the request's body.
+    /// The event of a request whose outcome is not known yet. It keeps nothing of the request's
+    /// body.
     pub(crate) fn new(api: ApiKey, context: &RequestContext, broker: Option<Caller>) -> AuditEvent {
         let event = AuditEvent::of_client(api, context.into(), context.client_id.clone());
         AuditEvent { broker, version: context.api_version, ..event }
     }
 
-    /// The event of a denial by a broker. It has one entry, and keeps nothing of the request's body.
+    /// The event of a denial by a broker. It has one entry, and keeps nothing of the request's
+    /// body.
     pub(crate) fn denial(
         api: ApiKey,
         client: Caller,
@@ -207,7 +217,8 @@ impl AuditEvent {
         }
     }
 
-    /// Keeps the `body` of an administrative request, and what is needed to name its resources later.
+    /// Keeps the `body` of an administrative request, and what is needed to name its resources
+    /// later.
     pub(crate) fn set_request(
         &mut self,
         request: &Request,
@@ -238,7 +249,8 @@ impl AuditEvent {
         }
     }
 
-    /// Makes the result of each change in the response unknown. Call it before [`set_outcome`](Self::set_outcome).
+    /// Makes the result of each change in the response unknown. Call it before
+    /// [`set_outcome`](Self::set_outcome).
     pub(crate) fn set_uncommitted(&mut self) {
         self.is_uncommitted = true;
     }
@@ -246,7 +258,8 @@ impl AuditEvent {
     /// Sets the outcome. Returns whether there is anything to report.
     pub(crate) fn set_outcome(&mut self, outcome: RequestOutcome) -> bool {
         self.outcome = match outcome {
-            // An entity that is named twice gets one error, although its first entry is applied, as in Kafka.
+            // An entity that is named twice gets one error, although its first entry is applied, as
+            // in Kafka.
             RequestOutcome::Responded(Response::AlterClientQuotas(response))
                 if response.entries.len() < self.quota_entries =>
             {
@@ -295,7 +308,8 @@ impl AuditEvent {
             self.keep_only_items();
         }
 
-        // The frame counts towards the node's memory limit, which a receiver that keeps events must not use up.
+        // The frame counts towards the node's memory limit, which a receiver that keeps events must
+        // not use up.
         self.body = Bytes::copy_from_slice(&self.body);
         true
     }
@@ -313,7 +327,8 @@ impl AuditEvent {
         })
     }
 
-    /// Whether the event would hold much memory for other things than changes, or has both changes and rejections.
+    /// Whether the event would hold much memory for other things than changes, or has both changes
+    /// and rejections.
     fn must_list_items_now(&self) -> bool {
         let changes = self.counts.changes();
         let rejections = self.counts.rejections();
@@ -358,8 +373,8 @@ impl AuditEvent {
         }
     }
 
-    /// If the request has both changes and rejections, moves the rejections to an event of their own. A queue can then
-    /// limit them apart from the changes.
+    /// If the request has both changes and rejections, moves the rejections to an event of their
+    /// own. A queue can then limit them apart from the changes.
     pub fn split_off_rejections(&mut self) -> Option<AuditEvent> {
         if self.counts.changes() == 0 || self.counts.rejections() == 0 {
             return None;
@@ -424,8 +439,8 @@ impl AuditEvent {
         self.omitted.denied
     }
 
-    /// The number of [entries](Self::entries) of failures that were left out. An entry of an election has up to 300
-    /// partitions of a topic.
+    /// The number of [entries](Self::entries) of failures that were left out. An entry of an
+    /// election has up to 300 partitions of a topic.
     pub fn omitted_failures(&self) -> usize {
         self.omitted.failed
     }
@@ -441,8 +456,9 @@ impl AuditEvent {
         size_of::<AuditEvent>() + names + content
     }
 
-    /// One entry for each resource that the request has changed or failed to change; several if the details of a change
-    /// are too long for one. This decodes the request, so do not call it on a controller's event loop.
+    /// One entry for each resource that the request has changed or failed to change; several if the
+    /// details of a change are too long for one. This decodes the request, so do not call it on a
+    /// controller's event loop.
     pub fn entries(&self) -> Vec<AuditEntry<'_>> {
         let items = self.items.clone().unwrap_or_else(|| self.list_items(usize::MAX).0);
         let entry = |item: Item| {
@@ -452,7 +468,8 @@ impl AuditEvent {
         items.into_iter().filter_map(entry).collect()
     }
 
-    /// The items with at most `rejections_max` denials and as many failures, and the numbers of the others.
+    /// The items with at most `rejections_max` denials and as many failures, and the numbers of the
+    /// others.
     fn list_items(&self, rejections_max: usize) -> (Vec<Item>, ResultCounts) {
         let mut reader = Reader::from_shared(&self.body);
         let request = Request::decode(self.api, self.version, &mut reader).ok();
@@ -474,7 +491,8 @@ impl AuditEvent {
             items.push(items::cluster_item(response.as_deref()));
         }
 
-        // The parts of a quota's entity are cut already, and the first must not displace the second.
+        // The parts of a quota's entity are cut already, and the first must not displace the
+        // second.
         let max_bytes = match self.api {
             ApiKey::AlterClientQuotas => details::LINE_BYTES_MAX,
             _ => NAME_BYTES_MAX,
@@ -507,13 +525,15 @@ impl fmt::Display for AuditEvent {
 
 /// The result of a request for one resource.
 ///
-/// It is displayed as one line of `key=value`. A value with other characters than those of plain names is quoted and
-/// escaped, so a client can forge neither a field nor a line. Long names are cut.
+/// It is displayed as one line of `key=value`. A value with other characters than those of plain
+/// names is quoted and escaped, so a client can forge neither a field nor a line. Long names are
+/// cut.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditEntry<'a> {
     /// The request.
     pub event: &'a AuditEvent,
-    /// The type and the name of the resource, such as `Topic:orders`; `Cluster` if there is no other.
+    /// The type and the name of the resource, such as `Topic:orders`; `Cluster` if there is no
+    /// other.
     pub resource: String,
     /// The requested change, such as `set retention.ms`. It may be empty.
     pub details: Arc<str>,
@@ -522,7 +542,8 @@ pub struct AuditEntry<'a> {
 }
 
 impl AuditEntry<'_> {
-    /// The keys and values of the line, in its order, without quotes. Those without a value are left out.
+    /// The keys and values of the line, in its order, without quotes. Those without a value are
+    /// left out.
     pub fn fields(&self) -> Vec<(&'static str, Cow<'_, str>)> {
         let event = self.event;
         let principal = |caller: &Caller| {
@@ -566,7 +587,8 @@ impl fmt::Display for AuditEntry<'_> {
     }
 }
 
-/// The text itself if it is a plain name; otherwise in quotes, with quotes and invisible characters escaped.
+/// The text itself if it is a plain name; otherwise in quotes, with quotes and invisible characters
+/// escaped.
 fn quote(text: &str) -> Cow<'_, str> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/*@<>".contains(&byte);
     if !text.is_empty() && text.bytes().all(is_plain) {

@@ -1,5 +1,5 @@
-//! Limits the lines of denials and failures, which any client can cause. The others are counted, and their number is
-//! logged at the end of the interval.
+//! Limits the lines of denials and failures, which any client can cause. The others are counted,
+//! and their number is logged at the end of the interval.
 
 use std::fmt;
 
@@ -13,7 +13,8 @@ use super::{AuditResult, is_administrative};
 /// How many denials of a principal and an API are logged in an interval, and how many failures.
 const LINES_MAX: u32 = 100;
 
-/// The same for reads, the requests of nodes and those that a broker denies, which their senders retry without end.
+/// The same for reads, the requests of nodes and those that a broker denies, which their senders
+/// retry without end.
 const REPEATED_LINES_MAX: u32 = 5;
 
 /// How many limits there are in an interval. Further lines share one.
@@ -24,7 +25,8 @@ const LIMITS_MAX: usize = 50;
 pub struct SuppressedLines {
     /// Whether they are denials; otherwise they are failures.
     pub is_denial: bool,
-    /// The principal, cut after 500 characters, and the API. `None` for all that had no limit of their own.
+    /// The principal, cut after 500 characters, and the API. `None` for all that had no limit of
+    /// their own.
     pub source: Option<(String, ApiKey)>,
     /// The number of lines.
     pub count: u32,
@@ -50,8 +52,8 @@ struct LimitKey {
     source: Option<(Principal, ApiKey)>,
 }
 
-/// Counts the lines of denials and failures in the current interval. Each principal has a limit for each API, so that
-/// a misconfigured client does not hide other denials.
+/// Counts the lines of denials and failures in the current interval. Each principal has a limit for
+/// each API, so that a misconfigured client does not hide other denials.
 #[derive(Debug, Default)]
 pub struct RejectionLimiter {
     is_for_broker: bool,
@@ -59,8 +61,8 @@ pub struct RejectionLimiter {
 }
 
 impl RejectionLimiter {
-    /// A broker only denies requests that clients retry without end, such as Produce, so all its APIs have the low
-    /// limit. The default is the limiter of a controller.
+    /// A broker only denies requests that clients retry without end, such as Produce, so all its
+    /// APIs have the low limit. The default is the limiter of a controller.
     pub(crate) fn for_broker() -> RejectionLimiter {
         RejectionLimiter { is_for_broker: true, ..RejectionLimiter::default() }
     }

@@ -10,8 +10,8 @@ use quorate_types::ErrorCode;
 pub enum AuditResult {
     /// The change is committed.
     Succeeded,
-    /// The controller has lost its leadership, stopped, or timed out before the commit. The change may have taken
-    /// effect, or may still do so.
+    /// The controller has lost its leadership, stopped, or timed out before the commit. The change
+    /// may have taken effect, or may still do so.
     Unknown,
     /// The client lacks a permission, or a policy forbids the change. Nothing was changed.
     Denied(ErrorCode),

@@ -1,12 +1,13 @@
 //! Sends requests of a broker and its clients to the active controller.
 //!
 //! Each kind of request has a connection of its own, as in Kafka, so that heartbeats do not wait
-//! behind CreateTopics. A request is retried until there is a response or
-//! it expires, also when the active controller changes. Kafka's brokers do the same. Here two kinds of Envelopes
-//! end early, with a timeout, which tells the client that the outcome is unknown:
+//! behind CreateTopics. A request is retried until there is a response or it expires, also when the
+//! active controller changes. Kafka's brokers do the same. Here two kinds of Envelopes end early,
+//! with a timeout, which tells the client that the outcome is unknown:
 //!
 //! - A request that must not run twice is written only once.
-//! - A request that keeps breaking the connection is given up, because other clients share that connection.
+//! - A request that keeps breaking the connection is given up, because other clients share that
+//!   connection.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -24,10 +25,11 @@ use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, VersionRange};
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// The timeout of one attempt. The request itself may have a longer one.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time that is left for an attempt when the leader changes. It is not zero, because the receiver may
-/// be the new leader, or may have committed the request.
+/// The time that is left for an attempt when the leader changes. It is not zero, because the
+/// receiver may be the new leader, or may have committed the request.
 const LEADER_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the connection may break while the response to one Envelope is next. That response may be too large.
+/// How often the connection may break while the response to one Envelope is next. That response may
+/// be too large.
 const LOST_RESPONSES_MAX: u32 = 3;
 
 /// The connection that a request uses.
@@ -90,7 +92,8 @@ impl RequestForwarder {
         ];
         let pool = |channel| {
             let pool = ConnectionPool::new(node.to_string(), RETRY_BACKOFF, conn_ids.clone());
-            // A controller of another cluster would renew a lease, or carry out the request of a client.
+            // A controller of another cluster would renew a lease, or carry out the request of a
+            // client.
             (channel, pool.with_cluster_id(cluster_id))
         };
         RequestForwarder {
@@ -136,15 +139,16 @@ impl RequestForwarder {
 
         for (channel, pool) in &mut self.channels {
             match channel {
-                // The session at the new leader is already running, and a heartbeat is safe to retry.
+                // The session at the new leader is already running, and a heartbeat is safe to
+                // retry.
                 OutboundChannel::Lifecycle if has_moved => pool.shorten_timeouts(now),
                 _ => pool.shorten_timeouts(now + LEADER_CHANGE_TIMEOUT),
             }
         }
     }
 
-    /// Sends due requests and returns the results of finished ones. `controller` is the address of the active
-    /// controller, if it is known.
+    /// Sends due requests and returns the results of finished ones. `controller` is the address of
+    /// the active controller, if it is known.
     pub(super) fn process_requests(
         &mut self,
         now: MonoTime,
@@ -219,7 +223,8 @@ impl RequestForwarder {
                     continue;
                 };
 
-                // Requests fail in the order in which they were sent. Those behind the first are not the cause.
+                // Requests fail in the order in which they were sent. Those behind the first are
+                // not the cause.
                 let is_first_failure =
                     is_sent && result.is_err() && !std::mem::replace(&mut has_failed, true);
                 let Some(pending) = self.requests.get_mut(&id) else {
@@ -294,15 +299,16 @@ impl PendingRequest {
         }
     }
 
-    /// Whether to send the request again although a controller may have acted on it. Even NOT_CONTROLLER does not rule
-    /// that out: a leader that resigns responds so to changes that its successor may commit.
+    /// Whether to send the request again although a controller may have acted on it. Even
+    /// NOT_CONTROLLER does not rule that out: a leader that resigns responds so to changes that its
+    /// successor may commit.
     fn is_safe_to_retry(&self) -> bool {
         let Request::Envelope(envelope) = &self.request else {
             return true;
         };
 
-        // A second token would be valid without anybody knowing it. A second change of the voters could undo a later
-        // one, or be refused although the first has taken effect.
+        // A second token would be valid without anybody knowing it. A second change of the voters
+        // could undo a later one, or be refused although the first has taken effect.
         let key = envelope.request_data.first_chunk().map(|key| i16::from_be_bytes(*key));
         let must_run_once = matches!(
             key.map(ApiKey::from_code),
@@ -342,8 +348,9 @@ mod tests {
 
     use super::*;
 
-    /// Forwards requests of these APIs to a controller that refuses the first connection, and closes the others when
-    /// an Envelope arrives. Returns how many connections were closed before each request timed out.
+    /// Forwards requests of these APIs to a controller that refuses the first connection, and
+    /// closes the others when an Envelope arrives. Returns how many connections were closed before
+    /// each request timed out.
     fn closes_until_timeout(apis: &[ApiKey]) -> Vec<u32> {
         let mut forwarder = RequestForwarder::new(NodeId(11), "ours", &ConnIdAllocator::default());
         for api in apis {

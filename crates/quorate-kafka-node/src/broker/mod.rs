@@ -1,6 +1,6 @@
-//! A broker: it follows the metadata log as an observer, keeps its registration alive, leads and follows
-//! replicas or owns shards. It accepts no connections: the driver serves clients with the node's
-//! [router](BrokerNode::router).
+//! A broker: it follows the metadata log as an observer, keeps its registration alive, leads and
+//! follows replicas or owns shards. It accepts no connections: the driver serves clients with the
+//! node's [router](BrokerNode::router).
 //!
 //! [`Node::drive`] repeats these steps until there is nothing left to do:
 //! 1. Let the [`ObserverNode`] load committed batches.
@@ -68,7 +68,8 @@ pub struct BrokerNode {
 }
 
 impl BrokerNode {
-    /// Creates a broker from its recovered state. `kraft.version` is added to `config.lifecycle.features`.
+    /// Creates a broker from its recovered state. `kraft.version` is added to
+    /// `config.lifecycle.features`.
     ///
     /// The driver has a [`ReplicaStorage`](quorate_broker::replicas::ReplicaStorage).
     /// It runs the [jobs](BrokerNode::poll_storage_job), and sets a [waker](BrokerNode::set_waker).
@@ -86,8 +87,9 @@ impl BrokerNode {
         BrokerNode::create(config, new_broker, recovered, rng, now)
     }
 
-    /// The same for a worker, whose driver has a [`ShardRunner`](quorate_broker::shards::ShardRunner). The driver runs
-    /// its [calls](BrokerNode::poll_shard_call), and sets a [waker](BrokerNode::set_waker).
+    /// The same for a worker, whose driver has a
+    /// [`ShardRunner`](quorate_broker::shards::ShardRunner). The driver runs its
+    /// [calls](BrokerNode::poll_shard_call), and sets a [waker](BrokerNode::set_waker).
     ///
     /// # Errors
     /// If the recovered state does not allow this node to take part safely.
@@ -133,7 +135,8 @@ impl BrokerNode {
             conn_ids.clone(),
         )?;
 
-        // A worker fetches without a replica id. The controller still has to know its connection to notice a crash.
+        // A worker fetches without a replica id. The controller still has to know its connection to
+        // notice a crash.
         observer.quorum.set_client_node(node);
         observer.set_program_levels(lifecycle.program_levels);
 
@@ -160,7 +163,8 @@ impl BrokerNode {
         self.observer.quorum()
     }
 
-    /// The source of the node's connection ids. A driver that opens connections on the same network must use it too.
+    /// The source of the node's connection ids. A driver that opens connections on the same network
+    /// must use it too.
     pub fn conn_ids(&self) -> &ConnIdAllocator {
         &self.conn_ids
     }
@@ -175,8 +179,8 @@ impl BrokerNode {
         self.broker.set_waker(waker);
     }
 
-    /// The next job for the storage, unless one is running. Call it after [`drive`](Node::drive), and run
-    /// the job on another thread.
+    /// The next job for the storage, unless one is running. Call it after [`drive`](Node::drive),
+    /// and run the job on another thread.
     pub fn poll_storage_job(&mut self) -> Option<StorageJob> {
         self.broker.poll_storage_job()
     }
@@ -186,7 +190,8 @@ impl BrokerNode {
         self.broker.on_storage_job_done(now.mono, result);
     }
 
-    /// The next call of a worker's owner. Take all of them after [`drive`](Node::drive), and run them concurrently.
+    /// The next call of a worker's owner. Take all of them after [`drive`](Node::drive), and run
+    /// them concurrently.
     pub fn poll_shard_call(&mut self, now: Now) -> Option<ShardCall> {
         self.broker.poll_shard_call(now.mono)
     }
@@ -285,8 +290,8 @@ impl BrokerNode {
                 self.push_event(NodeEvent::Warning(text));
             }
             LifecycleOutput::Stopped(reason) => {
-                // As in Kafka, a stop is clean if the records are durable, also if no controller has
-                // granted it.
+                // As in Kafka, a stop is clean if the records are durable, also if no controller
+                // has granted it.
                 if let Some(epoch) = self.broker.clean_shutdown_epoch() {
                     let job = DiskJob::WriteOnClose {
                         name: clean_shutdown::FILE_NAME,

@@ -1,5 +1,5 @@
-//! What a [`BrokerNode`] does for the sessions of its clients, which run on other threads: it publishes their router, and
-//! sends their requests to the active controller.
+//! What a [`BrokerNode`] does for the sessions of its clients, which run on other threads: it
+//! publishes their router, and sends their requests to the active controller.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -70,14 +70,16 @@ impl BrokerNode {
         self.observer.set_credentials(credentials, nonces);
     }
 
-    /// The router for the sessions of other threads. Each [`drive`](quorate_node::io::Node::drive) may replace it.
+    /// The router for the sessions of other threads. Each [`drive`](quorate_node::io::Node::drive)
+    /// may replace it.
     pub fn router(&self) -> &Arc<RequestRouter> {
         &self.clients.router
     }
 
-    /// Sends a request to the active controller, until there is a response or a minute has passed. An Envelope
-    /// whose request must not run twice is written only once, and times out early. The result comes
-    /// from [`poll_controller_response`](BrokerNode::poll_controller_response), with this `id`.
+    /// Sends a request to the active controller, until there is a response or a minute has passed.
+    /// An Envelope whose request must not run twice is written only once, and times out early. The
+    /// result comes from [`poll_controller_response`](BrokerNode::poll_controller_response), with
+    /// this `id`.
     pub fn send_to_controller(&mut self, now: Now, id: u64, request: Request) {
         self.forward(now, request, RequestOrigin::Driver(id), FORWARD_TIMEOUT);
     }

@@ -11,7 +11,8 @@ use crate::observer::LEADER_SEARCH_INTERVAL;
 /// The heartbeat interval for which Kafka's defaults are made.
 const DEFAULT_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Shorter heartbeat intervals are treated like this one. More searches and smaller fetches would only add load.
+/// Shorter heartbeat intervals are treated like this one. More searches and smaller fetches would
+/// only add load.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 /// The records that a broker can apply in a millisecond with ample reserve, also in a debug build.
@@ -20,7 +21,8 @@ const APPLIED_BYTES_PER_MS: u32 = 256;
 /// A busy controller gets at least this long to respond to a heartbeat.
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// After this time a heartbeat is sent again on a new connection. That fits into a session of three intervals.
+/// After this time a heartbeat is sent again on a new connection. That fits into a session of three
+/// intervals.
 pub(super) fn heartbeat_timeout(interval: Duration) -> Duration {
     (interval.saturating_mul(3) / 2).max(HEARTBEAT_TIMEOUT_MIN)
 }

@@ -52,7 +52,8 @@ pub const APIS: [ApiKey; 42] = [
     ApiKey::UnregisterController,
 ];
 
-/// The APIs of this controller. Without a manager it offers exactly Kafka's to the clients of others.
+/// The APIs of this controller. Without a manager it offers exactly Kafka's to the clients of
+/// others.
 fn offered_apis(config: &ControllerConfig, is_own_client: bool) -> impl Iterator<Item = ApiKey> {
     APIS.into_iter()
         .chain(config.plugins.has_manager().then_some(ApiKey::CallManager))

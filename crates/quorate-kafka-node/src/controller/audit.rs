@@ -1,9 +1,12 @@
-//! Follows each administrative request from its arrival to its outcome, and reports it as an [`AuditEvent`].
+//! Follows each administrative request from its arrival to its outcome, and reports it as an
+//! [`AuditEvent`].
 //!
-//! The outcome does not depend on the client's connection, so it is reported also if the client has disconnected.
+//! The outcome does not depend on the client's connection, so it is reported also if the client has
+//! disconnected.
 //!
-//! An unknown result counts as a change, and changes have no rate limit. So it must not stand in for a denial: if a
-//! response is never sent, its rejections are still reported as such, and only its changes as unknown.
+//! An unknown result counts as a change, and changes have no rate limit. So it must not stand in
+//! for a denial: if a response is never sent, its rejections are still reported as such, and only
+//! its changes as unknown.
 
 use std::collections::BTreeMap;
 
@@ -34,9 +37,11 @@ pub(super) struct PendingAudits {
 #[derive(Debug)]
 struct PendingAudit {
     event: Box<AuditEvent>,
-    /// Whether the client has asked for a response before the commit, as a controller does that adds itself.
+    /// Whether the client has asked for a response before the commit, as a controller does that
+    /// adds itself.
     is_acknowledged_early: bool,
-    /// The size of the request, if its permissions are checked for each resource. A rejection counts against a quota then.
+    /// The size of the request, if its permissions are checked for each resource. A rejection
+    /// counts against a quota then.
     restricted_bytes: Option<usize>,
 }
 
@@ -100,7 +105,8 @@ impl PendingAudits {
             if response.results.iter().all(|result| !result.error_code.is_none()));
         let is_reported = pending.event.set_outcome(outcome);
 
-        // A caller without permissions can also get other errors than denials, such as for duplicates or a timeout.
+        // A caller without permissions can also get other errors than denials, such as for
+        // duplicates or a timeout.
         let event = &pending.event;
         let is_rejected = event.has_denials()
             || describes_nothing
@@ -183,7 +189,8 @@ impl PendingAudits {
         }
     }
 
-    /// The leadership has changed, so the records of acknowledged requests may or may not be committed.
+    /// The leadership has changed, so the records of acknowledged requests may or may not be
+    /// committed.
     pub(super) fn on_leader_changed(&mut self, events: &mut EventQueue) {
         for (_, event, _) in std::mem::take(&mut self.waiting_for_commit) {
             report(event, RequestOutcome::Unknown, events);
@@ -192,7 +199,8 @@ impl PendingAudits {
 
     /// The node stops, so it will not learn the outcome of the pending requests.
     pub(super) fn abandon_all(&mut self, events: &mut EventQueue) {
-        // The APIs that check each resource take one step, so without a pending response they have appended nothing.
+        // The APIs that check each resource take one step, so without a pending response they have
+        // appended nothing.
         for pending in std::mem::take(&mut self.waiting_for_response).into_values() {
             let outcome = match pending.restricted_bytes {
                 Some(_) => RequestOutcome::Failed(ErrorCode::NotController),

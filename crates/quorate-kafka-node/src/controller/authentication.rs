@@ -64,7 +64,8 @@ impl Authenticator {
         }
     }
 
-    /// A listener accepted a connection. With a client certificate the principal is the certificate's subject.
+    /// A listener accepted a connection. With a client certificate the principal is the
+    /// certificate's subject.
     pub(super) fn on_accepted(&mut self, conn: ConnId, peer: &AcceptedPeer) {
         let principal =
             peer.certificate_subject.as_ref().map_or_else(Principal::anonymous, Principal::user);
@@ -92,8 +93,8 @@ impl Authenticator {
         self.listeners.get(listener).map(|listener| &*listener.name)
     }
 
-    /// Whether a frame is a request of an authenticated client. Otherwise it belongs to a login and is
-    /// processed here.
+    /// Whether a frame is a request of an authenticated client. Otherwise it belongs to a login and
+    /// is processed here.
     pub(super) fn authenticate_frame(
         &mut self,
         now: Now,

@@ -1,10 +1,10 @@
 //! Authorization of requests on the cluster as a whole, by the published metadata.
 //!
-//! Permissions on single topics and other resources are checked where the request is handled, and the ids in the
-//! requests of observers and workers in `node_permissions.rs`.
+//! Permissions on single topics and other resources are checked where the request is handled, and
+//! the ids in the requests of observers and workers in `node_permissions.rs`.
 //!
-//! Until this node has published what was committed before it started, only super users are served: an ACL
-//! that denies the request may not be loaded yet.
+//! Until this node has published what was committed before it started, only super users are served:
+//! an ACL that denies the request may not be loaded yet.
 
 use quorate_kafka::authorizer::{
     ClientAuthorizer, acl_operation_name, cluster_authorization_error, required_cluster_operation,

@@ -9,8 +9,8 @@ use quorate_protocol::codec::{Message, Reader};
 
 use super::authentication::ClientIdentity;
 
-/// Formats an address of 4 or 16 bytes as the JVM does, because the hosts of ACLs have that format: without
-/// shortened zeros, and with IPv4 addresses inside IPv6 as IPv4.
+/// Formats an address of 4 or 16 bytes as the JVM does, because the hosts of ACLs have that format:
+/// without shortened zeros, and with IPv4 addresses inside IPv6 as IPv4.
 pub(crate) fn format_host(address: &[u8]) -> Option<String> {
     let address = match address.len() {
         4 => IpAddr::V4(Ipv4Addr::from(<[u8; 4]>::try_from(address).ok()?)),

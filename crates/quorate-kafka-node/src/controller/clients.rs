@@ -1,9 +1,11 @@
-//! The clients of a controller: their connections, the checks before a request reaches its handler, and the responses.
+//! The clients of a controller: their connections, the checks before a request reaches its handler,
+//! and the responses.
 //!
 //! A request is admitted in these steps:
 //!
 //! 1. The connection is authenticated.
-//! 2. An Envelope is unwrapped, if its sender is a broker. The next steps apply to the client that the Envelope names.
+//! 2. An Envelope is unwrapped, if its sender is a broker. The next steps apply to the client that
+//!    the Envelope names.
 //! 3. The body is decoded, if it is within the [limits](super::request_limits) of its sender.
 //! 4. The audit of the request begins.
 //! 5. The sender's permissions on the cluster are checked.
@@ -106,7 +108,8 @@ impl Clients {
         }
     }
 
-    /// The same for a request that its sender should not have made, which counts against the sender's quota.
+    /// The same for a request that its sender should not have made, which counts against the
+    /// sender's quota.
     pub(super) fn reject(
         &mut self,
         to: &Responder,
@@ -120,8 +123,8 @@ impl Clients {
         self.respond_with_error(to, request, error, events);
     }
 
-    /// Audits the outcome of a request, and charges the quota if its handler has rejected it. Only the first call for a
-    /// request has an effect.
+    /// Audits the outcome of a request, and charges the quota if its handler has rejected it. Only
+    /// the first call for a request has an effect.
     pub(super) fn finish_request(
         &mut self,
         to: &Responder,
@@ -196,8 +199,8 @@ impl Clients {
 
 /// The admission of requests.
 impl Clients {
-    /// Takes a frame through the [steps](self). Returns `None` if it has been answered, or its connection closed. A
-    /// request that cannot be decoded closes its connection, as in Kafka.
+    /// Takes a frame through the [steps](self). Returns `None` if it has been answered, or its
+    /// connection closed. A request that cannot be decoded closes its connection, as in Kafka.
     pub(super) fn admit(
         &mut self,
         now: Now,
@@ -304,7 +307,8 @@ impl Clients {
         });
         authorized.flatten().inspect_err(|error| self.reject_envelope(to, error)).ok()?;
 
-        // The inner request shares the frame, so that it counts towards the memory limit while it is queued.
+        // The inner request shares the frame, so that it counts towards the memory limit while it
+        // is queued.
         let mut reader = Reader::from_shared(body).share_all_bytes().with_max_entries(ENTRIES_MAX);
         let envelope = match EnvelopeRequest::decode(to.api_version(), &mut reader) {
             Ok(envelope) => envelope,
@@ -367,7 +371,8 @@ impl Clients {
         events.push(self.invalid_request_event(conn, what, view));
     }
 
-    /// The broker tells its client only UNKNOWN_SERVER_ERROR, so the operator must find the cause in this log.
+    /// The broker tells its client only UNKNOWN_SERVER_ERROR, so the operator must find the cause
+    /// in this log.
     fn report_undecodable_principal(&mut self, now: Now, broker: &Caller, events: &mut EventQueue) {
         // Every request of such a broker fails in this way.
         if now.mono < self.next_principal_warning {
@@ -406,7 +411,8 @@ impl Clients {
             .check(api, frame_bytes, permissions)
             .map_err(|reason| (ErrorCode::InvalidRequest, reason))?;
 
-        // This reader copies. A value that shared the frame would hold it for as long as it stays in the metadata.
+        // This reader copies. A value that shared the frame would hold it for as long as it stays
+        // in the metadata.
         let mut reader = Reader::new(body).with_max_entries(limits.entries);
         let decoded = events
             .catch_panic(api, |_| Request::decode(api, to.api_version(), &mut reader))
@@ -423,7 +429,8 @@ impl Clients {
         })
     }
 
-    /// Begins the audit of a request, and rejects the request unless its sender may make it. `broker` has forwarded it.
+    /// Begins the audit of a request, and rejects the request unless its sender may make it.
+    /// `broker` has forwarded it.
     fn authorize(
         &mut self,
         to: &Responder,

@@ -86,8 +86,8 @@ impl CrashDetector {
         }
     }
 
-    /// A new active controller gives a fenced broker no session. But its predecessor may just have fenced a live one, which
-    /// no second process may replace while it looks for this controller.
+    /// A new active controller gives a fenced broker no session. But its predecessor may just have
+    /// fenced a live one, which no second process may replace while it looks for this controller.
     pub(super) fn continue_session_of_fenced_broker(
         &self,
         now: MonoTime,
@@ -99,7 +99,8 @@ impl CrashDetector {
         }
     }
 
-    /// Adds the reasons to the events of this controller's fencings. The detector learns of those of other controllers.
+    /// Adds the reasons to the events of this controller's fencings. The detector learns of those
+    /// of other controllers.
     pub(super) fn explain_fencings(
         &mut self,
         now: MonoTime,
@@ -130,8 +131,8 @@ impl CrashDetector {
     }
 }
 
-/// The worker for which a fetch speaks, if `is_wanted` accepts it. A worker names itself only in its
-/// client id, which an observer could claim too, so the sender needs that worker's permission.
+/// The worker for which a fetch speaks, if `is_wanted` accepts it. A worker names itself only in
+/// its client id, which an observer could claim too, so the sender needs that worker's permission.
 pub(super) fn fetching_worker(
     context: &RequestContext,
     view: ControllerView<'_>,

@@ -1,25 +1,34 @@
-//! Notices that the process of a broker is gone, long before its session ends (`quorate.fence.crashed.brokers`).
+//! Notices that the process of a broker is gone, long before its session ends
+//! (`quorate.fence.crashed.brokers`).
 //!
-//! The operating system closes the sockets of a process that dies. The active controller *watches* each active broker:
+//! The operating system closes the sockets of a process that dies. The active controller *watches*
+//! each active broker:
 //!
 //! 1. It notes the connections on which the broker sends heartbeats and fetches.
-//! 2. It *probes* the broker's listeners: it connects, and closes the connection at once. A listener that has accepted
-//!    a probe is *confirmed*, and is left alone from then on.
-//! 3. When the broker has closed all those connections, it is a *suspect*, and its confirmed listeners are probed again.
-//! 4. If all of them refuse, the broker has crashed. Otherwise the probes are repeated a few times, because a dying
-//!    process may close its listeners last. A heartbeat or a fetch ends the suspicion.
+//! 2. It *probes* the broker's listeners: it connects, and closes the connection at once. A
+//!    listener that has accepted a probe is *confirmed*, and is left alone from then on.
+//! 3. When the broker has closed all those connections, it is a *suspect*, and its confirmed
+//!    listeners are probed again.
+//! 4. If all of them refuse, the broker has crashed. Otherwise the probes are repeated a few times,
+//!    because a dying process may close its listeners last. A heartbeat or a fetch ends the
+//!    suspicion.
 //!
 //! # Rules
 //!
-//! - **Only a connection that the peer has closed counts.** Anybody can make the controller close others, with a flood.
-//! - **Only a confirmed listener counts, at the IP address that has accepted.** A firewall may refuse the controller all
-//!   the time, and a host name may already lead to the broker's next machine.
-//! - **If some listeners have the IP address from which the heartbeats come, only those count.** The others may be
-//!   behind a proxy, which accepts connections for a dead broker too.
-//! - **One broker crashes in a session.** If more look dead, the cause is probably near this controller.
-//! - **A registration crashes once.** If it is still used afterwards, something on its path looks like a crash.
-//! - **A standby takes every fencing for a crash,** because the log does not have the reason. So the last two rules hold
-//!   after a failover too. It does that for an hour, or one expired session would exclude a broker for good.
+//! - **Only a connection that the peer has closed counts.** Anybody can make the controller close
+//!   others, with a flood.
+//! - **Only a confirmed listener counts, at the IP address that has accepted.** A firewall may
+//!   refuse the controller all the time, and a host name may already lead to the broker's next
+//!   machine.
+//! - **If some listeners have the IP address from which the heartbeats come, only those count.**
+//!   The others may be behind a proxy, which accepts connections for a dead broker too.
+//! - **One broker crashes in a session.** If more look dead, the cause is probably near this
+//!   controller.
+//! - **A registration crashes once.** If it is still used afterwards, something on its path looks
+//!   like a crash.
+//! - **A standby takes every fencing for a crash,** because the log does not have the reason. So
+//!   the last two rules hold after a failover too. It does that for an hour, or one expired session
+//!   would exclude a broker for good.
 
 #[cfg(test)]
 mod tests;
@@ -36,10 +45,12 @@ use quorate_types::{Backoff, BrokerEpoch, MonoTime, NodeId};
 /// Further listeners of a broker are ignored. Their number comes from the network.
 const LISTENERS_MAX: usize = 8;
 
-/// No listener is confirmed while this many probes run. Each holds a socket, and a failover finds all brokers at once.
+/// No listener is confirmed while this many probes run. Each holds a socket, and a failover finds
+/// all brokers at once.
 const CONFIRMING_PROBES_MAX: usize = 64;
 
-/// A broker without a confirmed listener is reported after this many attempts: about a minute, by default.
+/// A broker without a confirmed listener is reported after this many attempts: about a minute, by
+/// default.
 const ATTEMPTS_BEFORE_WARNING: u32 = 5;
 
 /// The delay between those attempts doubles this often: up to three minutes, by default.
@@ -76,7 +87,8 @@ pub(super) struct CrashDetector {
     /// The broker of each watched connection.
     connections: BTreeMap<ConnId, NodeId>,
     suspects: BTreeMap<NodeId, Suspect>,
-    /// The running probes of listeners that are not confirmed, also of brokers that are not watched any more.
+    /// The running probes of listeners that are not confirmed, also of brokers that are not watched
+    /// any more.
     confirming_probes: BTreeMap<u64, (NodeId, BrokerEpoch, Address)>,
     last_probe: u64,
     /// The registrations that have crashed, and are not watched again.
@@ -142,7 +154,8 @@ impl Connections {
 
 impl WatchedBroker {
     fn new(broker: &BrokerRegistration, heartbeat_interval: Duration) -> WatchedBroker {
-        // The first delay is shorter than the interval, so that the next heartbeat repeats the attempt.
+        // The first delay is shorter than the interval, so that the next heartbeat repeats the
+        // attempt.
         let first_delay = heartbeat_interval.saturating_mul(3) / 4;
         let delay_max = first_delay.saturating_mul(1 << ATTEMPT_DOUBLINGS_MAX);
 
@@ -189,7 +202,8 @@ impl CrashDetector {
         }
     }
 
-    /// The active controller has received a heartbeat with the broker's epoch from the IP address `source`.
+    /// The active controller has received a heartbeat with the broker's epoch from the IP address
+    /// `source`.
     pub(super) fn on_heartbeat(
         &mut self,
         now: MonoTime,
@@ -332,7 +346,8 @@ impl CrashDetector {
         self.last_crash = Some((broker.id, now));
     }
 
-    /// Brokers close their connections to a controller that does not lead, so all evidence begins anew.
+    /// Brokers close their connections to a controller that does not lead, so all evidence begins
+    /// anew.
     pub(super) fn on_leader_changed(&mut self) {
         self.brokers.clear();
         self.connections.clear();
@@ -376,7 +391,8 @@ impl CrashDetector {
 
 /// The steps.
 impl CrashDetector {
-    /// Probes the unconfirmed listeners of a broker, ever more rarely. A stock broker opens them only after it is unfenced.
+    /// Probes the unconfirmed listeners of a broker, ever more rarely. A stock broker opens them
+    /// only after it is unfenced.
     fn confirm_listeners(&mut self, now: MonoTime, id: NodeId) {
         let Some(watched) = self.brokers.get_mut(&id) else {
             return;
@@ -443,8 +459,8 @@ impl CrashDetector {
     }
 }
 
-/// A broker that starts or shuts down opens and closes its sockets in any order, and leads nothing. The shards of a worker
-/// with a lease have to wait for its session anyway.
+/// A broker that starts or shuts down opens and closes its sockets in any order, and leads nothing.
+/// The shards of a worker with a lease have to wait for its session anyway.
 fn can_be_watched(broker: &BrokerRegistration) -> bool {
     broker.is_active() && !broker.worker.as_ref().is_some_and(|worker| worker.has_lease)
 }

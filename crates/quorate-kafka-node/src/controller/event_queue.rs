@@ -11,7 +11,8 @@ use quorate_types::{ErrorCode, Panic, catch_panic};
 use crate::events::KafkaEvent;
 use crate::metrics::ControllerCounts;
 
-/// The events that the driver has not taken yet. All parts share it, so the events keep their order.
+/// The events that the driver has not taken yet. All parts share it, so the events keep their
+/// order.
 #[derive(Default)]
 pub(super) struct EventQueue {
     events: VecDeque<KafkaEvent>,
@@ -33,7 +34,8 @@ impl EventQueue {
         self.push(NodeEvent::Fault(text));
     }
 
-    /// Runs a part of a request that changes no state; a panic fails this request only, and is reported.
+    /// Runs a part of a request that changes no state; a panic fails this request only, and is
+    /// reported.
     pub(super) fn catch_panic<T>(
         &mut self,
         api: ApiKey,

@@ -1,12 +1,15 @@
 //! Responds to `quorate health`.
 //!
-//! Any controller reports its view of the quorum at once, and checks its published metadata on request. The question
-//! whether a node may stop needs current facts, so the active controller takes these steps:
+//! Any controller reports its view of the quorum at once, and checks its published metadata on
+//! request. The question whether a node may stop needs current facts, so the active controller
+//! takes these steps:
 //!
-//! 1. It waits for a heartbeat of each other broker. One that was just killed is neither fenced nor out of its ISRs
-//!    yet, and must not be counted.
-//! 2. A majority confirms that it still leads, and the records that those heartbeats have caused are committed.
-//! 3. It checks the partitions of the published metadata, [`PARTITIONS_PER_ROUND`] in each round of the event loop.
+//! 1. It waits for a heartbeat of each other broker. One that was just killed is neither fenced nor
+//!    out of its ISRs yet, and must not be counted.
+//! 2. A majority confirms that it still leads, and the records that those heartbeats have caused
+//!    are committed.
+//! 3. It checks the partitions of the published metadata, [`PARTITIONS_PER_ROUND`] in each round of
+//!    the event loop.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -140,7 +143,8 @@ impl HealthChecks {
         }
     }
 
-    /// Starts the confirmation of the checks that have waited for heartbeats. Returns whether there were any.
+    /// Starts the confirmation of the checks that have waited for heartbeats. Returns whether there
+    /// were any.
     pub(super) fn begin_confirmations(&mut self, now: Now, node: &mut CheckedNode<'_>) -> bool {
         let mut has_begun_read = false;
         for check in &mut self.pending {
@@ -218,7 +222,8 @@ impl CheckedNode<'_> {
         })
     }
 
-    /// Starts to check the published metadata. `silent_brokers` is `None` unless steps 1 and 2 have succeeded.
+    /// Starts to check the published metadata. `silent_brokers` is `None` unless steps 1 and 2 have
+    /// succeeded.
     fn start_scan(
         &self,
         now: Now,
@@ -270,7 +275,8 @@ impl CheckedNode<'_> {
         soft_state.map_or(WorkerRank::Trusted, |state| state.managers.worker_rank(id))
     }
 
-    /// Sentences about the workers that may get the shards of `without`, and have never shown that they can open one.
+    /// Sentences about the workers that may get the shards of `without`, and have never shown that
+    /// they can open one.
     fn probing_worker_notes(&self, without: NodeId) -> Vec<String> {
         let image = &self.published.image;
         let others =
@@ -389,7 +395,8 @@ impl CheckedNode<'_> {
         }
     }
 
-    /// The address of a voter on a listener. Static voters have only their first listener in the voter set.
+    /// The address of a voter on a listener. Static voters have only their first listener in the
+    /// voter set.
     fn voter_address(&self, id: NodeId, listener: &str) -> Option<Address> {
         let endpoints = &self.replica.quorum.raft().voters().get(id)?.endpoints;
         if let Some(endpoint) = endpoints.iter().find(|it| it.name == listener) {
@@ -411,7 +418,8 @@ impl CheckedNode<'_> {
     }
 }
 
-/// Sentences about the brokers that do not count besides `without`, and about settings that cannot be known.
+/// Sentences about the brokers that do not count besides `without`, and about settings that cannot
+/// be known.
 fn outage_notes(
     image: &MetadataImage,
     without: NodeId,

@@ -3,8 +3,8 @@
 //! 1. Raft validates the upgrade. If it rejects it, nothing is changed.
 //! 2. The engine updates the other features, all or none.
 //! 3. If that succeeds, Raft appends the version and the voters to the log.
-//! 4. The response is sent when they are committed, or with NOT_CONTROLLER if the leadership changes
-//!    before.
+//! 4. The response is sent when they are committed, or with NOT_CONTROLLER if the leadership
+//!    changes before.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,8 @@ struct KRaftVersionUpgrade {
     epoch: Epoch,
     version: KRaftVersion,
     validate_only: bool,
-    /// The number of updates of `kraft.version` in the request. Up to API version 1 each has a result.
+    /// The number of updates of `kraft.version` in the request. Up to API version 1 each has a
+    /// result.
     update_count: usize,
 }
 
@@ -60,8 +61,8 @@ pub(super) struct KRaftVersionUpgrades {
 }
 
 impl KRaftVersionUpgrades {
-    /// Removes the update of `kraft.version` from a request and validates it. It continues when the engine
-    /// has responded to command `id`.
+    /// Removes the update of `kraft.version` from a request and validates it. It continues when the
+    /// engine has responded to command `id`.
     ///
     /// # Errors
     /// The response if Raft rejects the upgrade.
@@ -94,7 +95,8 @@ impl KRaftVersionUpgrades {
         Ok(())
     }
 
-    /// Continues the upgrade after the engine's response. Returns the response unless it has to wait.
+    /// Continues the upgrade after the engine's response. Returns the response unless it has to
+    /// wait.
     ///
     /// # Errors
     /// The response if Raft rejects the upgrade now.

@@ -1,7 +1,8 @@
 //! A controller: a [`Replica`] of Kafka's controller logic, and its listeners.
 //!
-//! [`ControllerNode`] connects parts that own their state, and passes each part what it needs of the others. This file
-//! passes inputs and the events of the replica to the parts; `requests.rs` passes admitted requests to their handlers.
+//! [`ControllerNode`] connects parts that own their state, and passes each part what it needs of
+//! the others. This file passes inputs and the events of the replica to the parts; `requests.rs`
+//! passes admitted requests to their handlers.
 
 mod api_versions;
 mod audit;
@@ -185,8 +186,8 @@ impl ControllerNode {
         self.status = Some((status, listener.to_owned()));
     }
 
-    /// Sets the function that returns the status of the certificates, which `quorate health` reports. It is called on
-    /// the event loop and must not block.
+    /// Sets the function that returns the status of the certificates, which `quorate health`
+    /// reports. It is called on the event loop and must not block.
     pub fn set_certificates(&mut self, source: impl Fn() -> CertificateStatus + Send + 'static) {
         self.health_checks.certificates = Some(Box::new(source));
     }
@@ -201,7 +202,8 @@ impl ControllerNode {
         (self.replica.engine.state(), self.replica.engine.stable_end())
     }
 
-    /// The end of what the engine has applied. On the active controller this includes uncommitted records.
+    /// The end of what the engine has applied. On the active controller this includes uncommitted
+    /// records.
     pub fn applied_end(&self) -> Offset {
         self.replica.engine.last_applied().0
     }
@@ -334,7 +336,8 @@ impl ControllerNode {
     }
 
     fn handle_engine_error(&mut self, error: &EngineError<InvalidRecord>) {
-        // The tick of a manager has returned an error. That is no bug: brokers may be down, for example.
+        // The tick of a manager has returned an error. That is no bug: brokers may be down, for
+        // example.
         if let EngineError::Task { cause: ErrorCause::Abandoned(_), .. } = error {
             return self.events.push(NodeEvent::Warning(error.to_string()));
         }
@@ -399,8 +402,9 @@ impl ControllerNode {
         self.check_tables_feature(now);
     }
 
-    /// Finalizes the feature for users' tables, or stops a controller that does not support it. Called when the published
-    /// metadata or the retired controllers change, and when this controller becomes active.
+    /// Finalizes the feature for users' tables, or stops a controller that does not support it.
+    /// Called when the published metadata or the retired controllers change, and when this
+    /// controller becomes active.
     ///
     /// The node does this and not the engine, because only the node knows the voters.
     fn check_tables_feature(&mut self, now: Now) {

@@ -6,8 +6,8 @@
 //! | worker | Fetch, FetchSnapshot | none, or its own id unless a voter has that too |
 //! | | BrokerRegistration, BrokerHeartbeat, AlterPartition, AssignReplicasToDirs, AllocateProducerIds | its own id |
 //!
-//! Both may also send DescribeCluster, whose handler checks that. Everything in the log is known to them, including
-//! the epochs of other workers, so only the ACL shows who a request is from.
+//! Both may also send DescribeCluster, whose handler checks that. Everything in the log is known to
+//! them, including the epochs of other workers, so only the ACL shows who a request is from.
 
 use quorate_kafka::authorizer::{ClientAuthorizer, cluster_authorization_error};
 use quorate_metadata::AclOperation;
@@ -58,10 +58,12 @@ impl NodePermission {
 }
 
 impl Permissions<'_> {
-    /// Checks that an observer or a worker speaks only for itself. The client must be allowed to use the API.
+    /// Checks that an observer or a worker speaks only for itself. The client must be allowed to
+    /// use the API.
     ///
-    /// It removes the directory id from their fetches. The leader keeps the progress of a replica by its id and
-    /// directory, so a worker could otherwise acknowledge records for a controller that is about to become a voter.
+    /// It removes the directory id from their fetches. The leader keeps the progress of a replica
+    /// by its id and directory, so a worker could otherwise acknowledge records for a controller
+    /// that is about to become a voter.
     pub(super) fn authorize_sender(&self, request: &mut Request) -> Result<(), Denial> {
         if NodePermission::for_api(request.key()).is_none() {
             return Ok(());
@@ -72,7 +74,8 @@ impl Permissions<'_> {
 
         let worker = match request {
             Request::Fetch(fetch) => {
-                // Without a replica id the directory names no replica. A recovered quorum needs it to spare a newer log.
+                // Without a replica id the directory names no replica. A recovered quorum needs it
+                // to spare a newer log.
                 if fetching_replica(fetch).is_some() {
                     let partitions = fetch.topics.iter_mut().flat_map(|it| &mut it.partitions);
                     partitions.for_each(|partition| partition.replica_directory_id = Uuid::ZERO);
@@ -104,7 +107,8 @@ impl Permissions<'_> {
             return Ok(());
         }
 
-        // A static voter is known by its id alone, so the fetch would acknowledge records in its name.
+        // A static voter is known by its id alone, so the fetch would acknowledge records in its
+        // name.
         let id = NodeId(replica);
         if self.view.replica.quorum.raft().voters().contains_id(id) {
             return Err(denial(format!(
@@ -114,7 +118,8 @@ impl Permissions<'_> {
         authorize_worker(id, &self.authorizer)
     }
 
-    /// A leader steps down for an observer that stays in a larger epoch. A reader must not cause elections.
+    /// A leader steps down for an observer that stays in a larger epoch. A reader must not cause
+    /// elections.
     fn authorize_fetch_epoch(&self, fetch: &FetchRequest) -> Result<(), Denial> {
         let raft = self.view.replica.quorum.raft();
         let partitions = fetch.topics.iter().flat_map(|topic| &topic.partitions);
@@ -123,7 +128,8 @@ impl Permissions<'_> {
             return Ok(());
         }
 
-        // The sender may know a real successor of this leader, so the error is one after which it retries.
+        // The sender may know a real successor of this leader, so the error is one after which it
+        // retries.
         let reason = format!(
             "a fetch in epoch {epoch} would depose the leader of epoch {}, which requires \
              CLUSTER_ACTION on the cluster",

@@ -1,4 +1,5 @@
-//! The requests that a controller has passed to Raft or to the engine, until their responses arrive.
+//! The requests that a controller has passed to Raft or to the engine, until their responses
+//! arrive.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +14,8 @@ use super::audit::is_audited;
 /// A command that waits for the engine's response.
 pub(super) struct PendingCommand {
     pub(super) to: Responder,
-    /// The request without its header, from which an error response is built. While it is held, the request counts towards
-    /// the driver's memory limit.
+    /// The request without its header, from which an error response is built. While it is held, the
+    /// request counts towards the driver's memory limit.
     pub(super) request_body: Bytes,
 }
 

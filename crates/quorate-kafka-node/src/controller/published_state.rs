@@ -1,4 +1,5 @@
-//! The committed metadata that a controller serves reads from, and the read-only view that its parts decide by.
+//! The committed metadata that a controller serves reads from, and the read-only view that its
+//! parts decide by.
 
 use quorate_kafka::authorizer::ClientAuthorizer;
 use quorate_kafka::{ControllerConfig, RequestContext};
@@ -21,7 +22,8 @@ pub(super) struct PublishedState {
 }
 
 impl PublishedState {
-    /// Replaces the image with one that contains all records before `end`. Returns what has changed.
+    /// Replaces the image with one that contains all records before `end`. Returns what has
+    /// changed.
     pub(super) fn publish(&mut self, now: MonoTime, image: MetadataImage, end: Offset) -> Delta {
         let delta = Delta::new(std::mem::replace(&mut self.image, image.clone()), image);
         if delta.has_changed(ImageSection::Features) {

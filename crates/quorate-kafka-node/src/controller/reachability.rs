@@ -1,7 +1,7 @@
 //! Finds out that the workers reach a standby, but not the active controller.
 //!
-//! Silence alone is no evidence, because the workers may be dead. A transfer would then restart their
-//! sessions, and erase what this controller has learned about their crashes.
+//! Silence alone is no evidence, because the workers may be dead. A transfer would then restart
+//! their sessions, and erase what this controller has learned about their crashes.
 //!
 //! 1. A worker without responses of its leader keeps asking all controllers for a new one.
 //! 2. A standby names the workers that have done so for [`EVIDENCE_TIME`], in its next fetch.
@@ -23,7 +23,8 @@ use super::event_queue::EventQueue;
 use super::node_permissions::fetching_replica;
 use super::published_state::ControllerView;
 
-/// When a cut from all controllers ends, a worker needs less time than this to reach the leader too.
+/// When a cut from all controllers ends, a worker needs less time than this to reach the leader
+/// too.
 const EVIDENCE_TIME: Duration = Duration::from_secs(4);
 
 /// A search has ended after this time without a request.
@@ -49,7 +50,8 @@ impl WorkerReachability {
         }
     }
 
-    /// Notes the sender of a request. Returns a successor and a reason if this node should hand over.
+    /// Notes the sender of a request. Returns a successor and a reason if this node should hand
+    /// over.
     pub(super) fn on_request(
         &mut self,
         now: MonoTime,

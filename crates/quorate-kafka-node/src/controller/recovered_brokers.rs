@@ -1,8 +1,9 @@
-//! After a [recovery](crate::recovery) from a backup, only brokers that have restarted since are served.
+//! After a [recovery](crate::recovery) from a backup, only brokers that have restarted since are
+//! served.
 //!
-//! A broker epoch is the offset of its registration, so it shows whether the process has started after the
-//! recovery. The old registrations stay as they are: a broker proves a clean shutdown with its last epoch,
-//! and the next leaders are chosen by that.
+//! A broker epoch is the offset of its registration, so it shows whether the process has started
+//! after the recovery. The old registrations stay as they are: a broker proves a clean shutdown
+//! with its last epoch, and the next leaders are chosen by that.
 
 use quorate_metadata::MetadataImage;
 use quorate_node::quorum::Quorum;

@@ -1,13 +1,13 @@
 //! Registers this controller with the active one (KIP-919).
 //!
-//! The registration is due once the metadata supports it (metadata.version 15) and does not contain this
-//! start of this node. One request is in flight at a time. After a failure it is retried with a backoff
-//! that doubles from 100 ms up to two minutes, and at once when the leader changes.
+//! The registration is due once the metadata supports it (metadata.version 15) and does not contain
+//! this start of this node. One request is in flight at a time. After a failure it is retried with
+//! a backoff that doubles from 100 ms up to two minutes, and at once when the leader changes.
 //!
-//! Two processes with one id would replace each other's registration without end, as Kafka's do. So a
-//! controller does not register while the voter with its id may be another running process. If neither is
-//! a voter, or the voters are static, the registrations show the conflict: the newcomer sees the
-//! incarnation return that it has replaced, and gives up.
+//! Two processes with one id would replace each other's registration without end, as Kafka's do. So
+//! a controller does not register while the voter with its id may be another running process. If
+//! neither is a voter, or the voters are static, the registrations show the conflict: the newcomer
+//! sees the incarnation return that it has replaced, and gives up.
 
 use std::time::Duration;
 
@@ -32,11 +32,12 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_REGISTRATION_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_REGISTRATION_BACKOFF: Duration = Duration::from_secs(120);
 
-/// How often another incarnation must replace this one to count as running. Once can be a late request
-/// of the previous start.
+/// How often another incarnation must replace this one to count as running. Once can be a late
+/// request of the previous start.
 const CONFLICT_REPLACEMENTS: u32 = 2;
 
-/// The interval in which a controller that waits for another process checks whether it may register.
+/// The interval in which a controller that waits for another process checks whether it may
+/// register.
 const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The identity of a controller in its registration.
@@ -91,7 +92,8 @@ impl ControllerRegistrationManager {
         let mut features: Vec<_> = controller.feature_ranges().into_iter().collect();
         Features::sort_supported_like_kafka(&mut features, |(name, _)| name);
 
-        // A registration names no cluster. Without a manager or shards, controllers still send only Kafka's bytes.
+        // A registration names no cluster. Without a manager or shards, controllers still send only
+        // Kafka's bytes.
         let mut pool = ConnectionPool::new(node.to_string(), Duration::from_millis(50), conn_ids);
         if controller.supports_tables() {
             pool = pool.with_cluster_id(&quorum.cluster_id);
@@ -189,8 +191,8 @@ impl ControllerRegistrationManager {
         self.state == RegistrationState::Submitted { id }
     }
 
-    /// This node's engine or the active controller has responded; `None` if the request has failed. The
-    /// registration is due again, also after a success, until the record is published.
+    /// This node's engine or the active controller has responded; `None` if the request has failed.
+    /// The registration is due again, also after a success, until the record is published.
     pub(super) fn on_response(
         &mut self,
         now: MonoTime,
@@ -232,8 +234,8 @@ impl ControllerRegistrationManager {
             return true;
         }
 
-        // Clients find the leader by its registration, and upgrades check those of the voters. Only a
-        // dynamic quorum says which process is the voter.
+        // Clients find the leader by its registration, and upgrades check those of the voters. Only
+        // a dynamic quorum says which process is the voter.
         let is_dynamic_voter = raft.is_voter() && raft.kraft_version() > KRaftVersion::STATIC;
         self.has_yielded && !is_dynamic_voter && raft.role() != Role::Leader
     }

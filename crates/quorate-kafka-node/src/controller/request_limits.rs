@@ -1,12 +1,14 @@
 //! Limits what a request may cost before it is decoded.
 //!
-//! A request is handled in one piece on the thread that Raft and the heartbeats need too. Its time and its memory follow
-//! from its entries, such as topics, and each entry of a denied request gets an error of its own. So:
+//! A request is handled in one piece on the thread that Raft and the heartbeats need too. Its time
+//! and its memory follow from its entries, such as topics, and each entry of a denied request gets
+//! an error of its own. So:
 //!
-//! 1. Each API has a largest size, and a request has at most [`ENTRIES_MAX`] entries. Only CLUSTER_ACTION lifts
-//!    both limits, for requests about partitions.
-//! 2. A principal with restricted permissions has a quota for requests that were denied or changed nothing. Beyond it,
-//!    only its small requests are decoded, and those that a permission on the cluster allows as a whole.
+//! 1. Each API has a largest size, and a request has at most [`ENTRIES_MAX`] entries. Only
+//!    CLUSTER_ACTION lifts both limits, for requests about partitions.
+//! 2. A principal with restricted permissions has a quota for requests that were denied or changed
+//!    nothing. Beyond it, only its small requests are decoded, and those that a permission on the
+//!    cluster allows as a whole.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +22,8 @@ use quorate_types::MonoTime;
 use super::authorization::Permissions;
 use super::node_permissions::NodePermission;
 
-/// The most topics, partitions, configurations and other entries in a request. One batch has a tenth as many records.
+/// The most topics, partitions, configurations and other entries in a request. One batch has a
+/// tenth as many records.
 pub(crate) const ENTRIES_MAX: usize = 100_000;
 
 /// The bytes of rejected requests that a principal may send in an interval.
@@ -30,11 +33,12 @@ const QUOTA_INTERVAL: Duration = Duration::from_secs(10);
 /// A request up to this size is always decoded, so that its sender learns why it is denied.
 const ALWAYS_DECODED_BYTES_MAX: usize = 1024;
 
-/// The size of the requests of observers and workers, except those about partitions. It allows about a thousand
-/// log directories, which the controller compares with each other.
+/// The size of the requests of observers and workers, except those about partitions. It allows
+/// about a thousand log directories, which the controller compares with each other.
 const NODE_REQUEST_BYTES_MAX: usize = 16 << 10;
 
-/// The entries of a partition in the request of a worker: its topic, itself and its ISR. Each has at most 20 bytes.
+/// The entries of a partition in the request of a worker: its topic, itself and its ISR. Each has
+/// at most 20 bytes.
 const WORKER_ENTRIES_PER_PARTITION: usize = 8;
 const WORKER_BYTES_PER_ENTRY: usize = 20;
 

@@ -1,4 +1,5 @@
-//! The handler of each API of a controller (`ControllerNode::dispatch_request`), and the responses of Raft and the engine.
+//! The handler of each API of a controller (`ControllerNode::dispatch_request`), and the responses
+//! of Raft and the engine.
 
 use std::collections::BTreeSet;
 
@@ -293,7 +294,8 @@ impl ControllerNode {
         let priority = command.priority();
         let expires = command.queue_deadline(self.config());
 
-        // A successor starts the worker's session without knowing of this renewal. It must not be active yet.
+        // A successor starts the worker's session without knowing of this renewal. It must not be
+        // active yet.
         if command.renews_lease() {
             self.replica.require_confirmation(id);
         }
@@ -338,7 +340,8 @@ impl ControllerNode {
                     Ok(Some(response)) => self.respond(&to, response),
                     Ok(None) => {}
                     Err(response) => {
-                        // The response is an error, although the other features of the request are committed.
+                        // The response is an error, although the other features of the request are
+                        // committed.
                         self.clients.finish_request(&to, RequestOutcome::Unknown, &mut self.events);
                         self.respond(&to, response.into());
                     }
@@ -384,7 +387,8 @@ impl ControllerNode {
         }
     }
 
-    /// The leadership has changed, so the pending upgrades of `kraft.version` may or may not be committed.
+    /// The leadership has changed, so the pending upgrades of `kraft.version` may or may not be
+    /// committed.
     pub(super) fn fail_kraft_version_upgrades(&mut self, now: Now) {
         for to in self.kraft_version_upgrades.take_uncommitted() {
             let operation = ControllerRequest::from(UpdateFeaturesRequest::default());
@@ -395,7 +399,8 @@ impl ControllerNode {
         }
     }
 
-    /// Audits a command whose response is not sent, because its records may or may not be committed.
+    /// Audits a command whose response is not sent, because its records may or may not be
+    /// committed.
     pub(super) fn audit_uncommitted_response(&mut self, id: CommandId, response: Response) {
         if let Some(PendingCommand { to, .. }) = self.pending.commands.get(&id) {
             self.clients.audits.set_uncommitted(to);
@@ -512,7 +517,8 @@ impl ControllerNode {
     }
 }
 
-/// Whether the quorum is known to be dynamic. A static one would count an empty directory as the voter with its id.
+/// Whether the quorum is known to be dynamic. A static one would count an empty directory as the
+/// voter with its id.
 fn can_be_joined(status: &NodeStatus, version: KRaftVersion) -> bool {
     version > KRaftVersion::STATIC
         || status.bootstrap().is_some_and(|it| !it.initial_voters.is_empty())

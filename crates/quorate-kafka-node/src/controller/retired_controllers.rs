@@ -1,12 +1,13 @@
 //! Finds the controllers that are still registered, but have left the cluster.
 //!
-//! A registration cannot be removed before metadata.version 4.4-IV2, so the old version in the registration of a removed
-//! controller would block every later upgrade. A controller is *retired* if it is not a voter, and has not fetched
-//! records or a snapshot from the active controller for [`SILENT_FETCH_TIMEOUTS`] fetch timeouts. The fetches of a
-//! broker that has [taken over its id](is_replaced_by_broker) do not count.
+//! A registration cannot be removed before metadata.version 4.4-IV2, so the old version in the
+//! registration of a removed controller would block every later upgrade. A controller is *retired*
+//! if it is not a voter, and has not fetched records or a snapshot from the active controller for
+//! [`SILENT_FETCH_TIMEOUTS`] fetch timeouts. The fetches of a broker that has
+//! [taken over its id](is_replaced_by_broker) do not count.
 //!
-//! An observer that is only cut off looks the same. That is safe, because the quorum does not depend on an observer,
-//! and every node stops at a level that it does not support.
+//! An observer that is only cut off looks the same. That is safe, because the quorum does not
+//! depend on an observer, and every node stops at a level that it does not support.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,8 @@ const SILENT_FETCH_TIMEOUTS: u32 = 5;
 /// An update can take a pass over all observers, which is too much for every round.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The retired controllers. Only the active controller receives fetches, so a standby knows of none.
+/// The retired controllers. Only the active controller receives fetches, so a standby knows of
+/// none.
 #[derive(Debug, Default)]
 pub(super) struct RetiredControllers {
     ids: Vec<NodeId>,
@@ -40,7 +42,8 @@ impl RetiredControllers {
         self.last_snapshot_fetch.clear();
     }
 
-    /// Records a FetchSnapshot request. Only registered controllers are tracked, which limits the memory.
+    /// Records a FetchSnapshot request. Only registered controllers are tracked, which limits the
+    /// memory.
     pub(super) fn on_fetch_snapshot(&mut self, now: MonoTime, id: NodeId, image: &MetadataImage) {
         if image.controller(id).is_some() {
             self.last_snapshot_fetch.insert(id, now);
@@ -52,8 +55,8 @@ impl RetiredControllers {
         &self.ids
     }
 
-    /// Returns whether the retired controllers have changed. There is no timer, because any request that depends on
-    /// the result also causes a round.
+    /// Returns whether the retired controllers have changed. There is no timer, because any request
+    /// that depends on the result also causes a round.
     pub(super) fn update_if_due(&mut self, now: MonoTime, view: ControllerView<'_>) -> bool {
         if now < self.next_update {
             return false;
@@ -69,7 +72,8 @@ impl RetiredControllers {
         let quorum = &view.replica.quorum;
         let silence = quorum.config().raft.fetch_timeout.saturating_mul(SILENT_FETCH_TIMEOUTS);
 
-        // A new leader publishes its first image before it reports that it is active, so the epoch must match too.
+        // A new leader publishes its first image before it reports that it is active, so the epoch
+        // must match too.
         let has_waited = self.active_since.is_some_and(|(epoch, since)| {
             view.replica.engine.active_epoch() == Some(epoch) && now.since(since) >= silence
         });
@@ -99,8 +103,9 @@ impl RetiredControllers {
 
 /// Whether a combined node has become a plain broker, which still fetches with the same id.
 ///
-/// A broker's registration alone does not prove that, because a combined node can be an observer. But both roles of
-/// one process should declare the same program levels, so different levels indicate a stale controller registration.
+/// A broker's registration alone does not prove that, because a combined node can be an observer.
+/// But both roles of one process should declare the same program levels, so different levels
+/// indicate a stale controller registration.
 fn is_replaced_by_broker(image: &MetadataImage, id: NodeId) -> bool {
     let (Some(controller), Some(broker)) = (image.controller(id), image.broker(id)) else {
         return false;

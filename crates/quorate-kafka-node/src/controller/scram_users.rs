@@ -1,5 +1,5 @@
-//! The users of SCRAM: those in the metadata, and delegation tokens (KIP-48). The name of a token is its id, and the
-//! password is its secret in base64. The client acts as the token's owner.
+//! The users of SCRAM: those in the metadata, and delegation tokens (KIP-48). The name of a token
+//! is its id, and the password is its secret in base64. The client acts as the token's owner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use quorate_sasl::{Nonces, ScramHash, scram};
 use quorate_types::Secret;
 use quorate_types::{MonoTime, ScramCredential, WallTime};
 
-/// The iterations of a token's SCRAM credential: the minimum of SCRAM, because a random secret cannot be
-/// guessed.
+/// The iterations of a token's SCRAM credential: the minimum of SCRAM, because a random secret
+/// cannot be guessed.
 const TOKEN_SCRAM_ITERATIONS: i32 = 4096;
 
 /// The users in the metadata.
@@ -29,8 +29,8 @@ pub(crate) struct MetadataScramUsers<'a> {
     pub token_credentials: &'a mut TokenCredentialCache,
 }
 
-/// A cache of SCRAM credentials of tokens. Deriving one takes some thousand hashes, so it is done only once
-/// per token.
+/// A cache of SCRAM credentials of tokens. Deriving one takes some thousand hashes, so it is done
+/// only once per token.
 #[derive(Debug)]
 pub(crate) struct TokenCredentialCache {
     credentials: BTreeMap<(ScramHash, String), ScramCredential>,

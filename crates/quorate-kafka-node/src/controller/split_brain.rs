@@ -1,16 +1,21 @@
-//! Notices another quorum with the id of this cluster, as after `quorate recover` or `format --standalone` on several
-//! controllers. Raft never would, because neither quorum sends requests to the other.
+//! Notices another quorum with the id of this cluster, as after `quorate recover` or
+//! `format --standalone` on several controllers. Raft never would, because neither quorum sends
+//! requests to the other.
 //!
-//! The leader probes the controllers that it knows and that do not fetch from it as voters: bootstrap servers, registered
-//! controllers and silent voters. A probe is a fetch without a replica id. It changes nothing at its receiver, needs no
-//! further permission, and Kafka's controllers respond to it too.
+//! The leader probes the controllers that it knows and that do not fetch from it as voters:
+//! bootstrap servers, registered controllers and silent voters. A probe is a fetch without a
+//! replica id. It changes nothing at its receiver, needs no further permission, and Kafka's
+//! controllers respond to it too.
 //!
 //! 1. A fetch in epoch 0 is rejected with the leader and the epoch that the receiver knows.
-//! 2. If that is not this leader, the next fetch has that epoch, and the address of that leader is probed too.
-//! 3. Only a leader serves such a fetch. One that was replaced resigns within 1.5 fetch timeouts, and so does this one.
-//!    So two served fetches in a row, further apart than that, show two quorums.
+//! 2. If that is not this leader, the next fetch has that epoch, and the address of that leader is
+//!    probed too.
+//! 3. Only a leader serves such a fetch. One that was replaced resigns within 1.5 fetch timeouts,
+//!    and so does this one. So two served fetches in a row, further apart than that, show two
+//!    quorums.
 //!
-//! Both leaders warn and are not ready. Neither stops, because only an operator knows which log is the right one.
+//! Both leaders warn and are not ready. Neither stops, because only an operator knows which log is
+//! the right one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -118,7 +123,8 @@ impl SplitBrainDetector {
         }
     }
 
-    /// The controllers that this one knows apart from the voters, with their addresses on a listener. They may be gone.
+    /// The controllers that this one knows apart from the voters, with their addresses on a
+    /// listener. They may be gone.
     pub(super) fn known_controllers(
         &self,
         listener: &str,
@@ -224,7 +230,8 @@ fn is_own_address(quorum: &Quorum, address: &Address) -> bool {
     endpoints.any(|endpoint| Address::from(endpoint) == *address)
 }
 
-/// A fetch that returns at once, with one batch at most. A controller of another cluster rejects it without a leader.
+/// A fetch that returns at once, with one batch at most. A controller of another cluster rejects it
+/// without a leader.
 fn probe_request(cluster_id: &str, epoch: Epoch) -> FetchRequest {
     let request = FetchRequest::anonymous(cluster_id, epoch, OffsetAndEpoch::default());
     FetchRequest { max_bytes: 1, ..request }

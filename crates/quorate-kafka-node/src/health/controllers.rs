@@ -48,8 +48,9 @@ pub(crate) fn split_brain_problem<'a>(
     })
 }
 
-/// Adds what the controllers of one cluster say about themselves, and where they disagree, to the problems of the
-/// quorum. A cause replaces its symptoms. A controller may have sent several of the reports.
+/// Adds what the controllers of one cluster say about themselves, and where they disagree, to the
+/// problems of the quorum. A cause replaces its symptoms. A controller may have sent several of the
+/// reports.
 pub fn add_controller_problems(problems: &mut Vec<Problem>, reports: &[&HealthReport]) {
     let by_process: BTreeMap<_, _> =
         reports.iter().map(|it| ((it.node_id, it.incarnation_id, it.epoch), *it)).collect();
@@ -80,8 +81,8 @@ pub fn add_controller_problems(problems: &mut Vec<Problem>, reports: &[&HealthRe
     problems.splice(..0, found);
 }
 
-/// Whether a leader belongs to another quorum than the leader of the latest epoch. Within one quorum an epoch has one
-/// leader, and the successor of a leader is one of its voters.
+/// Whether a leader belongs to another quorum than the leader of the latest epoch. Within one
+/// quorum an epoch has one leader, and the successor of a leader is one of its voters.
 fn is_other_quorum(leader: &HealthReport, latest: &HealthReport) -> bool {
     if leader.epoch == latest.epoch {
         return (leader.node_id, leader.incarnation_id) != (latest.node_id, latest.incarnation_id);
@@ -104,7 +105,8 @@ fn several_leaders_problem(leaders: &[&HealthReport]) -> Problem {
     }
 }
 
-/// The problem of a controller that has a live leader, but another one. That is normal for a moment during a failover.
+/// The problem of a controller that has a live leader, but another one. That is normal for a moment
+/// during a failover.
 fn other_leader_problem(report: &HealthReport, leader: &HealthReport) -> Option<Problem> {
     let is_same = (report.leader_id, report.epoch) == (leader.node_id, leader.epoch)
         && voter_entry(report, leader.node_id).is_none_or(|entry| has_directory(entry, leader));

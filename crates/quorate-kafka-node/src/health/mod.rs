@@ -1,5 +1,5 @@
-//! What is wrong with a cluster, in sentences. `quorate health`, the status page and the metrics all use these
-//! functions, so they agree.
+//! What is wrong with a cluster, in sentences. `quorate health`, the status page and the metrics
+//! all use these functions, so they agree.
 //!
 //! | Function | reports | cost |
 //! |---|---|---|
@@ -52,15 +52,18 @@ pub use self::versions::version_notes;
 /// A certificate is a problem this long before it expires.
 pub const CERTIFICATE_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
 
-/// The largest number of brokers or partitions that are named for one kind of problem. The others are counted.
+/// The largest number of brokers or partitions that are named for one kind of problem. The others
+/// are counted.
 pub const MAX_EXAMPLES: usize = 20;
 
-/// The cause and the remedy for a controller whose requests get `CLUSTER_AUTHORIZATION_FAILED`. It has no names.
+/// The cause and the remedy for a controller whose requests get `CLUSTER_AUTHORIZATION_FAILED`. It
+/// has no names.
 pub const UNAUTHORIZED_HINT: &str = "its peers reject its principal; add the principal to super.users, or grant it ClusterAction on the cluster";
 
 const FENCED_CAUSES: &str = "it has stopped, is starting, or does not reach the active controller";
 
-/// A voter that lacks more records than this lags. One that keeps up lacks a few rounds of the engine at most.
+/// A voter that lacks more records than this lags. One that keeps up lacks a few rounds of the
+/// engine at most.
 const VOTER_LAG_MAX: u64 = 50_000;
 
 /// The problems of the quorum as one node sees it. Only the leader watches all voters.
@@ -111,8 +114,8 @@ pub(crate) fn lookup_problem(
     })
 }
 
-/// The registered brokers that cannot lead partitions, and the ejected workers. At most [`MAX_EXAMPLES`] of each are named.
-/// A detail is text from a worker, and can name topics.
+/// The registered brokers that cannot lead partitions, and the ejected workers. At most
+/// [`MAX_EXAMPLES`] of each are named. A detail is text from a worker, and can name topics.
 pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
     // A worker that leaves still serves its shards. If they do not move, they are reported.
     let mut inactive = image
@@ -148,9 +151,11 @@ pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
     problems
 }
 
-/// The node's own certificates that have expired, or expire within `warning_period`, and stores that it rejects.
+/// The node's own certificates that have expired, or expire within `warning_period`, and stores
+/// that it rejects.
 ///
-/// Authorities are left out: an old one stays in the trust store during a rotation, and peers do not check its expiry.
+/// Authorities are left out: an old one stays in the trust store during a rotation, and peers do
+/// not check its expiry.
 pub fn certificate_problems(
     node: NodeId,
     certificates: &CertificateStatus,

@@ -1,8 +1,9 @@
 //! The partitions that need attention, now or after some brokers have stopped.
 //!
-//! The minimum ISR of a partition is `min.insync.replicas` as its leader resolves it: from the topic, the broker, the
-//! cluster, or the properties file. It is at most the number of replicas, as in Kafka. The metadata does not contain
-//! the files of brokers, so the controller's own file stands in for them.
+//! The minimum ISR of a partition is `min.insync.replicas` as its leader resolves it: from the
+//! topic, the broker, the cluster, or the properties file. It is at most the number of replicas, as
+//! in Kafka. The metadata does not contain the files of brokers, so the controller's own file
+//! stands in for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -42,8 +43,8 @@ pub struct PartitionExample {
     pub isr: Vec<NodeId>,
     /// Its effective minimum ISR.
     pub min_isr: usize,
-    /// For a shard of a single-owner topic: its phase, its worker and its last failure, in words. The failure is text
-    /// from the worker, so it has to be escaped.
+    /// For a shard of a single-owner topic: its phase, its worker and its last failure, in words.
+    /// The failure is text from the worker, so it has to be escaped.
     pub shard_state: Option<String>,
 }
 
@@ -117,11 +118,11 @@ pub struct PartitionHealth {
 }
 
 impl PartitionHealth {
-    /// Checks all partitions. `default_min_isr` applies where the metadata sets no `min.insync.replicas`; see
-    /// [`default_min_isr`].
+    /// Checks all partitions. `default_min_isr` applies where the metadata sets no
+    /// `min.insync.replicas`; see [`default_min_isr`].
     ///
-    /// This takes about 1.6 s for ten million partitions or a million topics, unless all replicas are in sync. Do not
-    /// call it on the event loop of a node.
+    /// This takes about 1.6 s for ten million partitions or a million topics, unless all replicas
+    /// are in sync. Do not call it on the event loop of a node.
     pub fn scan(
         image: &MetadataImage,
         default_min_isr: usize,
@@ -300,7 +301,8 @@ impl PartitionScan {
         };
         let min_isr = topic_min_isr.unwrap_or_else(of_leader).min(replicas);
 
-        // Waiting does not help such a partition. It does help one of several replicas that would go offline.
+        // Waiting does not help such a partition. It does help one of several replicas that would
+        // go offline.
         if let Some(outage) = &self.outage
             && min_isr == replicas
             && (!is_offline || replicas == 1)

@@ -24,7 +24,8 @@ macro_rules! problem_kinds {
                 }
             }
 
-            /// The kind with that name. The kinds of later versions are [`Unknown`](ProblemKind::Unknown).
+            /// The kind with that name. The kinds of later versions are
+            /// [`Unknown`](ProblemKind::Unknown).
             pub fn from_name(name: &str) -> ProblemKind {
                 match name {
                     $($name => ProblemKind::$kind,)*
@@ -84,7 +85,8 @@ problem_kinds! {
     StuckShards = "stuckShards",
     /// The deletion of a single-owner topic does not finish.
     StuckDeletion = "stuckDeletion",
-    /// The last plan of the balancer has panicked, taken too long, or had moves that are not allowed.
+    /// The last plan of the balancer has panicked, taken too long, or had moves that are not
+    /// allowed.
     FailedBalancer = "failedBalancer",
     /// A certificate has expired.
     ExpiredCertificate = "expiredCertificate",
@@ -97,7 +99,8 @@ problem_kinds! {
 }
 
 impl ProblemKind {
-    /// Whether requests fail or data is lost because of it. The other kinds only make the next failure worse.
+    /// Whether requests fail or data is lost because of it. The other kinds only make the next
+    /// failure worse.
     pub fn is_critical(self) -> bool {
         use ProblemKind::*;
         matches!(
@@ -124,7 +127,8 @@ pub struct Problem {
     pub kind: ProblemKind,
     /// The controller or broker that it is about.
     pub node: Option<NodeId>,
-    /// A sentence without the full stop. It contains ids and numbers, but no names of topics, hosts or principals.
+    /// A sentence without the full stop. It contains ids and numbers, but no names of topics, hosts
+    /// or principals.
     pub summary: String,
     /// Addresses, subjects and errors. They may come from the network, so they have to be escaped.
     pub detail: Option<String>,

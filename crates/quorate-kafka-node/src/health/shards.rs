@@ -1,8 +1,8 @@
 //! The shards of single-owner topics that need attention.
 //!
-//! The check asks first whether a shard is served: it is open, and its owner has a lease. A known cause only explains that,
-//! and reports it sooner. A shard that is unserved for [`UNSERVED_TIME_MAX`] is a problem whatever the cause. The first row
-//! that fits counts.
+//! The check asks first whether a shard is served: it is open, and its owner has a lease. A known
+//! cause only explains that, and reports it sooner. A shard that is unserved for
+//! [`UNSERVED_TIME_MAX`] is a problem whatever the cause. The first row that fits counts.
 //!
 //! | The shard | List |
 //! |---|---|
@@ -16,8 +16,8 @@
 //! | has failed since it was last open | `failing` |
 //! | has not been open for [`UNSERVED_TIME_MAX`] | `unserved`, or `unowned` if it has no owner |
 //!
-//! The metadata has no times. So each controller notes in [`ShardTimers`] when it has published a phase. The times
-//! outlast a failover, and begin again only on a controller that restarts.
+//! The metadata has no times. So each controller notes in [`ShardTimers`] when it has published a
+//! phase. The times outlast a failover, and begin again only on a controller that restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,10 +31,12 @@ use super::partitions::Outage;
 use super::problem::format_duration;
 use super::{MAX_EXAMPLES, PartitionExample, PartitionList, Problem, ProblemKind, format_count};
 
-/// A handover takes less. With the session of a dead owner before it, an outage is reported within a session and ten seconds.
+/// A handover takes less. With the session of a dead owner before it, an outage is reported within
+/// a session and ten seconds.
 const UNSERVED_TIME_MAX: Duration = Duration::from_secs(8);
 
-/// Half of a worker's default timeout, so that a call that hangs is seen before the worker gives it up.
+/// Half of a worker's default timeout, so that a call that hangs is seen before the worker gives it
+/// up.
 const PREPARE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A deletion can open a shard before it closes it.
@@ -51,10 +53,11 @@ pub(super) const NO_LEASE_ADVICE: &str = "Check its connection to the active con
 /// Since when shards have been unserved or preparing, and topics in deletion.
 #[derive(Debug, Default)]
 pub(crate) struct ShardTimers {
-    /// The time runs on from one phase to the next, or a shard that passes from worker to worker would never be late.
+    /// The time runs on from one phase to the next, or a shard that passes from worker to worker
+    /// would never be late.
     unserved: BTreeMap<PartitionId, MonoTime>,
-    /// The overdue shards that have just opened: since when they were unserved, and when they opened.
-    /// An owner that loses such a shard at once has not ended the outage.
+    /// The overdue shards that have just opened: since when they were unserved, and when they
+    /// opened. An owner that loses such a shard at once has not ended the outage.
     reopened: BTreeMap<PartitionId, (MonoTime, MonoTime)>,
     preparing: BTreeMap<PartitionId, MonoTime>,
     deletions: BTreeMap<TopicId, MonoTime>,
@@ -214,7 +217,8 @@ fn problem(
         .then(|| Problem { partitions: list.clone(), ..Problem::new(kind, None, summary) })
 }
 
-/// The workers that are ejected. At most [`MAX_EXAMPLES`] are named. A detail is text from the worker, and can name topics.
+/// The workers that are ejected. At most [`MAX_EXAMPLES`] are named. A detail is text from the
+/// worker, and can name topics.
 pub(super) fn ejection_problems(image: &MetadataImage) -> Vec<Problem> {
     let unfenced =
         image.ejected_workers().filter(|id| image.broker(*id).is_some_and(|it| !it.fenced));
@@ -346,7 +350,8 @@ impl ShardCheck {
             return;
         }
 
-        // The stop of another node makes an outage of shards no worse, and controllers are stopped after their workers.
+        // The stop of another node makes an outage of shards no worse, and controllers are stopped
+        // after their workers.
         let has_live_owner = phase.owner().is_some_and(|it| outage.live_brokers.contains(&it));
         if !outage.stops_worker && (has_live_owner || phase == ShardPhase::Unowned) {
             return;

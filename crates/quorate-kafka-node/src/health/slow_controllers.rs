@@ -1,7 +1,8 @@
-//! Controllers with a slow disk or a slow link, and the problems that they cause for brokers and workers.
+//! Controllers with a slow disk or a slow link, and the problems that they cause for brokers and
+//! workers.
 //!
-//! Sessions and leases expire when commits take too long. The metadata then looks as if the workers had failed, and
-//! the usual advice would make an operator restart healthy workers.
+//! Sessions and leases expire when commits take too long. The metadata then looks as if the workers
+//! had failed, and the usual advice would make an operator restart healthy workers.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,8 @@ use quorate_types::NodeId;
 use super::shards::{CRASH_LOOP_ADVICE, NO_LEASE_ADVICE, UNOWNED_ADVICE, UNSERVED_ADVICE};
 use super::{FENCED_CAUSES, Problem, ProblemKind};
 
-/// The phrases with which a summary begins to attribute an expired session or lease to the broker or worker.
+/// The phrases with which a summary begins to attribute an expired session or lease to the broker
+/// or worker.
 const MISLEADING_ADVICE: [&str; 5] =
     [FENCED_CAUSES, CRASH_LOOP_ADVICE, NO_LEASE_ADVICE, UNOWNED_ADVICE, UNSERVED_ADVICE];
 
@@ -33,7 +35,8 @@ pub fn slow_controller_problems(
     disk.into_iter().chain(link).collect()
 }
 
-/// Replaces the advice about brokers and workers with the likely cause, if commits wait for a slow controller.
+/// Replaces the advice about brokers and workers with the likely cause, if commits wait for a slow
+/// controller.
 pub fn attribute_to_slow_controllers(
     problems: &mut [Problem],
     leader: Option<NodeId>,
@@ -51,7 +54,8 @@ pub fn attribute_to_slow_controllers(
     }
 }
 
-/// A commit waits for the leader and for a majority, so one slow standby among healthy voters explains nothing.
+/// A commit waits for the leader and for a majority, so one slow standby among healthy voters
+/// explains nothing.
 fn cause_of_slow_commits(
     problems: &[Problem],
     leader: Option<NodeId>,

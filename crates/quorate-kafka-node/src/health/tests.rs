@@ -87,7 +87,8 @@ const BELOW: Option<ProblemKind> = Some(ProblemKind::PartitionsBelowMinIsr);
 
 #[test]
 fn partitions_are_judged_as_they_are_and_without_a_broker() {
-    // Replicas, ISR, min.insync.replicas; the problem now, without broker 1, and if non-redundant ones are ignored.
+    // Replicas, ISR, min.insync.replicas; the problem now, without broker 1, and if non-redundant
+    // ones are ignored.
     let table: [(&[i32], &[i32], usize, _); 12] = [
         (&[1, 2, 3], &[1, 2, 3], 2, [None, None, None]),
         (&[1, 2, 3], &[1, 2], 2, [None, BELOW, BELOW]),

@@ -9,8 +9,9 @@ use quorate_types::{NodeId, VersionRange};
 /// The nodes and the ranges that one sentence names. The others are counted.
 const NAMED_MAX: usize = 5;
 
-/// Sentences about the versions of the user's program and of quorate; none if all nodes support the same levels, and the
-/// highest is finalized. They are no problems, because a rolling upgrade waits for a healthy cluster between its steps.
+/// Sentences about the versions of the user's program and of quorate; none if all nodes support the
+/// same levels, and the highest is finalized. They are no problems, because a rolling upgrade waits
+/// for a healthy cluster between its steps.
 ///
 /// The `retired` controllers are left out, because they do not block an upgrade.
 pub fn version_notes(image: &MetadataImage, retired: &[NodeId]) -> Vec<String> {
@@ -33,7 +34,8 @@ fn note(
 ) -> Option<String> {
     let mut nodes_by_range: BTreeMap<VersionRange, Vec<NodeFeatures<'_>>> = BTreeMap::new();
 
-    // A standby knows of no retired controllers. But a node that is too old for the cluster's level cannot be running.
+    // A standby knows of no retired controllers. But a node that is too old for the cluster's level
+    // cannot be running.
     for node in nodes_in_service(image, retired).filter(|node| node.range(feature).max >= level) {
         nodes_by_range.entry(node.range(feature)).or_default().push(node);
     }

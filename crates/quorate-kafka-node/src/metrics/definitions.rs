@@ -1,4 +1,5 @@
-//! The table of Kafka's metrics beyond those of all nodes: Kafka's name, the name in Prometheus, and the value.
+//! The table of Kafka's metrics beyond those of all nodes: Kafka's name, the name in Prometheus,
+//! and the value.
 
 use quorate_engine::Priority;
 use quorate_node::metrics::{
@@ -53,7 +54,8 @@ pub const CONTROLLER_METRICS: &[MetricDefinition<ControllerMetrics>] = &[
     MetricDefinition::new("–", "quorate_unfinished_decisions", Gauge, "The number of long operations, such as fencing a broker, that the controller has split into steps and has not finished yet.", Number(|c| count_to_f64(c.paused_job_count))),
 ];
 
-/// The metrics of the metadata, and those of controllers that depend on the quorum or the event loop.
+/// The metrics of the metadata, and those of controllers that depend on the quorum or the event
+/// loop.
 #[rustfmt::skip]
 pub const KAFKA_METRICS: &[MetricDefinition<KafkaMetrics>] = &[
     MetricDefinition::new("kafka.controller:type=KafkaController,name=LastAppliedRecordLagMs", "kafka_controller_kafkacontroller_lastappliedrecordlagms", Gauge, "The age of the last record that this controller applied, in milliseconds since the record was appended to the log.", OptionalNumber(|m| m.controller.as_ref().map(|c| (m.node.timestamp.0 - last_applied_timestamp(c)) as f64))),

@@ -1,7 +1,7 @@
 //! The metrics of controllers and brokers, with Kafka's names.
 //!
-//! The image counts topics and partitions while it applies records, so a copy of the metrics never iterates over
-//! them.
+//! The image counts topics and partitions while it applies records, so a copy of the metrics never
+//! iterates over them.
 //!
 //! [`prometheus_text`] writes all metrics in Prometheus' text format.
 //!
@@ -84,21 +84,26 @@ pub struct ControllerMetrics {
     pub topic_count: usize,
     /// The number of partitions.
     pub partition_count: usize,
-    /// The number of partitions without a leader, except the shards of topics that are being deleted.
+    /// The number of partitions without a leader, except the shards of topics that are being
+    /// deleted.
     pub leaderless_partition_count: usize,
-    /// The number of partitions that have a leader and fewer in-sync replicas than their minimum ISR. Counting them
-    /// takes a pass over all partitions, so a node leaves it `None`; the HTTP listener adds it.
+    /// The number of partitions that have a leader and fewer in-sync replicas than their minimum
+    /// ISR. Counting them takes a pass over all partitions, so a node leaves it `None`; the HTTP
+    /// listener adds it.
     pub under_min_isr_partition_count: Option<usize>,
-    /// The number of shards that are not served, apart from short handovers. The HTTP listener adds it in the same way.
+    /// The number of shards that are not served, apart from short handovers. The HTTP listener adds
+    /// it in the same way.
     pub unserved_shard_count: Option<usize>,
     /// The number of those that are quarantined. The HTTP listener adds it in the same way.
     pub quarantined_shard_count: Option<usize>,
-    /// The number of shards whose `prepare` or deletion takes too long. The HTTP listener adds it in the same way.
+    /// The number of shards whose `prepare` or deletion takes too long. The HTTP listener adds it
+    /// in the same way.
     pub stuck_shard_count: Option<usize>,
-    /// The phases and deletions that take too long, for [`PartitionHealth::scan`](crate::health::PartitionHealth::scan).
+    /// The phases and deletions that take too long, for
+    /// [`PartitionHealth::scan`](crate::health::PartitionHealth::scan).
     pub overdue_shards: OverdueShards,
-    /// The number of partitions whose leader is not the preferred replica, including those without a
-    /// leader.
+    /// The number of partitions whose leader is not the preferred replica, including those without
+    /// a leader.
     pub preferred_replica_imbalance_count: usize,
     /// The number of brokers and workers that are marked for a drain.
     pub draining_broker_count: usize,
@@ -108,7 +113,8 @@ pub struct ControllerMetrics {
     pub is_balancer_paused: bool,
     /// The state of the balancer; only on the active controller.
     pub balancer: Option<BalancerStatus>,
-    /// The registered controllers that are not voters and no longer fetch; only on the active controller.
+    /// The registered controllers that are not voters and no longer fetch; only on the active
+    /// controller.
     pub retired_controllers: Vec<NodeId>,
     /// The last applied record, committed or not, and its append time.
     pub last_applied: Option<(Offset, WallTime)>,

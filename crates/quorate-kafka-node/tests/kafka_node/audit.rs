@@ -1,4 +1,5 @@
-//! The audit trail: one entry for each change and each denial, with its real result and without secrets.
+//! The audit trail: one entry for each change and each denial, with its real result and without
+//! secrets.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -131,7 +132,8 @@ fn add_voter(voter: NodeId, directory: Uuid, ack_when_committed: bool) -> Reques
     }))
 }
 
-/// Requests about the topic `orders`, which has one partition on the first broker, with their entries.
+/// Requests about the topic `orders`, which has one partition on the first broker, with their
+/// entries.
 fn topic_cases() -> Vec<(Request, &'static str)> {
     use alter_partition_reassignments::{ReassignablePartition, ReassignableTopic};
     let grown = new!(create_partitions::CreatePartitionsTopic {
@@ -278,7 +280,8 @@ fn every_administrative_api_has_an_entry() {
         check(&mut cluster, request.key(), &expected);
     }
 
-    // A new API of controllers needs a case above, or is no administrative one. Keys from 10,000 are quorate's own.
+    // A new API of controllers needs a case above, or is no administrative one. Keys from 10,000
+    // are quorate's own.
     let versions = new!(ApiVersionsRequest {
         client_software_name: "a".into(),
         client_software_version: "1".into()

@@ -1,4 +1,5 @@
-//! Changes have no rate limit in the audit trail, so only what a caller may change can count as one.
+//! Changes have no rate limit in the audit trail, so only what a caller may change can count as
+//! one.
 
 use std::time::Duration;
 
@@ -50,7 +51,8 @@ fn lose_majority(cluster: &mut TestCluster, active: NodeId, change: &Request) {
     cluster.start_request(active, change);
 }
 
-/// The API and the resource of each entry of `eve` that has no rate limit, and the number of her denials.
+/// The API and the resource of each entry of `eve` that has no rate limit, and the number of her
+/// denials.
 fn take_changes_and_denials(cluster: &mut TestCluster, id: NodeId) -> (Vec<String>, usize) {
     let mut changes = Vec::new();
     let mut denials = 0;

@@ -500,8 +500,8 @@ fn a_standby_also_reports_a_missing_authorizer() {
     }
 }
 
-/// Requests of stock brokers to a stock controller when the super user `admin` ran `kafka-acls`, and the
-/// responses.
+/// Requests of stock brokers to a stock controller when the super user `admin` ran `kafka-acls`,
+/// and the responses.
 const RECORDED_EXCHANGES: [(&str, &str); 3] = [
     (
         "003a0000000000000001340049001e000300000004000d61646d696e636c69656e742d31000302076f726465\

@@ -1,4 +1,5 @@
-//! Requests of clients to a broker: served from its cache, forwarded to the active controller, or rejected.
+//! Requests of clients to a broker: served from its cache, forwarded to the active controller, or
+//! rejected.
 
 use std::time::Duration;
 

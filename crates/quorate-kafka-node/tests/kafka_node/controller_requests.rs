@@ -487,7 +487,8 @@ fn cluster_and_refused_request() -> (TestCluster, NodeId, Request) {
 #[test]
 fn an_isolated_leader_does_not_refuse_a_change_from_its_own_metadata() {
     let (mut cluster, active, request) = cluster_and_refused_request();
-    // For the leader this is the same as a majority that has elected another one and deleted the topic.
+    // For the leader this is the same as a majority that has elected another one and deleted the
+    // topic.
     for follower in (1..=3).map(controller).filter(|id| *id != active) {
         cluster.lose_power(follower);
     }

@@ -1,5 +1,5 @@
-//! Disks that fail, fill up or hang: nothing is acknowledged that is not on a majority of disks, the node
-//! reports why it stops, and the others continue.
+//! Disks that fail, fill up or hang: nothing is acknowledged that is not on a majority of disks,
+//! the node reports why it stops, and the others continue.
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ fn create_topic(cluster: &mut TestCluster, active: NodeId, topic: &str) -> Optio
         .map(|response| first_topic_error(&response))
 }
 
-/// Asserts that a controller with a failed disk has stopped with a reason, and that the other two continue.
+/// Asserts that a controller with a failed disk has stopped with a reason, and that the other two
+/// continue.
 fn assert_stopped(cluster: &mut TestCluster, broken: NodeId, reason: &str) {
     let fault = cluster.failure(broken).expect("it has failed").to_string();
     assert!(fault.contains("/data/__cluster_metadata-0/"), "{fault}");

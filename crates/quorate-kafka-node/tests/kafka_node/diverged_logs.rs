@@ -1,5 +1,5 @@
-//! After a majority was formatted again, offsets and epochs are used a second time. A node of the first
-//! history notices that and stops. Nodes of one history never stop each other.
+//! After a majority was formatted again, offsets and epochs are used a second time. A node of the
+//! first history notices that and stops. Nodes of one history never stop each other.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -93,8 +93,8 @@ fn format_again(cluster: &mut TestCluster, id: NodeId, voters: &VoterSet) {
     cluster.replace_disk(id, disk);
 }
 
-/// The files of a node that stops without changing its log. Closing a log updates the list of its epochs, in which
-/// deleted segments may have left older entries.
+/// The files of a node that stops without changing its log. Closing a log updates the list of its
+/// epochs, in which deleted segments may have left older entries.
 fn files_after_a_stop(disk: &MemVfs) -> Vec<(PathBuf, Vec<u8>)> {
     let closed = disk.copy();
     let dir = Path::new(METADATA_LOG_DIR);

@@ -1,5 +1,5 @@
-//! No request makes the active controller resign or the images of nodes differ. Invalid requests are
-//! rejected, however extreme their numbers, and everything else continues.
+//! No request makes the active controller resign or the images of nodes differ. Invalid requests
+//! are rejected, however extreme their numbers, and everything else continues.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -399,15 +399,16 @@ fn send_all(
     Ok(())
 }
 
-/// Asserts that the same controller is active in the same epoch, that there are no warnings, and that all
-/// nodes agree.
+/// Asserts that the same controller is active in the same epoch, that there are no warnings, and
+/// that all nodes agree.
 fn assert_unaffected(cluster: &mut TestCluster, active: NodeId) -> Result<(), TestCaseError> {
     cluster.run_for(Duration::from_millis(100));
     prop_assert_eq!(cluster.active_controller(), Some(active));
     for id in cluster.ids() {
         prop_assert_eq!(cluster.failure(id), None);
         for event in cluster.take_events(id) {
-            // The requests do register a controller with the id of a running one, which is right to warn.
+            // The requests do register a controller with the id of a running one, which is right to
+            // warn.
             if event.to_string().starts_with("another process registers as controller") {
                 continue;
             }

@@ -1,5 +1,6 @@
-//! A property of random histories: if the cluster cannot commit, or lacks a voter that no operator has removed, the
-//! health says so within [`DETECTION_TIME`] and names the cause. After the cause is gone, it is green again.
+//! A property of random histories: if the cluster cannot commit, or lacks a voter that no operator
+//! has removed, the health says so within [`DETECTION_TIME`] and names the cause. After the cause
+//! is gone, it is green again.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Tests of whole controllers and brokers. Most run a cluster of them in the simulator, step by step.
+//! Tests of whole controllers and brokers. Most run a cluster of them in the simulator, step by
+//! step.
 
 mod audit;
 mod audit_floods;

@@ -1,7 +1,7 @@
 //! Malformed requests neither panic nor stop a node. Each gets a response or closes its connection.
 //!
-//! The requests are the test vectors of the codec, in every version of every API, and quorum requests with
-//! the right cluster id: unchanged, with extreme numbers, and damaged.
+//! The requests are the test vectors of the codec, in every version of every API, and quorum
+//! requests with the right cluster id: unchanged, with extreme numbers, and damaged.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -296,7 +296,8 @@ fn api_versions_request() -> Request {
 /// A running cluster and its active controller.
 fn start_cluster(controllers: i32, brokers: i32) -> (TestCluster, NodeId) {
     let (mut cluster, active) = TestCluster::running(controllers, brokers);
-    // Some of the requests are valid ones of the quorum, with an epoch or an offset that no node has reached.
+    // Some of the requests are valid ones of the quorum, with an epoch or an offset that no node
+    // has reached.
     cluster.disable_invariants();
     (cluster, active)
 }

@@ -19,7 +19,8 @@ use crate::request_limits::alter_partitions;
 const DENIED: ErrorCode = ErrorCode::ClusterAuthorizationFailed;
 const ANONYMOUS: &str = "User:ANONYMOUS";
 
-/// What `kafka-acls --add --allow-principal User:ANONYMOUS --operation OPERATION --topic NAME` creates.
+/// What `kafka-acls --add --allow-principal User:ANONYMOUS --operation OPERATION --topic NAME`
+/// creates.
 fn allow(operation: AclOperation, name: &str) -> AclCreation {
     AclCreation {
         resource_type: ResourceType::TOPIC.0,
@@ -117,7 +118,8 @@ fn can_speak_for(cluster: &mut TestCluster, id: NodeId) -> bool {
     !denied[0]
 }
 
-/// The APIs that need a permission on the cluster, and that are allowed. The requests name no node or node 0.
+/// The APIs that need a permission on the cluster, and that are allowed. The requests name no node
+/// or node 0.
 fn allowed_apis(cluster: &mut TestCluster) -> Vec<ApiKey> {
     let requests = cluster_requests().into_iter().map(|(_, request)| request);
     let allowed = requests.filter(|request| !is_denied(cluster, newest_version(request), request));

@@ -1,4 +1,5 @@
-//! Versions of a user's program side by side: the first level, upgrades, rollbacks, and nodes that must stop.
+//! Versions of a user's program side by side: the first level, upgrades, rollbacks, and nodes that
+//! must stop.
 
 use std::ops::RangeInclusive;
 use std::path::Path;

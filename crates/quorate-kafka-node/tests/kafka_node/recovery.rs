@@ -143,8 +143,8 @@ fn a_recovered_quorum_can_be_recovered_again() {
     assert!(["first", "second"].iter().all(|name| cluster.has_topic(broker(2), name)));
 }
 
-/// Only broker 2 has the topic `newer`. Controller 1 is recovered from broker 1, which then gets the topic
-/// `between`.
+/// Only broker 2 has the topic `newer`. Controller 1 is recovered from broker 1, which then gets
+/// the topic `between`.
 fn cluster_with_newer_broker() -> TestCluster {
     let mut cluster = cluster_with_topic();
     cluster.kill(broker(1));

@@ -1,4 +1,5 @@
-//! What a request may cost: the limit of its entries, and the quota of a principal whose requests are rejected.
+//! What a request may cost: the limit of its entries, and the quota of a principal whose requests
+//! are rejected.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Shutdown of nodes: they transfer their leaderships, and they stop also if other nodes or the disk fail.
+//! Shutdown of nodes: they transfer their leaderships, and they stop also if other nodes or the
+//! disk fail.
 
 use std::time::Duration;
 

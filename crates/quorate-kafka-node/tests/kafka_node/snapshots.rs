@@ -1,4 +1,5 @@
-//! Every node writes snapshots, deletes the log before them, and serves them to followers that are behind.
+//! Every node writes snapshots, deletes the log before them, and serves them to followers that are
+//! behind.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -41,8 +41,8 @@ fn start_standalone(cluster: &mut TestCluster, cluster_id: &str, machine: NodeId
     cluster.start(machine);
 }
 
-/// Recovers each of three controllers from its own directory, and starts it. All recovered logs have the same start, except
-/// that of an `earlier` controller, which has missed an epoch.
+/// Recovers each of three controllers from its own directory, and starts it. All recovered logs
+/// have the same start, except that of an `earlier` controller, which has missed an epoch.
 fn recover_each(earlier: Option<NodeId>) -> TestCluster {
     let (mut cluster, _) = TestCluster::running(3, 0);
     let ids = cluster.ids();
@@ -127,7 +127,8 @@ fn a_voter_that_was_formatted_as_a_quorum_of_its_own_is_noticed() {
     start_standalone(&mut cluster, CLUSTER, stray, stray);
     cluster.run_for(DETECTION_TIME);
 
-    // It may also learn of the other leader from its requests, and stop because the logs have diverged.
+    // It may also learn of the other leader from its requests, and stop because the logs have
+    // diverged.
     if cluster.is_running(stray) && cluster.is_leader(stray) {
         assert!(has_noticed(&cluster, leader) && has_noticed(&cluster, stray));
     }

@@ -114,7 +114,8 @@ fn published_images(cluster: &TestCluster, id: NodeId) -> Vec<(Offset, MetadataI
     images.collect()
 }
 
-/// Asserts that two machines published equal images for the same end, and that there is such an end.
+/// Asserts that two machines published equal images for the same end, and that there is such an
+/// end.
 fn assert_equal_images(cluster: &TestCluster, one: NodeId, other: NodeId) {
     let ones = published_images(cluster, one);
     let others = published_images(cluster, other);

@@ -122,7 +122,8 @@ fn snapshots_that_keep_failing_are_a_fault_until_a_retry_succeeds() {
     cluster.wait_until_ready();
     cluster.run_for(DETECTION_TIME);
 
-    // There is space for the change, but not for its snapshot. Only retries follow, because the log does not grow.
+    // There is space for the change, but not for its snapshot. Only retries follow, because the log
+    // does not grow.
     cluster.disk(voter).set_space_left(Some(300));
     assert!(can_commit(&mut cluster));
     cluster.run_for(Duration::from_secs(2));

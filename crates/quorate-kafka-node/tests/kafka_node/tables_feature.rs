@@ -1,4 +1,5 @@
-//! The feature for users' tables is finalized without a step of the user, and only if all nodes support it.
+//! The feature for users' tables is finalized without a step of the user, and only if all nodes
+//! support it.
 
 use std::time::Duration;
 

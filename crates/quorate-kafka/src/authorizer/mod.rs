@@ -1,8 +1,8 @@
 //! Authorization: the permissions that requests need.
 //!
 //! An [`Authorizer`] has the rules, and a [`ClientAuthorizer`] applies them to one client.
-//! [`required_cluster_operation`] is the permission on the cluster that an API needs. The handler of a
-//! request checks the permissions on its topics, groups and other resources.
+//! [`required_cluster_operation`] is the permission on the cluster that an API needs. The handler
+//! of a request checks the permissions on its topics, groups and other resources.
 
 mod required_operations;
 

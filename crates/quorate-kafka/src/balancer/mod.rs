@@ -2,22 +2,25 @@
 //!
 //! A periodic task takes these steps, for one plan at a time:
 //!
-//! 1. It does nothing unless workers have shards, a marked broker leads, or leaders are to be returned. It also skips a
-//!    plan if the last one was empty and nothing has changed.
-//! 2. It leaves a [`PlanJob`] with a clone of the image. The node takes it, and its driver runs it on another thread.
-//! 3. It polls for the result, checks each move against the present state, and starts those that are still allowed.
+//! 1. It does nothing unless workers have shards, a marked broker leads, or leaders are to be
+//!    returned. It also skips a plan if the last one was empty and nothing has changed.
+//! 2. It leaves a [`PlanJob`] with a clone of the image. The node takes it, and its driver runs it
+//!    on another thread.
+//! 3. It polls for the result, checks each move against the present state, and starts those that
+//!    are still allowed.
 //!
 //! # Rules
 //!
-//! - **The balancer's code never runs on the event loop.** A plan for a large cluster takes longer than a heartbeat may
-//!   wait, and a user's balancer may hang.
-//! - **Moves that fail are repeated ever more rarely.** The view shows their shards as not movable, so every balancer
-//!   turns to others.
-//! - **A worker earns its shards.** The view shows a worker as cordoned while it is on trial, failing or ejected. Of the moves
-//!   to a new worker only the first is started, as its trial.
-//! - **The controller drains workers itself,** so that a worker can leave whatever the balancer does. The view shows their
-//!   shards as not movable.
-//! - **Nothing here is replicated.** Marks, settings and moves in flight are in the log, so a new controller plans anew.
+//! - **The balancer's code never runs on the event loop.** A plan for a large cluster takes longer
+//!   than a heartbeat may wait, and a user's balancer may hang.
+//! - **Moves that fail are repeated ever more rarely.** The view shows their shards as not movable,
+//!   so every balancer turns to others.
+//! - **A worker earns its shards.** The view shows a worker as cordoned while it is on trial,
+//!   failing or ejected. Of the moves to a new worker only the first is started, as its trial.
+//! - **The controller drains workers itself,** so that a worker can leave whatever the balancer
+//!   does. The view shows their shards as not movable.
+//! - **Nothing here is replicated.** Marks, settings and moves in flight are in the log, so a new
+//!   controller plans anew.
 
 mod plan;
 mod recent_moves;
@@ -60,8 +63,8 @@ const RUNNING_PLANS_MAX: usize = 4;
 /// Events that nobody takes are dropped beyond this number.
 const EVENTS_MAX: usize = 16;
 
-/// A broker counts as in sync with this share of its replicas. Otherwise one reassignment would keep all its
-/// leaderships away.
+/// A broker counts as in sync with this share of its replicas. Otherwise one reassignment would
+/// keep all its leaderships away.
 const IN_SYNC_PERCENT: usize = 90;
 
 /// What the active controller knows about its balancer. It is lost with the leadership.
@@ -295,7 +298,8 @@ fn begin_plan_if_due(
     state.status.failed_move_count += state.recent_moves.update(&image, now);
     state.status.moves_in_flight = state.recent_moves.in_flight_count();
 
-    // If this plan is skipped because the moves are still warming up, their successors must not wait for a whole interval.
+    // If this plan is skipped because the moves are still warming up, their successors must not
+    // wait for a whole interval.
     state.next_plan = now + plan_interval(state.status.moves_in_flight > 0, settings.interval);
 
     let Some(input) = state.plan_input(&image, &soft.managers, settings, now).map(Arc::new) else {

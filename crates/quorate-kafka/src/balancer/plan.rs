@@ -58,14 +58,16 @@ pub(super) struct Conditions {
 pub(super) struct CheckedPlan {
     /// The moves that the view and the limits allow.
     pub moves: Vec<Move>,
-    /// The number of the others, and what is wrong with the first one that does not only exceed a limit.
+    /// The number of the others, and what is wrong with the first one that does not only exceed a
+    /// limit.
     pub refused_count: usize,
     pub refusal: Option<String>,
     pub is_balancing: bool,
     pub obstacles: Vec<String>,
 }
 
-/// A plan to compute. It calls the balancer and the placer, so [run](Self::run) it on a thread that nothing waits for.
+/// A plan to compute. It calls the balancer and the placer, so [run](Self::run) it on a thread that
+/// nothing waits for.
 pub struct PlanJob {
     input: Arc<PlanInput>,
     plugins: Plugins,

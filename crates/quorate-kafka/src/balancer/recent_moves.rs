@@ -1,7 +1,8 @@
 //! Follows the shards that the balancer has moved, so that it neither flaps nor repeats what fails.
 //!
-//! A move has failed if its shard does not reach the target, or leaves it within [`SETTLE_TIME`]. The shard then
-//! gets a pause, which doubles with each further failure. If the cause is the worker, the controller ejects it.
+//! A move has failed if its shard does not reach the target, or leaves it within [`SETTLE_TIME`].
+//! The shard then gets a pause, which doubles with each further failure. If the cause is the
+//! worker, the controller ejects it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -49,8 +50,8 @@ impl RecentMoves {
                 return true;
             }
 
-            // A target that has left, or a topic that is deleted, says nothing about the next attempt. The death of a
-            // target does, because the shard may have killed it.
+            // A target that has left, or a topic that is deleted, says nothing about the next
+            // attempt. The death of a target does, because the shard may have killed it.
             let has_left = image.broker(recent.target).is_none_or(|it| it.in_controlled_shutdown);
             if !has_left && !image.is_being_deleted(id.topic) {
                 failed.push(*id);

@@ -16,7 +16,8 @@ const MAX_EXAMPLES: usize = 8;
 pub struct BalancerStatus {
     /// The shards that it is moving.
     pub moves_in_flight: usize,
-    /// The moves that it has started, by the [name of their reason](quorate_placement::balancer::MoveReason::name).
+    /// The moves that it has started, by the
+    /// [name of their reason](quorate_placement::balancer::MoveReason::name).
     pub started_moves: BTreeMap<&'static str, u64>,
     /// The started moves whose shard has not reached its target, or has not stayed there.
     pub failed_move_count: u64,

@@ -129,8 +129,8 @@ fn replaced_values(
         }
     }
 
-    // Kafka's brokers describe these keys without their values. A tool that writes back what it has read would end a
-    // drain, or remove the rules of a topic.
+    // Kafka's brokers describe these keys without their values. A tool that writes back what it has
+    // read would end a drain, or remove the rules of a topic.
     let is_kept = |name: &str| match target.kind {
         ConfigKind::BROKER => is_balancing_config(name),
         ConfigKind::TOPIC => LabelPlacer::CONFIGS.iter().any(|(key, _)| *key == name),

@@ -73,7 +73,8 @@ impl<'a> TopicConfigResolver<'a> {
         }
     }
 
-    /// The effective value if the topic's own value is `own`, with its source. Invalid values are skipped.
+    /// The effective value if the topic's own value is `own`, with its source. Invalid values are
+    /// skipped.
     pub fn effective_config_with_own_value(
         &self,
         key: &ConfigKey,

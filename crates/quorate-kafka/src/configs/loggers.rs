@@ -67,8 +67,8 @@ pub trait Loggers: fmt::Debug + Send + Sync {
     /// Every logger, including [`ROOT_LOGGER`], with its effective level.
     fn logger_levels(&self) -> BTreeMap<String, LogLevel>;
 
-    /// Sets the level of a logger from [`levels`](Loggers::logger_levels). `None` resets it to the root
-    /// logger's level; the root logger itself always has one.
+    /// Sets the level of a logger from [`levels`](Loggers::logger_levels). `None` resets it to the
+    /// root logger's level; the root logger itself always has one.
     fn set_logger_level(&self, logger: &str, level: Option<LogLevel>);
 }
 

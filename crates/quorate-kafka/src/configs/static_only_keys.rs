@@ -1,7 +1,8 @@
-//! Rejects dynamic values that an operator would rely on for security, but that our nodes do not apply.
+//! Rejects dynamic values that an operator would rely on for security, but that our nodes do not
+//! apply.
 //!
-//! Kafka's brokers apply dynamic TLS and SASL settings, and forward each such change to the controller. So those of a registered
-//! broker are accepted.
+//! Kafka's brokers apply dynamic TLS and SASL settings, and forward each such change to the
+//! controller. So those of a registered broker are accepted.
 
 use quorate_controller::ApiError;
 use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
@@ -16,14 +17,16 @@ pub fn is_tls_key(key: &str) -> bool {
     of_listener.map_or(key, |(_, key)| key).starts_with("ssl.")
 }
 
-/// Whether a key is a SASL setting: `sasl.*`, also after `listener.name.<listener>.` and a mechanism.
+/// Whether a key is a SASL setting: `sasl.*`, also after `listener.name.<listener>.` and a
+/// mechanism.
 pub fn is_sasl_key(key: &str) -> bool {
     let of_listener = key.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
     let is_of_mechanism = of_listener.is_some_and(|(_, key)| key.contains(".sasl."));
     is_of_mechanism || of_listener.map_or(key, |(_, key)| key).starts_with("sasl.")
 }
 
-/// Rejects new values of such keys for a node that exists, or for all nodes. Old values can be deleted.
+/// Rejects new values of such keys for a node that exists, or for all nodes. Old values can be
+/// deleted.
 pub(super) fn reject_static_only_keys(
     image: &MetadataImage,
     resource: &ConfigResource,

@@ -25,8 +25,8 @@ impl TopicConfigKeys {
     /// Adds a key of your own. Give its name a prefix, so that no later release of Kafka has it.
     ///
     /// # Panics
-    /// If the name is taken, or the key does not accept its own default. Also if it is a password: the
-    /// configuration of a topic is stored and described in plain text.
+    /// If the name is taken, or the key does not accept its own default. Also if it is a password:
+    /// the configuration of a topic is stored and described in plain text.
     #[track_caller]
     pub fn add(&mut self, key: ConfigKey) {
         let name = key.name;

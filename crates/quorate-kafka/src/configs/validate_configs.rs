@@ -77,7 +77,8 @@ pub(crate) fn check_config_values(
             group_configs::check_group_configs(&all, &controller.config().static_configs)?
         }
         ConfigKind::CLIENT_METRICS => client_metrics::check_client_metrics_configs(&all)?,
-        // Only brokers can check their other configurations, and do so before they forward a request.
+        // Only brokers can check their other configurations, and do so before they forward a
+        // request.
         ConfigKind::BROKER => check_balancing_configs(resource, values)?,
         _ => {}
     }
@@ -251,7 +252,8 @@ fn check_resource_exists(
             let is_controller =
                 id == config.node_id || voters.contains(&id) || image.controller(id).is_some();
 
-            // The settings of a worker that has left apply when it returns, so an operator must be able to change them.
+            // The settings of a worker that has left apply when it returns, so an operator must be
+            // able to change them.
             if is_controller || image.broker(id).is_some() || image.has_operator_settings(id) {
                 return Ok(());
             }

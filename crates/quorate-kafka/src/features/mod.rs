@@ -27,7 +27,8 @@ pub fn bootstrap_feature_level(records: &[VersionedRecord], feature: &str) -> Op
     })
 }
 
-/// The records that a log formatted at `version` starts with: the levels of [`default_feature_levels`].
+/// The records that a log formatted at `version` starts with: the levels of
+/// [`default_feature_levels`].
 pub fn bootstrap_records(version: MetadataVersion) -> Vec<VersionedRecord> {
     default_feature_levels(version)
         .into_iter()

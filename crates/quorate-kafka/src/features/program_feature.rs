@@ -1,4 +1,5 @@
-//! Finalizes the level of a user's program, `quorate.program.version`. [`ProgramLevels`] has the rules.
+//! Finalizes the level of a user's program, `quorate.program.version`. [`ProgramLevels`] has the
+//! rules.
 
 use quorate_metadata::{Features, MetadataImage, NodeFeatures, ProgramLevels};
 use quorate_types::NodeId;
@@ -27,10 +28,11 @@ pub(super) fn first_program_level(
     maxima.fold(config.program_levels().range().max, i16::min).max(1)
 }
 
-/// Checks that all registered nodes support the level, and that each of the `voters` has registered.
+/// Checks that all registered nodes support the level, and that each of the `voters` has
+/// registered.
 ///
-/// Fenced workers count too, because a fenced worker may still run and write. The `retired` controllers do not
-/// count: they write nothing, and stop at the new level if they return.
+/// Fenced workers count too, because a fenced worker may still run and write. The `retired`
+/// controllers do not count: they write nothing, and stop at the new level if they return.
 pub(super) fn check_program_support(
     config: &ControllerConfig,
     image: &MetadataImage,

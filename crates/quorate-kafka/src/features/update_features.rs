@@ -330,8 +330,8 @@ pub enum FeatureSupportError {
     UnregisteredVoter(NodeId),
 }
 
-/// Checks that this controller and all other nodes support the level, except the `retired` controllers. Each of the
-/// `voters` must have registered.
+/// Checks that this controller and all other nodes support the level, except the `retired`
+/// controllers. Each of the `voters` must have registered.
 ///
 /// # Errors
 /// For the first node that does not support it, or may not.

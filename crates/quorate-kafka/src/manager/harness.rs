@@ -36,9 +36,9 @@ const BALANCER_STEP: Duration = Duration::from_millis(50);
 
 /// Kafka's controller with a manager, in memory. Needs the feature `test-util`.
 ///
-/// Records are committed at once, time passes only on request, and brokers stay alive until they are
-/// [fenced](Self::fence_broker). Requests and responses are encoded as on the network. For crashes and partitions,
-/// use the simulator `quorate-sim`.
+/// Records are committed at once, time passes only on request, and brokers stay alive until they
+/// are [fenced](Self::fence_broker). Requests and responses are encoded as on the network. For
+/// crashes and partitions, use the simulator `quorate-sim`.
 ///
 /// ```
 /// use quorate_kafka::manager::{ApiError, Manager, ManagerHarness, Table, TopicSpec, Tx};
@@ -113,7 +113,8 @@ impl<M: Manager> ManagerHarness<M> {
 
     /// Adds an active worker with these labels, which can own shards. Its address is `worker-ID`.
     ///
-    /// It takes the steps of a handover only in [`run_workers`](Self::run_workers). To kill it, [fence](Self::fence_broker) it.
+    /// It takes the steps of a handover only in [`run_workers`](Self::run_workers). To kill it,
+    /// [fence](Self::fence_broker) it.
     ///
     /// # Panics
     /// If a broker or worker has that id.
@@ -132,9 +133,10 @@ impl<M: Manager> ManagerHarness<M> {
         self.register(request);
     }
 
-    /// Lets the workers prepare, close, open and delete shards until none has anything left to do. No time passes, so
-    /// [advance](Self::advance_time) it by a second before and after, for what the controller does periodically, such as
-    /// deleting a topic. The exception is the second in which unowned shards wait for more workers after the first.
+    /// Lets the workers prepare, close, open and delete shards until none has anything left to do.
+    /// No time passes, so [advance](Self::advance_time) it by a second before and after, for what
+    /// the controller does periodically, such as deleting a topic. The exception is the second in
+    /// which unowned shards wait for more workers after the first.
     pub fn run_workers(&mut self) {
         while self.image().topics().leaderless_count() > 0
             && self.node.soft_state().managers.is_waiting_for_workers()
@@ -156,10 +158,11 @@ impl<M: Manager> ManagerHarness<M> {
         }
     }
 
-    /// Lets `time` pass while the balancer plans and the workers [follow](Self::run_workers) at once. Returns the number of
-    /// moves that it has started. The balancer runs only here.
+    /// Lets `time` pass while the balancer plans and the workers [follow](Self::run_workers) at
+    /// once. Returns the number of moves that it has started. The balancer runs only here.
     ///
-    /// It plans once a second, and fills a new worker after three, so ten seconds are enough for most tests.
+    /// It plans once a second, and fills a new worker after three, so ten seconds are enough for
+    /// most tests.
     pub fn run_balancer(&mut self, time: Duration) -> u64 {
         let started =
             |harness: &Self| harness.balancer_status().started_moves.values().sum::<u64>();
@@ -200,7 +203,8 @@ impl<M: Manager> ManagerHarness<M> {
         self.call_as::<M>(request)
     }
 
-    /// Sends a request as a client of another [version](Self::deploy_controller) of the program, whose manager is an `N`.
+    /// Sends a request as a client of another [version](Self::deploy_controller) of the program,
+    /// whose manager is an `N`.
     ///
     /// # Errors
     /// The error that a client would get.
@@ -212,8 +216,8 @@ impl<M: Manager> ManagerHarness<M> {
         }
     }
 
-    /// Sends a request as a client does whose first response was lost with the active controller. Returns the
-    /// response to the retry.
+    /// Sends a request as a client does whose first response was lost with the active controller.
+    /// Returns the response to the retry.
     ///
     /// # Errors
     /// If the first request is refused.
@@ -250,7 +254,8 @@ impl<M: Manager> ManagerHarness<M> {
         self.node.fail_over();
     }
 
-    /// Fences a broker as if it had failed. Its partitions get other leaders, and its shards other owners.
+    /// Fences a broker as if it had failed. Its partitions get other leaders, and its shards other
+    /// owners.
     ///
     /// # Panics
     /// If there is no such broker.

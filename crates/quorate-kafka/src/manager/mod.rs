@@ -1,5 +1,5 @@
-//! A user's manager in Kafka's controller. [`quorate_controller::manager`] defines the trait and its
-//! rules. This module adds the plugins, and a harness for tests with the feature `test-util`.
+//! A user's manager in Kafka's controller. [`quorate_controller::manager`] defines the trait and
+//! its rules. This module adds the plugins, and a harness for tests with the feature `test-util`.
 
 #[cfg(feature = "test-util")]
 mod harness;

@@ -13,7 +13,8 @@
 //! user's quota, and all users of a client share the client's.
 //!
 //! Only the active controller has the buckets. It keeps no full buckets, so there are no more than
-//! are in use. A client can invent any number of client ids, so their number and size have limits too.
+//! are in use. A client can invent any number of client ids, so their number and size have limits
+//! too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -85,8 +85,8 @@ fn a_worker_that_joins_is_filled_within_ten_seconds_with_few_moves() {
     assert_eq!((cluster.log_end(), cluster.balancer_status().plan_count), before);
 }
 
-/// A plan for 200,000 shards and the pause after it take a quarter of a second. So 40,000 moves in half a minute need
-/// more than 300 in each plan.
+/// A plan for 200,000 shards and the pause after it take a quarter of a second. So 40,000 moves in
+/// half a minute need more than 300 in each plan.
 #[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_one_plan_starts_hundreds_of_moves_to_a_new_worker() {
@@ -231,7 +231,8 @@ impl Balancer for Panics {
     }
 }
 
-/// Moves each shard to a worker that does not exist, to its owner, and under an index that does not exist.
+/// Moves each shard to a worker that does not exist, to its owner, and under an index that does not
+/// exist.
 struct Nonsense;
 
 impl Balancer for Nonsense {

@@ -1,4 +1,5 @@
-//! Slow start, ejection and quarantine: shards stay served beside workers that half work, and shards that kill.
+//! Slow start, ejection and quarantine: shards stay served beside workers that half work, and
+//! shards that kill.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

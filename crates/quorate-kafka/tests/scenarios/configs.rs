@@ -71,8 +71,8 @@ fn unchanged_values_are_written_only_for_brokers() {
     }
 }
 
-/// Changes in this order, and their errors: type and name of the resource, operation, configuration,
-/// value.
+/// Changes in this order, and their errors: type and name of the resource, operation,
+/// configuration, value.
 const CONFIG_CHANGES: &str = "
     2  | t   | 0 | retention.ms                | x                   | INVALID_CONFIG
     2  | t   | 0 | no.such                     | x                   | INVALID_CONFIG

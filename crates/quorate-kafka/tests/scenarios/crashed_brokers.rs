@@ -97,7 +97,8 @@ fn a_later_heartbeat_prevents_or_undoes_the_fencing_and_starts_a_whole_session()
 
 #[test]
 fn a_new_process_registers_when_the_next_heartbeat_is_overdue() {
-    // The broker's interval, the time from its last heartbeat to the evidence, and from there to the registration.
+    // The broker's interval, the time from its last heartbeat to the evidence, and from there to
+    // the registration.
     for (interval_ms, crash_ms, wait_ms) in
         [(2000, 1500, 2000), (2000, 0, 2500), (4000, 1000, 4000)]
     {

@@ -1,5 +1,5 @@
-//! A single-owner topic stays in the metadata while its workers delete it. No change of it is acknowledged meanwhile,
-//! because the change would vanish with the topic.
+//! A single-owner topic stays in the metadata while its workers delete it. No change of it is
+//! acknowledged meanwhile, because the change would vanish with the topic.
 
 use std::time::Duration;
 

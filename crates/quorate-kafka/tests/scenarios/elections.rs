@@ -1,4 +1,5 @@
-//! Leader elections when brokers are fenced and unfenced, with and without eligible leader replicas.
+//! Leader elections when brokers are fenced and unfenced, with and without eligible leader
+//! replicas.
 
 use std::time::Duration;
 

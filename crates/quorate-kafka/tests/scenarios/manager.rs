@@ -1,4 +1,5 @@
-//! A user's manager: its requests, its ticks, its configurations of topics, and what its mistakes cost.
+//! A user's manager: its requests, its ticks, its configurations of topics, and what its mistakes
+//! cost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -89,8 +90,8 @@ fn replicas(cluster: &ManagerHarness<Script>, topic: &str) -> Vec<Vec<i32>> {
     partitions.map(|(_, it)| it.replicas.iter().map(|id| id.0).collect()).collect()
 }
 
-/// Puts each partition on the broker that a closure chooses.
-/// Makes the mistake that the name of a topic asks for, and places the topics `default`, `own` and `t` on their home.
+/// Puts each partition on the broker that a closure chooses. Makes the mistake that the name of a
+/// topic asks for, and places the topics `default`, `own` and `t` on their home.
 struct PlacerByName;
 
 impl ReplicaPlacer for PlacerByName {
@@ -444,7 +445,8 @@ fn a_tick_that_reconciles_writes_each_change_once() {
     });
     call(&mut cluster, "books").unwrap();
 
-    // Three partitions, the configuration, the ELR, and the entry, which no longer belongs to the topic.
+    // Three partitions, the configuration, the ELR, and the entry, which no longer belongs to the
+    // topic.
     let end = cluster.log_end();
     cluster.advance_time(10 * SECOND);
     assert_eq!(cluster.log_end(), end + 6);

@@ -1,4 +1,5 @@
-//! The labels, the weight and the mark that an operator has set win over everything that a broker or worker does.
+//! The labels, the weight and the mark that an operator has set win over everything that a broker
+//! or worker does.
 
 use quorate_controller::records::feature_level_record;
 use quorate_metadata::Features;

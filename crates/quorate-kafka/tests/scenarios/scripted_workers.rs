@@ -14,7 +14,8 @@ pub const SECOND: Duration = Duration::from_secs(1);
 pub const MINUTE: Duration = Duration::from_secs(60);
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The steps are five times those of the other tests, as long as the heartbeat interval of a worker.
+/// The steps are five times those of the other tests, as long as the heartbeat interval of a
+/// worker.
 pub const ROUND: Duration = STEP.saturating_mul(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -225,7 +226,8 @@ impl ScriptedWorkers {
         }
     }
 
-    /// How long the owner has had its grant. It announces a new one for a shard with earlier deaths.
+    /// How long the owner has had its grant. It announces a new one for a shard with earlier
+    /// deaths.
     fn grant_age(&mut self, owner: i32, index: i32) -> Duration {
         let now = self.cluster.0.node.now();
         let epoch = self.cluster.new_report(index, ShardReport::OPENING).epoch;

@@ -315,8 +315,8 @@ fn a_worker_that_does_not_follow_the_log_gets_no_renewal_and_loses_its_shards() 
     assert_eq!(cluster.phase(0), opening(2));
 }
 
-/// Sends a heartbeat of worker 1, which is catching up from `applied_end`. Returns whether the renewal
-/// counts at once, or `None` if there is no renewal.
+/// Sends a heartbeat of worker 1, which is catching up from `applied_end`. Returns whether the
+/// renewal counts at once, or `None` if there is no renewal.
 fn renew_while_catching_up(cluster: &mut Shards, applied_end: i64) -> Option<bool> {
     let mut request = cluster.0.heartbeat_request(1);
     request.current_metadata_offset = applied_end - 1;

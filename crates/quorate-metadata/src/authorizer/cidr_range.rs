@@ -11,7 +11,8 @@ pub struct CidrRange(IpNet);
 impl CidrRange {
     /// Parses a network. `None` for any other text, such as a single address.
     pub fn parse(text: &str) -> Option<CidrRange> {
-        // The parser of `IpNet` rejects a length such as `+8` or `008`, which a stored ACL can have.
+        // The parser of `IpNet` rejects a length such as `+8` or `008`, which a stored ACL can
+        // have.
         let (address, prefix_length) = text.split_once('/')?;
         let network = IpNet::new(address.parse().ok()?, prefix_length.parse().ok()?);
         network.ok().map(CidrRange)

@@ -70,8 +70,8 @@ pub(super) struct RestrictedClient<'a> {
 impl<'a> ClientAuthorizer<'a> {
     /// The permissions of `principal` at `host`, an address in the form that ACLs use.
     ///
-    /// `plugin` replaces the [`StandardAuthorizer`]. Everything is allowed only if there is neither a configuration nor
-    /// a plugin, so that a missing setting does not disable a plugin.
+    /// `plugin` replaces the [`StandardAuthorizer`]. Everything is allowed only if there is neither
+    /// a configuration nor a plugin, so that a missing setting does not disable a plugin.
     pub fn new(
         config: Option<&AuthorizerConfig>,
         plugin: Option<&'a AuthorizerPlugin>,
@@ -100,8 +100,8 @@ impl<'a> ClientAuthorizer<'a> {
         ClientAuthorizer { restricted_client: None }
     }
 
-    /// Whether the client may do everything, regardless of any ACL. The caller can then skip the checks of single
-    /// resources.
+    /// Whether the client may do everything, regardless of any ACL. The caller can then skip the
+    /// checks of single resources.
     pub fn is_unrestricted(&self) -> bool {
         self.restricted_client.is_none()
     }
@@ -144,8 +144,8 @@ impl<'a> ClientAuthorizer<'a> {
         };
         let is_allowed = |name| self.allows_topic(operation, name);
 
-        // The topic need not exist yet, so the names and prefixes of the ACLs are tried. No topic has the empty
-        // name, so it stands for the topics that only `*` or no ACL covers.
+        // The topic need not exist yet, so the names and prefixes of the ACLs are tried. No topic
+        // has the empty name, so it stands for the topics that only `*` or no ACL covers.
         let acls = client.image.acls().iter().map(|(_, acl)| acl);
         let names = acls
             .filter(|acl| acl.resource_type == ResourceType::TOPIC)
@@ -168,7 +168,8 @@ impl<'a> ClientAuthorizer<'a> {
         operation_bits(CLUSTER_OPERATIONS.into_iter().filter(|it| self.allows_cluster(*it)))
     }
 
-    /// The operations that the client may perform on a topic, encoded like [those on the cluster](Self::cluster_operations).
+    /// The operations that the client may perform on a topic, encoded like
+    /// [those on the cluster](Self::cluster_operations).
     pub fn topic_operations(&self, topic: &str) -> i32 {
         operation_bits(TOPIC_OPERATIONS.into_iter().filter(|it| self.allows_topic(*it, topic)))
     }

@@ -1,6 +1,8 @@
-//! Authorization: the trait [`Authorizer`], and Kafka's [`StandardAuthorizer`] over the ACLs of a metadata image.
+//! Authorization: the trait [`Authorizer`], and Kafka's [`StandardAuthorizer`] over the ACLs of a
+//! metadata image.
 //!
-//! A [`ClientAuthorizer`] checks the permissions of one client with either. Controllers and brokers use the same rules.
+//! A [`ClientAuthorizer`] checks the permissions of one client with either. Controllers and brokers
+//! use the same rules.
 //!
 //! ```
 //! use quorate_metadata::authorizer::{AuthorizerConfig, ClientAuthorizer, Principal};

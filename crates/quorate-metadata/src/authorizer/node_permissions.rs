@@ -1,7 +1,8 @@
 //! The permissions of observers and workers, which Kafka does not have.
 //!
-//! In Kafka every reader of the metadata log needs CLUSTER_ACTION, which equals a super user. `kafka-acls` accepts no
-//! new operations or resource types, so the smaller permissions are ACLs on topic names that no topic can have:
+//! In Kafka every reader of the metadata log needs CLUSTER_ACTION, which equals a super user.
+//! `kafka-acls` accepts no new operations or resource types, so the smaller permissions are ACLs on
+//! topic names that no topic can have:
 //!
 //! | Node | Operation | Topic |
 //! |---|---|---|
@@ -9,7 +10,8 @@
 //! | the worker with id 7 | WRITE | `quorate:worker:7` |
 //!
 //! Only an ACL whose name begins with `quorate:` grants them. ACLs for `*`, shorter prefixes and
-//! `allow.everyone.if.no.acl.found` are meant for real topics, and the log contains credentials. Every denial counts.
+//! `allow.everyone.if.no.acl.found` are meant for real topics, and the log contains credentials.
+//! Every denial counts.
 
 use quorate_types::NodeId;
 
@@ -29,7 +31,8 @@ pub(crate) fn is_reserved_resource(resource_type: ResourceType, name: &str) -> b
 }
 
 impl ClientAuthorizer<'_> {
-    /// Whether the client has the permission of an observer or of any worker. Both may read the metadata log.
+    /// Whether the client has the permission of an observer or of any worker. Both may read the
+    /// metadata log.
     pub fn allows_observer(&self) -> bool {
         self.allows_topic(AclOperation::READ, OBSERVER_RESOURCE) || self.allows_any_worker()
     }
@@ -57,7 +60,8 @@ fn worker_resource(acl: &Acl) -> Option<String> {
     let name = &*acl.resource_name;
     let is_prefix = acl.pattern_type == PatternType::PREFIXED;
 
-    // The `*` matches no literal ACL, so the denial of one worker does not affect the others of a prefix.
+    // The `*` matches no literal ACL, so the denial of one worker does not affect the others of a
+    // prefix.
     if is_prefix && WORKER_RESOURCE_PREFIX.starts_with(name) {
         return Some(format!("{WORKER_RESOURCE_PREFIX}*"));
     }

@@ -13,14 +13,15 @@ use crate::{AclOperation, MetadataImage, ResourceType};
 ///
 /// It is not asked in two cases:
 ///
-/// - **Super users** may do everything. Make controllers and brokers super users, so that a wrong policy cannot stop the
-///   quorum. Until a node has loaded its metadata, it serves only them.
-/// - **Topic names that begin with `quorate:`** stand for the permissions of [observers](super::OBSERVER_RESOURCE) and
-///   workers, and only ACLs grant them. A rule for all topics would otherwise reveal the credentials in the log.
+/// - **Super users** may do everything. Make controllers and brokers super users, so that a wrong
+///   policy cannot stop the quorum. Until a node has loaded its metadata, it serves only them.
+/// - **Topic names that begin with `quorate:`** stand for the permissions of
+///   [observers](super::OBSERVER_RESOURCE) and workers, and only ACLs grant them. A rule for all
+///   topics would otherwise reveal the credentials in the log.
 ///
-/// A request can cause many calls, such as one for each topic of the cluster, and a controller makes them on the thread
-/// that also runs Raft. So an authorizer must not block: load policies in the background, and decide from memory.
-/// A panic denies the action, and the node reports it.
+/// A request can cause many calls, such as one for each topic of the cluster, and a controller
+/// makes them on the thread that also runs Raft. So an authorizer must not block: load policies in
+/// the background, and decide from memory. A panic denies the action, and the node reports it.
 pub trait Authorizer: Send + Sync {
     /// Decides whether a client may perform an action. `metadata` is the current image of this
     /// node, which includes the ACLs and your manager's tables.
@@ -31,7 +32,8 @@ pub trait Authorizer: Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Action<'a> {
-    /// The client, written as in ACLs: `User:alice`. For a forwarded request it is the broker's client.
+    /// The client, written as in ACLs: `User:alice`. For a forwarded request it is the broker's
+    /// client.
     pub principal: &'a str,
     /// The client's IP address, written as in ACLs: `10.0.0.1` or `0:0:0:0:0:0:0:1`.
     pub host: &'a str,
@@ -39,7 +41,8 @@ pub struct Action<'a> {
     pub operation: AclOperation,
     /// The type of the resource.
     pub resource_type: ResourceType,
-    /// The name of the resource, which need not exist or be valid. The cluster is [`CLUSTER_NAME`](super::CLUSTER_NAME).
+    /// The name of the resource, which need not exist or be valid. The cluster is
+    /// [`CLUSTER_NAME`](super::CLUSTER_NAME).
     pub resource_name: &'a str,
 }
 
@@ -63,12 +66,13 @@ pub enum AuthorizationResult {
     Allowed,
     /// It may not.
     Denied,
-    /// No rule covers the resource. The action is denied, unless `allow.everyone.if.no.acl.found` is set.
+    /// No rule covers the resource. The action is denied, unless `allow.everyone.if.no.acl.found`
+    /// is set.
     NoMatchingRule,
 }
 
-/// Wraps your [`Authorizer`] for use in a node. If the authorizer panics, the wrapper denies the action and keeps the
-/// panic for [`take_fault`](Self::take_fault). Clones share the authorizer.
+/// Wraps your [`Authorizer`] for use in a node. If the authorizer panics, the wrapper denies the
+/// action and keeps the panic for [`take_fault`](Self::take_fault). Clones share the authorizer.
 #[derive(Clone)]
 pub struct AuthorizerPlugin {
     authorizer: Arc<dyn Authorizer>,

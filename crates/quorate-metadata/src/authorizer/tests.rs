@@ -341,7 +341,8 @@ fn only_acls_make_an_observer_or_a_worker() {
     assert!(alice(None, &plugin(|_| AuthorizationResult::Denied), &image).allows_observer());
 }
 
-/// Idempotent producers need this. Plugins for Kafka have failed at it, because its default method knows only ACLs.
+/// Idempotent producers need this. Plugins for Kafka have failed at it, because its default method
+/// knows only ACLs.
 #[test]
 fn a_plugin_that_allows_an_existing_topic_allows_any_topic() {
     let plugin = plugin(|action| match (action.operation, action.resource_name) {

@@ -6,10 +6,11 @@
 //! - all entries of a pattern, or those for a principal;
 //! - the prefix patterns of a name, from the longest to the shortest. The last pattern before the
 //!   name in this order is either a prefix of it, or has a common beginning with it that no longer
-//!   prefix can exceed. So there are at most two steps for each letter of the name, for any number of
-//!   entries.
+//!   prefix can exceed. So there are at most two steps for each letter of the name, for any number
+//!   of entries.
 //!
-//! The entries of quorate's own permissions are also indexed by their principal, because a fetch need not name a worker.
+//! The entries of quorate's own permissions are also indexed by their principal, because a fetch
+//! need not name a worker.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -242,8 +243,8 @@ impl Acls {
         self.index.reserved_entries.get(principal).into_iter().flatten().map(|entry| &*entry.acl)
     }
 
-    /// The resource names of the `PREFIXED` ACLs that match `name`, from the longest to the shortest. For example,
-    /// `orders-` and `ord` both match `orders-eu`.
+    /// The resource names of the `PREFIXED` ACLs that match `name`, from the longest to the
+    /// shortest. For example, `orders-` and `ord` both match `orders-eu`.
     pub fn matching_prefixes<'a>(
         &'a self,
         resource_type: ResourceType,

@@ -206,7 +206,8 @@ impl Cluster {
 
 /// A registered broker.
 ///
-/// The comparison ignores [`registration_offset`](Self::registration_offset), which is less exact after loading a snapshot.
+/// The comparison ignores [`registration_offset`](Self::registration_offset), which is less exact
+/// after loading a snapshot.
 #[derive(Debug, Clone)]
 pub struct BrokerRegistration {
     /// The broker.

@@ -31,12 +31,13 @@ impl Features {
     pub const ELR: &'static str = "eligible.leader.replicas.version";
     /// The feature of the quorum's protocol.
     pub const KRAFT: &'static str = "kraft.version";
-    /// The feature for users' [`Tables`](crate::Tables). Kafka does not have it and cannot read a log
-    /// with it. It cannot be lowered.
+    /// The feature for users' [`Tables`](crate::Tables). Kafka does not have it and cannot read a
+    /// log with it. It cannot be lowered.
     pub const TABLES: &'static str = "quorate.tables.version";
     /// The supported levels of [`TABLES`](Features::TABLES).
     pub const TABLES_LEVELS: VersionRange = VersionRange { min: 0, max: 1 };
-    /// The feature for the [version of a user's program](crate::ProgramLevels). It cannot be lowered.
+    /// The feature for the [version of a user's program](crate::ProgramLevels). It cannot be
+    /// lowered.
     pub const PROGRAM: &'static str = "quorate.program.version";
 
     /// Returns Kafka's features by name, each with the range of levels that quorate supports. These
@@ -96,14 +97,15 @@ impl Features {
         self.levels.iter().map(|(name, level)| (&**name, *level))
     }
 
-    /// Sorts supported features in the order in which Kafka's nodes list them, so that responses and registrations are
-    /// identical to Kafka's byte for byte.
+    /// Sorts supported features in the order in which Kafka's nodes list them, so that responses
+    /// and registrations are identical to Kafka's byte for byte.
     pub fn sort_supported_like_kafka<T>(features: &mut [T], name: impl Fn(&T) -> &str) {
         let entries = features.len();
         features.sort_by_key(|feature| java_hash_bucket(name(feature), entries));
     }
 
-    /// Sorts finalized features in the order in which Kafka's nodes list them in an ApiVersions response.
+    /// Sorts finalized features in the order in which Kafka's nodes list them in an ApiVersions
+    /// response.
     pub fn sort_finalized_like_kafka<T>(features: &mut [T], name: impl Fn(&T) -> &str) {
         let entries = features.len();
         features.sort_by_key(|feature| {
@@ -137,7 +139,8 @@ impl Features {
         if name == Features::TABLES && level < self.level(name) {
             return Err(InvalidRecordKind::TablesLowered);
         }
-        // An old version of the program could start again, and would drop the fields that it does not know.
+        // An old version of the program could start again, and would drop the fields that it does
+        // not know.
         if name == Features::PROGRAM && level < self.level(name) {
             return Err(InvalidRecordKind::ProgramLevelLowered);
         }

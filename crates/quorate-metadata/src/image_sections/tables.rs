@@ -37,8 +37,8 @@ pub struct TableValue {
 
 /// The entries of all users' tables. With the feature `serde`, `Table` gives them types.
 ///
-/// A table exists while it has entries. An entry may belong to a topic, and is then deleted with it.
-/// The topic is no part of the key: setting a key again replaces both the value and the topic.
+/// A table exists while it has entries. An entry may belong to a topic, and is then deleted with
+/// it. The topic is no part of the key: setting a key again replaces both the value and the topic.
 #[derive(Debug, Clone, Default, Eq)]
 pub struct Tables {
     entries: OrdMap<TableKey, TableValue>,

@@ -1,6 +1,7 @@
 //! The workers that the controller keeps shards away from.
 //!
-//! Ejections are in the log, so that they outlast a failover, and every controller and command can name them.
+//! Ejections are in the log, so that they outlast a failover, and every controller and command can
+//! name them.
 
 use std::fmt;
 
@@ -19,11 +20,14 @@ pub(super) const EJECTED_WORKERS: &str = "quorate:ejected-workers";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EjectionCause {
-    /// Shards fail on this worker, and other workers serve them. The ejection ends when a trial shard stays open.
+    /// Shards fail on this worker, and other workers serve them. The ejection ends when a trial
+    /// shard stays open.
     FailedShards = 0,
-    /// Workers at its address have lost two sessions within a few minutes. The ejection ends when it keeps its session.
+    /// Workers at its address have lost two sessions within a few minutes. The ejection ends when
+    /// it keeps its session.
     CrashLoop = 1,
-    /// It has sent heartbeats without a lease for a whole session. The ejection ends when it reports a lease.
+    /// It has sent heartbeats without a lease for a whole session. The ejection ends when it
+    /// reports a lease.
     NoLease = 2,
 }
 
@@ -51,14 +55,16 @@ impl fmt::Display for EjectionCause {
     }
 }
 
-/// The controller's finding that a worker is bad (Envoy's *outlier ejection*). An ejected worker keeps the shards that it
-/// serves, and gets another one only as a trial, or if no better worker may own it.
+/// The controller's finding that a worker is bad (Envoy's *outlier ejection*). An ejected worker
+/// keeps the shards that it serves, and gets another one only as a trial, or if no better worker
+/// may own it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WorkerEjection {
     /// Why it is ejected.
     pub cause: EjectionCause,
-    /// The last failure of a shard on the worker, or else empty. It is text from the worker's code, and is not escaped.
+    /// The last failure of a shard on the worker, or else empty. It is text from the worker's code,
+    /// and is not escaped.
     pub reason: String,
 }
 
@@ -78,14 +84,15 @@ impl MetadataImage {
         (self.broker(worker)?.epoch == epoch).then_some(ejection)
     }
 
-    /// The ids that have an entry. That of a registration which has ended has no [ejection](Self::worker_ejection).
+    /// The ids that have an entry. That of a registration which has ended has no
+    /// [ejection](Self::worker_ejection).
     pub fn ejected_workers(&self) -> impl Iterator<Item = NodeId> {
         self.tables().entries(EJECTED_WORKERS).filter_map(|(entry, _)| worker_of_key(&entry.key))
     }
 }
 
-/// Builds the record that ejects the registration of a worker with the given broker epoch. With `None`, the record ends
-/// the ejection.
+/// Builds the record that ejects the registration of a worker with the given broker epoch. With
+/// `None`, the record ends the ejection.
 pub fn worker_ejection_record(
     worker: NodeId,
     ejection: Option<(BrokerEpoch, WorkerEjection)>,

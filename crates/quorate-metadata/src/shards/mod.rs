@@ -1,7 +1,8 @@
 //! Shards with one owner, as the metadata stores them.
 //!
-//! A shard is a partition of a [single-owner topic](crate::Topic::is_single_owner), and its owner is the leader. So
-//! images, deltas and snapshots need nothing new. The fields of the partition hold its [`ShardPhase`]:
+//! A shard is a partition of a [single-owner topic](crate::Topic::is_single_owner), and its owner
+//! is the leader. So images, deltas and snapshots need nothing new. The fields of the partition
+//! hold its [`ShardPhase`]:
 //!
 //! | Phase | Leader | Recovery | Replicas | ISR | Adding | Removing |
 //! |---|---|---|---|---|---|---|
@@ -13,7 +14,8 @@
 //! | closing, without a target | A | recovered | A | A | | A |
 //! | deleted | none | recovered | | | | |
 //!
-//! What a partition has no field for is in [tables](crate::Tables) whose names begin with `quorate:`.
+//! What a partition has no field for is in [tables](crate::Tables) whose names begin with
+//! `quorate:`.
 
 mod ejection;
 mod last_owner;
@@ -32,8 +34,8 @@ pub use self::ejection::{EjectionCause, WorkerEjection, worker_ejection_record};
 pub use self::last_owner::{LastOwner, last_owner_record};
 use crate::{LeaderRecovery, MetadataImage, MetadataVersion, Partition, PartitionId};
 
-/// A request creates a single-owner topic with this configuration, set to `true`. It is not stored as one, because it
-/// cannot change.
+/// A request creates a single-owner topic with this configuration, set to `true`. It is not stored
+/// as one, because it cannot change.
 pub const SINGLE_OWNER_CONFIG: &str = "quorate.single.owner";
 
 /// Workers draw their ids from here on, far from those that people choose.
@@ -45,10 +47,12 @@ pub const RESERVED_TABLE_PREFIX: &str = "quorate:";
 /// An entry for each topic that is being deleted. The key is the topic's id.
 const DELETED_TOPICS: &str = "quorate:deleted-topics";
 
-/// An entry for each shard whose last attempt to open has failed. The key is the topic's id and the index.
+/// An entry for each shard whose last attempt to open has failed. The key is the topic's id and the
+/// index.
 const SHARD_FAILURES: &str = "quorate:shard-failures";
 
-/// One entry with an empty key, from a disaster recovery until the leases from before it have ended.
+/// One entry with an empty key, from a disaster recovery until the leases from before it have
+/// ended.
 const RECOVERY: &str = "quorate:recovery";
 
 /// Where a shard is on its way from one owner to the next.
@@ -80,7 +84,8 @@ pub enum ShardPhase {
         /// The next owner, if one has prepared.
         target: Option<NodeId>,
     },
-    /// Its last owner has deleted its data, or that was given up. The topic is removed when that is true of all its shards.
+    /// Its last owner has deleted its data, or that was given up. The topic is removed when that is
+    /// true of all its shards.
     Deleted,
 }
 
@@ -140,8 +145,8 @@ impl ShardPhase {
         }
     }
 
-    /// Builds the record that puts a shard into this phase. Applying the record raises the leader epoch if a grant
-    /// begins or ends.
+    /// Builds the record that puts a shard into this phase. Applying the record raises the leader
+    /// epoch if a grant begins or ends.
     pub fn to_record(self, id: PartitionId, version: MetadataVersion) -> PartitionChangeRecord {
         let owner = Vec::from_iter(self.owner().map(|owner| owner.0));
         let target = Vec::from_iter(self.target().map(|target| target.0));
@@ -182,7 +187,8 @@ impl ShardPhase {
 pub struct WorkerInfo {
     /// Where clients reach it, in the form that it has chosen; empty for nowhere.
     pub address: String,
-    /// The labels that it claims. [`MetadataImage::broker_settings`] has the valid ones, with those of operators.
+    /// The labels that it claims. [`MetadataImage::broker_settings`] has the valid ones, with those
+    /// of operators.
     pub labels: BTreeMap<String, String>,
     /// The length of its session. Every controller honours it, whatever its own setting is.
     pub session_timeout: Duration,
@@ -226,7 +232,8 @@ impl From<&WorkerInfo> for WorkerRegistration {
     }
 }
 
-/// Why a shard is not open. It is removed when the shard opens, or a few seconds later if owners have died.
+/// Why a shard is not open. It is removed when the shard opens, or a few seconds later if owners
+/// have died.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ShardFailure {
@@ -236,10 +243,11 @@ pub struct ShardFailure {
     pub crash_history: Bytes,
     /// Whether it may be what crashes its owners, so that it waits for a suitable worker.
     pub is_suspect: bool,
-    /// When its quarantine ends, if it is quarantined because it kills its owners. It stays unowned until then, unless it
-    /// is moved to a worker or an unclean election is requested for it.
+    /// When its quarantine ends, if it is quarantined because it kills its owners. It stays unowned
+    /// until then, unless it is moved to a worker or an unclean election is requested for it.
     pub quarantine_end: Option<WallTime>,
-    /// The worker of the last attempt, with the epoch of its registration. `None` if no worker may own the shard.
+    /// The worker of the last attempt, with the epoch of its registration. `None` if no worker may
+    /// own the shard.
     pub worker: Option<(NodeId, BrokerEpoch)>,
     /// What has happened in the last attempt. It can be text from the worker's code.
     pub reason: String,
@@ -344,8 +352,9 @@ impl MetadataImage {
         self.tables().entries(DELETED_TOPICS).filter_map(|(_, value)| value.topic)
     }
 
-    /// Removes the topics that are being deleted from this copy of the image, with their configurations and table
-    /// entries. The result shows the cluster as it will be once the workers have finished the deletions.
+    /// Removes the topics that are being deleted from this copy of the image, with their
+    /// configurations and table entries. The result shows the cluster as it will be once the
+    /// workers have finished the deletions.
     pub fn remove_topics_being_deleted(&mut self) {
         for topic in Vec::from_iter(self.topics_being_deleted()) {
             // The mark is an entry of the topic, so the topic exists.
@@ -353,16 +362,17 @@ impl MetadataImage {
         }
     }
 
-    /// How long a new active controller gives no shard to a worker. It is set from a disaster recovery until the
-    /// leases from before it have ended.
+    /// How long a new active controller gives no shard to a worker. It is set from a disaster
+    /// recovery until the leases from before it have ended.
     pub fn recovery_lease_wait(&self) -> Option<Duration> {
         let value = &self.tables().get(RECOVERY, &[])?.bytes;
         Some(duration_from_ms(value.first_chunk().map_or(0, |ms| i64::from_be_bytes(*ms))))
     }
 }
 
-/// Formats the key and the value of an entry in one of quorate's own tables, for tools that print metadata. Returns
-/// `None` for any other entry. The text is meant for people, and may change between releases.
+/// Formats the key and the value of an entry in one of quorate's own tables, for tools that print
+/// metadata. Returns `None` for any other entry. The text is meant for people, and may change
+/// between releases.
 pub fn describe_reserved_entry(table: &str, key: &[u8], value: &Bytes) -> Option<[String; 2]> {
     match table {
         DELETED_TOPICS => Some(["–".to_owned(), "being deleted".to_owned()]),
@@ -391,7 +401,8 @@ pub fn deleted_topic_record(topic: TopicId) -> TableEntryRecord {
     }
 }
 
-/// Builds the record that stores the failure of a shard. With `None`, the record clears the failure.
+/// Builds the record that stores the failure of a shard. With `None`, the record clears the
+/// failure.
 pub fn shard_failure_record(
     shard: PartitionId,
     failure: Option<&ShardFailure>,
@@ -405,8 +416,8 @@ pub fn shard_failure_record(
     }
 }
 
-/// Builds the record that sets the [wait after a recovery](MetadataImage::recovery_lease_wait). With `None`, the record
-/// ends the wait.
+/// Builds the record that sets the [wait after a recovery](MetadataImage::recovery_lease_wait).
+/// With `None`, the record ends the wait.
 pub fn recovery_lease_wait_record(wait: Option<Duration>) -> TableEntryRecord {
     TableEntryRecord {
         table: RECOVERY.to_owned(),

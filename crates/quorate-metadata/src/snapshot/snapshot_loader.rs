@@ -39,7 +39,8 @@ pub struct LoadedSnapshot {
 }
 
 impl LoadedSnapshot {
-    /// A warning for the operator if there are [`orphaned_topic_configs`](Self::orphaned_topic_configs).
+    /// A warning for the operator if there are
+    /// [`orphaned_topic_configs`](Self::orphaned_topic_configs).
     pub fn warning(&self) -> Option<String> {
         const SHOWN: usize = 10;
         let topics = &self.orphaned_topic_configs;

@@ -124,8 +124,9 @@ impl BitmapChunk {
         }
     }
 
-    /// Removes the members from `first` to `last` and returns how many there were. A bitmap becomes a list
-    /// only well below the size at which a list becomes a bitmap, to avoid frequent conversions.
+    /// Removes the members from `first` to `last` and returns how many there were. A bitmap becomes
+    /// a list only well below the size at which a list becomes a bitmap, to avoid frequent
+    /// conversions.
     fn remove_range(&mut self, first: u16, last: u16) -> usize {
         match self {
             BitmapChunk::Sparse(members) => {

@@ -182,8 +182,8 @@ impl Topics {
         self.indexes.leaderless().len()
     }
 
-    /// Whether every replica of every partition is in the ISR. The answer comes from an index, without a scan of the
-    /// partitions.
+    /// Whether every replica of every partition is in the ISR. The answer comes from an index,
+    /// without a scan of the partitions.
     pub fn are_all_in_sync(&self) -> bool {
         self.indexes.are_all_in_sync()
     }

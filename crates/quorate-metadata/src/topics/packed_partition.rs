@@ -362,7 +362,8 @@ impl ReplicaPosition {
 impl ReplicaPositions {
     const MAX: usize = 4;
 
-    /// A bit for each of the replicas. Unlike a search, this has no branch that depends on their order, which is random.
+    /// A bit for each of the replicas. Unlike a search, this has no branch that depends on their
+    /// order, which is random.
     #[inline]
     fn mask(self) -> u8 {
         let bit = |index| ReplicaPosition((self.0 >> (4 * index)) as u8 & 0xf).bit();

@@ -127,8 +127,8 @@ impl Partition {
     }
 }
 
-/// The list of the mapped values. For a list that needs no allocation this is faster than `collect`,
-/// which checks the capacity and moves the list.
+/// The list of the mapped values. For a list that needs no allocation this is faster than
+/// `collect`, which checks the capacity and moves the list.
 #[inline]
 pub(super) fn map_to_list<A: Copy, B: Default, const N: usize>(
     values: &[A],

@@ -14,7 +14,8 @@ const MAX_CHECKS_PER_RESULT: usize = 16;
 /// The largest initial capacity for the partitions of a step.
 const MAX_INITIAL_CAPACITY: usize = 256;
 
-/// A filter for partitions that [`Topics::select`] answers from an index, without a scan of all partitions.
+/// A filter for partitions that [`Topics::select`] answers from an index, without a scan of all
+/// partitions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Selection {
     /// Partitions with a replica on the broker.
@@ -59,12 +60,12 @@ impl Topics {
         ordinals.filter_map(move |ordinal| filter.partition_at(ordinal))
     }
 
-    /// Returns up to `limit` partitions of a selection, starting at `from`. Use it to spread the work on many
-    /// partitions over several steps, between which the metadata may change.
+    /// Returns up to `limit` partitions of a selection, starting at `from`. Use it to spread the
+    /// work on many partitions over several steps, between which the metadata may change.
     ///
-    /// A chunk can be short or empty before the end, so continue until [`next`](SelectionChunk::next) is `None`. The
-    /// walk visits every selected partition that existed at its start, possibly twice, and may miss partitions that are
-    /// created later.
+    /// A chunk can be short or empty before the end, so continue until
+    /// [`next`](SelectionChunk::next) is `None`. The walk visits every selected partition that
+    /// existed at its start, possibly twice, and may miss partitions that are created later.
     pub fn select_chunk(
         &self,
         selection: Selection,

@@ -140,8 +140,9 @@ impl<'a> TopicsDiff<'a> {
         moved.collect()
     }
 
-    /// The changes of leaders among the partitions that [`changes_by_ordinal`](TopicsDiff::changes_by_ordinal) compares.
-    /// There may be hundreds of thousands, so they are compared without unpacking them.
+    /// The changes of leaders among the partitions that
+    /// [`changes_by_ordinal`](TopicsDiff::changes_by_ordinal) compares. There may be hundreds of
+    /// thousands, so they are compared without unpacking them.
     fn leader_changes_by_ordinal(self) -> impl Iterator<Item = PartitionLeaderChange> + use<'a> {
         let may_have_other_leader =
             |one: Option<&PackedPartition>, two: Option<&PackedPartition>| {

@@ -1,4 +1,5 @@
-//! Runs a [`DiscoveryNode`] until the directory belongs to a cluster, and then the member of that cluster.
+//! Runs a [`DiscoveryNode`] until the directory belongs to a cluster, and then the member of that
+//! cluster.
 
 use quorate_raft::PersistentStateError;
 use quorate_types::MonoTime;
@@ -30,7 +31,8 @@ pub trait MemberConfig {
     }
 }
 
-/// A node that bootstraps or finds its cluster if its directory is empty, and then runs as a member.
+/// A node that bootstraps or finds its cluster if its directory is empty, and then runs as a
+/// member.
 pub struct BootstrapNode<C: MemberConfig>(BootstrapStage<C>);
 
 enum BootstrapStage<C: MemberConfig> {

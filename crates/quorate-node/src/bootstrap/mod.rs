@@ -1,7 +1,8 @@
 //! Cluster bootstrap: how a node with an empty directory gets its cluster id and its first voters.
 //!
-//! An empty node cannot know whether the cluster is new or its disk was lost. If it guessed wrong, it would vote
-//! twice, or cause a split brain. So it asks its peers, the initial voters, for their [`NodeStatus`]:
+//! An empty node cannot know whether the cluster is new or its disk was lost. If it guessed wrong,
+//! it would vote twice, or cause a split brain. So it asks its peers, the initial voters, for
+//! their [`NodeStatus`]:
 //!
 //! - It bootstraps a cluster only when every initial voter has answered that it is empty too.
 //! - If one holds data, it joins that cluster as an observer, with its new directory id.
@@ -14,9 +15,11 @@
 //! 1. An empty node stores a random directory id before it answers anybody.
 //! 2. It requests the status of all peers, in rounds.
 //! 3. If all are empty, the one with the lowest id repeats the round as a confirmation.
-//! 4. If the answers are the same, it saves the [`ClusterBootstrap`]: the cluster id, and the directory ids of the initial voters.
+//! 4. If the answers are the same, it saves the [`ClusterBootstrap`]: the cluster id, and the
+//!    directory ids of the initial voters.
 //! 5. The others find the bootstrap in the status of any member, and save it too.
-//! 6. Raft starts. The initial voters are the voters of a dynamic quorum; all other members are observers.
+//! 6. Raft starts. The initial voters are the voters of a dynamic quorum; all other members are
+//!    observers.
 //!
 //! | State | Event | Next state |
 //! |---|---|---|
@@ -31,16 +34,17 @@
 //! | any | the disk is lost | `Empty`, with a new directory id |
 //!
 //! # Why all nodes agree
-//! A bootstrap names directories, not nodes. So an initial voter that has lost its disk has no vote, whatever it had answered.
+//! A bootstrap names directories, not nodes. So an initial voter that has lost its disk has no
+//! vote, whatever it had answered.
 //!
-//! The node that bootstraps may lose its disk too, and then tries again. That succeeds only if the first
-//! bootstrap is lost everywhere. A directory that was empty in both rounds was empty between them, so at that moment
-//! no node had a bootstrap. A response with an older bootstrap can still be on its way to a node, but the node discards
-//! it when it answers the confirmation.
+//! The node that bootstraps may lose its disk too, and then tries again. That succeeds only if the
+//! first bootstrap is lost everywhere. A directory that was empty in both rounds was empty between
+//! them, so at that moment no node had a bootstrap. A response with an older bootstrap can still be
+//! on its way to a node, but the node discards it when it answers the confirmation.
 //!
 //! # Limits
-//! The loss of all disks looks like a new cluster. If a majority of the initial voters loses its disks, the cluster has no
-//! leader, even if it had no records yet.
+//! The loss of all disks looks like a new cluster. If a majority of the initial voters loses its
+//! disks, the cluster has no leader, even if it had no records yet.
 
 mod bootstrap_node;
 mod node;
@@ -73,21 +77,26 @@ const FIRST_WARNING_DELAY: Duration = Duration::from_secs(2);
 /// The interval between later reports.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a node does if its directory is empty. A node whose directory belongs to a cluster starts in that cluster.
+/// What a node does if its directory is empty. A node whose directory belongs to a cluster starts
+/// in that cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StartMode {
-    /// It asks its peers. It joins their cluster, or bootstraps one with them if all of them are empty.
+    /// It asks its peers. It joins their cluster, or bootstraps one with them if all of them are
+    /// empty.
     #[default]
     BootstrapOrJoin,
-    /// It waits until a peer has a cluster, and joins that. Use it for a node that is added to a running cluster.
+    /// It waits until a peer has a cluster, and joins that. Use it for a node that is added to a
+    /// running cluster.
     ///
-    /// If all controllers use it after their first start, the loss of all disks does not create an empty cluster.
+    /// If all controllers use it after their first start, the loss of all disks does not create an
+    /// empty cluster.
     JoinOnly,
     /// It bootstraps a cluster whose only voter it is, for example on a laptop or in a test.
     ///
-    /// A single node cannot tell a new cluster from a lost disk. After the loss it would bootstrap a second cluster, so
-    /// empty nodes cannot join it in this mode. To add nodes, restart it in the default mode, and keep that.
+    /// A single node cannot tell a new cluster from a lost disk. After the loss it would bootstrap
+    /// a second cluster, so empty nodes cannot join it in this mode. To add nodes, restart it in
+    /// the default mode, and keep that.
     Standalone,
 }
 
@@ -103,7 +112,8 @@ pub enum DiscoveryOutput {
         /// The request.
         request: StatusRequest,
     },
-    /// [Save](ClusterBootstrap::save) the bootstrap. [`Discovery::on_saved`] follows when it is durable.
+    /// [Save](ClusterBootstrap::save) the bootstrap. [`Discovery::on_saved`] follows when it is
+    /// durable.
     Save(ClusterBootstrap),
     /// Tell the operator why the node waits.
     Warning(String),
@@ -140,8 +150,8 @@ struct Round {
 }
 
 impl Discovery {
-    /// Starts with the status of this node. If it bootstraps the cluster, that gets `new_cluster_id`. Without one the node
-    /// only joins.
+    /// Starts with the status of this node. If it bootstraps the cluster, that gets
+    /// `new_cluster_id`. Without one the node only joins.
     pub fn new(status: NodeStatus, new_cluster_id: Option<String>, now: MonoTime) -> Discovery {
         let phase = match status.state {
             DirectoryState::Member(_) => Phase::Finished,
@@ -164,8 +174,9 @@ impl Discovery {
 
     /// Handles the request of a peer. Returns the answer.
     pub fn on_request(&mut self, now: MonoTime, request: StatusRequest) -> &NodeStatus {
-        // The peer may bootstrap a cluster because of this answer. Then this node must neither adopt an earlier bootstrap
-        // that is still on its way, nor bootstrap one itself from what it knew before.
+        // The peer may bootstrap a cluster because of this answer. Then this node must neither
+        // adopt an earlier bootstrap that is still on its way, nor bootstrap one itself from what
+        // it knew before.
         if request.is_confirmation && matches!(self.phase, Phase::Requesting(_)) {
             self.phase = Phase::Pausing { until: now + ROUND_INTERVAL };
         }
@@ -183,8 +194,8 @@ impl Discovery {
         }
     }
 
-    /// The bootstrap is durable. Only now may peers learn it: after a crash this node would forget a bootstrap that they
-    /// have adopted.
+    /// The bootstrap is durable. Only now may peers learn it: after a crash this node would forget
+    /// a bootstrap that they have adopted.
     pub fn on_saved(&mut self) {
         if let Phase::Saving(bootstrap) = &self.phase {
             self.status.state = DirectoryState::Member(bootstrap.clone());

@@ -61,7 +61,8 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// Closes the accepted connections, for a member that cannot continue their logins. Their clients connect again.
+    /// Closes the accepted connections, for a member that cannot continue their logins. Their
+    /// clients connect again.
     pub fn close_connections(&mut self) {
         self.connections.close_all();
         self.connections.drain_outputs(&mut self.outputs);
@@ -69,7 +70,8 @@ impl Handover {
 }
 
 impl DiscoveryNode {
-    /// The node responds to ApiVersions with `api_versions`, and connects to a peer again after `backoff`.
+    /// The node responds to ApiVersions with `api_versions`, and connects to a peer again after
+    /// `backoff`.
     pub fn new(
         discovery: Discovery,
         api_versions: ApiVersionsResponse,
@@ -89,8 +91,8 @@ impl DiscoveryNode {
         }
     }
 
-    /// Requires a login on the peers' listener before the status is told. Only the users of PLAIN can log in, because
-    /// those of SCRAM are in the log.
+    /// Requires a login on the peers' listener before the status is told. Only the users of PLAIN
+    /// can log in, because those of SCRAM are in the log.
     pub fn require_login(&mut self, config: SaslConfig, nonces: Nonces) {
         self.sasl = Some((config, SaslLogins::new(nonces)));
     }
@@ -202,7 +204,8 @@ impl DiscoveryNode {
             return true;
         };
 
-        // A client gives up after a refused login, but retries after a closed connection. The member knows its user.
+        // A client gives up after a refused login, but retries after a closed connection. The
+        // member knows its user.
         if is_scram_handshake(frame) {
             self.connections.close_connection(conn);
             return false;

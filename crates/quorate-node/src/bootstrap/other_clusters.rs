@@ -25,7 +25,8 @@ pub struct OtherClusters {
 }
 
 impl OtherClusters {
-    /// Records that a request of the cluster `other` was rejected. Returns a warning with both ids if one is due.
+    /// Records that a request of the cluster `other` was rejected. Returns a warning with both ids
+    /// if one is due.
     pub fn record_rejection(&mut self, now: MonoTime, own: &str, other: &str) -> Option<String> {
         self.reported_at.retain(|_, at| now.since(*at) < WARNING_INTERVAL);
         let other: String = other.chars().take(ID_CHARS_MAX).collect();
@@ -58,9 +59,11 @@ pub fn request_cluster_id(request: &Request) -> Option<&str> {
     cluster_id.as_deref()
 }
 
-/// Responds to the [`ClusterIdentity`] in a request, if it has one. `own` is `None` while this node has no cluster.
+/// Responds to the [`ClusterIdentity`] in a request, if it has one. `own` is `None` while this node
+/// has no cluster.
 ///
-/// ApiVersions needs no login. A client that has yet to log in learns only whether it expects the right cluster.
+/// ApiVersions needs no login. A client that has yet to log in learns only whether it expects the
+/// right cluster.
 pub fn add_cluster_identity(
     request: &ApiVersionsRequest,
     response: &mut ApiVersionsResponse,

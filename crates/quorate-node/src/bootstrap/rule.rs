@@ -1,7 +1,7 @@
 //! The rule of cluster bootstrap: what a node without a cluster does with the answers of its peers.
 //!
-//! An answer counts only if it has the node id that the list of peers expects at that address, and the same name.
-//! The first row that applies decides:
+//! An answer counts only if it has the node id that the list of peers expects at that address, and
+//! the same name. The first row that applies decides:
 //!
 //! | The answers | Decision |
 //! |---|---|
@@ -125,8 +125,9 @@ fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &ClusterBootst
         ));
     }
 
-    // A node of another cluster may have got the address of a peer. Its own list gives it away. The lists also
-    // differ after a node has moved, so a majority is believed: it is needed for a leader anyway.
+    // A node of another cluster may have got the address of a peer. Its own list gives it away. The
+    // lists also differ after a node has moved, so a majority is believed: it is needed for a
+    // leader anyway.
     let has_matching_list = members.iter().any(|(member, _)| has_same_addresses(own, member));
     let is_majority = 2 * members.len() > own.other_peers().count();
     if !has_matching_list && !is_majority {

@@ -1,8 +1,8 @@
 //! The bootstrap of a cluster as a file, and the status of a node as a message.
 //!
-//! The request and the status are tagged fields of ApiVersions. Every node handles that request before it knows its
-//! cluster, and Kafka's own nodes ignore the field. ApiVersions needs no login, so a listener with SASL adds the status
-//! only after one.
+//! The request and the status are tagged fields of ApiVersions. Every node handles that request
+//! before it knows its cluster, and Kafka's own nodes ignore the field. ApiVersions needs no login,
+//! so a listener with SASL adds the status only after one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,8 @@ use crate::quorum::KRAFT_VERSIONS;
 /// The file with the initial voters, beside `meta.properties`.
 pub(crate) const INITIAL_VOTERS_FILE: &str = "initial-voters";
 
-/// The maximum size of the file. The voters of a status need less than three times their bytes as text.
+/// The maximum size of the file. The voters of a status need less than three times their bytes as
+/// text.
 const MAX_BYTES: usize = 3 * BootstrapStatusResponse::MAX_BYTES;
 
 /// The first voters of a cluster, each with its address and its directory.
@@ -37,7 +38,8 @@ pub type InitialVoters = BTreeMap<NodeId, (Address, DirectoryId)>;
 pub struct ClusterBootstrap {
     /// The id of the cluster.
     pub cluster_id: String,
-    /// The first voters. Empty if the cluster was formatted or recovered, so that only its log has them.
+    /// The first voters. Empty if the cluster was formatted or recovered, so that only its log has
+    /// them.
     pub initial_voters: InitialVoters,
 }
 
@@ -49,8 +51,8 @@ impl ClusterBootstrap {
             .is_some_and(|(_, directory)| Some(*directory) == key.directory)
     }
 
-    /// Makes the log directory of `owner` a member of the cluster. It is one as soon as `meta.properties` has the
-    /// cluster id, so that file is written last.
+    /// Makes the log directory of `owner` a member of the cluster. It is one as soon as
+    /// `meta.properties` has the cluster id, so that file is written last.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -95,8 +97,9 @@ impl ClusterBootstrap {
         }
     }
 
-    /// Adds the first voters to the recovered state of an initial voter, as if it had been formatted with them. The first
-    /// leader writes them to the log, where other members find them. `listener` is the name of their listener.
+    /// Adds the first voters to the recovered state of an initial voter, as if it had been
+    /// formatted with them. The first leader writes them to the log, where other members find them.
+    /// `listener` is the name of their listener.
     pub fn add_initial_voters(
         &self,
         local: ReplicaKey,
@@ -150,7 +153,8 @@ pub enum DirectoryState {
 /// Who a node is, and what it holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// What all nodes of the cluster have in common before it is bootstrapped, such as the name of their state machine.
+    /// What all nodes of the cluster have in common before it is bootstrapped, such as the name of
+    /// their state machine.
     pub name: String,
     /// The node.
     pub node: NodeId,

@@ -7,10 +7,12 @@ use quorate_storage::StorageError;
 
 use super::{DiskDone, DiskJob, DiskJobError, DiskWorker};
 
-/// A disk is nearly full with less space than the next snapshot and this, or a tenth of its size if that is less.
+/// A disk is nearly full with less space than the next snapshot and this, or a tenth of its size if
+/// that is less.
 const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 
-/// A busy observer syncs at every so many checks. It would never notice a disk that fails otherwise.
+/// A busy observer syncs at every so many checks. It would never notice a disk that fails
+/// otherwise.
 const OBSERVER_SYNC_CHECKS: u64 = 5;
 
 /// The result of [`DiskJob::CheckFiles`].
@@ -40,8 +42,9 @@ impl DiskWorker {
     pub(super) fn begin_file_check(&mut self, jobs: &mut Vec<DiskJob>) -> bool {
         let has_check = jobs.extract_if(.., |job| matches!(job, DiskJob::CheckFiles)).count() > 0;
 
-        // Raft counts a reported append towards the majority, but the next start would not find it (Raft, figure 2).
-        // The node does not stop, because it may have the last copy of the log, and the file may come back.
+        // Raft counts a reported append towards the majority, but the next start would not find it
+        // (Raft, figure 2). The node does not stop, because it may have the last copy of the log,
+        // and the file may come back.
         if has_check && !self.is_observer {
             match self.log.check_last_segment() {
                 Err(StorageError::FileChanged { .. }) => {

@@ -1,12 +1,13 @@
 //! Disk jobs of a node and their execution.
 //!
-//! A [`DiskWorker`] runs on the disk thread or in the simulator. It writes everything that is queued in
-//! order, syncs once, and only then reports. Jobs that arrive during a sync share the next one. A failed
-//! write or sync is final. Jobs that the log must not wait for run in the
+//! A [`DiskWorker`] runs on the disk thread or in the simulator. It writes everything that is
+//! queued in order, syncs once, and only then reports. Jobs that arrive during a sync share the
+//! next one. A failed write or sync is final. Jobs that the log must not wait for run in the
 //! [background](DiskJob::is_background) on another thread, by a [`BackgroundWorker`].
 //!
-//! The worker of an observer reports appends before it syncs them, and syncs during some [checks](DiskJob::CheckFiles):
-//! nobody relies on the log of an observer, and it can fetch lost records again.
+//! The worker of an observer reports appends before it syncs them, and syncs during some
+//! [checks](DiskJob::CheckFiles): nobody relies on the log of an observer, and it can fetch lost
+//! records again.
 
 mod file_checks;
 
@@ -45,8 +46,8 @@ pub enum DiskJob {
         token: u64,
         /// The offset to read from.
         from: Offset,
-        /// The end of the read, a batch boundary. Concurrent writes may change the log only after it,
-        /// because reads are not ordered with writes.
+        /// The end of the read, a batch boundary. Concurrent writes may change the log only after
+        /// it, because reads are not ordered with writes.
         end: Offset,
         /// About how many bytes to read.
         max_bytes: usize,
@@ -69,7 +70,8 @@ pub enum DiskJob {
         /// The change.
         step: SnapshotStep,
     },
-    /// Delete old snapshots and the log segments before later ones; completed by [`DiskDone::Cleaned`].
+    /// Delete old snapshots and the log segments before later ones; completed by
+    /// [`DiskDone::Cleaned`].
     Clean {
         /// The retention limits.
         retention: Retention,
@@ -90,7 +92,8 @@ pub enum DiskJob {
         /// Its content.
         content: Bytes,
     },
-    /// Check that the files are in place and can be written; completed by [`DiskDone::FilesChecked`].
+    /// Check that the files are in place and can be written; completed by
+    /// [`DiskDone::FilesChecked`].
     CheckFiles,
     /// Verify the checksums of a few batches; completed by [`DiskDone::Verified`].
     Verify {
@@ -102,13 +105,14 @@ pub enum DiskJob {
 }
 
 impl DiskJob {
-    /// Whether other jobs do not depend on it, so that the [`DiskWorker`] may run it after later ones.
+    /// Whether other jobs do not depend on it, so that the [`DiskWorker`] may run it after later
+    /// ones.
     pub fn can_wait(&self) -> bool {
         matches!(self, DiskJob::Snapshot { .. } | DiskJob::Clean { .. })
     }
 
-    /// Whether a [`BackgroundWorker`] can run it on another thread, concurrently with the jobs of the
-    /// [`DiskWorker`] and in an order of their own.
+    /// Whether a [`BackgroundWorker`] can run it on another thread, concurrently with the jobs of
+    /// the [`DiskWorker`] and in an order of their own.
     pub fn is_background(&self) -> bool {
         match self {
             DiskJob::Read { .. }
@@ -232,8 +236,8 @@ pub enum DiskDone {
     },
     /// The cleanup has finished.
     Cleaned {
-        /// The earliest remaining snapshot, where the log now starts, if anything was deleted; or the
-        /// error.
+        /// The earliest remaining snapshot, where the log now starts, if anything was deleted; or
+        /// the error.
         result: Result<Option<OffsetAndEpoch>, DiskJobError>,
     },
     /// The files were checked.
@@ -305,14 +309,14 @@ impl DiskWorker {
         DiskWorker { is_observer: true, ..DiskWorker::new(log) }
     }
 
-    /// A worker for [background jobs](DiskJob::is_background) on another thread. Without it this worker
-    /// runs them too.
+    /// A worker for [background jobs](DiskJob::is_background) on another thread. Without it this
+    /// worker runs them too.
     pub fn background_worker(&self) -> BackgroundWorker {
         self.background_worker.clone()
     }
 
-    /// Executes jobs: the writes in order with one sync, then the reads, then the jobs that can wait. After
-    /// a failed write nothing more is written.
+    /// Executes jobs: the writes in order with one sync, then the reads, then the jobs that can
+    /// wait. After a failed write nothing more is written.
     pub fn execute_jobs(&mut self, mut jobs: Vec<DiskJob>) -> Vec<DiskDone> {
         let has_check = self.begin_file_check(&mut jobs);
 

@@ -1,7 +1,7 @@
 //! The table of the metrics: Kafka's name, the name in Prometheus, and the value.
 //!
-//! The names in Prometheus are those of the JMX exporter with Strimzi's rules, in lower case, so that
-//! existing dashboards and alerts work.
+//! The names in Prometheus are those of the JMX exporter with Strimzi's rules, in lower case, so
+//! that existing dashboards and alerts work.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -181,7 +181,8 @@ fn write_silent_voters(metrics: &NodeMetrics, text: &mut PrometheusText) {
     }
 }
 
-/// One sample for each store. Labels for single certificates would reveal subjects, and change with each renewal.
+/// One sample for each store. Labels for single certificates would reveal subjects, and change with
+/// each renewal.
 fn write_certificate_expiries(certificates: &[LoadedCertificate], text: &mut PrometheusText) {
     let mut first_expiries = BTreeMap::new();
     for certificate in certificates {

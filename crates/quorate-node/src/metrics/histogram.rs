@@ -1,8 +1,10 @@
-//! The distribution of a duration. An average hides the slow cases, and a maximum hides how often they occur.
+//! The distribution of a duration. An average hides the slow cases, and a maximum hides how often
+//! they occur.
 
 use std::time::Duration;
 
-/// The inclusive upper bounds of the buckets. They range from a sync on a fast disk to the opening of a large shard.
+/// The inclusive upper bounds of the buckets. They range from a sync on a fast disk to the opening
+/// of a large shard.
 const BOUNDS: [Duration; 17] = [
     Duration::from_micros(250),
     Duration::from_micros(500),
@@ -23,7 +25,8 @@ const BOUNDS: [Duration; 17] = [
     Duration::from_secs(60),
 ];
 
-/// Counts durations in fixed buckets from 250 µs to 60 s, like a histogram of Prometheus. It never allocates.
+/// Counts durations in fixed buckets from 250 µs to 60 s, like a histogram of Prometheus. It never
+/// allocates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Histogram {
     /// The last bucket counts the durations above all bounds.
@@ -48,7 +51,8 @@ impl Histogram {
         self.sum
     }
 
-    /// The upper bounds in ascending order, each with the number of durations that do not exceed it.
+    /// The upper bounds in ascending order, each with the number of durations that do not exceed
+    /// it.
     pub(crate) fn buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
         BOUNDS.into_iter().zip(self.counts).scan(0, |total, (bound, count)| {
             *total += count;

@@ -1,9 +1,10 @@
 //! The metrics that all nodes have, with Kafka's names, and the means to define more.
 //!
-//! Each part of a node keeps its own counters. [`NodeMetrics`] is a copy of all values, made on request
-//! ([`Node::metrics`](crate::io::Node::metrics)).
+//! Each part of a node keeps its own counters. [`NodeMetrics`] is a copy of all values, made on
+//! request ([`Node::metrics`](crate::io::Node::metrics)).
 //!
-//! [`NODE_METRICS`] is the table of the metrics, and [`write_metrics`] writes them in Prometheus' text format.
+//! [`NODE_METRICS`] is the table of the metrics, and [`write_metrics`] writes them in Prometheus'
+//! text format.
 //!
 //! ```
 //! use quorate_node::metrics::{NODE_METRICS, NodeMetrics, PrometheusText, write_metrics};
@@ -64,7 +65,8 @@ pub struct NodeMetrics {
 pub struct EventLoopMetrics {
     /// Its recent idle ratio.
     pub idle_ratio: Option<f64>,
-    /// The recent maximum duration of one round in milliseconds. Inputs wait for the end of a round.
+    /// The recent maximum duration of one round in milliseconds. Inputs wait for the end of a
+    /// round.
     pub longest_drive_ms: Option<f64>,
     /// The recent maximum time between two rounds in milliseconds.
     pub longest_round_ms: Option<f64>,
@@ -82,7 +84,8 @@ pub struct SnapshotMetrics {
     pub last_snapshot_age: Duration,
 }
 
-/// The state of a node's log directory; see [`StorageMonitor`](crate::storage_monitor::StorageMonitor).
+/// The state of a node's log directory; see
+/// [`StorageMonitor`](crate::storage_monitor::StorageMonitor).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct StorageMetrics {
@@ -92,9 +95,11 @@ pub struct StorageMetrics {
     pub available_bytes: Option<u64>,
     /// Whether they may not suffice for the next snapshot and some more records.
     pub is_nearly_full: bool,
-    /// If the disk has been slow for several seconds, a clause that says how slow. A slow disk is not a fault.
+    /// If the disk has been slow for several seconds, a clause that says how slow. A slow disk is
+    /// not a fault.
     pub slow_disk: Option<String>,
-    /// The time to write to the log and sync it. A node that is never a voter does not wait for the sync.
+    /// The time to write to the log and sync it. A node that is never a voter does not wait for the
+    /// sync.
     pub sync_duration: Histogram,
 }
 
@@ -148,11 +153,13 @@ pub struct QuorumMetrics {
     pub voters: Vec<VoterMetrics>,
     /// Whether this node is ready, or why not.
     pub readiness: Readiness,
-    /// Whether it has no live leader, and a peer rejects its principal with `CLUSTER_AUTHORIZATION_FAILED`.
+    /// Whether it has no live leader, and a peer rejects its principal with
+    /// `CLUSTER_AUTHORIZATION_FAILED`.
     pub is_unauthorized: bool,
     /// The requests that this node sends to voters.
     pub channel: ChannelMetrics,
-    /// If a link to a peer is slow, a clause such as "responses from 10.0.0.1:9093 arrive at 310 KB/s".
+    /// If a link to a peer is slow, a clause such as "responses from 10.0.0.1:9093 arrive at 310
+    /// KB/s".
     pub slow_link: Option<String>,
     /// The number of observers, if it leads.
     pub observer_count: Option<usize>,
@@ -160,7 +167,8 @@ pub struct QuorumMetrics {
     pub is_changing_voters: Option<bool>,
     /// Whether the configured voters are ignored because the log contains a voter set.
     pub ignores_static_voters: bool,
-    /// The time from the append of a batch to its commit, divided by the number of records in the batch.
+    /// The time from the append of a batch to its commit, divided by the number of records in the
+    /// batch.
     pub commit_latency: Latency,
     /// The time from each append of this node as the leader to its commit.
     pub commit_duration: Histogram,
@@ -174,20 +182,22 @@ pub struct QuorumMetrics {
 
 /// A voter as this node sees it.
 ///
-/// The leader watches all voters, and a follower its leader. A voter without a live leader watches all voters.
+/// The leader watches all voters, and a follower its leader. A voter without a live leader watches
+/// all voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoterMetrics {
     /// The voter.
     pub id: NodeId,
     /// Its address on the controllers' listener, if known.
     pub address: Option<Address>,
-    /// The number of records by which its log is shorter than the leader's. Only the leader knows it, after
-    /// the voter's first fetch in the epoch.
+    /// The number of records by which its log is shorter than the leader's. Only the leader knows
+    /// it, after the voter's first fetch in the epoch.
     pub lag: Option<u64>,
-    /// The time since the last contact, or since this node began to watch the voter if that is shorter. It is zero
-    /// for this node, and `None` for a voter that it does not watch.
+    /// The time since the last contact, or since this node began to watch the voter if that is
+    /// shorter. It is zero for this node, and `None` for a voter that it does not watch.
     pub since_contact: Option<Duration>,
-    /// Whether there has been no contact for 2.5 fetch timeouts (5 s by default), although one was expected.
+    /// Whether there has been no contact for 2.5 fetch timeouts (5 s by default), although one was
+    /// expected.
     pub is_silent: bool,
     /// Whether it is silent and requests to its address get no response.
     pub is_unreachable: bool,
@@ -199,16 +209,18 @@ pub enum Readiness {
     /// It does not lead a majority, and no leader has responded to it within the fetch timeout.
     #[default]
     NoLeader,
-    /// It has a live leader, but has not applied the committed records yet, or has fallen behind by five fetch
-    /// timeouts (10 s by default).
+    /// It has a live leader, but has not applied the committed records yet, or has fallen behind by
+    /// five fetch timeouts (10 s by default).
     CatchingUp,
-    /// It has caught up and joins the voters, for example with a new disk, but its addition is not committed yet.
+    /// It has caught up and joins the voters, for example with a new disk, but its addition is not
+    /// committed yet.
     Joining,
     /// Its own storage does not work. It may have a leader.
     Storage(StorageFault),
     /// It leads, and so does a controller of another quorum with the same cluster id.
     SplitBrain,
-    /// It has a live leader and has caught up. It is a voter, or an observer that does not join by itself.
+    /// It has a live leader and has caught up. It is a voter, or an observer that does not join by
+    /// itself.
     Ready,
 }
 
@@ -239,8 +251,8 @@ impl fmt::Display for Readiness {
     }
 }
 
-/// The traffic of outbound connections since the start: Kafka's `raft-channel-metrics`. Handshakes and logins count,
-/// the overhead of TLS does not.
+/// The traffic of outbound connections since the start: Kafka's `raft-channel-metrics`. Handshakes
+/// and logins count, the overhead of TLS does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ChannelMetrics {

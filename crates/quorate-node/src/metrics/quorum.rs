@@ -68,8 +68,8 @@ impl QuorumCounts {
         }
     }
 
-    /// Everything before `end` is committed. As in Kafka, the latency is the time of a batch divided by its
-    /// records.
+    /// Everything before `end` is committed. As in Kafka, the latency is the time of a batch
+    /// divided by its records.
     pub(crate) fn record_commit(&mut self, now: MonoTime, end: Offset) {
         while let Some(first) = self.uncommitted.front().filter(|first| first.end <= end) {
             let duration = now.since(first.appended_at);
@@ -82,8 +82,8 @@ impl QuorumCounts {
 
     /// The current state of this node. A former leader does not count commits of its records.
     ///
-    /// An election lasts from the start of a campaign or pre-vote until this node leads or follows. One
-    /// that is won at once does not count.
+    /// An election lasts from the start of a campaign or pre-vote until this node leads or follows.
+    /// One that is won at once does not count.
     pub(crate) fn record_role_change(&mut self, now: MonoTime, role: Role) {
         if role == self.role {
             return;

@@ -1,5 +1,5 @@
-//! Recent values, sampled like those of Kafka's sensors: two windows of 30 seconds, of which the older one
-//! is dropped when a third begins.
+//! Recent values, sampled like those of Kafka's sensors: two windows of 30 seconds, of which the
+//! older one is dropped when a third begins.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Pending disk reads.
 //!
-//! Only a few reads for peers run at a time, so that many peers do not delay the reads of this node. The
-//! others are queued, and dropped if their request is cancelled.
+//! Only a few reads for peers run at a time, so that many peers do not delay the reads of this
+//! node. The others are queued, and dropped if their request is cancelled.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,8 +26,9 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Takes batches up to the end `limit` and about `max_bytes`, at least one if there is one. Batches
-    /// beyond the limit are dropped, because they may be replaced before they are committed.
+    /// Takes batches up to the end `limit` and about `max_bytes`, at least one if there is one.
+    /// Batches beyond the limit are dropped, because they may be replaced before they are
+    /// committed.
     pub(super) fn take_committed_batches(
         &mut self,
         limit: Offset,

@@ -1,5 +1,5 @@
-//! Stores the state of a [`DiskReplacement`] as an empty file, names the new disk to the leader, and warns
-//! if there is no voter to replace.
+//! Stores the state of a [`DiskReplacement`] as an empty file, names the new disk to the leader,
+//! and warns if there is no voter to replace.
 
 use std::path::Path;
 
@@ -46,7 +46,8 @@ impl Quorum {
         }
     }
 
-    /// Warns once when this node learns that it stays an observer. Its operator may expect it to join.
+    /// Warns once when this node learns that it stays an observer. Its operator may expect it to
+    /// join.
     pub(super) fn report_missing_voter(&mut self) {
         let config = &self.config.raft;
         let voters = self.raft.voters();

@@ -61,8 +61,9 @@ impl Quorum {
             }
         }
 
-        // Committed records are the same in every log (Raft, section 5.4.3). It is enough to compare
-        // the last one that both know, because the start of its epoch determines all earlier ones.
+        // Committed records are the same in every log (Raft, section 5.4.3). It is enough to
+        // compare the last one that both know, because the start of its epoch determines all
+        // earlier ones.
         let end = self.known_committed_end().min(leader.committed_end);
         let Some(own_epoch) = self.epoch_before(end) else {
             return Ok(());

@@ -1,24 +1,28 @@
 //! Compares the log of this node with that of a leader before the node follows it.
 //!
-//! Raft matches logs by offsets and epochs alone (Raft, section 5.3). That is wrong once a majority has
-//! lost its disks, because the new quorum uses the same offsets and epochs for other records. A follower
-//! would acknowledge records that it does not have, and continue its log with those of a diverged log.
+//! Raft matches logs by offsets and epochs alone (Raft, section 5.3). That is wrong once a majority
+//! has lost its disks, because the new quorum uses the same offsets and epochs for other records. A
+//! follower would acknowledge records that it does not have, and continue its log with those of a
+//! diverged log.
 //!
-//! So the first fetch of each epoch and of each connection waits for a check. Its requests are fetches
-//! without a replica id, which acknowledge nothing and which Kafka's leaders serve too:
+//! So the first fetch of each epoch and of each connection waits for a check. Its requests are
+//! fetches without a replica id, which acknowledge nothing and which Kafka's leaders serve too:
 //!
-//! 1. Fetch the last record of this log from the leader. While the leader does not have it, go back as a
-//!    truncation would, but change nothing. Going back beyond a committed record is a conflict.
-//! 2. Compare the bytes of the last batch that both logs have. Its timestamp and content are unique, and
-//!    its writer had compared its own log in the same way, so all earlier batches are equal too.
-//! 3. If this node has deleted that batch, compare the first batch of its epoch by the checksum in the
-//!    [`EpochHistory`].
-//! 4. If the leader has deleted it, compare the epoch histories. The header of the leader's snapshot
-//!    contains its history, unless Kafka has written the snapshot.
+//! 1. Fetch the last record of this log from the leader. While the leader does not have it, go back
+//!    as a truncation would, but change nothing. Going back beyond a committed record is a
+//!    conflict.
+//! 2. Compare the bytes of the last batch that both logs have. Its timestamp and content are
+//!    unique, and its writer had compared its own log in the same way, so all earlier batches are
+//!    equal too.
+//! 3. If this node has deleted that batch, compare the first batch of its epoch by the checksum in
+//!    the [`EpochHistory`].
+//! 4. If the leader has deleted it, compare the epoch histories. The header of the leader's
+//!    snapshot contains its history, unless Kafka has written the snapshot.
 //!
-//! A node that starts also checks all of its peers at once, and takes no part in elections meanwhile.
-//! Otherwise the larger epoch of an old directory would depose the leader of the new log. The old
-//! directory would win the election, and all other nodes would stop instead of this one.
+//! A node that starts also checks all of its peers at once, and takes no part in elections
+//! meanwhile. Otherwise the larger epoch of an old directory would depose the leader of the new
+//! log. The old directory would win the election, and all other nodes would stop instead of this
+//! one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +43,8 @@ use crate::io::{Address, ConnId, NodeFailure, Now};
 /// The id of the first check. The requests of a check have its id, so it is above all ids of Raft.
 const FIRST_CHECK_ID: u64 = 1 << 63;
 
-/// The bytes of a snapshot that are requested at a time. They nearly always contain the whole header.
+/// The bytes of a snapshot that are requested at a time. They nearly always contain the whole
+/// header.
 const HEADER_CHUNK_BYTES: i32 = 64 * 1024;
 
 /// The running checks of a node, and the result of the last one.
@@ -142,7 +147,8 @@ impl DivergenceChecks {
 
 /// When checks begin and end.
 impl Quorum {
-    /// Lets elections wait until all known peers are checked, but for less than an election timeout.
+    /// Lets elections wait until all known peers are checked, but for less than an election
+    /// timeout.
     pub(super) fn plan_startup_checks(&mut self, now: Now) {
         let listener = &self.config.listener;
         let voters = self.raft.voters().iter();
@@ -171,8 +177,9 @@ impl Quorum {
             return;
         };
         for peer in std::mem::take(&mut startup.unchecked_peers) {
-            // The peer rejects epoch 0 and names its own. The epoch of this node could be larger, and
-            // a leader resigns if it sees that repeatedly, as it would when this node is restarted.
+            // The peer rejects epoch 0 and names its own. The epoch of this node could be larger,
+            // and a leader resigns if it sees that repeatedly, as it would when this node is
+            // restarted.
             self.begin_check(now, peer, Epoch(0), None);
         }
         self.end_startup_if_due(now);
@@ -408,11 +415,12 @@ impl Quorum {
             })
         };
         let body = match &check.step {
-            // With the record's own epoch the leader judges the request as it will judge Raft's fetch.
-            // Otherwise the check could go back to common records although Raft truncates nothing.
+            // With the record's own epoch the leader judges the request as it will judge Raft's
+            // fetch. Otherwise the check could go back to common records although Raft truncates
+            // nothing.
             Step::LastCommonRecord { offset, epoch } => fetch_at(*offset, *epoch),
-            // A leader whose log starts at the offset responds with its snapshot unless the request has
-            // the epoch of the record before.
+            // A leader whose log starts at the offset responds with its snapshot unless the request
+            // has the epoch of the record before.
             Step::EpochStart(start) => {
                 fetch_at(start.offset, self.epoch_before(start.offset).unwrap_or(start.epoch))
             }
@@ -475,8 +483,8 @@ impl Quorum {
                 Outcome::Conflict(Divergence::DifferentRecords { epoch, offset })
             }
 
-            // From here on the leader must have all records that this node knows to be committed. That
-            // holds only for a leader of the current epoch (Raft, section 5.4.1).
+            // From here on the leader must have all records that this node knows to be committed.
+            // That holds only for a leader of the current epoch (Raft, section 5.4.1).
             _ if check.leader_epoch < self.raft.epoch() => Outcome::Inconclusive,
 
             (Step::LastCommonRecord { offset, .. }, FetchResult::Diverging(theirs), _) => {
@@ -485,8 +493,8 @@ impl Quorum {
             (Step::LastCommonRecord { offset, epoch }, _, Some(theirs)) => {
                 self.on_last_common_batch(*offset, *epoch, theirs)
             }
-            // The leader's log ends before the record. In other cases a response without a batch comes
-            // from a read that has lost a race with a deletion.
+            // The leader's log ends before the record. In other cases a response without a batch
+            // comes from a read that has lost a race with a deletion.
             (Step::LastCommonRecord { offset, epoch }, FetchResult::Nothing, None)
                 if *epoch == check.leader_epoch
                     && response.high_watermark <= Some(*offset)
@@ -519,7 +527,8 @@ impl Quorum {
             return Outcome::Inconclusive;
         }
 
-        // In the leader's log the epoch ends just before the record, or the log begins with another one.
+        // In the leader's log the epoch ends just before the record, or the log begins with another
+        // one.
         if theirs.epoch() > epoch || (theirs.epoch() < epoch && offset == Offset::ZERO) {
             return self.go_back_to(offset);
         }

@@ -4,8 +4,8 @@
 //! disk, the evidence is that the followers store the same records much sooner. A node can bring
 //! evidence of its own to [`Quorum::hand_over`].
 //!
-//! Evidence can mislead, so there is a cooldown. It depends on the changes of leader that every voter
-//! has seen, and therefore binds the successors too. It delays no other kind of resignation.
+//! Evidence can mislead, so there is a cooldown. It depends on the changes of leader that every
+//! voter has seen, and therefore binds the successors too. It delays no other kind of resignation.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use quorate_types::{Epoch, MonoTime, NodeId, Offset};
 use super::Quorum;
 use crate::io::Now;
 
-/// How long a leader stays after none, one and two changes within [`CHANGE_MEMORY`]. After three, it
-/// stays until one of them is forgotten.
+/// How long a leader stays after none, one and two changes within [`CHANGE_MEMORY`]. After three,
+/// it stays until one of them is forgotten.
 const COOLDOWNS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(5), Duration::from_secs(15)];
 const CHANGE_MEMORY: Duration = Duration::from_secs(600);
 
@@ -106,8 +106,9 @@ impl DiskComparison {
 }
 
 impl Quorum {
-    /// Transfers the leadership to `successor` to end an outage, and logs the `reason`. Call it again
-    /// while the reason holds: after recent changes of leader, it does nothing for up to 30 s.
+    /// Transfers the leadership to `successor` to end an outage, and logs the `reason`. Call it
+    /// again while the reason holds: after recent changes of leader, it does nothing for up to 30
+    /// s.
     pub fn hand_over(&mut self, now: Now, successor: NodeId, reason: &str) {
         if !self.can_hand_over(now.mono, OUTAGE_COOLDOWN_MAX) {
             return;

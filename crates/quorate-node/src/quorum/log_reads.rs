@@ -57,9 +57,9 @@ impl Quorum {
     ) {
         let read = self.disk_reads.finish_read(token);
         let batches = match result {
-            // A deposed leader may have read the records that replaced its own. They can be of an earlier
-            // epoch than its own, so the peer would append them to records that they do not follow (Log
-            // Matching, Raft, section 5.3). A truncation also makes a read fail.
+            // A deposed leader may have read the records that replaced its own. They can be of an
+            // earlier epoch than its own, so the peer would append them to records that they do not
+            // follow (Log Matching, Raft, section 5.3). A truncation also makes a read fail.
             _ if read.as_ref().is_some_and(|it| self.is_outdated_read(it)) => Vec::new(),
             Ok(batches) => batches,
             // The disk has lost written batches, so this node must stop.

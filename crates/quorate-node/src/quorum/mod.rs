@@ -4,10 +4,12 @@
 //!   `BatchCache`.
 //! - All outputs of Raft are processed before its next input.
 //! - Responses to voters are sent before those to observers, because commits wait for the voters.
-//! - Large responses to observers take turns, so that they fit the memory and the link (`response_budget.rs`).
+//! - Large responses to observers take turns, so that they fit the memory and the link
+//!   (`response_budget.rs`).
 //! - Committed batches are read from the cache, or from disk if the reader is too far behind
 //!   (`log_reads.rs`).
-//! - No fetch is sent to a leader before its log is known not to have diverged (`divergence_check.rs`).
+//! - No fetch is sent to a leader before its log is known not to have diverged
+//!   (`divergence_check.rs`).
 //! - After a recovery, Raft gets no messages of the lost quorum (`recovered_log.rs`).
 
 mod conversions;
@@ -173,7 +175,8 @@ pub struct Quorum {
     handover_cooldown: Cooldown,
     peer_hosts: PeerHosts,
     leader_response: Option<LeaderResponse>,
-    /// The time of the last response of any leader. Unlike `leader_response`, it outlasts the search for a new one.
+    /// The time of the last response of any leader. Unlike `leader_response`, it outlasts the
+    /// search for a new one.
     leader_responded_at: Option<MonoTime>,
     catch_up: CatchUp,
     /// The conflict with another process that has been reported.
@@ -339,8 +342,8 @@ impl Quorum {
         self.step_raft(now, RaftInput::Shutdown { within });
     }
 
-    /// Appends records as the leader, each item of `batches` as one batch. Call it only after the first
-    /// record of the epoch is committed: followers take data records as the proof of that.
+    /// Appends records as the leader, each item of `batches` as one batch. Call it only after the
+    /// first record of the epoch is committed: followers take data records as the proof of that.
     ///
     /// # Errors
     /// Nothing was appended; see [`QuorumAppendError`].
@@ -389,8 +392,8 @@ impl Quorum {
 
     /// Begins a linearizable read. Returns `None` if this node does not lead.
     ///
-    /// [`QuorumEvent::ReadConfirmed`] follows, unless there is a [`QuorumEvent::Leader`] before: then
-    /// the read has failed.
+    /// [`QuorumEvent::ReadConfirmed`] follows, unless there is a [`QuorumEvent::Leader`] before:
+    /// then the read has failed.
     pub fn begin_linearizable_read(&mut self, now: Now) -> Option<ReadId> {
         if self.raft.role() != Role::Leader {
             return None;

@@ -18,7 +18,8 @@ use super::{Quorum, QuorumEvent};
 use crate::connection_pool::OutboundError;
 use crate::io::{Address, Now};
 
-/// The partition and the leadership in a response to an election request. Their types differ, their fields do not.
+/// The partition and the leadership in a response to an election request. Their types differ, their
+/// fields do not.
 macro_rules! election_response {
     ($quorum:expr, $response:expr) => {{
         check_response_error($response.error_code)?;

@@ -81,7 +81,8 @@ impl Quorum {
         self.identity_conflict = conflict;
     }
 
-    /// Names this node in the client id of its requests, as a replica with that id would. Call it before the first request.
+    /// Names this node in the client id of its requests, as a replica with that id would. Call it
+    /// before the first request.
     pub fn set_client_node(&mut self, node: NodeId) {
         self.pool.set_client_id(raft_client_id(node));
     }
@@ -91,7 +92,8 @@ impl Quorum {
         self.pool.set_credentials(credentials, nonces);
     }
 
-    /// Handles the result of a disk job or of lookups, or an input of a connection to a peer. Others are ignored.
+    /// Handles the result of a disk job or of lookups, or an input of a connection to a peer.
+    /// Others are ignored.
     pub fn handle(&mut self, now: Now, input: NodeInput) {
         if let NodeInput::Disk(done) = input {
             return self.on_disk_done(now, done);

@@ -1,5 +1,5 @@
-//! The last contact with each voter that this node expects to hear from. A lost voter is reported once, and so is its
-//! return.
+//! The last contact with each voter that this node expects to hear from. A lost voter is reported
+//! once, and so is its return.
 //!
 //! | This node | watches | A contact is |
 //! |---|---|---|
@@ -8,8 +8,8 @@
 //! | has none, and is a voter | all voters | a response, or a request of an election |
 //! | has none, and is an observer | its last leaders | a response |
 //!
-//! The silence of a voter counts from the last contact, or from the time at which this node began to watch it. So a
-//! new leader also reports a voter that it has never heard from.
+//! The silence of a voter counts from the last contact, or from the time at which this node began
+//! to watch it. So a new leader also reports a voter that it has never heard from.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,8 +32,8 @@ pub(super) struct PeerContacts {
     watched: BTreeMap<NodeId, Contact>,
     /// The addresses whose last request got no response, and their voters if those are known.
     failed_addresses: BTreeMap<Address, Option<NodeId>>,
-    /// Those of them that have completed the handshake and then let the request time out, and when. Such a peer runs
-    /// and can be reached, but its responses wait for its disk.
+    /// Those of them that have completed the handshake and then let the request time out, and when.
+    /// Such a peer runs and can be reached, but its responses wait for its disk.
     stalled_addresses: BTreeMap<Address, MonoTime>,
     leads_since: Option<MonoTime>,
     leaderless_since: Option<MonoTime>,
@@ -99,8 +99,9 @@ impl Quorum {
         error: Option<&OutboundError>,
         is_sent: bool,
     ) {
-        // A timeout closes the connection, which fails the other requests at the same time. The next request is sent
-        // only after a new handshake, so a peer that cannot be reached counts as stalled only once.
+        // A timeout closes the connection, which fails the other requests at the same time. The
+        // next request is sent only after a new handshake, so a peer that cannot be reached counts
+        // as stalled only once.
         let stalled = &mut self.peer_contacts.stalled_addresses;
         if is_sent && error == Some(&OutboundError::TimedOut) {
             stalled.insert(peer.clone(), now);
@@ -136,8 +137,8 @@ impl Quorum {
         *contact = Contact { last_at: now, is_lost: false };
     }
 
-    /// Reports the peers that have become silent. It needs no timer: Raft sends or retries a request
-    /// at least once in each fetch timeout, in every role.
+    /// Reports the peers that have become silent. It needs no timer: Raft sends or retries a
+    /// request at least once in each fetch timeout, in every role.
     pub(super) fn check_peer_contacts(&mut self, now: MonoTime) {
         let has_live_leader = self.live_high_watermark(now).is_some();
         self.update_watched_voters(now, has_live_leader);
@@ -204,11 +205,12 @@ impl Quorum {
         }
     }
 
-    /// Warns once if there is no leader for long and addresses do not respond, and again if they become so many that
-    /// a recovery may be needed.
+    /// Warns once if there is no leader for long and addresses do not respond, and again if they
+    /// become so many that a recovery may be needed.
     ///
-    /// Voters reach each other at the addresses in their logs, and only a leader can change those. So a
-    /// quorum whose addresses have all changed stays without a leader, and only an operator can help.
+    /// Voters reach each other at the addresses in their logs, and only a leader can change those.
+    /// So a quorum whose addresses have all changed stays without a leader, and only an operator
+    /// can help.
     fn report_missing_leader(&mut self, now: MonoTime, has_live_leader: bool) {
         let contacts = &mut self.peer_contacts;
         if has_live_leader {
@@ -224,8 +226,8 @@ impl Quorum {
             return;
         }
 
-        // A recovery can lose records, so it is not advised while a majority responds. A node with a new disk does not
-        // count for the voter with its id.
+        // A recovery can lose records, so it is not advised while a majority responds. A node with
+        // a new disk does not count for the voter with its id.
         let voters = self.raft.voters();
         let has_new_disk = voters.contains_id(self.config.raft.local.id) && !self.raft.is_voter();
         let (stalled, unreachable): (Vec<_>, Vec<_>) = contacts

@@ -8,7 +8,8 @@ use quorate_types::MonoTime;
 use super::Quorum;
 use crate::io::{Address, LookupProblem, NodeOutput};
 
-/// How often the hosts are compared with the voter set. Comparing them in every round would slow down commits.
+/// How often the hosts are compared with the voter set. Comparing them in every round would slow
+/// down commits.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The hosts that the driver monitors, and its last report.
@@ -20,14 +21,16 @@ pub(super) struct PeerHosts {
 }
 
 impl PeerHosts {
-    /// Whether the name servers are slow or down for this address. Its silence then says nothing about the peer.
+    /// Whether the name servers are slow or down for this address. Its silence then says nothing
+    /// about the peer.
     pub(super) fn has_name_server_problem(&self, address: &Address) -> bool {
         self.problems.get(&address.host).is_some_and(|it| *it != LookupProblem::UnknownHost)
     }
 }
 
 impl Quorum {
-    /// Reports the hosts of the other voters and of the bootstrap servers to the driver, if they have changed.
+    /// Reports the hosts of the other voters and of the bootstrap servers to the driver, if they
+    /// have changed.
     pub(super) fn update_peer_hosts(&mut self, now: MonoTime) {
         if now < self.peer_hosts.next_update_at {
             return;

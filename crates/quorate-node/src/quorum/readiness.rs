@@ -1,12 +1,14 @@
-//! Whether this node is ready: it has a live leader, has applied what that leader has committed, and is not
-//! joining the voters.
+//! Whether this node is ready: it has a live leader, has applied what that leader has committed,
+//! and is not joining the voters.
 //!
-//! - A leader is live once it has committed a record of its epoch, and until it resigns, which it does without a
-//!   majority. For a follower it is live as long as it responds within the fetch timeout.
-//! - Under steady writes a follower is never at the high watermark, and the number of records that it lacks says
-//!   nothing. So the delay is measured in time: how long it takes to apply a high watermark after learning of it.
-//! - An orchestrator stops the next node once this one is ready. If this one did not vote yet, that would take the
-//!   majority, and without a leader it could never be added.
+//! - A leader is live once it has committed a record of its epoch, and until it resigns, which it
+//!   does without a majority. For a follower it is live as long as it responds within the fetch
+//!   timeout.
+//! - Under steady writes a follower is never at the high watermark, and the number of records that
+//!   it lacks says nothing. So the delay is measured in time: how long it takes to apply a high
+//!   watermark after learning of it.
+//! - An orchestrator stops the next node once this one is ready. If this one did not vote yet, that
+//!   would take the majority, and without a leader it could never be added.
 
 use std::time::Duration;
 
@@ -16,8 +18,8 @@ use quorate_types::{Epoch, MonoTime, NodeId, Offset};
 use super::Quorum;
 use crate::metrics::Readiness;
 
-/// A node has caught up with a delay of at most one fetch timeout, and has fallen behind with a delay of this many.
-/// The gap keeps a busy node from flapping.
+/// A node has caught up with a delay of at most one fetch timeout, and has fallen behind with a
+/// delay of this many. The gap keeps a busy node from flapping.
 const FALLEN_BEHIND_TIMEOUTS: u32 = 5;
 
 /// The last response of a leader to a fetch.
@@ -81,8 +83,9 @@ impl Quorum {
         }
     }
 
-    /// The leader, if it is live. Operators and clients get this one: [`Raft::leader`](quorate_raft::Raft::leader) stays
-    /// the same until the next election, also if that leader is dead or has resigned.
+    /// The leader, if it is live. Operators and clients get this one:
+    /// [`Raft::leader`](quorate_raft::Raft::leader) stays the same until the next election, also if
+    /// that leader is dead or has resigned.
     pub fn live_leader(&self, now: MonoTime) -> Option<NodeId> {
         self.live_high_watermark(now).and(self.raft.leader())
     }
@@ -127,7 +130,8 @@ impl Quorum {
 
     /// Checks whether this node has caught up or fallen behind.
     pub(super) fn update_readiness(&mut self, now: MonoTime) {
-        // A failed pre-vote leads back to the same leader, which has to respond again to count as live.
+        // A failed pre-vote leads back to the same leader, which has to respond again to count as
+        // live.
         if self.raft.role() != Role::Follower {
             self.leader_response = None;
         }
@@ -142,7 +146,8 @@ impl Quorum {
 mod tests {
     use super::*;
 
-    /// Updates at a second with the published end and the high watermark. Returns whether it has caught up.
+    /// Updates at a second with the published end and the high watermark. Returns whether it has
+    /// caught up.
     fn update(catch_up: &mut CatchUp, second: i64, published_end: i64, committed: i64) -> bool {
         let now = MonoTime::ZERO + Duration::from_secs(second as u64);
         catch_up.published_end = Offset(published_end);

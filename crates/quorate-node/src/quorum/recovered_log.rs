@@ -1,6 +1,7 @@
 //! Keeps a [recovered](crate::recovery) quorum apart from the logs and controllers of the lost one.
 //!
-//! A log from before the recovery can only be replaced by a snapshot. That is refused in these cases:
+//! A log from before the recovery can only be replaced by a snapshot. That is refused in these
+//! cases:
 //!
 //! | The fetcher | Reason |
 //! |---|---|
@@ -9,24 +10,28 @@
 //! | has not restarted since a recovery from a backup | A running broker deletes the topics that vanish. |
 //! | is in a larger epoch | It may have followed old voters, and the leader would take their epoch. |
 //!
-//! A broker that fetches without an id names its directory, and only the second row applies to it. A fetcher without a
-//! directory is always served, because its log cannot be a source.
+//! A broker that fetches without an id names its directory, and only the second row applies to it.
+//! A fetcher without a directory is always served, because its log cannot be a source.
 //!
-//! Old voters are far behind in their epoch, and no response tells them the new one. They can still learn it,
-//! from a broker or from a request that reaches their address, and then elect a leader of a larger epoch. So a
-//! recovered node believes an epoch only from a peer that is shown to have the recovered log:
+//! Old voters are far behind in their epoch, and no response tells them the new one. They can still
+//! learn it, from a broker or from a request that reaches their address, and then elect a leader of
+//! a larger epoch. So a recovered node believes an epoch only from a peer that is shown to have the
+//! recovered log:
 //!
 //! - Vote and Fetch name the end of the sender's log.
-//! - BeginQuorumEpoch names the directory of the receiver, which is new. Static voters have no such proof.
+//! - BeginQuorumEpoch names the directory of the receiver, which is new. Static voters have no such
+//!   proof.
 //! - EndQuorumEpoch only saves time, so it is refused unless it comes from the known leader.
-//! - A Fetch response names the start of the sender's log. Any other response with news waits for one.
+//! - A Fetch response names the start of the sender's log. Any other response with news waits for
+//!   one.
 //!
-//! Errors carry the start of the recovered log in a tagged field, on which an old controller stops. Only a
-//! response has that effect, so it takes as much to forge as the evidence of a history check. Nothing here
-//! applies to a log that was never recovered, except for that field.
+//! Errors carry the start of the recovered log in a tagged field, on which an old controller stops.
+//! Only a response has that effect, so it takes as much to forge as the evidence of a history
+//! check. Nothing here applies to a log that was never recovered, except for that field.
 //!
-//! A recovered controller stops only if the other recovery has continued its log. Recoveries that know nothing of each
-//! other are a split brain, and the later one need not be the right one. So their controllers ignore each other.
+//! A recovered controller stops only if the other recovery has continued its log. Recoveries that
+//! know nothing of each other are a split brain, and the later one need not be the right one. So
+//! their controllers ignore each other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,8 +55,8 @@ use super::{Quorum, QuorumEvent};
 use crate::io::{Address, NodeFailure, Now};
 use crate::recovery::is_replaceable;
 
-/// Kafka's nodes retry a request after this error, with a backoff and without a log line. It is the error of
-/// the whole response, which then names no epoch.
+/// Kafka's nodes retry a request after this error, with a backoff and without a log line. It is the
+/// error of the whole response, which then names no epoch.
 const REFUSAL: ErrorCode = ErrorCode::BrokerNotAvailable;
 
 /// The time between two warnings about one node.
@@ -124,8 +129,8 @@ impl Quorum {
         self.epoch_history.recoveries()
     }
 
-    /// The current process of a replica has registered with the committed record at that offset. It has
-    /// started after all recoveries before that record, so their snapshots may replace its log.
+    /// The current process of a replica has registered with the committed record at that offset. It
+    /// has started after all recoveries before that record, so their snapshots may replace its log.
     pub fn set_registration_offset(&mut self, replica: NodeId, offset: Offset) {
         self.recovery_checks.registrations.insert(replica, offset);
     }
@@ -179,7 +184,8 @@ impl Quorum {
         }
     }
 
-    /// The response that refuses a broker without an id whose log is newer than the source of a recovery.
+    /// The response that refuses a broker without an id whose log is newer than the source of a
+    /// recovery.
     pub(super) fn refuse_newer_directory(
         &mut self,
         now: Now,
@@ -218,8 +224,8 @@ impl Quorum {
             return Some(old_controller_warning(id, end, point));
         }
 
-        // Raft rejects these fetches, and names the leader. A broker needs that to register. It also saves
-        // the epoch, so that a recovery from its directory gets a larger one.
+        // Raft rejects these fetches, and names the leader. A broker needs that to register. It
+        // also saves the epoch, so that a recovery from its directory gets a larger one.
         if self.raft.role() != Role::Leader || fetch.epoch < self.raft.epoch() {
             return None;
         }
@@ -291,7 +297,8 @@ impl Quorum {
 
 /// Responses of peers.
 impl Quorum {
-    /// Returns the result of a request as this node may use it, or `None` if it has been taken care of.
+    /// Returns the result of a request as this node may use it, or `None` if it has been taken care
+    /// of.
     pub(super) fn check_response_origin(
         &mut self,
         now: Now,
@@ -334,14 +341,15 @@ impl Quorum {
         }
     }
 
-    /// Whether this is a recovered controller, and the peer may belong to a recovery that has not continued its log.
+    /// Whether this is a recovered controller, and the peer may belong to a recovery that has not
+    /// continued its log.
     fn check_other_quorum(&mut self, now: Now, peer: &Address, theirs: LastRecovery) -> bool {
         let Some(own) = self.recoveries().last().filter(|_| self.config.raft.is_controller) else {
             return false;
         };
 
-        // Recoveries within one second have the same start. The only voter needs no response of a peer, and would stop
-        // if it compared their logs.
+        // Recoveries within one second have the same start. The only voter needs no response of a
+        // peer, and would stop if it compared their logs.
         let local = self.config.raft.local;
         if theirs.start == own.start {
             return self.raft.voters().len() == 1 && self.raft.voters().contains(local);

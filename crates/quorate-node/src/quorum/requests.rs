@@ -197,8 +197,9 @@ impl Quorum {
         partition.ok_or(ErrorCode::InvalidRequest)
     }
 
-    /// Whether a request names another cluster. Node ids, epochs and offsets repeat across clusters, so Raft
-    /// would take such a request for that of a peer. The id is optional in Kafka's messages.
+    /// Whether a request names another cluster. Node ids, epochs and offsets repeat across
+    /// clusters, so Raft would take such a request for that of a peer. The id is optional in
+    /// Kafka's messages.
     fn is_other_cluster(&self, cluster_id: Option<&str>) -> bool {
         cluster_id.is_some_and(|id| id != self.config.cluster_id)
     }

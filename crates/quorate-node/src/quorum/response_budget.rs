@@ -1,20 +1,20 @@
 //! Limits the bytes of the log and of snapshots that are on their way to observers.
 //!
 //! After a large change, or when they all start, a thousand brokers need a megabyte each. Sent at
-//! once, these responses would exceed the memory for connections, and crowd the voters out of a narrow
-//! link. So the readers, which are known by their connections, take turns:
+//! once, these responses would exceed the memory for connections, and crowd the voters out of a
+//! narrow link. So the readers, which are known by their connections, take turns:
 //!
 //! 1. While the [`SendWindow`] is full, large responses wait, without their bytes.
-//! 2. A response that waits until the end of its request's maximum wait is sent *shortened*: a Fetch
-//!    gets no records, and a FetchSnapshot a small chunk. So the reader keeps its leader, and a reader
-//!    that has stopped leaves the queue.
+//! 2. A response that waits until the end of its request's maximum wait is sent *shortened*: a
+//!    Fetch gets no records, and a FetchSnapshot a small chunk. So the reader keeps its leader, and
+//!    a reader that has stopped leaves the queue.
 //! 3. The reader keeps its place in the queue for its next request, so none starves.
 //! 4. Nodes that serve need only the cached end of the log. They have a queue of their own, so they
 //!    never wait behind nodes that start, or for the disk.
 //! 5. The voters go first: a large response has only committed records, and waits for their commit.
 //!
-//! Responses to voters and small responses never wait. Neither does a Fetch that allows no wait, such
-//! as that of a divergence check.
+//! Responses to voters and small responses never wait. Neither does a Fetch that allows no wait,
+//! such as that of a divergence check.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -77,9 +77,11 @@ struct ResponseQueue {
     window: SendWindow,
     /// By the end of their maximum wait.
     waiting: BTreeMap<(MonoTime, RequestId), WaitingResponse>,
-    /// In the order of the turns: the end of the wait, and the first offset unless it is a snapshot.
+    /// In the order of the turns: the end of the wait, and the first offset unless it is a
+    /// snapshot.
     turns: BTreeMap<(Place, RequestId), (MonoTime, Option<Offset>)>,
-    /// The readers between a shortened response and their next request, and until when nobody overtakes them.
+    /// The readers between a shortened response and their next request, and until when nobody
+    /// overtakes them.
     absent: BTreeMap<Place, MonoTime>,
 }
 
@@ -109,7 +111,8 @@ impl ResponseQueue {
         while !self.turns.is_empty() && self.window.has_room() {
             let (&(place, to), &(expiry, _)) =
                 self.turns.iter().find(|((place, to), (expiry, start))| {
-                    // A reader may have stopped during its first wait. Its next request rules that out.
+                    // A reader may have stopped during its first wait. Its next request rules that
+                    // out.
                     let (since, first_request) = place;
                     let has_first_wait_ended =
                         first_request == to && *since < now && *expiry <= now;
@@ -154,7 +157,8 @@ pub(super) struct ResponseBudget {
 }
 
 impl ResponseBudget {
-    /// A reader has sent a request, so its last response has arrived. Kafka's readers all have an id.
+    /// A reader has sent a request, so its last response has arrived. Kafka's readers all have an
+    /// id.
     pub(super) fn record_request(&mut self, now: MonoTime, reader: ConnId, has_id: bool) {
         self.from_cache.window.on_acknowledged(now, reader, has_id);
         self.from_disk.window.on_acknowledged(now, reader, has_id);
@@ -276,8 +280,8 @@ impl Quorum {
         self.send_with_bytes(waiting.to, waiting.response);
     }
 
-    /// Adds the commits during the wait of a response. Brokers of Kafka 4.0 and 4.1 do not report their
-    /// high watermark, and would learn of those commits only at the end of their next fetch.
+    /// Adds the commits during the wait of a response. Brokers of Kafka 4.0 and 4.1 do not report
+    /// their high watermark, and would learn of those commits only at the end of their next fetch.
     ///
     /// Returns `false` if the leadership has ended. This log may have other records by then.
     fn refresh_high_watermark(&self, response: &mut rpc::FetchResponse) -> bool {

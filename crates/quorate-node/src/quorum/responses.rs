@@ -60,7 +60,8 @@ macro_rules! epoch_response {
 }
 
 impl Quorum {
-    /// The response to a DescribeQuorum request of that version, with the directories of static voters.
+    /// The response to a DescribeQuorum request of that version, with the directories of static
+    /// voters.
     pub fn describe(&self, now: Now, version: i16) -> DescribeQuorumResponse {
         describe_quorum_response_to_wire(now, &self.raft.describe_quorum(now.mono), version)
     }

@@ -1,8 +1,8 @@
 //! Decides how many bytes of large responses may be in flight at once.
 //!
 //! Many responses that share a narrow link are all slow, and Kafka's brokers discard each one after
-//! two seconds. The leader does not know its bandwidth, so it adapts as TCP does. The next request of
-//! a reader is the acknowledgement.
+//! two seconds. The leader does not know its bandwidth, so it adapts as TCP does. The next request
+//! of a reader is the acknowledgement.
 //!
 //! | A response | The window | The timeout of later responses |
 //! |---|---|---|
@@ -26,8 +26,8 @@ const WINDOW_MAX: usize = 8 << 20;
 /// Half of Kafka's request timeout. A fetch also waits for its turn, and the window overshoots.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// A reader without such a deadline is also in time at this rate. Its own link may be the limit, and
-/// then a smaller window would only make the others wait.
+/// A reader without such a deadline is also in time at this rate. Its own link may be the limit,
+/// and then a smaller window would only make the others wait.
 const SUFFICIENT_BYTES_PER_SECOND: u32 = 128 << 10;
 
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
@@ -122,8 +122,8 @@ mod tests {
     const MIB: usize = 1 << 20;
     const STEP: Duration = Duration::from_millis(10);
 
-    /// Sends 100 responses of 512 KiB over a shared link. Returns the longest transfer after the first
-    /// 20, and the total time.
+    /// Sends 100 responses of 512 KiB over a shared link. Returns the longest transfer after the
+    /// first 20, and the total time.
     fn send_over_link(bytes_per_second: usize) -> (Duration, Duration) {
         let mut window = SendWindow::default();
         let mut readers = 0..100;

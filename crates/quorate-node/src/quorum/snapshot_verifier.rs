@@ -1,7 +1,7 @@
 //! Verifies a snapshot while it is fetched.
 //!
-//! A snapshot that is corrupt on its sender is fetched again, and is not mistaken for a fault of the
-//! local disk.
+//! A snapshot that is corrupt on its sender is fetched again, and is not mistaken for a fault of
+//! the local disk.
 
 use bytes::Bytes;
 use quorate_protocol::snapshot::SnapshotReader;
@@ -27,8 +27,8 @@ pub(super) struct CorruptSnapshot {
 }
 
 impl SnapshotVerifier {
-    /// Verifies the chunk at that position of a snapshot of `size` bytes. A chunk that does not continue
-    /// the previous one is ignored: the whole file is validated when it is installed.
+    /// Verifies the chunk at that position of a snapshot of `size` bytes. A chunk that does not
+    /// continue the previous one is ignored: the whole file is validated when it is installed.
     pub(super) fn verify_chunk(
         &mut self,
         id: OffsetAndEpoch,

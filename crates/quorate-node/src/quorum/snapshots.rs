@@ -15,7 +15,8 @@ use crate::io::{NodeFailure, NodeOutput, Now};
 use crate::replica::CodecError;
 use crate::snapshots::{SnapshotContent, SnapshotProgress};
 
-/// Bytes of a snapshot that are loaded at a time: some thousand records, which take a few milliseconds.
+/// Bytes of a snapshot that are loaded at a time: some thousand records, which take a few
+/// milliseconds.
 const LOAD_CHUNK_BYTES: usize = 256 * 1024;
 
 /// A snapshot that is being loaded.
@@ -76,7 +77,8 @@ impl Quorum {
         self.continue_snapshot(now, first.map(Some));
     }
 
-    /// Whether to call [`on_state_published`](Quorum::on_state_published) although the state has not changed.
+    /// Whether to call [`on_state_published`](Quorum::on_state_published) although the state has
+    /// not changed.
     pub(crate) fn is_snapshot_retry_due(&self, now: Now) -> bool {
         self.snapshot_scheduler.is_retry_due(now.mono)
     }
@@ -116,7 +118,8 @@ impl Quorum {
         };
         let id = loading.id;
 
-        // The last chunk completes the state, which is not shown before the first contact with a leader.
+        // The last chunk completes the state, which is not shown before the first contact with a
+        // leader.
         let is_available = |chunk: &mut Bytes| !chunk.is_empty() || self.has_contacted_leader;
         let Some(chunk) = loading.chunk.take_if(is_available) else {
             return CommittedRead::Pending;

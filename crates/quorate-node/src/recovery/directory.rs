@@ -1,8 +1,9 @@
 //! Writes a log directory that begins with a snapshot.
 //!
-//! `meta.properties` is written first under another name, and renamed last. No node starts without the
-//! file. The other name shows that all files of the directory are those of an interrupted run, so the next
-//! run may delete them. A directory that has merely lost its `meta.properties` is never touched.
+//! `meta.properties` is written first under another name, and renamed last. No node starts without
+//! the file. The other name shows that all files of the directory are those of an interrupted run,
+//! so the next run may delete them. A directory that has merely lost its `meta.properties` is never
+//! touched.
 
 use std::io;
 use std::path::Path;
@@ -24,8 +25,8 @@ const PENDING_META_PROPERTIES: &str = "meta.properties.recovering";
 /// The root of a file system has this directory.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Checks that a log directory is missing, empty, or left by an interrupted [`write_directory`]. Changes
-/// nothing.
+/// Checks that a log directory is missing, empty, or left by an interrupted [`write_directory`].
+/// Changes nothing.
 ///
 /// # Errors
 /// [`RecoverError::NotEmpty`], or [`StorageError::Locked`] if a process uses the directory.
@@ -37,8 +38,8 @@ pub fn check_target(vfs: &dyn Vfs, log_dir: &Path) -> Result<(), RecoverError> {
     check_is_empty(vfs, log_dir)
 }
 
-/// Writes a log directory whose log begins with the snapshot `id`. Creates the directory if it is missing.
-/// `progress` gets the number of bytes that are written so far.
+/// Writes a log directory whose log begins with the snapshot `id`. Creates the directory if it is
+/// missing. `progress` gets the number of bytes that are written so far.
 ///
 /// # Errors
 /// As [`check_target`], or if a file cannot be written. The call can be repeated then.
@@ -51,7 +52,8 @@ pub fn write_directory(
     now: WallTime,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), RecoverError> {
-    // The first check keeps the lock file out of a foreign directory. The second one is under the lock.
+    // The first check keeps the lock file out of a foreign directory. The second one is under the
+    // lock.
     check_target(vfs, log_dir)?;
     vfs.create_dir_all(log_dir).map_err(failed("create", log_dir))?;
     let _lock = lock_directory(vfs, log_dir)?;
@@ -78,8 +80,8 @@ pub fn write_directory(
     write_file(vfs, &LogFiles::list(vfs, log_dir)?.segment_path(id.offset), &[])?;
     vfs.sync_dir(&dir).map_err(failed("sync", &dir))?;
 
-    // A controller that knows only addresses tells its own directory from a broker's by this file. It names no
-    // voters, because the snapshot has them.
+    // A controller that knows only addresses tells its own directory from a broker's by this file.
+    // It names no voters, because the snapshot has them.
     write_file(vfs, &log_dir.join(INITIAL_VOTERS_FILE), b"\n")?;
     vfs.sync_dir(log_dir).map_err(failed("sync", log_dir))?;
 

@@ -1,14 +1,16 @@
 //! Chooses the source of a recovery, and the offset and epoch at which its log continues.
 //!
-//! **The source** is the newest log, as in an election (Raft, section 5.4.1). There is one exception. A
-//! recovery may have missed the newest log, whose node it then refuses, while other nodes follow it. Their
-//! logs are newer now, but lack its records. So during its first day a recovery is *replaced* by one from
-//! such a log. Later it is not: a forgotten directory must not undo the work of months. The log of the
-//! replaced recovery is a source too, and only followers that have no more than it get the new snapshot.
+//! **The source** is the newest log, as in an election (Raft, section 5.4.1). There is one
+//! exception. A recovery may have missed the newest log, whose node it then refuses, while other
+//! nodes follow it. Their logs are newer now, but lack its records. So during its first day a
+//! recovery is *replaced* by one from such a log. Later it is not: a forgotten directory must not
+//! undo the work of months. The log of the replaced recovery is a source too, and only followers
+//! that have no more than it get the new snapshot.
 //!
-//! **The new epoch** exceeds all epochs of the sources by a margin, because nodes that are no sources may be
-//! further. It is also at least the number of seconds since 2025. So it exceeds the epochs of an earlier
-//! recovery that no source knows, such as one from the same backup. All other margins grow with it.
+//! **The new epoch** exceeds all epochs of the sources by a margin, because nodes that are no
+//! sources may be further. It is also at least the number of seconds since 2025. So it exceeds the
+//! epochs of an earlier recovery that no source knows, such as one from the same backup. All other
+//! margins grow with it.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -111,8 +113,8 @@ impl RecoveryPlan {
         let seen_epoch = epochs.max().unwrap_or_default();
         let seen_offset = sources.iter().map(|source| source.end.offset).max().unwrap_or_default();
 
-        // A log that was just recovered is ahead of the clock. The clock has to stay ahead of it, or two
-        // recoveries from one of its backups would be equal.
+        // A log that was just recovered is ahead of the clock. The clock has to stay ahead of it,
+        // or two recoveries from one of its backups would be equal.
         let margin = i64::from(RecoveryMargins::MIN.epochs);
         let earlier_count = sources.iter().map(|source| source.recoveries.len()).max().unwrap_or(0);
         let by_clock = clock_epoch(now) + 2 * margin * earlier_count as i64;
@@ -212,7 +214,8 @@ fn choose_sources(
         return Ok((newest, None));
     };
 
-    // The missed log may follow an even earlier recovery from an older source. That is the one to replace.
+    // The missed log may follow an even earlier recovery from an older source. That is the one to
+    // replace.
     let end = sources[missed].end;
     if let Some(point) = refusing_point(end)
         && let Some(earlier) = points_since_parting(sources, end, point.source).first()
@@ -234,7 +237,8 @@ fn followed_points(sources: &[SourceSummary], end: OffsetAndEpoch) -> &[Recovery
     lists.max_by_key(|list| list.last().map(|point| point.start)).unwrap_or_default()
 }
 
-/// The recoveries that the log with the end `own` has followed, and the one with the end `other` has not.
+/// The recoveries that the log with the end `own` has followed, and the one with the end `other`
+/// has not.
 fn points_since_parting(
     sources: &[SourceSummary],
     own: OffsetAndEpoch,
@@ -256,8 +260,8 @@ fn logs_within(
     own.chain(points.iter().flat_map(|point| point.replaced_logs.iter().cloned())).collect()
 }
 
-/// The newest of the sources whose ends pass the filter. A directory is preferred to an equal backup,
-/// because brokers can go on after it.
+/// The newest of the sources whose ends pass the filter. A directory is preferred to an equal
+/// backup, because brokers can go on after it.
 fn newest_source(
     sources: &[SourceSummary],
     filter: impl Fn(OffsetAndEpoch) -> bool,

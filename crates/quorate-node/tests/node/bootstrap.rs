@@ -1,4 +1,5 @@
-//! The rule for bootstrap: each row of its table, and bootstraps with crashes and lost disks at random moments.
+//! The rule for bootstrap: each row of its table, and bootstraps with crashes and lost disks at
+//! random moments.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -63,7 +64,8 @@ fn answer(status: &NodeStatus) -> Answer {
     Answer::from_response(&response)
 }
 
-/// The bootstrap that a node saves, or its first warning. `peers` run at the addresses of these ids.
+/// The bootstrap that a node saves, or its first warning. `peers` run at the addresses of these
+/// ids.
 fn outcome_with_id(
     own: NodeStatus,
     new_cluster_id: Option<&str>,

@@ -36,7 +36,8 @@ pub enum InvalidMove {
     OverLimit,
 }
 
-/// Checks the moves of one plan, in their order. A balancer can use it too, to propose only allowed moves.
+/// Checks the moves of one plan, in their order. A balancer can use it too, to propose only allowed
+/// moves.
 pub struct MoveChecker<'a> {
     view: &'a ClusterView<'a>,
     limits: MoveLimits,
@@ -71,7 +72,8 @@ impl<'a> MoveChecker<'a> {
         checker
     }
 
-    /// Checks a move, and counts it against the limits if it is allowed. It calls the placer, which may panic.
+    /// Checks a move, and counts it against the limits if it is allowed. It calls the placer, which
+    /// may panic.
     ///
     /// # Errors
     /// Why the move is not allowed. It is then not counted.

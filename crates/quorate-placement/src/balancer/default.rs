@@ -15,14 +15,17 @@ use crate::rebalance::Weighted;
 ///
 /// It moves shards with the planner of [`rebalance`](crate::rebalance), for two reasons:
 /// 1. The shard violates a rule, and would do so less on another worker.
-/// 2. The load of a worker, divided by its weight, is more than 10 % off the mean of the workers that may own the same
-///    topic. Shards then move until the loads differ by at most 4 %, or no shard is small enough to help. A shard without
-///    a reported load counts as a typical one, so shards are balanced by count if no load is known. An idle shard counts
-///    as a tenth of a typical one, and at least as 1. A huge shard gets a worker to itself, and the others are balanced.
+/// 2. The load of a worker, divided by its weight, is more than 10 % off the mean of the workers
+///    that may own the same topic. Shards then move until the loads differ by at most 4 %, or no
+///    shard is small enough to help. A shard without a reported load counts as a typical one, so
+///    shards are balanced by count if no load is known. An idle shard counts as a tenth of a
+///    typical one, and at least as 1. A huge shard gets a worker to itself, and the others are
+///    balanced.
 ///
 /// It moves the leaders of replicated partitions within their ISR, for two reasons:
 /// 1. The leader is draining or demoted.
-/// 2. The preferred leader has been in sync for the [`leader_return_delay`](ClusterView::leader_return_delay).
+/// 2. The preferred leader has been in sync for the
+///    [`leader_return_delay`](ClusterView::leader_return_delay).
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DefaultBalancer;
 
@@ -113,8 +116,9 @@ impl<'a> LeaderMoves<'a> {
         }
     }
 
-    /// The preferred leader, since any other one would lose the partition again. Otherwise the replica that the rules
-    /// like best in the first place, and of those the one that leads the least.
+    /// The preferred leader, since any other one would lose the partition again. Otherwise the
+    /// replica that the rules like best in the first place, and of those the one that leads the
+    /// least.
     fn choose_leader(
         &self,
         topic: &TopicView<'_>,

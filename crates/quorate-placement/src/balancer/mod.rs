@@ -1,11 +1,14 @@
-//! Balancers, which move the owners of shards and the leaders of replicated partitions while a cluster runs.
+//! Balancers, which move the owners of shards and the leaders of replicated partitions while a
+//! cluster runs.
 //!
 //! A controller works in rounds:
 //! 1. It describes the cluster in a [`ClusterView`].
-//! 2. A [`Balancer`] returns the next moves. [`DefaultBalancer`] does so unless the user supplies another one.
+//! 2. A [`Balancer`] returns the next moves. [`DefaultBalancer`] does so unless the user supplies
+//!    another one.
 //! 3. A [`MoveChecker`] drops the moves that are not allowed, and the controller starts the others.
 //!
-//! These moves cost a record each. Replicas cost their bytes, so only [`rebalance`](crate::rebalance) moves them.
+//! These moves cost a record each. Replicas cost their bytes, so only
+//! [`rebalance`](crate::rebalance) moves them.
 
 mod check;
 #[cfg(feature = "conformance")]
@@ -26,14 +29,15 @@ pub use self::view::{
 ///
 /// A balancer has no state, since another controller may become active between two calls.
 ///
-/// The controller moves the shards of draining and demoted workers itself, to the emptiest worker. A rolling replacement
-/// then moves each shard once, provided that the balancer does not fill a new worker before the
-/// [`fill_delay`](ClusterView::fill_delay).
+/// The controller moves the shards of draining and demoted workers itself, to the emptiest worker.
+/// A rolling replacement then moves each shard once, provided that the balancer does not fill a new
+/// worker before the [`fill_delay`](ClusterView::fill_delay).
 pub trait Balancer: Send + Sync {
-    /// Returns the next moves, the most urgent first. With the moves in flight, they must stay within `limits`.
+    /// Returns the next moves, the most urgent first. With the moves in flight, they must stay
+    /// within `limits`.
     ///
-    /// The result must depend only on the arguments, so that a run can be reproduced. The suite in the module
-    /// `conformance` (feature `conformance`) defines and checks all requirements.
+    /// The result must depend only on the arguments, so that a run can be reproduced. The suite in
+    /// the module `conformance` (feature `conformance`) defines and checks all requirements.
     fn next_moves(&self, view: &ClusterView<'_>, limits: &MoveLimits) -> BalancerPlan;
 }
 
@@ -43,10 +47,12 @@ pub trait Balancer: Send + Sync {
 pub struct BalancerPlan {
     /// The moves to start now.
     pub moves: Vec<Move>,
-    /// Whether the balancer has begun to even out the load, and has not finished. The next view has it as
-    /// [`ClusterView::is_balancing`], so that a balancer can start and stop at different thresholds.
+    /// Whether the balancer has begun to even out the load, and has not finished. The next view has
+    /// it as [`ClusterView::is_balancing`], so that a balancer can start and stop at different
+    /// thresholds.
     pub is_balancing: bool,
-    /// Sentences for an operator about what the balancer leaves undone, and why. Empty if nothing is left.
+    /// Sentences for an operator about what the balancer leaves undone, and why. Empty if nothing
+    /// is left.
     pub obstacles: Vec<String>,
 }
 
@@ -56,7 +62,8 @@ impl From<Vec<Move>> for BalancerPlan {
     }
 }
 
-/// A new owner for a shard, or a new leader for a replicated partition. The replicas of a partition and their order stay.
+/// A new owner for a shard, or a new leader for a replicated partition. The replicas of a partition
+/// and their order stay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Move {
     /// The topic.

@@ -1,8 +1,9 @@
 //! The default balancer's moves of shards.
 //!
-//! The planner gets each shard as a partition with one replica, whose size is its load. A shard in flight counts for its
-//! target. The planner ignores the limits, so that a busy worker is waited for and not replaced by a worse one. Of its
-//! moves, those start that the limits allow. The next round plans again.
+//! The planner gets each shard as a partition with one replica, whose size is its load. A shard in
+//! flight counts for its target. The planner ignores the limits, so that a busy worker is waited
+//! for and not replaced by a worse one. Of its moves, those start that the limits allow. The next
+//! round plans again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,21 +19,23 @@ use crate::rebalance::{
     ReplicaBalancer, ReplicaMove, Tolerance, Weighted,
 };
 
-/// Balancing starts only if a move is possible at this tolerance. The size is smaller than that of [`STOP`], so that noise
-/// does not move a large shard that was just too large to help.
+/// Balancing starts only if a move is possible at this tolerance. The size is smaller than that of
+/// [`STOP`], so that noise does not move a large shard that was just too large to help.
 const START: Tolerance = Tolerance { difference_percent: 10, size_percent: 60 };
 
 /// Balancing goes on until no move is possible at this tolerance.
 const STOP: Tolerance = Tolerance { difference_percent: 4, size_percent: 75 };
 
-/// How many moves are planned beyond the limit of the cluster, to find some between workers that are not busy.
+/// How many moves are planned beyond the limit of the cluster, to find some between workers that
+/// are not busy.
 const SPARE_MOVES: usize = 2048;
 
-/// Larger loads count as this one, so that thousands of false ones do not saturate the sum of a worker.
+/// Larger loads count as this one, so that thousands of false ones do not saturate the sum of a
+/// worker.
 const LOAD_MAX: u64 = 1 << 50;
 
-/// An idle shard still costs memory, and has to be opened if its worker dies. So no shard counts less than a typical
-/// one divided by this.
+/// An idle shard still costs memory, and has to be opened if its worker dies. So no shard counts
+/// less than a typical one divided by this.
 const IDLE_LOAD_DIVISOR: u64 = 10;
 
 pub(super) fn plan_moves(view: &ClusterView<'_>, limits: &MoveLimits) -> BalancerPlan {
@@ -126,7 +129,8 @@ impl<'a> Shards<'a> {
         this
     }
 
-    /// For each topic, the typical load of the shards that have the same rules. Another pool may be far busier.
+    /// For each topic, the typical load of the shards that have the same rules. Another pool may be
+    /// far busier.
     fn typical_loads(&self) -> Vec<u64> {
         let mut pools: BTreeMap<_, Vec<usize>> = BTreeMap::new();
         for (number, counts) in self.violations() {
@@ -155,7 +159,8 @@ impl<'a> Shards<'a> {
         worker.in_sync_for < self.view.fill_delay
     }
 
-    /// The violations of a shard on each active worker, for each topic with shards; `None` without rules.
+    /// The violations of a shard on each active worker, for each topic with shards; `None` without
+    /// rules.
     fn violations(&self) -> impl Iterator<Item = (usize, Option<Vec<u32>>)> {
         let topics = self.view.topics.iter().enumerate().filter(|(_, it)| !it.shards.is_empty());
         topics.map(|(number, topic)| {
@@ -185,7 +190,8 @@ impl<'a> Shards<'a> {
             .any(|it| it.level().abs_diff(mean) * 100 > mean * u128::from(START.difference_percent))
     }
 
-    /// Reports the topics that violate a rule on every worker. Returns whether a shard has a better worker.
+    /// Reports the topics that violate a rule on every worker. Returns whether a shard has a better
+    /// worker.
     fn report_violations(&self, obstacles: &mut Vec<String>) -> bool {
         let mut is_misplaced: BTreeMap<usize, Vec<bool>> = BTreeMap::new();
         for (number, counts) in self.violations() {
@@ -275,7 +281,8 @@ impl<'a> Shards<'a> {
             let load = shard.replica_bytes;
             let Some(from) = from else { continue };
 
-            // The move may rely on an earlier one that has to wait. Alone it could make things worse.
+            // The move may rely on an earlier one that has to wait. Alone it could make things
+            // worse.
             if number >= necessary && load >= loads[from].gap_to(loads[to]) {
                 continue;
             }
@@ -303,8 +310,8 @@ impl<'a> Shards<'a> {
     }
 }
 
-/// The mean if the largest loads count as the next smaller one. They may be huge or false, and can have all workers but
-/// one to themselves.
+/// The mean if the largest loads count as the next smaller one. They may be huge or false, and can
+/// have all workers but one to themselves.
 fn winsorized_mean(mut loads: Vec<u64>, worker_count: usize) -> Option<u64> {
     let outlier_count = worker_count.saturating_sub(1).min(loads.len() / 2);
     let position = loads.len().checked_sub(outlier_count + 1)?;

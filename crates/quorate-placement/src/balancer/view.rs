@@ -18,16 +18,18 @@ pub struct ClusterView<'a> {
     pub topics: Vec<TopicView<'a>>,
     /// The placer whose [rules](ReplicaPlacer::check_rules) must hold.
     pub placer: &'a dyn ReplicaPlacer,
-    /// [`BalancerPlan::is_balancing`](super::BalancerPlan::is_balancing) of the previous round; false in the first one.
+    /// [`BalancerPlan::is_balancing`](super::BalancerPlan::is_balancing) of the previous round;
+    /// false in the first one.
     pub is_balancing: bool,
-    /// Whether the controller is new and still waits for the first loads of some workers. Balancing by count would
-    /// then undo the work of its predecessor.
+    /// Whether the controller is new and still waits for the first loads of some workers. Balancing
+    /// by count would then undo the work of its predecessor.
     pub is_awaiting_loads: bool,
-    /// How long a worker must have been active before it takes load from other active workers. Until then it gets only
-    /// shards that have to move, such as those of a worker that it replaces.
+    /// How long a worker must have been active before it takes load from other active workers.
+    /// Until then it gets only shards that have to move, such as those of a worker that it
+    /// replaces.
     pub fill_delay: Duration,
-    /// How long a broker must have been in sync before it gets its leaderships back. `None` if the balancer does not
-    /// return leaders.
+    /// How long a broker must have been in sync before it gets its leaderships back. `None` if the
+    /// balancer does not return leaders.
     pub leader_return_delay: Option<Duration>,
 }
 
@@ -86,7 +88,8 @@ pub struct BrokerView {
     pub is_worker: bool,
     /// Whether it may receive and keep work.
     pub state: BrokerAvailability,
-    /// How long a worker has been active, or a broker has been in sync, as far as the controller knows.
+    /// How long a worker has been active, or a broker has been in sync, as far as the controller
+    /// knows.
     pub in_sync_for: Duration,
     /// The most shards that a worker may own and prepare at a time, if it has declared a limit.
     pub max_shards: Option<usize>,
@@ -124,7 +127,8 @@ pub struct TopicView<'a> {
     pub describer: &'a dyn TopicDescriber,
     /// The shards that have an owner, by ascending index.
     pub shards: Vec<ShardView>,
-    /// The replicated partitions that have a leader and are not being reassigned, by ascending index.
+    /// The replicated partitions that have a leader and are not being reassigned, by ascending
+    /// index.
     pub partitions: Vec<PartitionView>,
 }
 
@@ -137,7 +141,8 @@ pub struct ShardView {
     pub owner: NodeId,
     /// The worker that it is moving to, if a move is in flight.
     pub target: Option<NodeId>,
-    /// Its load in thousandths of the application's unit, averaged over about a minute and across its moves.
+    /// Its load in thousandths of the application's unit, averaged over about a minute and across
+    /// its moves.
     pub load: Option<u64>,
     /// Whether a move may start now. If not, the shard counts as load only.
     pub is_movable: bool,

@@ -1,7 +1,8 @@
 //! The properties that only many partitions show: each broker gets its share of them.
 //!
-//! Shares are defined only if all racks are alike, so these properties have clusters of their own. Placers may be
-//! random or use hashes, so each tolerance is at least five standard deviations of a random placement.
+//! Shares are defined only if all racks are alike, so these properties have clusters of their own.
+//! Placers may be random or use hashes, so each tolerance is at least five standard deviations of a
+//! random placement.
 
 use quorate_types::{NodeId, Rng};
 
@@ -11,7 +12,8 @@ use super::property::{BrokerCounts, check_follower_spread};
 use super::{PlacerProperty, PlacerSuite, Violation};
 use crate::placer::{PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
 
-/// A cluster with racks of the same size, whose brokers have ids from 0, and the replication factor of its topics.
+/// A cluster with racks of the same size, whose brokers have ids from 0, and the replication factor
+/// of its topics.
 #[derive(Clone, Copy)]
 pub(super) struct BalanceCluster {
     racks: usize,
@@ -41,8 +43,8 @@ const FOLLOWER_CLUSTERS: &[BalanceCluster] =
 /// These are small, because a placer may read all existing partitions for each new one.
 const GROWTH_CLUSTERS: &[BalanceCluster] = &[cluster(1, 4, 1), cluster(1, 4, 2), cluster(2, 2, 2)];
 
-/// All unfenced brokers are in the same situation. Otherwise an even share for each rack would be as right as one for
-/// each broker.
+/// All unfenced brokers are in the same situation. Otherwise an even share for each rack would be
+/// as right as one for each broker.
 const FENCED_CLUSTERS: &[BalanceCluster] = &[
     BalanceCluster { fenced: &[1], ..cluster(1, 4, 1) },
     BalanceCluster { fenced: &[0], ..cluster(1, 4, 3) },
@@ -52,7 +54,8 @@ const FENCED_CLUSTERS: &[BalanceCluster] = &[
     BalanceCluster { fenced: &[0, 4], ..cluster(2, 3, 2) },
 ];
 
-/// For a suite with labels or weights. Each broker stands for one broker with each combination of them.
+/// For a suite with labels or weights. Each broker stands for one broker with each combination of
+/// them.
 const LABELED_CLUSTERS: &[BalanceCluster] = &[cluster(1, 2, 1), cluster(1, 2, 3), cluster(2, 1, 2)];
 
 const LABELED_FENCED_CLUSTERS: &[BalanceCluster] =
@@ -150,8 +153,8 @@ impl PlacerSuite {
         let replication_factor = cluster.replication_factor;
         let (per_broker, tolerance) = match property {
             PlacerProperty::GrowthBalance => GROWTH_SAMPLE,
-            // In Kafka's stripes one broker may lead all partitions of its rack in a round. So leaders vary more than
-            // random ones, and need a larger sample.
+            // In Kafka's stripes one broker may lead all partitions of its rack in a round. So
+            // leaders vary more than random ones, and need a larger sample.
             PlacerProperty::LeaderBalance | PlacerProperty::FencedLeaderBalance
                 if cluster.racks > 1 =>
             {
@@ -242,13 +245,15 @@ impl PlacerSuite {
             PlacerProperty::LeaderBalance => check_leaders(&replicas),
             PlacerProperty::ReplicaBalance => check_replicas(),
             PlacerProperty::FollowerSpread => check_follower_spread(brokers, brokers, placed),
-            // The expected replicas count, since a broker may also get the replicas of the fenced one.
+            // The expected replicas count, since a broker may also get the replicas of the fenced
+            // one.
             PlacerProperty::FencedLeaderBalance => check_leaders(&shares),
             _ => check_replicas().and_then(|()| check_leaders(&replicas)),
         }
     }
 
-    /// The expected number of replicas on each broker. A broker cannot have more than one of each partition.
+    /// The expected number of replicas on each broker. A broker cannot have more than one of each
+    /// partition.
     fn replica_shares(&self, brokers: &[UsableBroker], partitions: f64, factor: f64) -> Vec<f64> {
         let racks: std::collections::BTreeSet<_> =
             brokers.iter().map(|broker| &broker.rack).collect();
@@ -267,7 +272,8 @@ impl PlacerSuite {
     }
 }
 
-/// Divides `total` in proportion to `weights`. The excess of a share above `share_max` goes to the others.
+/// Divides `total` in proportion to `weights`. The excess of a share above `share_max` goes to the
+/// others.
 pub(super) fn divide_by_weight(total: f64, weights: &[f64], share_max: f64) -> Vec<f64> {
     let mut shares = vec![0.0; weights.len()];
     let mut rest = total;

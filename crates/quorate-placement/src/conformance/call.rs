@@ -10,7 +10,8 @@ use crate::topic::TopicDescription;
 /// How many brokers the message of a violation lists.
 const MAX_LISTED_BROKERS: usize = 15;
 
-/// A valid result of a placer with its arguments, for a [property of your own](PlacerSuite::property).
+/// A valid result of a placer with its arguments, for a
+/// [property of your own](PlacerSuite::property).
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Placement<'a> {
@@ -154,7 +155,8 @@ impl PlacerCall<'_> {
         }
     }
 
-    /// Checks [`PlacerProperty::RackSpread`] or [`PlacerProperty::UnfencedFirst`] among the brokers that the rules allow.
+    /// Checks [`PlacerProperty::RackSpread`] or [`PlacerProperty::UnfencedFirst`] among the brokers
+    /// that the rules allow.
     fn check_choice(&self, property: PlacerProperty, replicas: &[&UsableBroker]) -> Checked {
         let ids: Vec<NodeId> = replicas.iter().map(|broker| broker.id).collect();
         let Some(rules) = self.placer.check_rules(self.topic, replicas) else {
@@ -168,7 +170,8 @@ impl PlacerCall<'_> {
             return check_partition(property, &self.substitutes(replicas), &ids);
         }
 
-        // A placer may prefer a fenced broker to an unfenced one in a failure domain that has a replica already.
+        // A placer may prefer a fenced broker to an unfenced one in a failure domain that has a
+        // replica already.
         replicas.iter().filter(|broker| broker.fenced).try_for_each(|fenced| {
             let mut alike = self.substitutes(replicas);
             alike.retain(|broker| broker.labels == fenced.labels);

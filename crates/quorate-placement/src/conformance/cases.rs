@@ -12,7 +12,8 @@ use crate::topic::TopicDescription;
 /// A broker that existing partitions have replicas on, but that is not available for new ones.
 const MISSING_BROKER: NodeId = NodeId(i32::MAX);
 
-/// How many seeds a smaller case is tried with. A placer draws other numbers for it, and may pass by chance.
+/// How many seeds a smaller case is tried with. A placer draws other numbers for it, and may pass
+/// by chance.
 const SHRINK_SEEDS: u64 = 8;
 
 /// The arguments of a placer.
@@ -80,7 +81,8 @@ impl PlacerSuite {
         (0..count).map(move |number| self.random_case(&mut rng, 1 + 9 * number / count, number))
     }
 
-    /// A cluster with up to `size` brokers in up to four racks, and partitions to place, which may be impossible.
+    /// A cluster with up to `size` brokers in up to four racks, and partitions to place, which may
+    /// be impossible.
     fn random_case(&self, rng: &mut Rng, size: u64, topic_number: u64) -> Case {
         let racks = rng.below(5);
         let fenced_one_in = rng.below(5);
@@ -150,8 +152,8 @@ impl PlacerSuite {
     }
 }
 
-/// The replicas of the partitions before the new ones: on the brokers in turn, and on a missing one. They are added to
-/// the load of the brokers.
+/// The replicas of the partitions before the new ones: on the brokers in turn, and on a missing
+/// one. They are added to the load of the brokers.
 pub(super) fn existing_partitions(
     spec: PlacementSpec,
     brokers: &mut [UsableBroker],

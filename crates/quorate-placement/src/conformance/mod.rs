@@ -1,16 +1,18 @@
 //! A conformance suite for placers.
 //!
-//! [`check`] tests a placer with many small random clusters and with a few large topics, and names the first violated
-//! [`PlacerProperty`]. [`placer_tests!`](crate::placer_tests) expands to one test for each property. A placer with other
-//! goals than an even distribution describes them with a [`PlacerSuite`]. [`check_cluster`] checks replicas that exist, for
-//! example after [`rebalance`](crate::rebalance::rebalance).
+//! [`check`] tests a placer with many small random clusters and with a few large topics, and names
+//! the first violated [`PlacerProperty`]. [`placer_tests!`](crate::placer_tests) expands to one
+//! test for each property. A placer with other goals than an even distribution describes them with
+//! a [`PlacerSuite`]. [`check_cluster`] checks replicas that exist, for example after
+//! [`rebalance`](crate::rebalance::rebalance).
 //!
-//! The suite learns from a placer's [rules](ReplicaPlacer::check_rules) which brokers it may use. A random case that
-//! violates a property is shrunk. With the feature `proptest`, `PlacerSuite::any_case` generates the cases instead.
+//! The suite learns from a placer's [rules](ReplicaPlacer::check_rules) which brokers it may use. A
+//! random case that violates a property is shrunk. With the feature `proptest`,
+//! `PlacerSuite::any_case` generates the cases instead.
 //!
-//! A refusal satisfies most properties. The suite therefore fails, with an [explanation](Violation::is_unchecked), if the
-//! placer refuses every case, or if its rules never make a difference. Both usually mean that the brokers lack a
-//! [label](PlacerSuite::label).
+//! A refusal satisfies most properties. The suite therefore fails, with an
+//! [explanation](Violation::is_unchecked), if the placer refuses every case, or if its rules never
+//! make a difference. Both usually mean that the brokers lack a [label](PlacerSuite::label).
 //!
 //! ```
 //! use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};
@@ -58,7 +60,8 @@ pub fn check(placer: &dyn ReplicaPlacer) -> Result<(), Violation<PlacerProperty>
     PlacerSuite::new().check(placer)
 }
 
-/// The properties to check, the topic, the labels and weights of brokers, and their expected shares.
+/// The properties to check, the topic, the labels and weights of brokers, and their expected
+/// shares.
 #[derive(Debug, Clone)]
 pub struct PlacerSuite {
     topic: &'static str,
@@ -129,8 +132,8 @@ impl PlacerSuite {
 
     /// The name and the effective configurations of the topics, for placers that depend on them.
     ///
-    /// A `*` in the name stands for a number that differs for each topic, as in the default `topic-*`. A placer that
-    /// hashes the name needs one.
+    /// A `*` in the name stands for a number that differs for each topic, as in the default
+    /// `topic-*`. A placer that hashes the name needs one.
     #[must_use]
     pub fn topic(
         mut self,
@@ -144,7 +147,8 @@ impl PlacerSuite {
 
     /// Gives brokers a label with one of these values. In random clusters, some brokers lack it.
     ///
-    /// The clusters that show the balance have brokers for each combination of labels and weights, so list few values.
+    /// The clusters that show the balance have brokers for each combination of labels and weights,
+    /// so list few values.
     #[must_use]
     pub fn label(mut self, name: &'static str, values: &'static [&'static str]) -> PlacerSuite {
         if !values.is_empty() {
@@ -160,8 +164,9 @@ impl PlacerSuite {
         self
     }
 
-    /// Adds a property of your own, which is reported as [`PlacerProperty::Custom`] with its name. `check` gets each
-    /// valid result for the random clusters, and returns what is wrong with it, if anything. It may also panic.
+    /// Adds a property of your own, which is reported as [`PlacerProperty::Custom`] with its name.
+    /// `check` gets each valid result for the random clusters, and returns what is wrong with it,
+    /// if anything. It may also panic.
     ///
     /// ```
     /// use quorate_placement::StripedPlacer;
@@ -205,9 +210,9 @@ impl PlacerSuite {
         self
     }
 
-    /// The expected number of replicas of a broker, relative to others in its rack. All racks have the same
-    /// share. The default is the broker's weight. Without labels and weights, the clusters have up to 12 brokers with ids
-    /// from 0 in racks `rack-0` to `rack-3`.
+    /// The expected number of replicas of a broker, relative to others in its rack. All racks have
+    /// the same share. The default is the broker's weight. Without labels and weights, the clusters
+    /// have up to 12 brokers with ids from 0 in racks `rack-0` to `rack-3`.
     #[must_use]
     pub fn replica_weight(mut self, weight: fn(&UsableBroker) -> u32) -> PlacerSuite {
         self.replica_weight = weight;

@@ -1,8 +1,9 @@
 //! The balance of a placer with rules, or of brokers with weights.
 //!
-//! Rules can force any distribution, so there is no expected share for a broker alone. Instead the brokers that the
-//! rules treat alike form a pool, and each pool must divide what it got by weight. Brokers are alike if they lead and
-//! follow in equally many of the best placements, and their racks have equal weights of allowed brokers.
+//! Rules can force any distribution, so there is no expected share for a broker alone. Instead the
+//! brokers that the rules treat alike form a pool, and each pool must divide what it got by weight.
+//! Brokers are alike if they lead and follow in equally many of the best placements, and their
+//! racks have equal weights of allowed brokers.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -42,14 +43,15 @@ impl PlacerSuite {
         for broker in &allowed {
             let in_rack = allowed.iter().filter(|other| other.rack == broker.rack);
             let rack_weight: u64 = in_rack.map(weight).sum();
-            // A leader or a fenced broker makes its own failure domains differ from the others, also if the rules do
-            // not. Only brokers in the same domains are still alike.
+            // A leader or a fenced broker makes its own failure domains differ from the others,
+            // also if the rules do not. Only brokers in the same domains are still alike.
             let domains = matches!(
                 property,
                 PlacerProperty::FollowerSpread | PlacerProperty::FencedLeaderBalance
             )
             .then_some((&broker.rack, &broker.labels));
-            // Heavy brokers may need a replica of every partition, which leaves light ones no partition in common.
+            // Heavy brokers may need a replica of every partition, which leaves light ones no
+            // partition in common.
             let own_weight = (property == PlacerProperty::FollowerSpread).then(|| weight(broker));
             let key = (roles[&broker.id], rack_weight, domains, own_weight);
             pools.entry(key).or_default().push(broker.clone());
@@ -71,7 +73,8 @@ impl PlacerSuite {
         let held = BrokerCounts::from_ids(pool, placed.iter().flatten());
         let led = BrokerCounts::from_ids(pool, placed.iter().filter_map(|ids| ids.first()));
         let check = |counts: &BrokerCounts<'_>, verb, shares: &[f64]| {
-            // A pool may get few partitions. The tolerance stays at five standard deviations of a random placement.
+            // A pool may get few partitions. The tolerance stays at five standard deviations of a
+            // random placement.
             let positive = shares.iter().copied().filter(|share| *share > 0.0);
             let smallest = positive.fold(f64::INFINITY, f64::min);
             counts.check_shares(property, verb, shares, tolerance.max(5.0 / smallest.sqrt()))
@@ -85,7 +88,8 @@ impl PlacerSuite {
             let weights: Vec<f64> = amounts.into_iter().zip(pool).map(weight).collect();
             check(&led, "leads", &divide_by_weight(led.total_count(), &weights, f64::INFINITY))
         };
-        // The two differ if a heavy broker has a replica of every partition. Both are reasonable then.
+        // The two differ if a heavy broker has a replica of every partition. Both are reasonable
+        // then.
         let check_leaders = || {
             check_leaders_by(self.replica_weights(pool))
                 .or_else(|_| check_leaders_by(held.counts().collect()))
@@ -94,7 +98,8 @@ impl PlacerSuite {
         match property {
             PlacerProperty::ReplicaBalance => check_replicas(),
             PlacerProperty::LeaderBalance => check_leaders(),
-            // The expected replicas count, since a broker may also get the replicas of the fenced one.
+            // The expected replicas count, since a broker may also get the replicas of the fenced
+            // one.
             PlacerProperty::FencedLeaderBalance => check_leaders_by(self.replica_weights(pool))
                 .or_else(|_| check_leaders_by(replica_shares.clone())),
             _ => check_replicas().and_then(|()| check_leaders()),

@@ -8,18 +8,20 @@ use crate::placer::{InvalidPlacement, UsableBroker};
 
 /// A property of a placer, or of a balanced cluster.
 ///
-/// A controller and the planner rely on the properties up to [`PlacerProperty::Deterministic`]. The recommended ones
-/// hold for a good general placer, and [`PlacerSuite::without`](super::PlacerSuite::without) switches each of them off.
+/// A controller and the planner rely on the properties up to [`PlacerProperty::Deterministic`]. The
+/// recommended ones hold for a good general placer, and
+/// [`PlacerSuite::without`](super::PlacerSuite::without) switches each of them off.
 ///
-/// If a placer has [rules](crate::ReplicaPlacer::check_rules), the recommended properties apply as far as the rules
-/// permit. Shares are then compared only between brokers that the rules treat alike.
+/// If a placer has [rules](crate::ReplicaPlacer::check_rules), the recommended properties apply as
+/// far as the rules permit. Shares are then compared only between brokers that the rules treat
+/// alike.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum PlacerProperty {
     /// Required: the placer does not panic.
     NoPanic,
-    /// Required: it returns the correct error if no placement is possible, and otherwise none. It may always refuse with
-    /// a reason instead, but not in all cases.
+    /// Required: it returns the correct error if no placement is possible, and otherwise none. It
+    /// may always refuse with a reason instead, but not in all cases.
     Errors,
     /// Required: the number of partitions and of their replicas is correct.
     Counts,
@@ -29,8 +31,8 @@ pub enum PlacerProperty {
     DistinctBrokers,
     /// Required: the first replica, which is the preferred leader, is on an unfenced broker.
     UnfencedLeader,
-    /// Required: the count of violations does not depend on the state, load or weight of brokers, each violation has a
-    /// reason, and a topic has rules for all replicas or for none.
+    /// Required: the count of violations does not depend on the state, load or weight of brokers,
+    /// each violation has a reason, and a topic has rules for all replicas or for none.
     StableRules,
     /// Required: the result violates the placer's own rules only if every placement does.
     ObeysRules,
@@ -38,34 +40,39 @@ pub enum PlacerProperty {
     Deterministic,
     /// The properties that were added with [`PlacerSuite::property`](super::PlacerSuite::property).
     Custom,
-    /// Recommended: the placer refuses only if every placement violates its rules. Otherwise it has a rule that it does
-    /// not declare, and that the planner will break.
+    /// Recommended: the placer refuses only if every placement violates its rules. Otherwise it has
+    /// a rule that it does not declare, and that the planner will break.
     JustifiedRefusal,
-    /// Recommended: the replicas of a partition are distributed evenly among racks, as far as these have
-    /// brokers.
+    /// Recommended: the replicas of a partition are distributed evenly among racks, as far as these
+    /// have brokers.
     RackSpread,
     /// Recommended: a fenced broker is used only if all unfenced ones of its rack are used.
     UnfencedFirst,
     /// Recommended: every rack has replicas, if there are many partitions.
     AllRacksUsed,
-    /// Recommended: of many partitions, each broker leads its share of those that it has replicas of.
+    /// Recommended: of many partitions, each broker leads its share of those that it has replicas
+    /// of.
     LeaderBalance,
     /// Recommended: each broker has its share of the replicas of many partitions.
     ReplicaBalance,
-    /// Recommended: many topics with one partition are distributed like the partitions of a large topic.
+    /// Recommended: many topics with one partition are distributed like the partitions of a large
+    /// topic.
     TopicBalance,
-    /// Recommended: the partitions that a broker leads have their followers on all other brokers, as far as racks
-    /// permit. With fixed followers, a few brokers get all the load of a failed one.
+    /// Recommended: the partitions that a broker leads have their followers on all other brokers,
+    /// as far as racks permit. With fixed followers, a few brokers get all the load of a failed
+    /// one.
     FollowerSpread,
-    /// Recommended: a topic that grows by one partition at a time is distributed like a large topic.
+    /// Recommended: a topic that grows by one partition at a time is distributed like a large
+    /// topic.
     GrowthBalance,
-    /// Recommended: while a broker is fenced, each of the others leads its share of many partitions.
+    /// Recommended: while a broker is fenced, each of the others leads its share of many
+    /// partitions.
     FencedLeaderBalance,
 }
 
 impl PlacerProperty {
-    /// All properties, in the order in which they are checked. The violation of a property often causes that of a
-    /// later one.
+    /// All properties, in the order in which they are checked. The violation of a property often
+    /// causes that of a later one.
     pub const ALL: [PlacerProperty; 20] = [
         PlacerProperty::NoPanic,
         PlacerProperty::Errors,
@@ -105,9 +112,10 @@ impl From<InvalidPlacement> for Violation<PlacerProperty> {
 }
 
 /// Checks the replicas of all partitions of a cluster: [`PlacerProperty::KnownBrokers`],
-/// [`PlacerProperty::DistinctBrokers`], [`PlacerProperty::UnfencedLeader`] and [`PlacerProperty::RackSpread`]. If all racks have the same
-/// number of brokers, also [`PlacerProperty::LeaderBalance`] and [`PlacerProperty::ReplicaBalance`], where the numbers of two
-/// brokers may differ by 1.
+/// [`PlacerProperty::DistinctBrokers`], [`PlacerProperty::UnfencedLeader`] and
+/// [`PlacerProperty::RackSpread`]. If all racks have the same number of brokers, also
+/// [`PlacerProperty::LeaderBalance`] and [`PlacerProperty::ReplicaBalance`], where the numbers of
+/// two brokers may differ by 1.
 ///
 /// # Errors
 /// The first fault. A cluster without partitions also fails, because there is nothing to check.
@@ -213,7 +221,8 @@ pub(super) fn check_partition(
     Ok(())
 }
 
-/// Checks [`PlacerProperty::FollowerSpread`] for many partitions: the followers of `leaders` among `brokers`.
+/// Checks [`PlacerProperty::FollowerSpread`] for many partitions: the followers of `leaders` among
+/// `brokers`.
 pub(super) fn check_follower_spread(
     leaders: &[UsableBroker],
     brokers: &[UsableBroker],
@@ -237,7 +246,8 @@ pub(super) fn check_follower_spread(
             brokers[*at].id != leader.id && (is_one_rack || brokers[*at].rack != leader.rack)
         });
 
-        // A broker that follows more partitions in total has a larger share. So weights do not matter here.
+        // A broker that follows more partitions in total has a larger share. So weights do not
+        // matter here.
         let sum: usize = candidates.clone().map(|at| all.counts[at]).sum();
         for at in candidates {
             let share = own.total_count() * all.counts[at] as f64 / sum.max(1) as f64;
@@ -278,8 +288,8 @@ impl<'a> BrokerCounts<'a> {
         self.counts().sum()
     }
 
-    /// Checks that each broker has its share. A difference below 1 is allowed, since shares are not integers, and so
-    /// is this fraction of the share.
+    /// Checks that each broker has its share. A difference below 1 is allowed, since shares are not
+    /// integers, and so is this fraction of the share.
     pub(super) fn check_shares(
         &self,
         property: PlacerProperty,

@@ -1,5 +1,5 @@
-//! The properties of a placer's rules. The clusters are small, so the suite finds out what the rules permit by trying
-//! the placements.
+//! The properties of a placer's rules. The clusters are small, so the suite finds out what the
+//! rules permit by trying the placements.
 
 use std::ops::ControlFlow;
 
@@ -9,8 +9,8 @@ use super::PlacerProperty;
 use super::call::{Checked, PlacerCall};
 use crate::placer::{PlacementError, UsableBroker};
 
-/// How many placements a search tries. It is enough for the suite's own random clusters. In a larger one a fault may be
-/// missed, but none is invented.
+/// How many placements a search tries. It is enough for the suite's own random clusters. In a
+/// larger one a fault may be missed, but none is invented.
 const SEARCH_STEPS_MAX: usize = 3000;
 
 impl<'a> PlacerCall<'a> {
@@ -121,8 +121,8 @@ impl<'a> PlacerCall<'a> {
         found
     }
 
-    /// Visits each unfenced leader with each set of followers, in one order and in its reverse. For up to three
-    /// replicas these are all placements.
+    /// Visits each unfenced leader with each set of followers, in one order and in its reverse. For
+    /// up to three replicas these are all placements.
     pub fn for_each_placement(
         &self,
         mut visit: impl FnMut(&[&'a UsableBroker]) -> ControlFlow<()>,

@@ -1,4 +1,5 @@
-//! Strategies of `proptest` for the cases of a suite. They shrink to a few brokers and one partition.
+//! Strategies of `proptest` for the cases of a suite. They shrink to a few brokers and one
+//! partition.
 
 use std::fmt;
 use std::sync::Arc;
@@ -153,7 +154,8 @@ impl PlacerSuite {
     }
 }
 
-/// A broker with its own seed for labels, so that it keeps them when shrinking removes other brokers.
+/// A broker with its own seed for labels, so that it keeps them when shrinking removes other
+/// brokers.
 type UnlabeledBroker = (UsableBroker, u64);
 
 /// A smaller seed is no simpler.

@@ -1,4 +1,5 @@
-//! The built-in placer, which follows the labels and weights of brokers and the configurations of topics.
+//! The built-in placer, which follows the labels and weights of brokers and the configurations of
+//! topics.
 
 mod settings;
 mod weighted;
@@ -26,11 +27,12 @@ const LISTED_MAX: usize = 10;
 /// | [`quorate.placement.spread`](Self::SPREAD_CONFIG) | `region:2,zone` | at most 2 replicas are in a region, and 1 in a zone |
 /// | [`quorate.placement.leaders`](Self::LEADERS_CONFIG) | `region=eu` | the preferred leader has these labels |
 ///
-/// Within the rules, it spreads the replicas of a partition evenly over the failure domains and then over the racks.
-/// Within those limits, brokers get replicas and leaders in proportion to their weights. A broker with weight 0 gets
-/// only those that no other broker can take.
+/// Within the rules, it spreads the replicas of a partition evenly over the failure domains and
+/// then over the racks. Within those limits, brokers get replicas and leaders in proportion to
+/// their weights. A broker with weight 0 gets only those that no other broker can take.
 ///
-/// If a topic has none of the configurations and all weights are equal, the result is that of [`StripedPlacer`].
+/// If a topic has none of the configurations and all weights are equal, the result is that of
+/// [`StripedPlacer`].
 ///
 /// ```
 /// use quorate_placement::{
@@ -49,19 +51,21 @@ const LISTED_MAX: usize = 10;
 pub struct LabelPlacer;
 
 impl LabelPlacer {
-    /// The labels that the broker of each replica must have: `label=value`, `label=one|other` or `label!=value`,
-    /// separated by commas. All conditions must hold.
+    /// The labels that the broker of each replica must have: `label=value`, `label=one|other` or
+    /// `label!=value`, separated by commas. All conditions must hold.
     pub const POOL_CONFIG: &'static str = "quorate.placement.pool";
 
-    /// The labels that name failure domains, beginning with the outermost: `label` for at most one replica of a
-    /// partition in each domain, or `label:count` for more. A broker without one of these labels gets no replicas.
+    /// The labels that name failure domains, beginning with the outermost: `label` for at most one
+    /// replica of a partition in each domain, or `label:count` for more. A broker without one of
+    /// these labels gets no replicas.
     pub const SPREAD_CONFIG: &'static str = "quorate.placement.spread";
 
-    /// The labels of the preferred leader, in the syntax of the pool. While all such brokers are unavailable, new
-    /// partitions get another leader.
+    /// The labels of the preferred leader, in the syntax of the pool. While all such brokers are
+    /// unavailable, new partitions get another leader.
     pub const LEADERS_CONFIG: &'static str = "quorate.placement.leaders";
 
-    /// The name and the documentation of each topic configuration. They are strings, and an empty one is not set.
+    /// The name and the documentation of each topic configuration. They are strings, and an empty
+    /// one is not set.
     pub const CONFIGS: [(&'static str, &'static str); 3] = [
         (
             Self::POOL_CONFIG,
@@ -78,7 +82,8 @@ impl LabelPlacer {
         ),
     ];
 
-    /// Checks the syntax of a topic configuration. It accepts any value for a name that is not in [`Self::CONFIGS`].
+    /// Checks the syntax of a topic configuration. It accepts any value for a name that is not in
+    /// [`Self::CONFIGS`].
     ///
     /// # Errors
     /// If the placer could not parse the value.
@@ -172,7 +177,8 @@ fn count_violations(
     if let Some(leader) = replicas.first()
         && !settings.leaders.is_empty()
     {
-        // The other rules count twice, so that the planner never violates one of them to gain a preferred leader.
+        // The other rules count twice, so that the planner never violates one of them to gain a
+        // preferred leader.
         violations.count = violations.count.saturating_mul(2);
         if let Some(condition) = settings.leaders.unmet_condition(leader) {
             violations.add(format_args!(
@@ -229,7 +235,8 @@ fn select_pool(
     Err(format!("All {count} broker(s) with the labels of {configs} are currently fenced."))
 }
 
-/// A sentence with the values that the brokers have for a label, or else with the labels that they have.
+/// A sentence with the values that the brokers have for a label, or else with the labels that they
+/// have.
 fn describe(brokers: &[UsableBroker], label: &str) -> String {
     let list = |items: BTreeSet<&str>| {
         let more = if items.len() > LISTED_MAX { ", ..." } else { "" };

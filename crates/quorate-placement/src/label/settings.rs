@@ -6,7 +6,8 @@ use super::LabelPlacer;
 use crate::placer::UsableBroker;
 use crate::topic::TopicDescriber;
 
-/// The most labels in one configuration. Each one costs time for every replica that is placed or checked.
+/// The most labels in one configuration. Each one costs time for every replica that is placed or
+/// checked.
 const LABELS_MAX: usize = 16;
 
 /// A topic configuration of [`LabelPlacer`] has a value that it cannot parse.
@@ -59,7 +60,8 @@ impl Settings {
         self.pool.is_empty() && self.spread.is_empty() && self.leaders.is_empty()
     }
 
-    /// A label of the spread that the broker lacks. Such a broker could be in the same failure domain as any other.
+    /// A label of the spread that the broker lacks. Such a broker could be in the same failure
+    /// domain as any other.
     pub fn missing_spread_label(&self, broker: &UsableBroker) -> Option<&str> {
         let mut labels = self.spread.iter().map(|level| level.label.as_str());
         labels.find(|label| broker.label(label).is_none())

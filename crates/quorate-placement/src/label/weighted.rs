@@ -1,16 +1,19 @@
 //! Chooses brokers by weight, within the limits of nested failure domains.
 //!
 //! For each partition:
-//! 1. The leader is the unfenced broker whose turn to lead is next, among the preferred ones if there are any.
-//! 2. Each follower is in the domains with the fewest replicas of the partition, from the outermost level to the
-//!    racks. Among those brokers, it is an unfenced one if possible, and the one whose turn is next.
+//! 1. The leader is the unfenced broker whose turn to lead is next, among the preferred ones if
+//!    there are any.
+//! 2. Each follower is in the domains with the fewest replicas of the partition, from the outermost
+//!    level to the racks. Among those brokers, it is an unfenced one if possible, and the one whose
+//!    turn is next.
 //!
-//! The domains are nested, so no choice prevents a later one: if this finds too few brokers, no placement exists.
+//! The domains are nested, so no choice prevents a later one: if this finds too few brokers, no
+//! placement exists.
 //!
-//! A broker's turns are `1 / weight` apart (stride scheduling). Each is delayed by a random part of that distance, so
-//! that different brokers share partitions. The least loaded brokers start up to one turn earlier. Then many small
-//! topics, and shards that are placed one by one, also follow the weights, but a new broker does not get most of a
-//! large topic.
+//! A broker's turns are `1 / weight` apart (stride scheduling). Each is delayed by a random part of
+//! that distance, so that different brokers share partitions. The least loaded brokers start up to
+//! one turn earlier. Then many small topics, and shards that are placed one by one, also follow the
+//! weights, but a new broker does not get most of a large topic.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +22,8 @@ use quorate_types::{NodeId, Rng};
 use super::settings::Settings;
 use crate::placer::UsableBroker;
 
-/// The distance between the turns of a broker with weight 1. It leaves precision for the largest weight.
+/// The distance between the turns of a broker with weight 1. It leaves precision for the largest
+/// weight.
 const STRIDE: u128 = 1 << 48;
 
 /// The state of one call of the placer. Brokers are indexes into `brokers`.
@@ -60,7 +64,8 @@ impl<'a> WeightedPlacement<'a> {
         }
     }
 
-    /// The replicas of the next partition. There are fewer than `replicas` if the domains permit no more.
+    /// The replicas of the next partition. There are fewer than `replicas` if the domains permit no
+    /// more.
     pub fn place(&mut self, rng: &mut Rng, replicas: usize) -> Vec<NodeId> {
         self.levels.iter_mut().for_each(|level| level.replica_counts.fill(0));
 
@@ -149,7 +154,8 @@ impl Turns {
         let mean_stride = STRIDE * weighted.count() as u128 / weight_sum.max(1);
 
         let start = |broker: &UsableBroker| match broker.weight {
-            // After every turn of the others, so it gets only the replicas that no other broker may have.
+            // After every turn of the others, so it gets only the replicas that no other broker may
+            // have.
             0 => u128::MAX / 2,
             _ => load(broker).saturating_sub(load_min).min(mean_stride),
         };

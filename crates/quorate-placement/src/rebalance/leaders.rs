@@ -25,8 +25,8 @@ pub(super) struct LeaderBalancer<'a> {
     transfers_max: usize,
 }
 
-/// What a [`LeaderBalancer`] evens out. In a plan by bytes, the large partitions even out the bytes, and then the small
-/// ones even out the numbers. So neither step undoes the other.
+/// What a [`LeaderBalancer`] evens out. In a plan by bytes, the large partitions even out the
+/// bytes, and then the small ones even out the numbers. So neither step undoes the other.
 #[derive(Clone, Copy)]
 pub(super) struct LeaderStep {
     pub(super) measure: Measure,
@@ -183,8 +183,9 @@ impl<'a> LeaderBalancer<'a> {
         })
     }
 
-    /// Relieves a broker by bytes: it transfers a partition to a broker that leads much less, or to a second broker,
-    /// which transfers another one to such a broker. All of them end below its present level, so the plan ends.
+    /// Relieves a broker by bytes: it transfers a partition to a broker that leads much less, or to
+    /// a second broker, which transfers another one to such a broker. All of them end below its
+    /// present level, so the plan ends.
     fn relieve_by_bytes(&mut self, first: usize) -> bool {
         let amount = self.amount(first);
         let level = self.loads.get(first);
@@ -238,10 +239,11 @@ impl<'a> LeaderBalancer<'a> {
         brokers.min_by_key(|to| (self.amount(*to).level_when_taking(), *to))
     }
 
-    /// Finds a short way to relieve a broker: it transfers a partition to a second broker, which transfers another
-    /// one to a third broker, and so on until a broker leads at least two partitions fewer than the first. `lowest`
-    /// is the broker that leads the fewest.
-    /// Returns the last broker, and the transfer to each broker, or all reached brokers if there is no such way.
+    /// Finds a short way to relieve a broker: it transfers a partition to a second broker, which
+    /// transfers another one to a third broker, and so on until a broker leads at least two
+    /// partitions fewer than the first. `lowest` is the broker that leads the fewest. Returns the
+    /// last broker, and the transfer to each broker, or all reached brokers if there is no such
+    /// way.
     fn find_transfers(
         &self,
         first: usize,
@@ -277,7 +279,8 @@ impl<'a> LeaderBalancer<'a> {
             reached_last = reached;
         }
 
-        // None of them leads fewer than the first one minus 1, so none of them can relieve another one.
+        // None of them leads fewer than the first one minus 1, so none of them can relieve another
+        // one.
         Err((0..brokers).filter(|broker| is_reached[*broker]).collect())
     }
 

@@ -16,21 +16,23 @@ impl Weighted {
         Weighted { amount, weight: weight.max(1) }
     }
 
-    /// The amount for each unit of weight, as a fixed-point number. It is equal in a balanced cluster.
+    /// The amount for each unit of weight, as a fixed-point number. It is equal in a balanced
+    /// cluster.
     pub(crate) fn level(self) -> u128 {
         (u128::from(self.amount) << 32) / u128::from(self.weight)
     }
 
-    /// Twice the amount that has to move to `other` for equal levels; with equal weights, the difference. Moving less
-    /// than this improves the balance.
+    /// Twice the amount that has to move to `other` for equal levels; with equal weights, the
+    /// difference. Moving less than this improves the balance.
     pub(crate) fn gap_to(self, other: Weighted) -> u64 {
         let scaled = |of: Weighted, by: Weighted| u128::from(of.amount) * u128::from(by.weight);
         let surplus = scaled(self, other).saturating_sub(scaled(other, self));
         u64::try_from(2 * surplus / u128::from(self.weight + other.weight)).unwrap_or(u64::MAX)
     }
 
-    /// The level halfway through giving one away. Moving one improves the balance if this is above the
-    /// [`level_when_taking`](Self::level_when_taking) of the receiver (the method of Sainte-Laguë).
+    /// The level halfway through giving one away. Moving one improves the balance if this is above
+    /// the [`level_when_taking`](Self::level_when_taking) of the receiver (the method of
+    /// Sainte-Laguë).
     pub(super) fn level_when_giving(self) -> u128 {
         Weighted { amount: (2 * self.amount).saturating_sub(1), ..self }.level()
     }
@@ -46,7 +48,8 @@ impl Weighted {
 pub(crate) struct Tolerance {
     /// The difference of levels that is left alone, in percent of the mean.
     pub(crate) difference_percent: u64,
-    /// The largest replica that moves, in percent of the gap. At 100, the two would only exchange their roles.
+    /// The largest replica that moves, in percent of the gap. At 100, the two would only exchange
+    /// their roles.
     pub(crate) size_percent: u64,
 }
 
@@ -54,7 +57,8 @@ impl Tolerance {
     /// That of [`Measure::Bytes`](super::Measure::Bytes).
     pub(super) const BYTES: Tolerance = Tolerance { difference_percent: 10, size_percent: 75 };
 
-    /// Without a `mean` level, the lower one counts: the mean of a cluster says nothing about one of its pools.
+    /// Without a `mean` level, the lower one counts: the mean of a cluster says nothing about one
+    /// of its pools.
     pub(super) fn is_exceeded(self, from: Weighted, to: Weighted, mean: Option<u128>) -> bool {
         let tolerated = mean.unwrap_or(to.level()) * u128::from(self.difference_percent) / 100;
         from.level() > to.level() + tolerated
@@ -114,8 +118,9 @@ pub(crate) trait BalanceLoads {
 
     fn loads(&self) -> &BrokerLoads<Self::Load>;
 
-    /// Moves a part of a broker's load to a less loaded broker. If that is not possible or does not improve the
-    /// balance, returns all brokers that are known not to be relievable, including this one.
+    /// Moves a part of a broker's load to a less loaded broker. If that is not possible or does not
+    /// improve the balance, returns all brokers that are known not to be relievable, including this
+    /// one.
     fn relieve_broker(&mut self, broker: usize) -> Result<(), Vec<usize>>;
 
     /// Whether the plan may have more moves.

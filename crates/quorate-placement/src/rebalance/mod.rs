@@ -2,25 +2,27 @@
 //!
 //! [`rebalance`] returns new replicas for each partition. The result has the same
 //! properties as that of a placer, as far as the cluster permits:
-//! 1. Replicas are only on the given brokers. Replicas on other brokers are moved first, so a broker is drained
-//!    by leaving it out.
-//! 2. No partition violates a placer's [rules](PlacementRules) more often than before, and it does so less often if one
-//!    move at a time can achieve that.
-//! 3. The replicas of a partition are distributed evenly among racks, unless a placer's rules replace this one.
-//! 4. All brokers have the same number of replicas, or of bytes, for each unit of their weight. Rules can divide a
-//!    cluster into pools, each of which is then balanced by itself.
-//! 5. Likewise, all brokers are the preferred leader of the same number of partitions, or of bytes, as far as they have
-//!    replicas of them.
+//! 1. Replicas are only on the given brokers. Replicas on other brokers are moved first, so a
+//!    broker is drained by leaving it out.
+//! 2. No partition violates a placer's [rules](PlacementRules) more often than before, and it does
+//!    so less often if one move at a time can achieve that.
+//! 3. The replicas of a partition are distributed evenly among racks, unless a placer's rules
+//!    replace this one.
+//! 4. All brokers have the same number of replicas, or of bytes, for each unit of their weight.
+//!    Rules can divide a cluster into pools, each of which is then balanced by itself.
+//! 5. Likewise, all brokers are the preferred leader of the same number of partitions, or of bytes,
+//!    as far as they have replicas of them.
 //!
-//! Algorithm: while a broker has too much, the most loaded broker gives a replica to the least loaded broker
-//! that may have it. Then preferred leaders change within the replicas of their partitions, which moves no data.
-//! A plan ends when no move is left that improves the balance, so a second plan changes nothing.
+//! Algorithm: while a broker has too much, the most loaded broker gives a replica to the least
+//! loaded broker that may have it. Then preferred leaders change within the replicas of their
+//! partitions, which moves no data. A plan ends when no move is left that improves the balance, so
+//! a second plan changes nothing.
 //!
-//! For [`Goal::EachTopic`], the algorithm first runs for each topic alone. Then it runs for the cluster, with only
-//! those moves that make no topic less even.
+//! For [`Goal::EachTopic`], the algorithm first runs for each topic alone. Then it runs for the
+//! cluster, with only those moves that make no topic less even.
 //!
-//! The directories of a broker are balanced by the same function: each directory is a broker without a rack, and each
-//! replica is a partition with one replica.
+//! The directories of a broker are balanced by the same function: each directory is a broker
+//! without a rack, and each replica is a partition with one replica.
 
 mod leaders;
 mod loads;
@@ -41,7 +43,8 @@ use crate::placer::UsableBroker;
 /// A partition of a cluster to balance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AssignedPartition {
-    /// A number for the topic. Partitions of a topic are distributed among brokers if there is a choice.
+    /// A number for the topic. Partitions of a topic are distributed among brokers if there is a
+    /// choice.
     pub topic_number: usize,
     /// The brokers that have a replica, beginning with the preferred leader.
     pub replicas: Vec<NodeId>,
@@ -54,12 +57,12 @@ pub struct AssignedPartition {
 /// What brokers have equal amounts of in a balanced cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Measure {
-    /// The number of replicas differs by at most 1. The sizes of the moved replicas are chosen such that the
-    /// bytes are balanced as well, as far as no additional moves are necessary.
+    /// The number of replicas differs by at most 1. The sizes of the moved replicas are chosen such
+    /// that the bytes are balanced as well, as far as no additional moves are necessary.
     #[default]
     Replicas,
-    /// The bytes differ by at most a tenth of the average. The leaders of large partitions are spread by their bytes
-    /// too, and those of empty and very small ones even out the numbers.
+    /// The bytes differ by at most a tenth of the average. The leaders of large partitions are
+    /// spread by their bytes too, and those of empty and very small ones even out the numbers.
     Bytes,
 }
 
@@ -69,11 +72,12 @@ pub enum Goal {
     /// The totals of the brokers are balanced with the fewest moves.
     #[default]
     Totals,
-    /// Each topic with movable partitions is distributed evenly, and the totals only break ties. This is for a few
-    /// topics of a cluster: they could balance the totals only by ending up on a few brokers.
+    /// Each topic with movable partitions is distributed evenly, and the totals only break ties.
+    /// This is for a few topics of a cluster: they could balance the totals only by ending up on a
+    /// few brokers.
     EachTopic,
-    /// Nothing else changes. A new replica has the position of the one that it replaces, unless a rule asks for
-    /// another preferred leader.
+    /// Nothing else changes. A new replica has the position of the one that it replaces, unless a
+    /// rule asks for another preferred leader.
     DrainOnly,
 }
 
@@ -85,12 +89,13 @@ pub struct RebalanceOptions<'a> {
     pub measure: Measure,
     /// What the plan achieves.
     pub goal: Goal,
-    /// The only brokers that get replicas, also if another one is in a better rack. `None` means all.
+    /// The only brokers that get replicas, also if another one is in a better rack. `None` means
+    /// all.
     pub receivers: Option<&'a [NodeId]>,
     /// The rules of a placer. `None` means that no topic has any.
     pub rules: Option<PlacementRules<'a>>,
-    /// Ends a plan for [`Goal::Totals`] after about this many moves of replicas and leaders, which saves time in a
-    /// large cluster. Drains are always complete. `None` means no limit.
+    /// Ends a plan for [`Goal::Totals`] after about this many moves of replicas and leaders, which
+    /// saves time in a large cluster. Drains are always complete. `None` means no limit.
     pub max_moves: Option<usize>,
 }
 
@@ -107,7 +112,8 @@ pub struct UndrainablePartition {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebalanceError {
-    /// A broker is fenced. Its replicas should neither be moved during a short outage, nor be ignored.
+    /// A broker is fenced. Its replicas should neither be moved during a short outage, nor be
+    /// ignored.
     #[error("broker {broker} is fenced")]
     Fenced {
         /// The broker.
@@ -141,8 +147,8 @@ pub enum RebalanceError {
     },
 }
 
-/// Returns balanced replicas for each partition, in the order of `partitions`. Each list begins with the
-/// preferred leader. A partition that need not change keeps its list.
+/// Returns balanced replicas for each partition, in the order of `partitions`. Each list begins
+/// with the preferred leader. A partition that need not change keeps its list.
 ///
 /// # Errors
 /// If a broker is fenced, there are too few brokers or receivers, or the rules forbid a drain.
@@ -222,15 +228,18 @@ impl<'a> Planner<'a> {
         Weighted::new(amount, self.weights[broker])
     }
 
-    /// The level of all brokers if they share `total`. `None` if rules may divide the cluster into pools.
+    /// The level of all brokers if they share `total`. `None` if rules may divide the cluster into
+    /// pools.
     fn mean_level(&self, total: u64) -> Option<u128> {
         (!self.rules.has_any_rules())
             .then(|| Weighted::new(total, self.weights.iter().sum()).level())
     }
 
-    /// The size from which a replica matters for the bytes. Smaller ones would be many moves with little effect.
+    /// The size from which a replica matters for the bytes. Smaller ones would be many moves with
+    /// little effect.
     fn relevant_bytes(&self, partitions: &[AssignedPartition], mean_bytes: u64) -> u64 {
-        // A topic with rules may have a pool to itself, in which its replicas matter however large others are.
+        // A topic with rules may have a pool to itself, in which its replicas matter however large
+        // others are.
         let mut largest: BTreeMap<usize, u64> = BTreeMap::new();
         for partition in partitions.iter().filter(|it| self.rules.has_rules(it.topic_number)) {
             let of_topic = largest.entry(partition.topic_number).or_default();
@@ -280,7 +289,8 @@ impl<'a> Planner<'a> {
         partitions: &mut [AssignedPartition],
         topics: &[Vec<usize>],
     ) -> Result<(), RebalanceError> {
-        // This ends: a step for a topic makes it more even, and a step for the cluster makes no topic less even.
+        // This ends: a step for a topic makes it more even, and a step for the cluster makes no
+        // topic less even.
         loop {
             let mut totals = ReplicaBalancer::new(self, partitions).broker_amounts();
             let mut undrainable = Vec::new();
@@ -381,7 +391,8 @@ impl RebalanceError {
     }
 }
 
-/// A movable partition while it is planned. Brokers are numbered by their position in the sorted ids.
+/// A movable partition while it is planned. Brokers are numbered by their position in the sorted
+/// ids.
 struct PlannedPartition {
     /// The index of the partition in the arguments.
     index: usize,

@@ -15,10 +15,12 @@ use crate::topic::TopicDescriber;
 pub struct PlacementRules<'a> {
     /// The placer that has the rules.
     pub placer: &'a dyn ReplicaPlacer,
-    /// The topics, by [`topic_number`](super::AssignedPartition::topic_number). Other topics have no rules.
+    /// The topics, by [`topic_number`](super::AssignedPartition::topic_number). Other topics have
+    /// no rules.
     pub topics: &'a [&'a dyn TopicDescriber],
-    /// The brokers that are drained, as far as they are known. A replica that violates a rule on one of them may move
-    /// to a broker where it does so too. A replica on an unknown broker is assumed to violate nothing.
+    /// The brokers that are drained, as far as they are known. A replica that violates a rule on
+    /// one of them may move to a broker where it does so too. A replica on an unknown broker is
+    /// assumed to violate nothing.
     pub removed: &'a [UsableBroker],
 }
 
@@ -28,14 +30,15 @@ impl fmt::Debug for PlacementRules<'_> {
     }
 }
 
-/// Counts violations. Brokers are numbered by their position in the sorted ids; lists may have other numbers for
-/// removed brokers, which are skipped.
+/// Counts violations. Brokers are numbered by their position in the sorted ids; lists may have
+/// other numbers for removed brokers, which are skipped.
 pub(super) struct RuleCounter<'a> {
     rules: Option<PlacementRules<'a>>,
     brokers: Vec<&'a UsableBroker>,
     /// For each topic with rules, whether the planner's rule about racks holds too.
     keeps_rack_spread: Vec<Option<bool>>,
-    /// The counts for one replica, by topic and broker. All shards of a topic ask the same questions.
+    /// The counts for one replica, by topic and broker. All shards of a topic ask the same
+    /// questions.
     single_counts: RefCell<BTreeMap<(usize, usize), u32>>,
 }
 
@@ -99,7 +102,8 @@ impl<'a> RuleCounter<'a> {
         }
     }
 
-    /// Changes the preferred leader if another one has fewer violations, and returns the violations.
+    /// Changes the preferred leader if another one has fewer violations, and returns the
+    /// violations.
     pub(super) fn choose_leader(&self, topic: usize, replicas: &mut [usize]) -> u32 {
         let mut best = (self.count(topic, replicas), 0);
         for slot in 1..replicas.len() {

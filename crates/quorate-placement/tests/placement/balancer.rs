@@ -257,8 +257,9 @@ fn few_or_large_shards_stay_and_the_plan_says_why() {
     assert_eq!(BalancedWorkers::new(3, vec![None; 6]).plan(), BalancerPlan::default());
 }
 
-/// Prints the time of the next 1,000 moves for a million partitions on 1,000 brokers in three racks, with the time to
-/// build the input: `cargo test --release -p quorate-placement --test placement -- --ignored --nocapture balancer::`
+/// Prints the time of the next 1,000 moves for a million partitions on 1,000 brokers in three
+/// racks, with the time to build the input:
+/// `cargo test --release -p quorate-placement --test placement -- --ignored --nocapture balancer::`
 #[test]
 #[ignore = "measures time"]
 #[allow(clippy::disallowed_methods)]

@@ -1,5 +1,6 @@
-//! The suite for balancers accepts the default one, and catches wrong ones. Most of those are modelled on a public bug
-//! report of another system: they are the default balancer with that one mistake.
+//! The suite for balancers accepts the default one, and catches wrong ones. Most of those are
+//! modelled on a public bug report of another system: they are the default balancer with that one
+//! mistake.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -56,7 +57,8 @@ fn the_default_balancer_has_all_properties_on_many_clusters() {
     BalancerSuite::new().seed(2).cases(5000).check(&DefaultBalancer).unwrap();
 }
 
-/// apache/druid#3354: segments move back and forth, because a difference is "repaired" by a move that reverses it.
+/// apache/druid#3354: segments move back and forth, because a difference is "repaired" by a move
+/// that reverses it.
 #[test]
 fn moving_for_a_difference_of_one_never_ends() {
     let case = assert_caught(Property::Converges, |view, _| {
@@ -88,7 +90,8 @@ fn one_threshold_for_start_and_stop_follows_the_noise() {
     assert_caught(Property::IgnoresNoise, misreading(|view| view.is_balancing = true));
 }
 
-/// redpanda-data/redpanda#5894: the balancer schedules moves to nodes that are being decommissioned.
+/// redpanda-data/redpanda#5894: the balancer schedules moves to nodes that are being
+/// decommissioned.
 #[test]
 fn a_draining_worker_looks_like_free_capacity() {
     let wrong = misreading(|view| {
@@ -97,7 +100,8 @@ fn a_draining_worker_looks_like_free_capacity() {
     assert_caught(Property::ActiveTargets, wrong);
 }
 
-/// The same change repairs a balancer that acts on missing reports after a change of the controller.
+/// The same change repairs a balancer that acts on missing reports after a change of the
+/// controller.
 #[test]
 fn a_new_controller_acts_before_it_has_the_loads() {
     assert_caught(Property::Failover, misreading(|view| view.is_awaiting_loads = false));
@@ -116,7 +120,8 @@ fn leaders_go_to_a_broker_that_is_down() {
     assert_caught(Property::ActiveTargets, wrong);
 }
 
-/// redpanda-data/redpanda#7355: a node stays in `draining`, and the planned reallocations are empty.
+/// redpanda-data/redpanda#7355: a node stays in `draining`, and the planned reallocations are
+/// empty.
 #[test]
 fn a_drain_only_stops_new_work() {
     let wrong = misreading(|view| {
@@ -147,7 +152,8 @@ fn a_drain_ignores_the_rules() {
     assert_caught(Property::Rules, wrong);
 }
 
-/// ganeti/ganeti#750: no move is considered while the cluster violates a policy, since it still would afterwards.
+/// ganeti/ganeti#750: no move is considered while the cluster violates a policy, since it still
+/// would afterwards.
 #[test]
 fn a_cluster_with_two_violations_is_never_repaired() {
     assert_caught(Property::RepairsRules, |view, limits| {
@@ -177,7 +183,8 @@ fn one_hanging_move_blocks_the_others() {
     });
 }
 
-/// arangodb/arangodb#20730: a server that leads nothing is missing from the score, and so never gets anything.
+/// arangodb/arangodb#20730: a server that leads nothing is missing from the score, and so never
+/// gets anything.
 #[test]
 fn an_empty_worker_is_overlooked() {
     let wrong = misreading(|view| {

@@ -253,7 +253,8 @@ fn draining_alone_moves_only_the_replicas_of_the_removed_broker() {
 
 #[test]
 fn a_broker_that_is_no_receiver_gets_nothing_although_its_rack_is_the_best() {
-    // Broker 0 is removed, and 3 is the other one of its rack. The second topic should be in two racks.
+    // Broker 0 is removed, and 3 is the other one of its rack. The second topic should be in two
+    // racks.
     let brokers = brokers(1..=4, 3);
     let mut partitions = topic_partitions(0, 6, 2, &[0, 1]);
     partitions.extend(topic_partitions(1, 6, 2, &[1, 4]));

@@ -186,7 +186,8 @@ impl UserBatch {
     /// Encodes values without keys and without compression, byte for byte like Kafka's producer.
     ///
     /// # Errors
-    /// If there is no value, or the batch is larger than [`MAX_BATCH_BYTES`](super::MAX_BATCH_BYTES).
+    /// If there is no value, or the batch is larger than
+    /// [`MAX_BATCH_BYTES`](super::MAX_BATCH_BYTES).
     pub fn encode(
         producer: Option<ProducerSequence>,
         timestamp: WallTime,
@@ -227,11 +228,11 @@ impl UserBatch {
         })
     }
 
-    /// Checks the records of one partition in a Produce request, and corrects the largest timestamp in
-    /// the header, as Kafka's leader does. Some producers send -1 there.
+    /// Checks the records of one partition in a Produce request, and corrects the largest timestamp
+    /// in the header, as Kafka's leader does. Some producers send -1 there.
     ///
-    /// This crate has no codecs. For a compressed batch, do both with [`scan_records`](Self::scan_records)
-    /// and [`with_max_timestamp`](Self::with_max_timestamp).
+    /// This crate has no codecs. For a compressed batch, do both with
+    /// [`scan_records`](Self::scan_records) and [`with_max_timestamp`](Self::with_max_timestamp).
     ///
     /// # Errors
     /// Unless the bytes are exactly one data batch with well-formed records at consecutive offsets.
@@ -335,9 +336,9 @@ impl UserBatch {
         })
     }
 
-    /// Iterates over the records in a stream of the uncompressed [`payload`](Self::payload), without
-    /// keeping any of it in memory. It ends after the first error: a malformed record, an offset that
-    /// does not increase, bytes after the last record, or an error of the stream.
+    /// Iterates over the records in a stream of the uncompressed [`payload`](Self::payload),
+    /// without keeping any of it in memory. It ends after the first error: a malformed record, an
+    /// offset that does not increase, bytes after the last record, or an error of the stream.
     pub fn scan_records<R: BufRead>(
         &self,
         uncompressed: R,

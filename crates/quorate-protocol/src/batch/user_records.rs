@@ -113,8 +113,8 @@ impl<R: BufRead> RecordScanner<R> {
         None
     }
 
-    /// Skips a byte string with a length prefix, and returns its position. `None` if it is truncated
-    /// or exceeds `record_end`, `Some(None)` if it is null.
+    /// Skips a byte string with a length prefix, and returns its position. `None` if it is
+    /// truncated or exceeds `record_end`, `Some(None)` if it is null.
     fn skip_nullable(&mut self, record_end: usize) -> Option<Option<Range<usize>>> {
         let length = usize::try_from(self.read_number(read_varint)?).ok();
         let start = self.position;

@@ -85,7 +85,8 @@ pub fn encode_control_record(record: &ControlRecord) -> Result<EncodedControlRec
     Ok(EncodedControlRecord { key: Bytes::copy_from_slice(&key), value })
 }
 
-/// The tagged fields of a snapshot's header. An empty list has none, so that the header is as in Kafka.
+/// The tagged fields of a snapshot's header. An empty list has none, so that the header is as in
+/// Kafka.
 fn history_tags(epochs: &[EpochStart], recoveries: &[RecoveryPoint]) -> UnknownTags {
     let mut tags = UnknownTags::default();
     if !epochs.is_empty() {

@@ -5,7 +5,8 @@ use quorate_types::Uuid;
 use super::Extension;
 use crate::codec::{Fields, Message, UnknownTags};
 
-/// The loads of some of a worker's shards, in the request BrokerHeartbeat. Consecutive heartbeats go round all of them.
+/// The loads of some of a worker's shards, in the request BrokerHeartbeat. Consecutive heartbeats
+/// go round all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct ShardLoads {
@@ -18,7 +19,8 @@ pub struct ShardLoads {
 }
 
 impl ShardLoads {
-    /// The most loads in one heartbeat. The controller handles them in one step, while other heartbeats wait.
+    /// The most loads in one heartbeat. The controller handles them in one step, while other
+    /// heartbeats wait.
     pub const MAX_LOADS: usize = 1024;
 }
 
@@ -34,27 +36,32 @@ pub struct ShardLoad {
     pub topic_id: Uuid,
     /// The shard's index.
     pub index: i32,
-    /// Its average load on this owner, in thousandths of a unit that all workers share; not negative.
+    /// Its average load on this owner, in thousandths of a unit that all workers share; not
+    /// negative.
     pub load: i64,
-    /// The number of measurements in that average, one for each second; at most [`MAX_COUNT`](Self::MAX_COUNT).
+    /// The number of measurements in that average, one for each second; at most
+    /// [`MAX_COUNT`](Self::MAX_COUNT).
     pub measurement_count: i16,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
 
 impl ShardLoad {
-    /// The [`load`](Self::load) for measurements of 1. Many shards have less than one request a second.
+    /// The [`load`](Self::load) for measurements of 1. Many shards have less than one request a
+    /// second.
     pub const SCALE: u64 = 1000;
 
-    /// The average is exponential: a measurement has the weight 1/60, or 1/n if it is the nth and n is less than 60.
+    /// The average is exponential: a measurement has the weight 1/60, or 1/n if it is the nth and n
+    /// is less than 60.
     pub const WINDOW: i16 = 60;
 
     /// With this many measurements, those of earlier owners no longer count.
     pub const MAX_COUNT: i16 = 3 * ShardLoad::WINDOW;
 }
 
-/// The labels and the weight that a broker or worker sets for itself, in the request BrokerRegistration. The controller
-/// stores them apart from those of operators, which take precedence.
+/// The labels and the weight that a broker or worker sets for itself, in the request
+/// BrokerRegistration. The controller stores them apart from those of operators, which take
+/// precedence.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct BrokerLabels {

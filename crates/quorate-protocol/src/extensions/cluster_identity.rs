@@ -3,15 +3,16 @@
 use super::Extension;
 use crate::codec::{Message, UnknownTags};
 
-/// A cluster id in the request and the response of ApiVersions. Most other requests name no cluster, so a server
-/// that has got the address of another would handle them.
+/// A cluster id in the request and the response of ApiVersions. Most other requests name no
+/// cluster, so a server that has got the address of another would handle them.
 ///
 /// A server of another cluster than the one in the request responds with INCONSISTENT_CLUSTER_ID.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct ClusterIdentity {
-    /// In the request, the cluster that the client expects; null if it does not know. In the response, the cluster of
-    /// the server; null if it has none yet, or if the client has yet to log in.
+    /// In the request, the cluster that the client expects; null if it does not know. In the
+    /// response, the cluster of the server; null if it has none yet, or if the client has yet to
+    /// log in.
     pub cluster_id: Option<String>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

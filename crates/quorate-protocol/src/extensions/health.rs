@@ -1,7 +1,7 @@
 //! The messages of `quorate health`.
 //!
-//! They are a tagged field of DescribeQuorum and of its response. Both need Describe on the cluster, and Kafka's own
-//! controllers ignore the field and still describe the quorum.
+//! They are a tagged field of DescribeQuorum and of its response. Both need Describe on the
+//! cluster, and Kafka's own controllers ignore the field and still describe the quorum.
 
 use quorate_types::{NodeId, Uuid};
 
@@ -54,7 +54,8 @@ pub struct HealthReport {
     pub is_unauthorized: bool,
     /// The voters in its log.
     pub voters: Vec<VoterAddress>,
-    /// The `host:port` of its bootstrap servers and of the registered controllers. Some may be gone for good.
+    /// The `host:port` of its bootstrap servers and of the registered controllers. Some may be gone
+    /// for good.
     pub known_controllers: Vec<String>,
     /// The problems of its storage, and a split brain that it has noticed.
     pub own_problems: Vec<ProblemData>,
@@ -98,8 +99,8 @@ pub struct MetadataReport {
     pub is_broker: bool,
     /// Whether that node is a registered controller.
     pub is_controller: bool,
-    /// Whether the check without that node is current: this controller was the active one after the request arrived,
-    /// and it has counted only brokers that have sent a heartbeat since.
+    /// Whether the check without that node is current: this controller was the active one after the
+    /// request arrived, and it has counted only brokers that have sent a heartbeat since.
     pub is_current: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

@@ -1,7 +1,7 @@
 //! What quorate adds to Kafka's messages. `docs/protocol.md` in the repository describes the bytes.
 //!
-//! An [`Extension`] is a message in a tagged field of one of Kafka's. Kafka skips a tag that it does not know
-//! (KIP-482), and numbers its own tags from 0.
+//! An [`Extension`] is a message in a tagged field of one of Kafka's. Kafka skips a tag that it
+//! does not know (KIP-482), and numbers its own tags from 0.
 //!
 //! | Tag | In | Extension |
 //! |---|---|---|
@@ -21,9 +21,10 @@
 //! | 10013 | ApiVersions | [`ClusterIdentity`] |
 //! | 10014 | the request Fetch | [`SearchingWorkers`] |
 //!
-//! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside Kafka's, because
-//! the same code dispatches them: [CallManager](crate::messages::call_manager),
-//! [TransferLeader](crate::messages::transfer_leader) and [`TableEntryRecord`](crate::records::TableEntryRecord).
+//! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
+//! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
+//! [TransferLeader](crate::messages::transfer_leader) and
+//! [`TableEntryRecord`](crate::records::TableEntryRecord).
 //!
 //! ```
 //! use quorate_protocol::extensions::{AttemptTimeout, Extension};

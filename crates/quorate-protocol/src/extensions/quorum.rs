@@ -6,8 +6,8 @@ use super::{Extension, OffsetAndEpochData};
 use crate::codec::{Fields, Message, UnknownTags};
 use crate::control::VoterEndpoint;
 
-/// Requests the status of a peer during the cluster bootstrap. It is a field of ApiVersions, which a node handles
-/// before it knows its cluster.
+/// Requests the status of a peer during the cluster bootstrap. It is a field of ApiVersions, which
+/// a node handles before it knows its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct BootstrapStatusRequest {
@@ -78,7 +78,8 @@ pub struct BootstrapPeer {
     pub unknown_tags: UnknownTags,
 }
 
-/// The new disk of the voter that a RemoveRaftVoter request removes. The leader adds it right after the removal.
+/// The new disk of the voter that a RemoveRaftVoter request removes. The leader adds it right after
+/// the removal.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct VoterReplacement {

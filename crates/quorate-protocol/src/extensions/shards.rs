@@ -6,16 +6,18 @@ use quorate_types::Uuid;
 use super::Extension;
 use crate::codec::{Fields, Message, UnknownTags};
 
-/// Marks a broker as a worker: it owns shards, and has no replicas. It is in the request BrokerRegistration and in its
-/// record.
+/// Marks a broker as a worker: it owns shards, and has no replicas. It is in the request
+/// BrokerRegistration and in its record.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct WorkerRegistration {
-    /// The length of the worker's session in milliseconds. The controller sets it, and ignores it in a request.
+    /// The length of the worker's session in milliseconds. The controller sets it, and ignores it
+    /// in a request.
     pub session_timeout_ms: i64,
     /// Whether the worker relies on a lease.
     pub has_lease: bool,
-    /// Whether no later process has this id, so that the registration is removed when the worker is gone.
+    /// Whether no later process has this id, so that the registration is removed when the worker is
+    /// gone.
     pub is_ephemeral: bool,
     /// Where clients reach the worker, in any form; empty for nowhere.
     pub address: String,
@@ -77,7 +79,8 @@ pub struct ShardReports {
 }
 
 impl ShardReports {
-    /// The most reports in one heartbeat. The controller handles them in one step, while other heartbeats wait.
+    /// The most reports in one heartbeat. The controller handles them in one step, while other
+    /// heartbeats wait.
     pub const MAX_REPORTS: usize = 256;
 }
 
@@ -95,7 +98,8 @@ pub struct ShardReport {
     pub index: i32,
     /// One of the constants of this type.
     pub kind: i8,
-    /// The leader epoch of the owner's grant. The target of a move names the partition epoch instead.
+    /// The leader epoch of the owner's grant. The target of a move names the partition epoch
+    /// instead.
     pub epoch: i32,
     /// Why the step has failed; else empty.
     pub reason: String,
@@ -116,7 +120,8 @@ impl ShardReport {
     pub const PREPARED: i8 = 4;
     /// The target of a move could not prepare for the shard.
     pub const PREPARE_FAILED: i8 = 5;
-    /// The owner is about to open a shard that may have killed earlier owners. It begins when this is acknowledged.
+    /// The owner is about to open a shard that may have killed earlier owners. It begins when this
+    /// is acknowledged.
     pub const OPENING: i8 = 6;
 
     /// The longest reason, in bytes.
@@ -133,8 +138,8 @@ impl ShardReport {
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct LeaseRenewal {
-    /// An offset after all records that take something from the worker, committed or not. The renewal counts when the
-    /// worker has applied the log up to there.
+    /// An offset after all records that take something from the worker, committed or not. The
+    /// renewal counts when the worker has applied the log up to there.
     pub log_end: i64,
     /// Whether the worker has shown that it can serve, or there is no shard to show it with.
     #[field(tag = 0)]

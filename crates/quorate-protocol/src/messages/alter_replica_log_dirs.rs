@@ -4,7 +4,8 @@ use quorate_types::ErrorCode;
 
 use crate::codec::{Fields, Message, UnknownTags};
 
-/// Moves replicas to other log directories. A replica that the broker does not have yet is created there later.
+/// Moves replicas to other log directories. A replica that the broker does not have yet is created
+/// there later.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(key = 34, versions = 1..=2, flexible = 2)]
 pub struct AlterReplicaLogDirsRequest {

@@ -16,8 +16,8 @@ macro_rules! apis {
                 #[doc = concat!("Key ", $key, ": [`", stringify!($request), "`].")]
                 $name,
             )*
-            /// An API without messages in this crate. If Kafka 4.4 has it, its name and the versions of
-            /// its headers are still known.
+            /// An API without messages in this crate. If Kafka 4.4 has it, its name and the
+            /// versions of its headers are still known.
             Other(i16),
         }
 
@@ -41,7 +41,8 @@ macro_rules! apis {
                 }
             }
 
-            /// The name of the API, as in Kafka; `UNKNOWN` if neither Kafka 4.4 nor this crate has it.
+            /// The name of the API, as in Kafka; `UNKNOWN` if neither Kafka 4.4 nor this crate has
+            /// it.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(ApiKey::$name => stringify!($name),)*

@@ -1,5 +1,5 @@
-//! A request to the user's manager in the active controller. Kafka does not have this API, so its key
-//! is far above those that Kafka assigns.
+//! A request to the user's manager in the active controller. Kafka does not have this API, so its
+//! key is far above those that Kafka assigns.
 
 use bytes::Bytes;
 use quorate_types::ErrorCode;

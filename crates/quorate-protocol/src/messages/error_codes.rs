@@ -5,10 +5,11 @@ use quorate_types::ErrorCode;
 use super::Response;
 
 impl Response {
-    /// Calls `visit` with the error code of each item of the response, or with that of the whole response. It
-    /// allocates nothing.
+    /// Calls `visit` with the error code of each item of the response, or with that of the whole
+    /// response. It allocates nothing.
     ///
-    /// Returns `false` and visits nothing for Raft's replication, the APIs of brokers, and most reads.
+    /// Returns `false` and visits nothing for Raft's replication, the APIs of brokers, and most
+    /// reads.
     pub fn for_each_error_code(&self, mut visit: impl FnMut(ErrorCode)) -> bool {
         macro_rules! visit_each {
             ($items:expr) => {

@@ -5,7 +5,8 @@ use crate::codec::{
     DecodeError, DecodeErrorKind, EncodeError, Message, Reader, Sink, UnknownTags, Wire, WireFormat,
 };
 
-/// Kafka defines no tagged field of a header. Headers are decoded before any permission is checked, so that must be fast.
+/// Kafka defines no tagged field of a header. Headers are decoded before any permission is checked,
+/// so that must be fast.
 const HEADER_TAGS_MAX: usize = 100;
 
 /// The header of a request.

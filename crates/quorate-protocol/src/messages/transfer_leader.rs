@@ -1,12 +1,12 @@
-//! Moves the leadership of the quorum to another voter. Kafka does not have this API, so its key is far above those
-//! that Kafka assigns.
+//! Moves the leadership of the quorum to another voter. Kafka does not have this API, so its key is
+//! far above those that Kafka assigns.
 
 use quorate_types::ErrorCode;
 
 use crate::codec::{Message, UnknownTags};
 
-/// Requests that the leader resigns in favour of another voter. A controller lists this API only to clients whose
-/// software is quorate.
+/// Requests that the leader resigns in favour of another voter. A controller lists this API only to
+/// clients whose software is quorate.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(key = 10001, versions = 0, flexible = 0)]
 pub struct TransferLeaderRequest {
@@ -17,8 +17,8 @@ pub struct TransferLeaderRequest {
     pub unknown_tags: UnknownTags,
 }
 
-/// The response to [`TransferLeaderRequest`]. Without an error the leader has resigned, unless it is the target. The
-/// election follows, and any voter can win it.
+/// The response to [`TransferLeaderRequest`]. Without an error the leader has resigned, unless it
+/// is the target. The election follows, and any voter can win it.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(key = 10001, versions = 0, flexible = 0)]
 pub struct TransferLeaderResponse {

@@ -1,8 +1,8 @@
 //! Decodes and encodes messages that Kafka encoded.
 //!
 //! The test reads this crate's vectors and the files in `QUORATE_VECTORS` (separated by colons or
-//! commas). Each line is a JSON object with `message`, `version` and `hex`. The test prints the number
-//! of vectors that round-trip byte for byte, and fails unless all do.
+//! commas). Each line is a JSON object with `message`, `version` and `hex`. The test prints the
+//! number of vectors that round-trip byte for byte, and fails unless all do.
 
 #[path = "../common/mod.rs"]
 mod common;

@@ -1,4 +1,5 @@
-//! What waits until data is durable: one test for each row of the table in the crate's documentation.
+//! What waits until data is durable: one test for each row of the table in the crate's
+//! documentation.
 
 use quorate_raft::{Config, Role, rpc};
 use quorate_types::{Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch};

@@ -351,7 +351,8 @@ fn a_follower_acknowledges_nothing_after_a_failed_write() {
 
 #[test]
 fn a_fetch_with_a_diverging_log_acknowledges_nothing() {
-    // Node 1 leads epoch 2 from offset 10 on, and its log ends at 12. Node 3 has records of epoch 1 up to 15.
+    // Node 1 leads epoch 2 from offset 10 on, and its log ends at 12. Node 3 has records of epoch 1
+    // up to 15.
     let mut node =
         TestNode::with_state(config(), disk_with_log(election_state(1, None, None), &[(1, 0)], 10));
     node.become_leader();

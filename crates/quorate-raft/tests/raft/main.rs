@@ -1,4 +1,5 @@
-//! Tests of the Raft state machine: one node, or a cluster in virtual time with a simulated network and disks.
+//! Tests of the Raft state machine: one node, or a cluster in virtual time with a simulated network
+//! and disks.
 
 mod cluster;
 mod disk;

@@ -178,8 +178,9 @@ fn an_observer_finds_the_next_leader_through_bootstrap_servers() {
     assert_eq!(cluster.raft(NodeId(4)).leader_endpoints(), vec![endpoint(next.0)]);
 }
 
-/// Node 1 has led, and appended its own removal. Node 2 has succeeded it, appended a new address of its own, and failed.
-/// Nodes 3 and 4 have neither record, so they need the vote of node 1, which denies it to their shorter logs.
+/// Node 1 has led, and appended its own removal. Node 2 has succeeded it, appended a new address of
+/// its own, and failed. Nodes 3 and 4 have neither record, so they need the vote of node 1, which
+/// denies it to their shorter logs.
 #[test]
 fn a_removed_voter_campaigns_although_a_voter_update_follows_its_uncommitted_removal() {
     for seed in 0..10 {

@@ -1,9 +1,11 @@
-//! Random faults: every epoch has at most one leader, no committed record is lost or changed, and high
-//! watermarks never decrease. After the faults end, a leader is elected and all nodes catch up. Forged
-//! requests are sent the whole time; without other faults, forged vote requests have no effect.
+//! Random faults: every epoch has at most one leader, no committed record is lost or changed, and
+//! high watermarks never decrease. After the faults end, a leader is elected and all nodes catch
+//! up. Forged requests are sent the whole time; without other faults, forged vote requests have no
+//! effect.
 //!
-//! A failure prints its seed. `QUORATE_SEED=n cargo test -p quorate-raft replay -- --ignored --nocapture`
-//! repeats it and prints all events. To run n seeds, use
+//! A failure prints its seed.
+//! `QUORATE_SEED=n cargo test -p quorate-raft replay -- --ignored --nocapture` repeats it and
+//! prints all events. To run n seeds, use
 //! `QUORATE_SEEDS=n cargo test --workspace --test raft slow_no_committed -- --ignored`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -104,7 +106,8 @@ fn inject_fault(cluster: &mut SimulatedQuorum, rng: &mut Rng) {
             for id in ids {
                 if cluster.nodes[&id].has_role(Role::Leader) {
                     let count = 1 + rng.below(4) as i64;
-                    // A leader that was replaced may reject it. The invariants check the committed records.
+                    // A leader that was replaced may reject it. The invariants check the committed
+                    // records.
                     cluster.append(id, count).ok();
                     cluster.read(id);
                 }

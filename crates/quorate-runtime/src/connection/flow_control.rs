@@ -4,16 +4,19 @@
 //! written. The next request is passed to the node as soon as all of these hold:
 //!
 //! 1. The connection is not throttled (KIP-219).
-//! 2. The requests in flight, the next one among them, stay within [`Limits::max_in_flight_per_connection`] and a quarter of
-//!    [`Limits::max_memory_bytes`]. The largest requests are in flight alone. With [`Limits::initial_response_bytes`] a
-//!    request counts at least like the recent responses.
-//! 3. If its response may be large, no other request is unanswered. So the response is written at once and
-//!    never waits in memory for earlier ones.
-//! 4. No other request of the connection is unanswered, or there is room in [`Limits::max_unanswered_requests`],
-//!    which all connections share. So a flood on some connections does not make the others wait for long.
+//! 2. The requests in flight, the next one among them, stay within
+//!    [`Limits::max_in_flight_per_connection`] and a quarter of [`Limits::max_memory_bytes`]. The
+//!    largest requests are in flight alone. With [`Limits::initial_response_bytes`] a request
+//!    counts at least like the recent responses.
+//! 3. If its response may be large, no other request is unanswered. So the response is written at
+//!    once and never waits in memory for earlier ones.
+//! 4. No other request of the connection is unanswered, or there is room in
+//!    [`Limits::max_unanswered_requests`], which all connections share. So a flood on some
+//!    connections does not make the others wait for long.
 //!
-//! These limits only delay requests. `connection_quotas.rs` closes connections if all of them together hold too much
-//! memory, and [`FlowControl`] tells it how much this one holds. `request_memory.rs` limits the requests in the node.
+//! These limits only delay requests. `connection_quotas.rs` closes connections if all of them
+//! together hold too much memory, and [`FlowControl`] tells it how much this one holds.
+//! `request_memory.rs` limits the requests in the node.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,8 +33,8 @@ use crate::clock::Clock;
 use crate::connection_quotas::ConnectionPermit;
 use crate::limits::Limits;
 
-/// A connection counts like this much memory until its peer has logged in. That limits the number of such connections,
-/// which anybody can open.
+/// A connection counts like this much memory until its peer has logged in. That limits the number
+/// of such connections, which anybody can open.
 const LOGIN_BYTES: usize = 16 * 1024;
 
 pub(crate) struct FlowControl {
@@ -72,7 +75,8 @@ struct InFlightRequest {
 }
 
 impl FlowControl {
-    /// Flow control of a new connection; peers that have to authenticate may only send small frames before.
+    /// Flow control of a new connection; peers that have to authenticate may only send small frames
+    /// before.
     pub(crate) fn new(
         clock: Clock,
         limits: &Limits,
@@ -170,7 +174,8 @@ impl FlowControl {
         }
     }
 
-    /// Counts received bytes. They do not keep a connection open whose peer does not read its responses.
+    /// Counts received bytes. They do not keep a connection open whose peer does not read its
+    /// responses.
     pub(crate) fn record_received_bytes(&self, bytes: usize) {
         self.permit.add_memory(bytes);
         if self.state.lock().unsent_bytes == 0 {
@@ -244,7 +249,8 @@ impl FlowControl {
             } else if self.state.lock().unanswered_request_count > 0
                 || self.remaining_throttle_time().is_some()
             {
-                // The response will be activity, so it is early enough to check after another timeout.
+                // The response will be activity, so it is early enough to check after another
+                // timeout.
                 tokio::time::sleep(timeout).await;
             } else {
                 return;

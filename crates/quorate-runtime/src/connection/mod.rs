@@ -41,11 +41,12 @@ use crate::limits::Limits;
 use crate::memory_limit::ExceededLimit;
 use crate::request_memory::RequestMemory;
 
-/// The timeout for writing the last frames to a peer that does not read, when the connection is closed.
+/// The timeout for writing the last frames to a peer that does not read, when the connection is
+/// closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection reads ahead by at most this fraction of [`Limits::max_memory_bytes`]: 16 KiB by default. Received bytes
-/// count against that limit before flow control can delay them.
+/// A connection reads ahead by at most this fraction of [`Limits::max_memory_bytes`]: 16 KiB by
+/// default. Received bytes count against that limit before flow control can delay them.
 const READ_AHEAD_MEMORY_DIVISOR: usize = 4096;
 
 /// The minimum interval between two reports of an incomplete response. Each wakes the event loop.
@@ -66,8 +67,8 @@ pub(crate) struct ConnectionContext {
     pub(crate) quotas: ConnectionQuotas,
     /// The memory of the requests that the node holds.
     request_memory: RequestMemory,
-    /// Permits for unanswered requests of all accepted connections. The first request of each connection
-    /// needs none.
+    /// Permits for unanswered requests of all accepted connections. The first request of each
+    /// connection needs none.
     pub(crate) shared_request_permits: Arc<Semaphore>,
     /// The progress of the responses on all outbound connections.
     pub(crate) response_progress: TransferProgress,
@@ -82,7 +83,8 @@ pub(crate) struct ConnectionContext {
 pub(crate) struct ShutdownTokens {
     /// All tasks end at once.
     pub(crate) abort_token: CancellationToken,
-    /// Nothing is accepted or read any more; responses are still written. Also cancelled by `aborted`.
+    /// Nothing is accepted or read any more; responses are still written. Also cancelled by
+    /// `aborted`.
     pub(crate) stop_token: CancellationToken,
 }
 
@@ -168,8 +170,8 @@ impl ConnectionContext {
         }
     }
 
-    /// Starts to read and write a connection. `opened` reports it to the node. Accepted connections have an
-    /// origin and flow control.
+    /// Starts to read and write a connection. `opened` reports it to the node. Accepted connections
+    /// have an origin and flow control.
     pub(crate) fn open_connection(
         &self,
         id: ConnId,
@@ -206,7 +208,8 @@ impl ConnectionContext {
         self.inbox.send_message(EventLoopMessage::Event(event));
     }
 
-    /// Reports an error that may be repeated: the first time at once, then at most once per interval.
+    /// Reports an error that may be repeated: the first time at once, then at most once per
+    /// interval.
     pub(crate) fn warn_at_intervals(&self, what: String, error: &impl Display) {
         let now = self.clock.mono();
         let mut warnings = self.last_warning_times.lock();
@@ -231,7 +234,8 @@ struct Connection {
 
 /// The reason why a connection is not read any more.
 enum CloseReason {
-    /// Everything was written after the node has closed the connection, or it cannot be written any more.
+    /// Everything was written after the node has closed the connection, or it cannot be written any
+    /// more.
     WriterEnded(io::Result<()>),
     /// The node closed it, or stops.
     Closed,
@@ -344,7 +348,8 @@ impl Connection {
         }
     }
 
-    /// Removes the complete frames from the buffer. Those that flow control admits at once reach the node together.
+    /// Removes the complete frames from the buffer. Those that flow control admits at once reach
+    /// the node together.
     async fn pass_frames_to_node(&self, buffer: &mut BytesMut) -> io::Result<()> {
         let admitted = Mutex::new(Vec::new());
         let mut admit_all = pin!(async {

@@ -154,7 +154,8 @@ impl FrameSender {
     }
 }
 
-/// Writes the first frames, as long as they are small together. Returns the number of written bytes.
+/// Writes the first frames, as long as they are small together. Returns the number of written
+/// bytes.
 fn try_write(socket: &OwnedWriteHalf, frames: &[Bytes]) -> io::Result<usize> {
     let bytes: usize = frames.iter().map(|frame| 4 + frame.len()).sum();
     let mut joined = Vec::with_capacity(bytes.min(4 + COPY_BYTES_MAX));
@@ -178,7 +179,8 @@ fn length_prefix(frame: &[u8]) -> io::Result<[u8; 4]> {
 }
 
 impl FrameWriter {
-    /// Writes queued frames until the sender is dropped and all are written, or the connection breaks.
+    /// Writes queued frames until the sender is dropped and all are written, or the connection
+    /// breaks.
     pub(super) async fn run(mut self) -> io::Result<()> {
         let result = self.write_until_closed().await;
         if let WriteStream::Encrypted(stream) = &mut self.stream {
@@ -199,7 +201,8 @@ impl FrameWriter {
         Ok(())
     }
 
-    /// Writes a frame and some of those queued behind it. Returns how many, and the sum of their sizes.
+    /// Writes a frame and some of those queued behind it. Returns how many, and the sum of their
+    /// sizes.
     async fn write_queued_frames(&mut self, first: QueuedFrame) -> io::Result<(usize, usize)> {
         let mut small = BytesMut::new();
         let mut frames = 0;

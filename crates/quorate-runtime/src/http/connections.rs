@@ -1,4 +1,5 @@
-//! Accepts the connections of the HTTP listener, and limits their number, their rate and their duration.
+//! Accepts the connections of the HTTP listener, and limits their number, their rate and their
+//! duration.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -18,11 +19,13 @@ use tracing::debug;
 use super::progress_stream::ProgressStream;
 use super::{Content, responses};
 
-/// The maximum number of connections of an [`HttpServer`](super::HttpServer). Each needs a file descriptor.
+/// The maximum number of connections of an [`HttpServer`](super::HttpServer). Each needs a file
+/// descriptor.
 pub const MAX_CONNECTIONS: usize = 256;
 
-/// At most this many connections are accepted in each [`ACCEPT_INTERVAL`]. So a flood cannot use up the CPU quota of a
-/// container, and every connection has more than 50 ms before newer ones replace it.
+/// At most this many connections are accepted in each [`ACCEPT_INTERVAL`]. So a flood cannot use up
+/// the CPU quota of a container, and every connection has more than 50 ms before newer ones replace
+/// it.
 const ACCEPTS_MAX: usize = 10;
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -59,7 +62,8 @@ pub(super) async fn accept_connections(socket: TcpListener, content: &Arc<Conten
                 }
             };
 
-            // If the new connection had to wait, idle ones could make a probe fail and get the node killed.
+            // If the new connection had to wait, idle ones could make a probe fail and get the node
+            // killed.
             open.retain(|it| !it.task.is_finished());
             if open.len() >= MAX_CONNECTIONS {
                 evict_connection(&mut open);
@@ -73,8 +77,9 @@ pub(super) async fn accept_connections(socket: TcpListener, content: &Arc<Conten
     }
 }
 
-/// Closes the oldest connection without a complete request, so that a scrape can wait for its response. The newer half
-/// is exempt, because its requests may not have been read yet. If there is no such connection, it closes the oldest.
+/// Closes the oldest connection without a complete request, so that a scrape can wait for its
+/// response. The newer half is exempt, because its requests may not have been read yet. If there is
+/// no such connection, it closes the oldest.
 fn evict_connection(open: &mut VecDeque<OpenConnection>) {
     let mut older = open.iter().take(MAX_CONNECTIONS / 2);
     let idle = older.position(|it| !it.has_request.load(Ordering::Relaxed));

@@ -1,4 +1,5 @@
-//! The HTTP listener of a node: probes, metrics, and a status page if the node has one. It needs the feature `http`.
+//! The HTTP listener of a node: probes, metrics, and a status page if the node has one. It needs
+//! the feature `http`.
 //!
 //! | Path | 200 | 503 |
 //! |---|---|---|
@@ -9,14 +10,17 @@
 //!
 //! The body of a probe and of a 503 is one line with the reason.
 //!
-//! There is no authentication, so clients must not be able to harm the node or to lock each other out:
+//! There is no authentication, so clients must not be able to harm the node or to lock each other
+//! out:
 //!
-//! 1. The listener has a thread of its own, and accepts at most 2,000 connections a second. Each serves one request.
-//! 2. Only the sampler asks the event loop: twice a second, and up to 20 times a second for `/metrics`.
+//! 1. The listener has a thread of its own, and accepts at most 2,000 connections a second. Each
+//!    serves one request.
+//! 2. Only the sampler asks the event loop: twice a second, and up to 20 times a second for
+//!    `/metrics`.
 //! 3. Probes are answered from the last sample, and never wait.
 //! 4. If there are too many connections, a new one replaces the oldest.
-//! 5. The bodies of `/metrics` and of the status are computed on other threads, only on request, and once for all
-//!    requests that wait. The status is computed at most once a second.
+//! 5. The bodies of `/metrics` and of the status are computed on other threads, only on request,
+//!    and once for all requests that wait. The status is computed at most once a second.
 //!
 //! ```
 //! use std::io::{Read, Write};
@@ -62,7 +66,8 @@ use self::shared_body::SharedBody;
 use crate::bind::{SocketOptions, bind_listener};
 use crate::node_handle::{MetricsReader, spawn_thread};
 
-/// How many connections may wait in the kernel's queue. The listener accepts them within half a second.
+/// How many connections may wait in the kernel's queue. The listener accepts them within half a
+/// second.
 const BACKLOG: u32 = 1024;
 
 /// How long a status is reused.
@@ -70,7 +75,8 @@ const STATUS_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// What the listener serves of a node, at one time.
 ///
-/// The methods that return text may block. They run on threads for blocking work of the listener's tokio runtime.
+/// The methods that return text may block. They run on threads for blocking work of the listener's
+/// tokio runtime.
 pub trait NodeReport: Send + Sync + 'static {
     /// The metrics that all nodes have. They decide whether the node is ready.
     fn node_metrics(&self) -> &NodeMetrics;
@@ -223,7 +229,8 @@ pub fn serve_files(server: &HttpServer, files: &'static [StaticFile]) {
     *server.0.content.files.lock() = files;
 }
 
-/// Serves a running node, instead of any earlier one. `into_report` gets each sample of its metrics.
+/// Serves a running node, instead of any earlier one. `into_report` gets each sample of its
+/// metrics.
 pub fn serve_node<M: Send + 'static, R: NodeReport>(
     server: &HttpServer,
     reader: MetricsReader<M>,

@@ -1,5 +1,5 @@
-//! Asks the event loop for its metrics at a bounded rate, and decides from the responses whether the node is live and
-//! ready.
+//! Asks the event loop for its metrics at a bounded rate, and decides from the responses whether
+//! the node is live and ready.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,12 @@ const INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// The time between two samples however many clients ask.
 pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// An event loop that is silent for this long makes the node not ready. Its peers replace a leader after that time.
+/// An event loop that is silent for this long makes the node not ready. Its peers replace a leader
+/// after that time.
 pub(super) const READY_SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// An event loop that is silent for this long hangs. A node loads its log and its snapshot in many short rounds, so
-/// their size does not matter.
+/// An event loop that is silent for this long hangs. A node loads its log and its snapshot in many
+/// short rounds, so their size does not matter.
 pub(super) const LIVE_SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// How long a request waits for a new sample.
@@ -89,7 +90,8 @@ impl SampledState {
         self.sample.clone().ok_or_else(|| Unavailable::Starting(self.starting_reason.clone()))
     }
 
-    /// Why the node is live. That never depends on peers, because a restart does not bring them back.
+    /// Why the node is live. That never depends on peers, because a restart does not bring them
+    /// back.
     pub(super) fn liveness(&self, now: Instant) -> Result<String, Unavailable> {
         self.check_event_loop(now, LIVE_SILENCE_MAX)?;
         Ok(match self.recent_sample(now) {
@@ -146,7 +148,8 @@ impl Sampler {
         }
     }
 
-    /// A sample that is newer than this call, so that it has every change that was acknowledged before.
+    /// A sample that is newer than this call, so that it has every change that was acknowledged
+    /// before.
     pub(super) async fn next_sample(&self) -> Result<Arc<Sample>, Unavailable> {
         let called_at = Instant::now();
         let mut states = self.state.subscribe();

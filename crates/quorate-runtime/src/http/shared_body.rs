@@ -1,5 +1,5 @@
-//! The body of a response that is computed only on request, on a thread that may block, and once for all requests that
-//! wait for it.
+//! The body of a response that is computed only on request, on a thread that may block, and once
+//! for all requests that wait for it.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use super::sampler::{Sampler, Unavailable};
 /// How long a request waits for a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Further requests get the last body. Otherwise a flood would fill all connections with waiting requests, and each new
-/// one would reset an older one.
+/// Further requests get the last body. Otherwise a flood would fill all connections with waiting
+/// requests, and each new one would reset an older one.
 pub(super) const WAITING_REQUESTS_MAX: usize = 32;
 
 /// `None` if the node has no such body.
@@ -48,8 +48,8 @@ impl SharedBody {
         last.map_or(Err(Unavailable::Busy), |(body, _)| body)
     }
 
-    /// Computes one body at a time, however many requests wait or give up. A body shows the node as it was at most
-    /// `age_max` before the request.
+    /// Computes one body at a time, however many requests wait or give up. A body shows the node as
+    /// it was at most `age_max` before the request.
     pub(super) async fn run(
         &self,
         sampler: &Sampler,

@@ -199,7 +199,8 @@ fn idle_connections_and_a_slow_status_do_not_lock_probes_out() {
     let mut idle: Vec<_> = (0..MAX_CONNECTIONS + 20).map(|_| send(&server, "GET /li")).collect();
     assert_eq!(get(&server, "/livez").0, 200);
 
-    // The probe did not wait for their timeout: the oldest were closed for it, and a later one is still served.
+    // The probe did not wait for their timeout: the oldest were closed for it, and a later one is
+    // still served.
     assert!(!idle[0].read(&mut [0]).is_ok_and(|count| count > 0));
     let later = &mut idle[MAX_CONNECTIONS - 20];
     let mut response = String::new();

@@ -1,9 +1,9 @@
 //! TLS handshakes of accepted connections.
 //!
-//! A handshake takes milliseconds of CPU time, and every client can start one. So each
-//! listener with TLS has a thread for them: established connections and other listeners never wait for a
-//! handshake. IP addresses take turns on the thread, so a flood from one address delays the others by one
-//! computation at a time.
+//! A handshake takes milliseconds of CPU time, and every client can start one. So each listener
+//! with TLS has a thread for them: established connections and other listeners never wait for a
+//! handshake. IP addresses take turns on the thread, so a flood from one address delays the others
+//! by one computation at a time.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -42,8 +42,8 @@ impl HandshakeThread {
         self.runtime.spawn(task);
     }
 
-    /// Completes a handshake with an address. Each time it can continue, it waits for earlier ones of the
-    /// same address; between two of them, one of every other address continues.
+    /// Completes a handshake with an address. Each time it can continue, it waits for earlier ones
+    /// of the same address; between two of them, one of every other address continues.
     pub(super) async fn run_handshake<F: Future>(
         &self,
         address: IpAddr,

@@ -88,7 +88,8 @@ impl Handshakes {
 }
 
 impl ServerTls {
-    /// Performs a handshake on the calling task. Returns the mapped subject of the client's certificate too.
+    /// Performs a handshake on the calling task. Returns the mapped subject of the client's
+    /// certificate too.
     pub(crate) async fn accept(
         &self,
         socket: TcpStream,

@@ -1,15 +1,17 @@
 //! TLS of listeners and of connections to other nodes, configured like Kafka's `ssl.*` settings.
 //!
-//! - [`KeyStore`] holds a private key and its certificates, [`TrustStore`] the trusted certificates.
+//! - [`KeyStore`] holds a private key and its certificates, [`TrustStore`] the trusted
+//!   certificates.
 //! - [`ServerTls`] configures a listener, [`ClientTls`] a connection to another controller.
 //! - [`ServerTls::try_handshake`] finds a certificate that peers would reject, before they do.
 //! - [`certificate_subject`] returns a certificate's subject as Kafka's principals show it.
 //!
-//! TLS 1.2 and 1.3 are supported. Older protocols, RSA key exchange, and host names in a certificate's
-//! subject instead of its alternative names are not, because rustls does not support them.
+//! TLS 1.2 and 1.3 are supported. Older protocols, RSA key exchange, and host names in a
+//! certificate's subject instead of its alternative names are not, because rustls does not support
+//! them.
 //!
-//! Sessions are not resumed if the other side has to present a certificate: it would not be verified again,
-//! so an expired certificate would still be accepted.
+//! Sessions are not resumed if the other side has to present a certificate: it would not be
+//! verified again, so an expired certificate would still be accepted.
 
 mod connect;
 mod handshake_thread;
@@ -150,7 +152,8 @@ pub enum ClientAuth {
 pub struct TlsOptions {
     /// `ssl.enabled.protocols`: names such as `TLSv1.3`; empty means all that are supported.
     pub protocols: Vec<String>,
-    /// `ssl.cipher.suites`: names such as `TLS_AES_256_GCM_SHA384`; empty means all that are supported.
+    /// `ssl.cipher.suites`: names such as `TLS_AES_256_GCM_SHA384`; empty means all that are
+    /// supported.
     pub cipher_suites: Vec<String>,
 }
 
@@ -181,7 +184,8 @@ pub enum TlsError {
     /// Certificates have to be verified, but none is trusted.
     #[error("there is no trusted certificate to verify others with")]
     NoTrust,
-    /// A listener trusts the certificate of this subject, which is not an authority, but does not trust its issuer.
+    /// A listener trusts the certificate of this subject, which is not an authority, but does not
+    /// trust its issuer.
     #[error(
         "the trusted certificate \"{0}\" is not an authority (CA:TRUE), and cannot be verified without its issuer; \
          sign the certificates of nodes and clients with an authority, and trust only that authority"
@@ -201,7 +205,8 @@ pub enum TlsError {
          common name (CN) does not count"
     )]
     HostName(String),
-    /// A trial handshake has failed for this other reason. Peers with different settings may accept the certificate.
+    /// A trial handshake has failed for this other reason. Peers with different settings may accept
+    /// the certificate.
     #[error("{0}")]
     Handshake(String),
 }
@@ -213,7 +218,8 @@ pub struct ServerTls(ReloadableConfig<ListenerTls>);
 #[derive(Clone)]
 struct ListenerTls {
     config: Arc<ServerConfig>,
-    /// rustls does not reveal the chain and the kind of authentication, which explain a failed trial handshake.
+    /// rustls does not reveal the chain and the kind of authentication, which explain a failed
+    /// trial handshake.
     chain: Vec<CertificateDer<'static>>,
     client_auth: ClientAuth,
     /// The subject of a trusted certificate that this listener cannot verify.
@@ -240,7 +246,8 @@ impl fmt::Debug for ClientTls {
 }
 
 impl ServerTls {
-    /// A listener that presents the certificates of `key`. Clients' certificates are verified with `trust`.
+    /// A listener that presents the certificates of `key`. Clients' certificates are verified with
+    /// `trust`.
     ///
     /// # Errors
     /// If the key, the certificates or the options cannot be used.
@@ -279,11 +286,11 @@ impl ServerTls {
     }
 
     /// Derives the name of a client's principal from the subject of its certificate, as Kafka's
-    /// `ssl.principal.mapping.rules` do. If `map` returns `None`, the client is rejected. A listener with SASL does not
-    /// use the mapping.
+    /// `ssl.principal.mapping.rules` do. If `map` returns `None`, the client is rejected. A
+    /// listener with SASL does not use the mapping.
     ///
-    /// The result is a new configuration, which earlier clones do not share. A [reload](Self::reload) replaces the
-    /// mapping too.
+    /// The result is a new configuration, which earlier clones do not share. A
+    /// [reload](Self::reload) replaces the mapping too.
     pub fn with_principal_mapping(
         self,
         map: impl Fn(&str) -> Option<String> + Send + Sync + 'static,
@@ -292,7 +299,8 @@ impl ServerTls {
         ServerTls(ReloadableConfig::new(listener, self.certificates()))
     }
 
-    /// Like [`with_principal_mapping`](Self::with_principal_mapping), with the mapping that `other` uses now.
+    /// Like [`with_principal_mapping`](Self::with_principal_mapping), with the mapping that `other`
+    /// uses now.
     pub fn with_principal_mapping_of(self, other: &ServerTls) -> ServerTls {
         let map_principal = other.0.current().map_principal.clone();
         let listener = ListenerTls { map_principal, ..(*self.0.current()).clone() };
@@ -307,8 +315,8 @@ impl ServerTls {
         &self.0.reload_error
     }
 
-    /// Replaces the configuration, for example by one with a newer certificate. Open connections are not
-    /// affected.
+    /// Replaces the configuration, for example by one with a newer certificate. Open connections
+    /// are not affected.
     pub fn reload(&self, new: &ServerTls) {
         self.0.replace_config(&new.0);
     }

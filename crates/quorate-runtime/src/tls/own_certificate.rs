@@ -1,7 +1,7 @@
 //! Explains why a node's own certificate cannot work, and how to issue one that does.
 //!
-//! Java accepts several kinds of certificates that rustls rejects with a terse error, and often only at the peer.
-//! Nothing here makes a certificate trusted: rustls alone verifies certificates.
+//! Java accepts several kinds of certificates that rustls rejects with a terse error, and often
+//! only at the peer. Nothing here makes a certificate trusted: rustls alone verifies certificates.
 
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -43,8 +43,9 @@ pub(super) fn usable_key(store: &KeyStore) -> Result<PrivateKeyDer<'static>, Tls
     completed.ok_or_else(|| unusable(&store.chain, UNSUPPORTED_KEY))
 }
 
-/// Java omits the optional public key from an elliptic-curve private key (RFC 5915), and ring requires it. This copies
-/// the public key from the certificate. ring checks that the two keys belong together.
+/// Java omits the optional public key from an elliptic-curve private key (RFC 5915), and ring
+/// requires it. This copies the public key from the certificate. ring checks that the two keys
+/// belong together.
 fn add_public_key(
     key: &PrivateKeyDer<'_>,
     leaf: &TbsCertificate,
@@ -65,7 +66,8 @@ fn add_public_key(
     Some(PrivatePkcs8KeyDer::from(key.to_der().ok()?).into())
 }
 
-/// Rejects a certificate that no client accepts from a listener, whether the client uses Java or rustls.
+/// Rejects a certificate that no client accepts from a listener, whether the client uses Java or
+/// rustls.
 pub(super) fn check_server_usage(chain: &[CertificateDer<'_>]) -> Result<(), TlsError> {
     match parse_leaf(chain) {
         Some(leaf) if lacks_usage(&leaf, ID_KP_SERVER_AUTH) => {
@@ -75,8 +77,8 @@ pub(super) fn check_server_usage(chain: &[CertificateDer<'_>]) -> Result<(), Tls
     }
 }
 
-/// Looks for a defect of the certificate itself after a failed handshake. The handshake reports only its first error,
-/// so an unknown authority would hide such a defect.
+/// Looks for a defect of the certificate itself after a failed handshake. The handshake reports
+/// only its first error, so an unknown authority would hide such a defect.
 pub(super) fn find_defect(
     chain: &[CertificateDer<'_>],
     client_auth: ClientAuth,

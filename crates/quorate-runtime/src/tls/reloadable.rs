@@ -1,4 +1,5 @@
-//! A TLS configuration that can be replaced while it is in use, as certificates are before they expire.
+//! A TLS configuration that can be replaced while it is in use, as certificates are before they
+//! expire.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Describes certificates: their validity, and their subject as Java formats it (RFC 2253), the last part first.
+//! Describes certificates: their validity, and their subject as Java formats it (RFC 2253), the
+//! last part first.
 //!
 //! Example: `CN=alice,OU=people,O=quorate`. Attributes without a keyword in RFC 2253 are formatted
 //! as numbers and hexadecimal values.

@@ -1,7 +1,7 @@
 //! Lets a node connect to itself in memory.
 //!
-//! Open connections survive a reload. Without a trial, a certificate that peers reject would therefore be noticed only
-//! at the next restart or election.
+//! Open connections survive a reload. Without a trial, a certificate that peers reject would
+//! therefore be noticed only at the next restart or election.
 
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConnection, Connection, Error, ServerConnection};
@@ -13,12 +13,14 @@ use super::{ClientTls, ListenerTls, ServerTls, TlsError, certificate_subject};
 const MAX_ROUND_TRIPS: usize = 5;
 
 impl ServerTls {
-    /// Performs a handshake in memory between a node's listener and the same node's `client`, as if a peer with the same
-    /// settings connected to `host`. Call it on new configurations before you [reload](Self::reload) them.
+    /// Performs a handshake in memory between a node's listener and the same node's `client`, as if
+    /// a peer with the same settings connected to `host`. Call it on new configurations before you
+    /// [reload](Self::reload) them.
     ///
     /// # Errors
-    /// [`TlsError::UnusableCertificate`] if the certificate has to be issued again. Other errors depend on the host
-    /// name, the trusted authorities or the time, which can be different for the real peers.
+    /// [`TlsError::UnusableCertificate`] if the certificate has to be issued again. Other errors
+    /// depend on the host name, the trusted authorities or the time, which can be different for the
+    /// real peers.
     pub fn try_handshake(&self, client: &ClientTls, host: &str) -> Result<(), TlsError> {
         let listener = self.0.current();
         let host_error = || TlsError::HostName(host.to_owned());

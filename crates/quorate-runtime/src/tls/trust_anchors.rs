@@ -1,8 +1,9 @@
 //! Keeps a trusted certificate that is not an authority from signing other certificates.
 //!
-//! rustls keeps only the name and the key of a trusted certificate, and accepts everything that this key has signed.
-//! Java also requires `CA:TRUE` of a signer, so sites list individual clients in their trust stores. Each of those
-//! clients could issue a certificate for any principal, unless rustls sees such a *leaf* only when a peer presents it.
+//! rustls keeps only the name and the key of a trusted certificate, and accepts everything that
+//! this key has signed. Java also requires `CA:TRUE` of a signer, so sites list individual clients
+//! in their trust stores. Each of those clients could issue a certificate for any principal, unless
+//! rustls sees such a *leaf* only when a peer presents it.
 
 use std::sync::Arc;
 
@@ -62,7 +63,8 @@ impl ServerTls {
     /// Checks that this listener can verify the clients whose certificates it trusts individually.
     ///
     /// # Errors
-    /// [`TlsError::NotAnAuthority`] if such a certificate is not self-signed, and its issuer is not trusted.
+    /// [`TlsError::NotAnAuthority`] if such a certificate is not self-signed, and its issuer is not
+    /// trusted.
     pub fn check_authorities(&self) -> Result<(), TlsError> {
         match &self.0.current().leaf_without_issuer {
             Some(subject) => Err(TlsError::NotAnAuthority(subject.clone())),
@@ -71,7 +73,8 @@ impl ServerTls {
     }
 }
 
-/// The subject of a trusted leaf whose issuer is not trusted. Java accepts such a certificate, and rustls cannot.
+/// The subject of a trusted leaf whose issuer is not trusted. Java accepts such a certificate, and
+/// rustls cannot.
 pub(super) fn find_leaf_without_issuer(trusted: &[CertificateDer<'_>]) -> Option<String> {
     let subjects = Vec::from_iter(trusted.iter().filter_map(parse_fields).map(|it| it.subject));
     let mut leaves = trusted.iter().filter(|it| is_leaf(it));
@@ -90,7 +93,8 @@ pub fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
         .is_ok_and(|it| it.tbs_certificate.issuer == it.tbs_certificate.subject)
 }
 
-/// Before version 3, an authority could not be marked, so a self-issued certificate counts as an authority.
+/// Before version 3, an authority could not be marked, so a self-issued certificate counts as an
+/// authority.
 pub(super) fn is_leaf(certificate: &CertificateDer<'_>) -> bool {
     let Some(fields) = parse_fields(certificate) else {
         return false;

@@ -1,4 +1,5 @@
-//! Passes the certificates of peers to rustls's verifiers, with the trusted certificates that may have signed them.
+//! Passes the certificates of peers to rustls's verifiers, with the trusted certificates that may
+//! have signed them.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! The time that the event loop gives to a node is never earlier than the input, also if the loop was paused.
+//! The time that the event loop gives to a node is never earlier than the input, also if the loop
+//! was paused.
 //!
-//! A controller starts a session at that time. If it were earlier than the sending of the heartbeat, the worker's lease
-//! could outlast the session.
+//! A controller starts a session at that time. If it were earlier than the sending of the
+//! heartbeat, the worker's lease could outlast the session.
 
 #![allow(clippy::disallowed_methods)] // It pauses a real event loop.
 
@@ -75,7 +76,8 @@ fn send_frame(socket: &mut TcpStream) {
     socket.write_all(b"\0\0\0\x09heartbeat").unwrap();
 }
 
-/// Lets `send` send one input while the event loop is paused, and checks the time that the node gets with it.
+/// Lets `send` send one input while the event loop is paused, and checks the time that the node
+/// gets with it.
 fn check_input_during_pause(send: impl FnOnce(&MessageSender<Message>, &mut TcpStream)) {
     let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let tokio = tokio.unwrap();
@@ -98,7 +100,8 @@ fn check_input_during_pause(send: impl FnOnce(&MessageSender<Message>, &mut TcpS
     let node = node.unwrap();
     let mut socket = TcpStream::connect(node.address()).unwrap();
 
-    // The opening of the connection is an input too, which must not come between the pause and the frame.
+    // The opening of the connection is an input too, which must not come between the pause and the
+    // frame.
     send_frame(&mut socket);
     socket.read_exact(&mut [0; 13]).unwrap();
     times.recv_timeout(PATIENCE).unwrap();

@@ -1,4 +1,5 @@
-//! The clients of a simulated service. They decide like a real [`Client`](crate::Client) when to retry a request.
+//! The clients of a simulated service. They decide like a real [`Client`](crate::Client) when to
+//! retry a request.
 
 use std::fmt;
 use std::time::Duration;
@@ -202,7 +203,8 @@ impl<S: StateMachine> World<'_, S> {
     ) -> Result<(), String> {
         let index = pending.operation;
         let operation = &mut self.operations[index];
-        // Another attempt may have ended the operation, or the response is lost with the connection.
+        // Another attempt may have ended the operation, or the response is lost with the
+        // connection.
         if operation.outcome.is_some() || self.simulation.rng.one_in(20) {
             return Ok(());
         }

@@ -30,8 +30,8 @@ use crate::spec::quorum_config;
 use crate::state_dropper::StateDropper;
 use crate::state_machine::{HandlerCall, StateMachine};
 
-/// A node writes a snapshot after this many bytes of records: several in a run, so that nodes also start
-/// from snapshots.
+/// A node writes a snapshot after this many bytes of records: several in a run, so that nodes also
+/// start from snapshots.
 const MAX_BYTES_BETWEEN_SNAPSHOTS: u64 = 1000;
 
 /// What the nodes share, and what they have reported.

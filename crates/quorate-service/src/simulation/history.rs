@@ -24,7 +24,8 @@ impl<S: StateMachine> World<'_, S> {
         FailedStep { at: self.simulation.now, description: "the run ends".to_owned(), violation }
     }
 
-    /// The events of the run in their order. Most ticks do nothing, so only those with records are shown.
+    /// The events of the run in their order. Most ticks do nothing, so only those with records are
+    /// shown.
     pub(super) fn into_history(self, failed: &FailedStep) -> Vec<String> {
         let calls = self.simulation.cluster.handler_calls();
         let mut lines = Vec::new();

@@ -80,8 +80,8 @@ fn operation_end_offset<S: StateMachine>(model: &Model<S>, operation: &Operation
     }
 }
 
-/// An operation is explained if its response is that of the model at an offset that is not before the
-/// operations that were acknowledged earlier.
+/// An operation is explained if its response is that of the model at an offset that is not before
+/// the operations that were acknowledged earlier.
 fn check_outcome<S: StateMachine<State: PartialEq>>(
     world: &World<'_, S>,
     model: &Model<S>,
@@ -113,7 +113,8 @@ fn check_outcome<S: StateMachine<State: PartialEq>>(
     Ok(())
 }
 
-/// Whether the request has this response at the offset of the call, and the log has its records there.
+/// Whether the request has this response at the offset of the call, and the log has its records
+/// there.
 fn explains_response<S: StateMachine>(
     world: &World<'_, S>,
     model: &Model<S>,

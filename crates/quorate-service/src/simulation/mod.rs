@@ -1,26 +1,29 @@
 //! Tests a service in a simulated cluster with faults.
 //!
-//! A run has three nodes, three clients, and random faults: crashes, power failures that lose unsynced
-//! data, blocked and slow networks, hanging and emptied disks, and clocks that jump. The nodes begin with empty
-//! directories and run the same code as in production, in virtual time,
-//! so a run takes milliseconds and a seed always leads to the same run.
+//! A run has three nodes, three clients, and random faults: crashes, power failures that lose
+//! unsynced data, blocked and slow networks, hanging and emptied disks, and clocks that jump. The
+//! nodes begin with empty directories and run the same code as in production, in virtual time, so a
+//! run takes milliseconds and a seed always leads to the same run.
 //!
 //! The service is its own specification. After a run these properties hold:
-//! - There is one order of the requests that explains every response (linearizability): each response is the
-//!   one that [`StateMachine::handle`] returns for the state at its place in the log, and a request comes
-//!   after all requests that were acknowledged before it was sent.
+//! - There is one order of the requests that explains every response (linearizability): each
+//!   response is the one that [`StateMachine::handle`] returns for the state at its place in the
+//!   log, and a request comes after all requests that were acknowledged before it was sent.
 //! - A request that was retried took effect once.
-//! - Every [`read`](crate::RunningService::read) returned the state at its place in the log, with all changes that
-//!   were acknowledged before.
-//! - After the faults all requests get a response, and all nodes are voters and have the same state.
-//! - The service did not panic, and the [`invariant`](Simulation::invariant) held for every change and every tick.
-//! - The [`snapshot`](StateMachine::snapshot) of the state after every change leads to an equal state.
+//! - Every [`read`](crate::RunningService::read) returned the state at its place in the log, with
+//!   all changes that were acknowledged before.
+//! - After the faults all requests get a response, and all nodes are voters and have the same
+//!   state.
+//! - The service did not panic, and the [`invariant`](Simulation::invariant) held for every change
+//!   and every tick.
+//! - The [`snapshot`](StateMachine::snapshot) of the state after every change leads to an equal
+//!   state.
 //! - What must hold [`eventually`](Simulation::eventually) did so in time.
 //!
 //! States are compared and printed, so they need `PartialEq` and `Debug`.
 //!
-//! A failing run is repeated with fewer faults as long as it still fails. The [`Failure`] shows its history, in which
-//! `-->` marks the failing step.
+//! A failing run is repeated with fewer faults as long as it still fails. The [`Failure`] shows its
+//! history, in which `-->` marks the failing step.
 
 mod clients;
 mod cluster;
@@ -68,7 +71,8 @@ pub struct Simulation<S: StateMachine> {
     seeds: Range<u64>,
 }
 
-/// A committed request that has pushed records, or a [`tick`](StateMachine::tick) with or without records.
+/// A committed request that has pushed records, or a [`tick`](StateMachine::tick) with or without
+/// records.
 #[non_exhaustive]
 pub struct Step<'a, S: StateMachine> {
     /// The state before the step.
@@ -93,8 +97,8 @@ pub struct Summary {
     pub leaders: usize,
 }
 
-/// A run in which a property did not hold. The output of `Debug` is made for people, because `unwrap` prints
-/// it.
+/// A run in which a property did not hold. The output of `Debug` is made for people, because
+/// `unwrap` prints it.
 #[non_exhaustive]
 pub struct Failure {
     /// The seed of the run.
@@ -182,8 +186,9 @@ impl<S: StateMachine> SimulationBuilder<S> {
         self.requests_from_state(move |rng, _| new_request(rng))
     }
 
-    /// Like [`requests`](Self::requests), for requests that refer to the state, such as to ids that the service has
-    /// assigned. The generator gets the committed state. Other requests may change it before this one is handled.
+    /// Like [`requests`](Self::requests), for requests that refer to the state, such as to ids that
+    /// the service has assigned. The generator gets the committed state. Other requests may change
+    /// it before this one is handled.
     pub fn requests_from_state(
         self,
         new_request: impl Fn(&mut Rng, &S::State) -> S::Request + 'static,
@@ -204,8 +209,8 @@ impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
         SimulationBuilder(Box::new(new_service))
     }
 
-    /// Adds a check of every [`Step`]: of the requests that have pushed records, and of all ticks. Return an error or
-    /// panic to fail the run.
+    /// Adds a check of every [`Step`]: of the requests that have pushed records, and of all ticks.
+    /// Return an error or panic to fail the run.
     #[must_use]
     pub fn invariant(
         mut self,
@@ -215,11 +220,13 @@ impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
         self
     }
 
-    /// Adds a condition that the committed state must reach without further requests, for example that all leases
-    /// have expired. The run fails if it does not return `Ok` once `within` this virtual time.
+    /// Adds a condition that the committed state must reach without further requests, for example
+    /// that all leases have expired. The run fails if it does not return `Ok` once `within` this
+    /// virtual time.
     ///
-    /// The time begins when all requests and faults have ended and the nodes have recovered. All clocks are then
-    /// set to the one that was furthest ahead, so `within` need not allow for clocks that have jumped.
+    /// The time begins when all requests and faults have ended and the nodes have recovered. All
+    /// clocks are then set to the one that was furthest ahead, so `within` need not allow for
+    /// clocks that have jumped.
     #[must_use]
     pub fn eventually(
         mut self,
@@ -297,7 +304,8 @@ impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
         }
     }
 
-    /// Checks a run, which may have ended early. A wrong step is reported first, because it may have caused the rest.
+    /// Checks a run, which may have ended early. A wrong step is reported first, because it may
+    /// have caused the rest.
     fn check_run(
         &self,
         world: &World<'_, S>,

@@ -1,4 +1,5 @@
-//! The committed log of a run, applied to the empty state. It uses no snapshots, so it is the reference for all checks.
+//! The committed log of a run, applied to the empty state. It uses no snapshots, so it is the
+//! reference for all checks.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +82,8 @@ impl<S: StateMachine> Model<S> {
     }
 }
 
-/// An epoch has one leader, which only appends. So a call is committed if its epoch is, up to the call's end.
+/// An epoch has one leader, which only appends. So a call is committed if its epoch is, up to the
+/// call's end.
 fn committed_calls(calls: &[HandlerCall], epoch_ends: &BTreeMap<Epoch, i64>) -> Vec<HandlerCall> {
     let mut calls = calls.to_vec();
     calls.sort_by_key(|call| call.epoch);

@@ -1,4 +1,5 @@
-//! The checks of the states of a run: snapshots, the invariants of the user, and what must hold in the end.
+//! The checks of the states of a run: snapshots, the invariants of the user, and what must hold in
+//! the end.
 
 use std::error::Error;
 use std::fmt::Debug;
@@ -20,7 +21,8 @@ const EVENTUALLY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// At the end of a run a node may miss what was handled within this time, because ticks never end.
 const NODE_LAG_MAX: Duration = Duration::from_secs(3);
 
-/// Checks the snapshot and the invariants after each committed change and each tick, in the order of the log.
+/// Checks the snapshot and the invariants after each committed change and each tick, in the order
+/// of the log.
 pub(super) fn check_steps<S: StateMachine<State: PartialEq + Debug>>(
     world: &World<'_, S>,
     model: &Model<S>,
@@ -141,8 +143,9 @@ impl<S: StateMachine> World<'_, S> {
         Ok(())
     }
 
-    /// Sets all clocks to the one that was furthest ahead. Otherwise a deadline that a leader has computed with such
-    /// a clock could be minutes away, and a correct service would miss any time limit.
+    /// Sets all clocks to the one that was furthest ahead. Otherwise a deadline that a leader has
+    /// computed with such a clock could be minutes away, and a correct service would miss any time
+    /// limit.
     fn synchronize_clocks(&mut self) {
         let offset_ms = |wall_ms: i64, at: MonoTime| wall_ms - (at.0 / 1000) as i64;
         let calls = self.simulation.cluster.handler_calls();

@@ -315,7 +315,8 @@ fn the_age_of_a_request_does_not_depend_on_wall_clocks() {
             assert!((999..=1001).contains(&(after_jump - last)), "jump by {jump_ms}");
             last = after_jump;
 
-            // After a failover or a restart of all, a request may count as younger than it is, but never as older.
+            // After a failover or a restart of all, a request may count as younger than it is, but
+            // never as older.
             for stopped in [vec![cluster.roles().0], all.to_vec()] {
                 for id in &stopped {
                     cluster.world.simulation.crash(*id, CrashKind::PowerLoss);

@@ -56,7 +56,8 @@ impl StateMachine for Words {
     }
 }
 
-/// A port that is free, and stays so while its node is stopped: the system uses higher ones for connections.
+/// A port that is free, and stays so while its node is stopped: the system uses higher ones for
+/// connections.
 pub fn free_port() -> u16 {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let first = std::process::id() % 100 * 100;

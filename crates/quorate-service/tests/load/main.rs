@@ -1,4 +1,5 @@
-//! The memory of nodes under floods of large requests, on connections that close before the response.
+//! The memory of nodes under floods of large requests, on connections that close before the
+//! response.
 //!
 //! Each node is a process of its own. The floods of a minute each run with
 //! `cargo test --release -p quorate-service --test load -- --ignored --nocapture for_a_minute`.
@@ -26,7 +27,8 @@ use common::{free_port, peers};
 /// What the guide promises besides the state, one decoded request and the remembered requests.
 const MEMORY_MIB_MAX: usize = 384;
 
-/// A decoded row and its allocation. The request, its record and the copies of the state have about eight of each.
+/// A decoded row and its allocation. The request, its record and the copies of the state have about
+/// eight of each.
 const ROW_BYTES: usize = 8 * 56;
 
 /// The variable with the arguments of a node.
@@ -206,14 +208,16 @@ async fn run_floods(floods: Vec<Flood>, time: Duration) -> bool {
     has_kept_leaders
 }
 
-/// An unoptimized build on a busy machine can lose its leader without any flood, so that is not checked.
+/// An unoptimized build on a busy machine can lose its leader without any flood, so that is not
+/// checked.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, so CI runs it"]
 async fn slow_nodes_keep_their_memory_limit() {
     run_floods(floods(), Duration::from_secs(6)).await;
 }
 
-/// Without optimizations, decoding and encoding 8 MiB takes more than a second, and a leader that is so slow is replaced.
+/// Without optimizations, decoding and encoding 8 MiB takes more than a second, and a leader that
+/// is so slow is replaced.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes four minutes, and needs a release build"]
 async fn nodes_keep_their_memory_limit_and_their_leader_for_a_minute() {

@@ -1,5 +1,5 @@
-//! A client leaves a node that accepts connections but does not respond, and stays with one that is only slow. It
-//! limits its requests while they wait, and finds the leader if it has many.
+//! A client leaves a node that accepts connections but does not respond, and stays with one that is
+//! only slow. It limits its requests while they wait, and finds the leader if it has many.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -153,7 +153,8 @@ async fn a_request_leaves_a_node_that_freezes_at_any_position_and_takes_effect_o
     };
     add_word().await;
 
-    // The client moves on in the order of its addresses, so it is connected to each one when that freezes.
+    // The client moves on in the order of its addresses, so it is connected to each one when that
+    // freezes.
     for proxy in &service.proxies {
         proxy.set_mode(Mode::Frozen);
         add_word().await;
@@ -186,7 +187,8 @@ async fn the_request_after_a_cancelled_one_starts_at_another_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_succeeds_if_every_node_needs_much_of_the_timeout() {
     let service = ProxiedService::start().await;
-    // Connecting takes one delay, and the request another. The client turns to the next node after a second.
+    // Connecting takes one delay, and the request another. The client turns to the next node after
+    // a second.
     let delay = Mode::Delay(Duration::from_millis(600));
     service.proxies.iter().for_each(|proxy| proxy.set_mode(delay));
     let client = service.client().with_timeout(Duration::from_secs(4));

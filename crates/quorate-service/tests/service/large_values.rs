@@ -110,7 +110,8 @@ async fn a_request_without_records_gets_a_large_response_also_when_it_is_retried
         assert_eq!(submit_with_id(node, id, Request::Respond(9 * MIB)).await, Ok(9 * MIB));
     }
 
-    // An attempt that arrives late must not take effect: the client has a response that says otherwise.
+    // An attempt that arrives late must not take effect: the client has a response that says
+    // otherwise.
     let node = &nodes[0];
     let id = ServiceRequestId::random();
     assert_eq!(submit_with_id(node, id, Request::RespondOrAppend(9 * MIB)).await, Ok(9 * MIB));
@@ -258,7 +259,8 @@ async fn a_value_larger_than_a_batch_survives_snapshots_backups_and_their_transf
     let empty =
         ServiceSpec::new(Text, NodeId(3), new.path().join("3"), &addresses).start().await.unwrap();
 
-    // It gets the records after the snapshot in several fetches, and shows no state before it has them all.
+    // It gets the records after the snapshot in several fetches, and shows no state before it has
+    // them all.
     let first = tokio::time::timeout(Duration::from_secs(60), empty.watch().next()).await;
     let first = first.unwrap().unwrap().state;
     assert_eq!(first.len(), text.len());

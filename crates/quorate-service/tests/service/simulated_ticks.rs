@@ -1,4 +1,5 @@
-//! The simulator checks what `tick` does, what holds in the end, and requests that depend on the state.
+//! The simulator checks what `tick` does, what holds in the end, and requests that depend on the
+//! state.
 
 use std::error::Error;
 

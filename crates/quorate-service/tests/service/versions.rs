@@ -1,8 +1,8 @@
 //! Nodes with different versions of a service work together, as docs/service.md describes.
 //!
 //! 1. `first` counts votes.
-//! 2. `second` can withdraw a vote, which needs a new record, and remembers how many were withdrawn. Its first release
-//!    only applies the record, its second one also writes it.
+//! 2. `second` can withdraw a vote, which needs a new record, and remembers how many were
+//!    withdrawn. Its first release only applies the record, its second one also writes it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -216,7 +216,8 @@ async fn a_service_is_updated_node_by_node() {
     let withdraw = second::Request::Withdraw { name: "alice".into() };
     assert_eq!(node.submit(withdraw).await, Ok(expected - 1));
 
-    // A node of the first version cannot read the record. It stops, and continues with the new version.
+    // A node of the first version cannot read the record. It stops, and continues with the new
+    // version.
     nodes.remove(0).stop().await;
     let Node::First(old) = Node::start(0, 1, directory.path(), &peers).await else {
         panic!("the first version");

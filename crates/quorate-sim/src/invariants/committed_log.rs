@@ -48,8 +48,9 @@ impl CommittedLog {
         self.log.prefix_hash_at(end)
     }
 
-    /// A new leader must have all records that leaders of earlier epochs have committed. A candidate
-    /// that receives its votes late may become the leader of an epoch that is already over.
+    /// A new leader must have all records that leaders of earlier epochs have committed. A
+    /// candidate that receives its votes late may become the leader of an epoch that is already
+    /// over.
     pub(super) fn check_new_leader(
         &self,
         id: NodeId,
@@ -146,9 +147,9 @@ pub(super) fn check_own_epoch(
     Err(InvariantViolation::new("leaders commit with a batch of their own epoch", detail))
 }
 
-/// A node truncates its log. `truncated` is the part below the highest high watermark that any of its
-/// processes knew. It must not contain committed batches. After it, a leader of an older epoch can
-/// truncate records that a later leader has committed without this node.
+/// A node truncates its log. `truncated` is the part below the highest high watermark that any of
+/// its processes knew. It must not contain committed batches. After it, a leader of an older epoch
+/// can truncate records that a later leader has committed without this node.
 pub(super) fn check_truncation(
     committed: &CommittedLog,
     id: NodeId,

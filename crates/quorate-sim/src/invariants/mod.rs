@@ -1,10 +1,11 @@
 //! The invariants of Raft and its log, one for each module.
 //!
-//! They check the outputs of the nodes: disk jobs and frames. Of the nodes' own state they use only the
-//! role and the high watermark.
+//! They check the outputs of the nodes: disk jobs and frames. Of the nodes' own state they use only
+//! the role and the high watermark.
 //!
-//! After an operator error that [exceeds Raft](Invariants::exceed_raft) only those of `unmixed_logs.rs` hold.
-//! After a [recovery](Invariants::on_recovery) all of them hold again, for the nodes with the recovered log.
+//! After an operator error that [exceeds Raft](Invariants::exceed_raft) only those of
+//! `unmixed_logs.rs` hold. After a [recovery](Invariants::on_recovery) all of them hold again, for
+//! the nodes with the recovered log.
 
 mod committed_log;
 mod epoch_growth;
@@ -94,7 +95,8 @@ impl Invariants {
         self.is_raft_exceeded = true;
     }
 
-    /// The quorum is lost, and a new log begins with that snapshot. A node is checked again when it has it.
+    /// The quorum is lost, and a new log begins with that snapshot. A node is checked again when it
+    /// has it.
     pub fn on_recovery(&mut self, start: OffsetAndEpoch) {
         let logs = self.logs.without_logs();
         let committed = CommittedLog::starting_at(start.offset);
@@ -221,7 +223,8 @@ impl Invariants {
         self.majority.on_frame(id, from, now);
     }
 
-    /// A node has handled all inputs. Its disk jobs were already reported. Returns what it has committed.
+    /// A node has handled all inputs. Its disk jobs were already reported. Returns what it has
+    /// committed.
     ///
     /// # Errors
     /// If an invariant is violated.

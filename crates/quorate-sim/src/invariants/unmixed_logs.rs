@@ -1,9 +1,9 @@
 //! Invariants: the log of a node belongs to one history, and a node never leaves the history of the
 //! records that it knows to be committed.
 //!
-//! They hold also after operator errors that exceed Raft, when acknowledged records are lost and epochs are used
-//! twice. All batches that were ever written then form a tree, with a branch for each leadership. A
-//! history is a path from the root of that tree.
+//! They hold also after operator errors that exceed Raft, when acknowledged records are lost and
+//! epochs are used twice. All batches that were ever written then form a tree, with a branch for
+//! each leadership. A history is a path from the root of that tree.
 
 use std::collections::BTreeMap;
 

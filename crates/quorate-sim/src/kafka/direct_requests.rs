@@ -1,4 +1,5 @@
-//! Requests that the simulator passes to the active controller itself, without a client on the network.
+//! Requests that the simulator passes to the active controller itself, without a client on the
+//! network.
 
 use bytes::Bytes;
 use quorate_node::io::{AcceptedPeer, ConnId, NodeInput};
@@ -40,7 +41,8 @@ impl Simulation<KafkaCluster> {
         self.send_directly(request.into(), false).map(|_| ())
     }
 
-    /// Sends a request whose response [`finish_call`](Self::finish_call) returns. Returns whether a controller is active.
+    /// Sends a request whose response [`finish_call`](Self::finish_call) returns. Returns whether a
+    /// controller is active.
     #[cfg(feature = "shards")]
     pub(super) fn begin_call(
         &mut self,

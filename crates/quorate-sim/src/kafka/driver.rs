@@ -1,7 +1,8 @@
-//! The driver of all random runs: it starts a cluster, injects [faults](super::faults), ends them, and reports.
+//! The driver of all random runs: it starts a cluster, injects [faults](super::faults), ends them,
+//! and reports.
 //!
-//! A [`Workload`] supplies what differs between the runs with metadata, with data and with shards: its clients, its
-//! invariants, and what it expects after the faults.
+//! A [`Workload`] supplies what differs between the runs with metadata, with data and with shards:
+//! its clients, its invariants, and what it expects after the faults.
 
 use std::time::Duration;
 
@@ -35,23 +36,26 @@ pub struct RunOptions {
     /// With metadata: the number of brokers. `None` lets the seed decide.
     pub broker_count: Option<usize>,
 
-    /// With shards: whether the run ends with the liveness phase, in which faults last and no operator helps; off by
-    /// default. It takes about two and a half minutes of virtual time.
+    /// With shards: whether the run ends with the liveness phase, in which faults last and no
+    /// operator helps; off by default. It takes about two and a half minutes of virtual time.
     pub has_liveness_phase: bool,
-    /// With shards: whether a fault with a common cause hits all workers after the other faults, such
-    /// as a bad release; off by default. It takes about a minute of virtual time.
+    /// With shards: whether a fault with a common cause hits all workers after the other faults,
+    /// such as a bad release; off by default. It takes about a minute of virtual time.
     pub has_common_cause_phase: bool,
-    /// With shards: whether the run ends with links or disks that stay slow; off by default. The whole
-    /// run then has three controllers with the default timeouts.
+    /// With shards: whether the run ends with links or disks that stay slow; off by default. The
+    /// whole run then has three controllers with the default timeouts.
     pub has_slowness_phase: bool,
-    /// With shards: whether the workers have a lease; on by default. Without one, a run with a pause or a partition fails.
+    /// With shards: whether the workers have a lease; on by default. Without one, a run with a
+    /// pause or a partition fails.
     pub has_lease: bool,
-    /// With shards: how long each call of the owner may take; one second by default. Sessions last for one to three seconds.
+    /// With shards: how long each call of the owner may take; one second by default. Sessions last
+    /// for one to three seconds.
     pub call_timeout: Duration,
-    /// With shards: whether a deleted topic is created again with the same name; off by default. A workload then needs the
-    /// ids of topics.
+    /// With shards: whether a deleted topic is created again with the same name; off by default. A
+    /// workload then needs the ids of topics.
     pub reuses_topic_names: bool,
-    /// With shards: whether the quorum is lost and recovered after the faults, while a worker is cut off; off by default.
+    /// With shards: whether the quorum is lost and recovered after the faults, while a worker is
+    /// cut off; off by default.
     pub has_disaster: bool,
 }
 
@@ -177,8 +181,9 @@ pub(super) trait Workload: Sized {
 }
 
 impl Run {
-    /// Whether the run has every kind of fault. The other half of the seeds leave out the kinds that are far from their
-    /// workload, which makes a rare sequence of the remaining ones more likely.
+    /// Whether the run has every kind of fault. The other half of the seeds leave out the kinds
+    /// that are far from their workload, which makes a rare sequence of the remaining ones more
+    /// likely.
     pub(super) fn has_all_faults(self) -> bool {
         self.seed % 2 == 1
     }
@@ -268,7 +273,8 @@ impl Run {
     }
 }
 
-/// Runs for some time. If the cluster's spec has forged requests, all kinds of them are sent meanwhile.
+/// Runs for some time. If the cluster's spec has forged requests, all kinds of them are sent
+/// meanwhile.
 fn run_with_forged_requests(workload: &mut impl Workload, time: Duration) -> CheckResult {
     let until = workload.nodes().now + time;
     while workload.nodes().cluster.spec.has_forged_requests && workload.nodes().now < until {
@@ -285,7 +291,8 @@ fn run_with_forged_requests(workload: &mut impl Workload, time: Duration) -> Che
     workload.run_for(rest)
 }
 
-/// The fastest clock gains 10.5 % on the slowest. A lease that is a tenth shorter than its session allows 11.1 %.
+/// The fastest clock gains 10.5 % on the slowest. A lease that is a tenth shorter than its session
+/// allows 11.1 %.
 pub(super) fn random_clock_rate(rng: &mut Rng) -> ClockRate {
     ClockRate([950, 1050, 950 + rng.below(101)][rng.index(3)])
 }

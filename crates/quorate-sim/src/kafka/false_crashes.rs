@@ -14,7 +14,8 @@ pub(super) fn fences_crashed_brokers(seed: u64) -> bool {
 }
 
 impl Simulation<KafkaCluster> {
-    /// In such a run, sometimes lets a broker or worker look crashed: for a moment, or for about a session.
+    /// In such a run, sometimes lets a broker or worker look crashed: for a moment, or for about a
+    /// session.
     pub(super) fn inject_false_crash(&mut self, machines: &[NodeId]) {
         let spec = &self.cluster.spec;
         if !spec.fences_crashed_brokers || machines.is_empty() || !self.rng.one_in(3) {

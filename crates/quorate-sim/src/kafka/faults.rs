@@ -1,7 +1,7 @@
 //! The faults of all runs, in one table with their weights. The seed chooses among them.
 //!
-//! The [driver](super::driver) adds what does not depend on the table: clocks that drift, forged requests, false evidence
-//! of crashes, marks, and operator errors.
+//! The [driver](super::driver) adds what does not depend on the table: clocks that drift, forged
+//! requests, false evidence of crashes, marks, and operator errors.
 
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ pub(super) enum FaultMix {
 
 /// Each fault, whom it hits, and its weight in each [`FaultMix`].
 ///
-/// A weight is zero only where the fault means nothing: workers have no disk and do not talk to each other, and the
-/// main targets of the metadata workload include the controllers.
+/// A weight is zero only where the fault means nothing: workers have no disk and do not talk to
+/// each other, and the main targets of the metadata workload include the controllers.
 #[rustfmt::skip]
 const FAULTS: &[(Fault, Target, [u64; 4])] = {
     use {BrokerFault::*, Fault::*, Target::*, WorkerFault::*};
@@ -149,7 +149,8 @@ pub(super) enum BrokerFault {
     HideIsrExpansion,
 }
 
-/// A fault of a worker. Some are sequences, because a lease fails only if several things go wrong in order.
+/// A fault of a worker. Some are sequences, because a lease fails only if several things go wrong
+/// in order.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum WorkerFault {
     /// Its calls fail, hang or are slow, or its storage is read-only.

@@ -1,6 +1,6 @@
 //! Forged requests. The attacker can reach every controller, knows the ids of the cluster and of
-//! all nodes, and sends election requests in their names. `docs/operations/security.md` describes the
-//! possible effects.
+//! all nodes, and sends election requests in their names. `docs/operations/security.md` describes
+//! the possible effects.
 
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ const ATTACKER: NodeId = NodeId(666);
 const STABLE_TIME: Duration = Duration::from_millis(100);
 
 impl Simulation<KafkaCluster> {
-    /// Runs until all controllers have followed the same active leader for some time, and it responds to all
-    /// of them. Before that, forged requests can depose it.
+    /// Runs until all controllers have followed the same active leader for some time, and it
+    /// responds to all of them. Before that, forged requests can depose it.
     ///
     /// # Errors
     /// If that takes longer than `within`.

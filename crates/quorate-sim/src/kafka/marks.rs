@@ -1,4 +1,5 @@
-//! The operator marks brokers and changes the balancer's settings, so that leaders and shards move during the faults.
+//! The operator marks brokers and changes the balancer's settings, so that leaders and shards move
+//! during the faults.
 
 use quorate_metadata::ConfigKind;
 use quorate_metadata::balancing::{BALANCER_CONFIG_PREFIX, BrokerMark, MARK_CONFIG};
@@ -16,14 +17,15 @@ use crate::violation::CheckResult;
 const SETTINGS: [&str; 5] =
     ["paused", "interval.ms", "fill.delay.ms", "leader.return.enable", "leader.return.delay.ms"];
 
-/// Whether the brokers of a run are demoted and restored. In the other runs the balancer has nothing to do, as in most
-/// clusters of brokers.
+/// Whether the brokers of a run are demoted and restored. In the other runs the balancer has
+/// nothing to do, as in most clusters of brokers.
 pub(super) fn has_marks(seed: u64) -> bool {
     seed % 4 == 3
 }
 
 impl Simulation<KafkaCluster> {
-    /// Demotes or restores a random broker. None is drained, because the clients need all of them for new topics.
+    /// Demotes or restores a random broker. None is drained, because the clients need all of them
+    /// for new topics.
     pub(super) fn change_random_mark(&mut self) -> CheckResult {
         let brokers = &self.cluster.spec.brokers;
         let Some((broker, _)) = brokers.get(self.rng.index(brokers.len().max(1))) else {
@@ -36,8 +38,8 @@ impl Simulation<KafkaCluster> {
     }
 }
 
-/// A request that sets or removes a mark, and its line for the trace. It also makes the balancer quick enough for short
-/// faults, and sometimes pauses it.
+/// A request that sets or removes a mark, and its line for the trace. It also makes the balancer
+/// quick enough for short faults, and sometimes pauses it.
 pub(super) fn random_request(rng: &mut Rng, broker: NodeId, mark: BrokerMark) -> (Request, String) {
     let mark = rng.one_in(2).then_some(mark.name());
     let is_paused = rng.one_in(8);

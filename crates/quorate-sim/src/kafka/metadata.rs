@@ -1,4 +1,5 @@
-//! The metadata workload: clients change topics and voters. After the faults the cluster must recover.
+//! The metadata workload: clients change topics and voters. After the faults the cluster must
+//! recover.
 
 use std::fmt;
 use std::time::Duration;
@@ -179,7 +180,8 @@ fn check_recovery(
     simulation.cluster.invariants.check_acknowledged()
 }
 
-/// While a voter is dead, clients request any voter changes. The others must still acknowledge a create.
+/// While a voter is dead, clients request any voter changes. The others must still acknowledge a
+/// create.
 fn check_voter_changes_keep_the_quorum(simulation: &mut Simulation<KafkaCluster>) -> CheckResult {
     if !simulation.change_voters_while_one_is_dead()? {
         return Ok(());

@@ -5,7 +5,8 @@
 //! In [`data`] the brokers also replicate records, with your code.
 //! In `shards`, which needs the feature of that name, workers run your `ShardOwner`.
 //!
-//! The three kinds of random runs share their driver, their faults, their [`RunOptions`] and their [`RunReport`].
+//! The three kinds of random runs share their driver, their faults, their [`RunOptions`] and their
+//! [`RunReport`].
 
 mod broker;
 mod client;

@@ -1,5 +1,5 @@
-//! The configurations of simulated controllers and brokers. They have Kafka's defaults, which a random
-//! cluster and a test cluster each change.
+//! The configurations of simulated controllers and brokers. They have Kafka's defaults, which a
+//! random cluster and a test cluster each change.
 
 use std::path::Path;
 
@@ -23,7 +23,8 @@ use quorate_types::{Endpoint, IncarnationId, ReplicaKey};
 use super::spec::{BROKER_LISTENER, CONTROLLER_LISTENER};
 use crate::machine::DIRECTORY;
 
-/// The quorum of a controller that listens at `controller_address`, or of a broker if there is none.
+/// The quorum of a controller that listens at `controller_address`, or of a broker if there is
+/// none.
 pub(super) fn quorum_config(
     local: ReplicaKey,
     cluster_id: String,

@@ -11,8 +11,8 @@
 //! | a majority is formatted again | is exceeded | one history |
 //! | controllers are started from old copies | is exceeded | one history |
 //!
-//! "One history" means: diverged logs are never mixed, no node gives up a record that it knows to be
-//! committed, and a node whose leader lacks such a record stops and says why.
+//! "One history" means: diverged logs are never mixed, no node gives up a record that it knows to
+//! be committed, and a node whose leader lacks such a record stops and says why.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,7 +51,8 @@ impl Simulation<KafkaCluster> {
         let spec = &self.cluster.spec;
         let controllers: Vec<NodeId> = spec.controllers.iter().map(|(id, _)| *id).collect();
 
-        // A broker with records would lose the mark of its clean shutdown, and a worker has no disk.
+        // A broker with records would lose the mark of its clean shutdown, and a worker has no
+        // disk.
         let broker = spec.brokers.get(self.rng.index(spec.brokers.len())).map(|(id, _)| *id);
         let broker = broker.filter(|id| !spec.storages.contains_key(id));
         let one = controllers[self.rng.index(controllers.len())];
@@ -165,8 +166,8 @@ impl Simulation<KafkaCluster> {
             || current_sets.any(|quorum| needs_it(quorum.raft().voters()))
     }
 
-    /// Kills a voter and lets the clients add and remove voters meanwhile. Returns whether the quorum has
-    /// enough voters to survive that.
+    /// Kills a voter and lets the clients add and remove voters meanwhile. Returns whether the
+    /// quorum has enough voters to survive that.
     pub(super) fn change_voters_while_one_is_dead(&mut self) -> Result<bool, InvariantViolation> {
         let Some(quorum) = self.active_controller().and_then(|id| self.quorum_of(id)) else {
             return Ok(false);

@@ -72,7 +72,8 @@ struct RunJson<'a, S> {
 }
 
 impl<S> RunReport<S> {
-    /// The arguments with which the program that has made this run repeats it, and prints its trace.
+    /// The arguments with which the program that has made this run repeats it, and prints its
+    /// trace.
     pub fn replay_arguments(&self) -> String {
         let options = &self.options;
         let arguments = [

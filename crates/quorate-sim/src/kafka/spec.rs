@@ -179,7 +179,8 @@ impl ClusterSpec {
         self.controllers.iter().take(self.initial_voter_count).map(voter).collect()
     }
 
-    /// The voters that the directory of a node is formatted with. Only initial dynamic voters have any.
+    /// The voters that the directory of a node is formatted with. Only initial dynamic voters have
+    /// any.
     pub fn voters_to_format(&self, id: NodeId) -> Option<VoterSet> {
         Some(self.initial_voters()).filter(|voters| self.dynamic && voters.contains_id(id))
     }

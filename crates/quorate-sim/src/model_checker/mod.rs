@@ -2,8 +2,8 @@
 //!
 //! It runs the production [`Raft`](quorate_raft::Raft), not a model of it. Messages arrive in any
 //! order, late, twice or never; processes crash and lose unsynced data; timers expire at any time.
-//! A [`SearchScope`] limits how often. `search` checks every state that is reachable in a scope, and
-//! reports a shortest history that violates an invariant. [`replay`] repeats it.
+//! A [`SearchScope`] limits how often. `search` checks every state that is reachable in a scope,
+//! and reports a shortest history that violates an invariant. [`replay`] repeats it.
 //!
 //! These invariants are checked in every state:
 //! - An epoch has one leader. Epochs and votes are durable before they are sent, and never taken

@@ -167,9 +167,9 @@ impl SearchScope {
         raft.failover_election_delay = short;
         raft.max_unpaced_replicas = if self.paced { 0 } else { usize::MAX };
 
-        // The one depends on the order of the ids, and the other on the length of a past time, which
-        // fingerprints both ignore. Their effects are an early timeout and a late response, and the
-        // search includes those anyway.
+        // The one depends on the order of the ids, and the other on the length of a past time,
+        // which fingerprints both ignore. Their effects are an early timeout and a late response,
+        // and the search includes those anyway.
         raft.breaks_election_ties = false;
         raft.max_commit_announcement_delay = Duration::ZERO;
         raft

@@ -1,5 +1,6 @@
 //! Some hundred random clusters. A failure prints the command that repeats it.
-//! `QUORATE_SIM_SEEDS=n` runs n seeds in each slow test, `QUORATE_SIM_FIRST=s` begins with another seed.
+//! `QUORATE_SIM_SEEDS=n` runs n seeds in each slow test, `QUORATE_SIM_FIRST=s` begins with another
+//! seed.
 
 use quorate_sim::kafka::{RunOptions, run};
 
@@ -64,8 +65,8 @@ fn slow_the_last_quarter_of_the_seeds_violates_no_invariant() {
     run_part(3);
 }
 
-/// In the first, a controller is formatted as the only voter, and leads while it checks its peers. In the
-/// second, two leaders begin the same epoch at different offsets.
+/// In the first, a controller is formatted as the only voter, and leads while it checks its peers.
+/// In the second, two leaders begin the same epoch at different offsets.
 #[test]
 fn histories_that_have_escaped_the_comparison_of_logs_hold() {
     let mut options = RunOptions::default();

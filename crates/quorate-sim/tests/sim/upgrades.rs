@@ -1,4 +1,5 @@
-//! Two versions of a program under faults: the simulator finds a new form that is written before its level.
+//! Two versions of a program under faults: the simulator finds a new form that is written before
+//! its level.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

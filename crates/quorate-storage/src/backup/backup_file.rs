@@ -9,8 +9,8 @@
 //! | trailer | the time (i64), the snapshot's offset (i64) and epoch (i32), the sizes of the snapshot and the log (u64) |
 //! | checksum | the CRC-32C of all bytes before it |
 //!
-//! Numbers are big-endian. The checksums of the batches would not be enough: they cover neither offsets and epochs, nor
-//! the loss of whole batches at the end.
+//! Numbers are big-endian. The checksums of the batches would not be enough: they cover neither
+//! offsets and epochs, nor the loss of whole batches at the end.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -52,8 +52,8 @@ pub struct BackupInfo {
     pub size: u64,
 }
 
-/// Writes a backup under a temporary name. The file gets its name when it is complete, and is removed if the writer is
-/// dropped before.
+/// Writes a backup under a temporary name. The file gets its name when it is complete, and is
+/// removed if the writer is dropped before.
 #[derive(Debug)]
 pub struct BackupWriter<'a> {
     vfs: &'a dyn Vfs,
@@ -69,18 +69,20 @@ pub struct BackupWriter<'a> {
 }
 
 impl<'a> BackupWriter<'a> {
-    /// Begins a backup that starts with this snapshot, or else at offset 0. `serial` has to be random, because another
-    /// backup to the same path may be running.
+    /// Begins a backup that starts with this snapshot, or else at offset 0. `serial` has to be
+    /// random, because another backup to the same path may be running.
     ///
     /// # Errors
-    /// If the file cannot be written, or `path` holds anything but a backup, which it would replace.
+    /// If the file cannot be written, or `path` holds anything but a backup, which it would
+    /// replace.
     pub fn create(
         vfs: &'a dyn Vfs,
         path: &Path,
         snapshot_id: Option<OffsetAndEpoch>,
         serial: u64,
     ) -> Result<BackupWriter<'a>, StorageError> {
-        // A wrong path could name a segment or a configuration. An empty file is what `mktemp` leaves.
+        // A wrong path could name a segment or a configuration. An empty file is what `mktemp`
+        // leaves.
         if vfs.exists(path) {
             let file = vfs.open(path, OpenMode::Read).context("read", path)?;
             let start = read_chunk(&*file, 0, MAGIC.len() as u64).context("read", path)?;
@@ -133,7 +135,8 @@ impl<'a> BackupWriter<'a> {
     /// Appends a committed batch.
     ///
     /// # Errors
-    /// If the snapshot is incomplete, or the batch is corrupt, does not continue the log, or cannot be written.
+    /// If the snapshot is incomplete, or the batch is corrupt, does not continue the log, or cannot
+    /// be written.
     pub fn append_batch(&mut self, batch: &BatchView) -> Result<(), StorageError> {
         self.check_snapshot_is_complete()?;
         batch.verify_crc()?;
@@ -143,11 +146,12 @@ impl<'a> BackupWriter<'a> {
 
     /// Completes the file, makes it durable, reads it back, and gives it its name.
     ///
-    /// That replaces an earlier backup, unless that is intact and has more records, or `reason_to_keep` returns a
-    /// reason. It gets the earlier backup and the new one.
+    /// That replaces an earlier backup, unless that is intact and has more records, or
+    /// `reason_to_keep` returns a reason. It gets the earlier backup and the new one.
     ///
     /// # Errors
-    /// [`StorageError::BackupNotReplaced`]. Also if the snapshot is incomplete, or the file cannot be written.
+    /// [`StorageError::BackupNotReplaced`]. Also if the snapshot is incomplete, or the file cannot
+    /// be written.
     pub fn finish(
         mut self,
         cluster_id: &str,

@@ -1,7 +1,7 @@
 //! A read-only file system whose files are fixed ranges of open files.
 //!
-//! An open file stays readable after a running node has deleted it, and a fixed range hides what the node appends. So
-//! all readers of a view see the same log.
+//! An open file stays readable after a running node has deleted it, and a fixed range hides what
+//! the node appends. So all readers of a view see the same log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

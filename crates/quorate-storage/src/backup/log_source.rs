@@ -15,11 +15,13 @@ use crate::meta_properties::MetaProperties;
 use crate::recovered_state::{RecoveredState, RecoveredVote, RepairNote};
 use crate::vfs::Vfs;
 
-/// How often a directory is read. A running node may delete a file between the listing and the opening.
+/// How often a directory is read. A running node may delete a file between the listing and the
+/// opening.
 const ATTEMPTS_MAX: usize = 3;
 
-/// A verified log, in a log directory or a backup. Nothing is locked or changed, so a node may be running on the
-/// directory. Its log is then read up to the last whole batch, and its later changes stay invisible.
+/// A verified log, in a log directory or a backup. Nothing is locked or changed, so a node may be
+/// running on the directory. Its log is then read up to the last whole batch, and its later changes
+/// stay invisible.
 ///
 /// ```
 /// use std::path::Path;
@@ -53,7 +55,8 @@ pub struct LogSource {
 }
 
 impl LogSource {
-    /// Reads and verifies a backup, a log directory, or the directory of the metadata log within one.
+    /// Reads and verifies a backup, a log directory, or the directory of the metadata log within
+    /// one.
     ///
     /// # Errors
     /// If the path holds no log, or one with damage that a crash cannot cause.
@@ -80,7 +83,8 @@ impl LogSource {
         backup_file::is_backup(vfs, path)
     }
 
-    /// A read-only file system in which [`dir`](Self::dir) is a log directory without damage, also for a backup.
+    /// A read-only file system in which [`dir`](Self::dir) is a log directory without damage, also
+    /// for a backup.
     pub fn vfs(&self) -> &dyn Vfs {
         &self.view
     }
@@ -123,7 +127,8 @@ impl LogSource {
         }
     }
 
-    /// An offset at which `other` contradicts this log. A tail that was never committed is no contradiction.
+    /// An offset at which `other` contradicts this log. A tail that was never committed is no
+    /// contradiction.
     pub fn find_conflict(&self, other: &LogSource) -> Option<Offset> {
         let own = &self.state().history;
         let theirs = &other.state().history;

@@ -1,7 +1,8 @@
 //! Backups, and the sources from which a lost quorum is recovered.
 //!
-//! A backup is a log in one file: a snapshot, the committed batches after it, or both. [`LogSource`] shows it as a
-//! log directory, so the same code reads backups and the directories that have survived.
+//! A backup is a log in one file: a snapshot, the committed batches after it, or both.
+//! [`LogSource`] shows it as a log directory, so the same code reads backups and the directories
+//! that have survived.
 
 mod backup_file;
 mod file_view;

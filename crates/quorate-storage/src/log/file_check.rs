@@ -1,7 +1,8 @@
 //! Checks that the files of an open log are still those in its directory.
 //!
-//! Writes and syncs of an open file succeed after it was deleted, moved or replaced, and after its file system was
-//! detached. Without these checks, only the next start would show that the data is gone.
+//! Writes and syncs of an open file succeed after it was deleted, moved or replaced, and after its
+//! file system was detached. Without these checks, only the next start would show that the data is
+//! gone.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +25,8 @@ const SMALL_FILE_BYTES_MAX: u64 = 1024 * 1024;
 pub(super) struct SmallFiles {
     /// `meta.properties` and `quorum-state`, if they exist.
     contents: BTreeMap<PathBuf, Vec<u8>>,
-    /// `.lock`, if it exists. Another file with that name would let a second process into the directory.
+    /// `.lock`, if it exists. Another file with that name would let a second process into the
+    /// directory.
     lock: Option<Arc<dyn VfsFile>>,
 }
 
@@ -67,8 +69,9 @@ impl MetadataLog {
         Ok(())
     }
 
-    /// Checks that the segment which receives appends is still in the log directory. Writes to an open file succeed
-    /// even after the file was deleted or replaced, but a restart would not find them.
+    /// Checks that the segment which receives appends is still in the log directory. Writes to an
+    /// open file succeed even after the file was deleted or replaced, but a restart would not find
+    /// them.
     ///
     /// # Errors
     /// [`StorageError::FileChanged`] if it would not. Any other error leaves that open.
@@ -99,16 +102,18 @@ impl MetadataLog {
         }
     }
 
-    /// Syncs the log and writes to the disk without changing a file, so that an idle node notices a disk that hangs or
-    /// fails.
+    /// Syncs the log and writes to the disk without changing a file, so that an idle node notices a
+    /// disk that hangs or fails.
     ///
     /// # Errors
-    /// If a write or sync fails. The log is [stopped](MetadataLog::is_stopped) only if it was its own.
+    /// If a write or sync fails. The log is [stopped](MetadataLog::is_stopped) only if it was its
+    /// own.
     pub fn probe_disk(&mut self) -> Result<(), StorageError> {
         self.has_unsynced_writes = true;
         self.sync()?;
 
-        // The sync of an unchanged file may not reach the disk. No start depends on the content of this one.
+        // The sync of an unchanged file may not reach the disk. No start depends on the content of
+        // this one.
         let Some(lock) = &self.small_files.lock else {
             return Ok(());
         };
@@ -146,11 +151,11 @@ impl MetadataLog {
 }
 
 impl LogReader {
-    /// Verifies the checksums of about `max_bytes` of batches, starting at `from`. Call it repeatedly in the background
-    /// to detect corruption before the batches are needed.
+    /// Verifies the checksums of about `max_bytes` of batches, starting at `from`. Call it
+    /// repeatedly in the background to detect corruption before the batches are needed.
     ///
-    /// Returns the offset for the next call, which wraps around to the start of the log after `end`. The records before
-    /// `end` must not be truncated during the call.
+    /// Returns the offset for the next call, which wraps around to the start of the log after
+    /// `end`. The records before `end` must not be truncated during the call.
     ///
     /// # Errors
     /// If the first batch is corrupt or cannot be read.

@@ -19,19 +19,22 @@ use crate::file_names::{self, LogFileKind};
 use crate::quorum_state::QuorumState;
 use crate::vfs::{LockGuard, OpenMode, Vfs, replace_file};
 
-/// The producer snapshot that Kafka expects for each segment: version 1, the checksum, and no entries.
+/// The producer snapshot that Kafka expects for each segment: version 1, the checksum, and no
+/// entries.
 const EMPTY_PRODUCER_SNAPSHOT: [u8; 10] = [0, 1, 0x48, 0x67, 0x4b, 0xc7, 0, 0, 0, 0];
 
-/// The metadata log of a node. One thread writes it, in the order that Raft requires: appends, one sync for
-/// several appends, truncations, votes. Other threads use a [`LogReader`], and one of them a [`RetentionCleaner`].
+/// The metadata log of a node. One thread writes it, in the order that Raft requires: appends, one
+/// sync for several appends, truncations, votes. Other threads use a [`LogReader`], and one of them
+/// a [`RetentionCleaner`].
 ///
 /// - There are no gaps between segments. Only the last segment is written to.
-/// - A segment is synced before the next one is created, so syncing the last one makes the whole log durable.
-/// - Segments are removed from the end, and each removal is durable before the next, so a crash leaves no
-///   gap.
-/// - After a failed write or sync the log is stopped, and every call returns an error. The sync is not
-///   repeated: Linux marks the pages of a failed sync as clean, so the second one would succeed although
-///   the data of the first is lost.
+/// - A segment is synced before the next one is created, so syncing the last one makes the whole
+///   log durable.
+/// - Segments are removed from the end, and each removal is durable before the next, so a crash
+///   leaves no gap.
+/// - After a failed write or sync the log is stopped, and every call returns an error. The sync is
+///   not repeated: Linux marks the pages of a failed sync as clean, so the second one would succeed
+///   although the data of the first is lost.
 ///
 /// ```
 /// use std::path::Path;
@@ -97,14 +100,14 @@ impl MetadataLog {
         }
     }
 
-    /// The lock of the log directory. Keep it in any other thread that writes to the directory: the directory stays
-    /// locked until the log and all clones of the lock are dropped.
+    /// The lock of the log directory. Keep it in any other thread that writes to the directory: the
+    /// directory stays locked until the log and all clones of the lock are dropped.
     pub fn directory_lock(&self) -> Arc<dyn LockGuard> {
         self.lock.clone()
     }
 
-    /// Appends batches and returns the new end of the log. They are durable after [`MetadataLog::sync`]. If
-    /// one of them does not continue the log, none is written.
+    /// Appends batches and returns the new end of the log. They are durable after
+    /// [`MetadataLog::sync`]. If one of them does not continue the log, none is written.
     pub fn append(&mut self, batches: &[Bytes]) -> Result<Offset, StorageError> {
         self.check_running()?;
         let headers = self.validate_batches(batches)?;
@@ -118,8 +121,8 @@ impl MetadataLog {
         Ok(self.end())
     }
 
-    /// Truncates the log, durably, to `end` or to the start of the batch that contains `end`. Returns the new
-    /// end of the log. The records of snapshots cannot be truncated.
+    /// Truncates the log, durably, to `end` or to the start of the batch that contains `end`.
+    /// Returns the new end of the log. The records of snapshots cannot be truncated.
     pub fn truncate(&mut self, end: Offset) -> Result<Offset, StorageError> {
         self.check_running()?;
         if end >= self.end() {
@@ -146,8 +149,9 @@ impl MetadataLog {
 
     /// Writes `quorum-state`, durably, in the format of this `kraft.version`.
     ///
-    /// The epoch and the vote must be on the disk before the node acts on them. A node that forgets its vote
-    /// in a crash could vote twice in one epoch, and so elect two leaders (Raft, figure 2 and section 5.2).
+    /// The epoch and the vote must be on the disk before the node acts on them. A node that forgets
+    /// its vote in a crash could vote twice in one epoch, and so elect two leaders (Raft, figure 2
+    /// and section 5.2).
     pub fn save_election(
         &mut self,
         state: &QuorumState,
@@ -170,7 +174,8 @@ impl MetadataLog {
         })
     }
 
-    /// The file system and the path of the log directory, for access to other files in that directory.
+    /// The file system and the path of the log directory, for access to other files in that
+    /// directory.
     pub fn vfs_and_log_dir(&self) -> (Arc<dyn Vfs>, PathBuf) {
         (Arc::clone(&self.vfs), self.log_dir.clone())
     }
@@ -233,7 +238,8 @@ impl MetadataLog {
         Ok(())
     }
 
-    /// Runs an operation that changes files. If it fails, their state is unknown, and the log is stopped.
+    /// Runs an operation that changes files. If it fails, their state is unknown, and the log is
+    /// stopped.
     pub(super) fn stop_on_error<T>(
         &mut self,
         change: impl FnOnce(&mut MetadataLog) -> Result<T, StorageError>,
@@ -260,7 +266,8 @@ impl MetadataLog {
         self.sync_dir()
     }
 
-    /// Replaces `leader-epoch-checkpoint`. It need not be durable, since it is derived from the log.
+    /// Replaces `leader-epoch-checkpoint`. It need not be durable, since it is derived from the
+    /// log.
     pub(super) fn write_epoch_checkpoint(&mut self) -> Result<(), StorageError> {
         // The `RetentionCleaner` may have moved the start.
         self.epochs.truncate_start(self.start(), self.end());
@@ -326,7 +333,8 @@ impl MetadataLog {
         for (count, header) in headers.iter().enumerate() {
             let first = *first_timestamp.get_or_insert(header.timestamp.0);
             let is_too_large = size + header.size as u64 > self.config.segment_bytes;
-            // If the clock was far ahead at the first batch, the segment would otherwise never be old.
+            // If the clock was far ahead at the first batch, the segment would otherwise never be
+            // old.
             let span_ms = header.timestamp.0.saturating_sub(first).saturating_abs();
             let is_too_old = span_ms > self.config.segment_ms;
             // Kafka's index files store offsets relative to the base, in 31 bits.

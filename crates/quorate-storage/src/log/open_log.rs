@@ -18,8 +18,8 @@ use crate::vfs::{LockGuard, OpenMode, Vfs, replace_file};
 const PARTITION_METADATA: &[u8] = b"version: 0\ntopic_id: AAAAAAAAAAAAAAAAAAAAAQ";
 
 impl MetadataLog {
-    /// Locks a log directory, and opens or creates its log. Repairs the damage that a crash can cause. The
-    /// returned state is durable.
+    /// Locks a log directory, and opens or creates its log. Repairs the damage that a crash can
+    /// cause. The returned state is durable.
     pub fn open(
         vfs: Arc<dyn Vfs>,
         log_dir: &Path,
@@ -74,8 +74,8 @@ fn lock_log_dir(vfs: &dyn Vfs, log_dir: &Path) -> Result<Box<dyn LockGuard>, Sto
     }
 }
 
-/// Performs the actions in order. Each is durable before the next, so the next start can complete an
-/// interrupted repair.
+/// Performs the actions in order. Each is durable before the next, so the next start can complete
+/// an interrupted repair.
 fn apply_repairs(vfs: &dyn Vfs, dir: &Path, actions: &[RepairAction]) -> Result<(), StorageError> {
     for action in actions {
         match action {

@@ -12,13 +12,14 @@ use crate::file_names;
 use crate::snapshot_file::{SnapshotFile, SnapshotInfo};
 use crate::vfs::{Vfs, VfsFile, read_chunk};
 
-/// The minimum size of a read, which covers the distance from an index entry to the requested batch.
+/// The minimum size of a read, which covers the distance from an index entry to the requested
+/// batch.
 const READ_BYTES_MIN: u64 = 64 * 1024;
 
 /// Reads a log while it is written. Clones are cheap, and any thread can use one.
 ///
-/// It also returns unsynced batches. A read during a truncation returns the old batches, an error, or some
-/// old batches followed by new ones of a later epoch.
+/// It also returns unsynced batches. A read during a truncation returns the old batches, an error,
+/// or some old batches followed by new ones of a later epoch.
 #[derive(Debug, Clone)]
 pub struct LogReader {
     pub(super) vfs: Arc<dyn Vfs>,
@@ -37,10 +38,10 @@ impl LogReader {
         self.state.read().end
     }
 
-    /// Reads whole batches, starting with the one that contains `from`: at most `max_bytes` and 8 MiB, but at
-    /// least one batch. Returns none only at the log's end, or while the log is truncated there. Checksums
-    /// are verified. A read ends at the end of a segment and before a corrupt batch, even if there are more
-    /// batches.
+    /// Reads whole batches, starting with the one that contains `from`: at most `max_bytes` and 8
+    /// MiB, but at least one batch. Returns none only at the log's end, or while the log is
+    /// truncated there. Checksums are verified. A read ends at the end of a segment and before a
+    /// corrupt batch, even if there are more batches.
     pub fn read(&self, from: Offset, max_bytes: usize) -> Result<Vec<BatchView>, StorageError> {
         let mut batches = Vec::new();
         match self.read_into(&mut batches, from, max_bytes) {
@@ -66,7 +67,8 @@ impl LogReader {
         let mut read_bytes = READ_BYTES_MIN.max(max_bytes as u64);
         let mut bytes = 0;
 
-        // Usually one iteration, and a second one for a large batch or one far from its index entry.
+        // Usually one iteration, and a second one for a large batch or one far from its index
+        // entry.
         while batches.is_empty() && position < found.segment_size {
             let requested = read_bytes.min(found.segment_size - position);
             let chunk =

@@ -1,14 +1,15 @@
 //! Determines the state of a log directory, and the repairs that it needs. Changes no file.
 //!
 //! 1. List the directory and find the latest valid snapshot.
-//! 2. Read the segments in order. A gap or a corrupt batch is repaired if a crash can have caused it:
+//! 2. Read the segments in order. A gap or a corrupt batch is repaired if a crash can have caused
+//!    it:
 //!    - an interrupted deletion, if a snapshot covers everything before the next segment;
 //!    - an interrupted truncation, if the missing segment was renamed to `.deleted`;
 //!    - a torn write, if no valid batch comes after it.
 //!
 //!    Everything else is an error.
-//! 3. If the latest snapshot is ahead of the log, clear the log. If the log does not start at 0, a snapshot
-//!    must reach its start.
+//! 3. If the latest snapshot is ahead of the log, clear the log. If the log does not start at 0, a
+//!    snapshot must reach its start.
 //! 4. Read `quorum-state`.
 
 use std::collections::BTreeSet;
@@ -203,8 +204,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Whether the segment at `base` belongs to the log. If not, this and all later segments remain from an
-    /// interrupted truncation.
+    /// Whether the segment at `base` belongs to the log. If not, this and all later segments remain
+    /// from an interrupted truncation.
     fn repair_gap_before(&mut self, base: Offset) -> Result<bool, StorageError> {
         let Some(OffsetAndEpoch { offset: end, .. }) = self.end else {
             self.end = Some(OffsetAndEpoch { offset: base, epoch: Epoch(0) });
@@ -229,8 +230,8 @@ impl Recovery<'_> {
         Err(StorageError::Gap { path: self.segment_path(base), expected, found })
     }
 
-    /// Removes all segments before `base` if a snapshot covers them. The reason is an error in the segment at
-    /// `damaged`.
+    /// Removes all segments before `base` if a snapshot covers them. The reason is an error in the
+    /// segment at `damaged`.
     fn remove_covered_segments(
         &mut self,
         base: Offset,
@@ -283,8 +284,8 @@ impl Recovery<'_> {
         Ok(scanned)
     }
 
-    /// Repairs the segment at `base`, which has no valid batch at `position`, if that can be a torn write or
-    /// a snapshot covers it. Returns whether the later segments belong to the log.
+    /// Repairs the segment at `base`, which has no valid batch at `position`, if that can be a torn
+    /// write or a snapshot covers it. Returns whether the later segments belong to the log.
     fn repair_torn_tail(
         &mut self,
         base: Offset,
@@ -338,8 +339,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Clears the log if the latest snapshot is ahead of it. A crash causes this after a snapshot was
-    /// installed and before all segments were removed.
+    /// Clears the log if the latest snapshot is ahead of it. A crash causes this after a snapshot
+    /// was installed and before all segments were removed.
     fn clear_log_behind_snapshot(&mut self) {
         let Some((snapshot, _)) = self.snapshot else {
             return;
@@ -365,8 +366,8 @@ impl Recovery<'_> {
         self.end = Some(snapshot);
     }
 
-    /// Creates a segment if there is none. The first segment is durable before `quorum-state` is written, so
-    /// it is an error if only the latter exists.
+    /// Creates a segment if there is none. The first segment is durable before `quorum-state` is
+    /// written, so it is an error if only the latter exists.
     fn ensure_segment(&mut self) -> Result<(), StorageError> {
         let is_replaced = self.end.is_some_and(|end| end.offset > Offset::ZERO);
         if self.entries.segments.is_empty() && self.entries.has_quorum_state && !is_replaced {

@@ -1,7 +1,7 @@
 //! Deletes old snapshots and segments, by size and by age.
 //!
-//! As in Kafka, data is deleted only if a later snapshot covers it. So the latest snapshot and the log after
-//! it always stay.
+//! As in Kafka, data is deleted only if a later snapshot covers it. So the latest snapshot and the
+//! log after it always stay.
 
 use std::sync::Weak;
 
@@ -17,10 +17,11 @@ use crate::vfs::LockGuard;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Retention {
-    /// The maximum size of the log and its snapshots (`metadata.max.retention.bytes`), if there is one.
-    pub bytes: Option<u64>,
-    /// The maximum age of a snapshot's last record in milliseconds (`metadata.max.retention.ms`), if there is
+    /// The maximum size of the log and its snapshots (`metadata.max.retention.bytes`), if there is
     /// one.
+    pub bytes: Option<u64>,
+    /// The maximum age of a snapshot's last record in milliseconds (`metadata.max.retention.ms`),
+    /// if there is one.
     pub age_ms: Option<i64>,
 }
 
@@ -37,10 +38,11 @@ impl Default for Retention {
     }
 }
 
-/// Deletes old snapshots and segments of a log that another thread writes. The writer never waits for it.
+/// Deletes old snapshots and segments of a log that another thread writes. The writer never waits
+/// for it.
 ///
-/// Deletions are not synced, since a durable snapshot covers the deleted data. Files that remain after a
-/// power failure or an error are found at the next start, and deleted later.
+/// Deletions are not synced, since a durable snapshot covers the deleted data. Files that remain
+/// after a power failure or an error are found at the next start, and deleted later.
 #[derive(Debug, Clone)]
 pub struct RetentionCleaner {
     reader: LogReader,
@@ -53,8 +55,8 @@ impl RetentionCleaner {
         RetentionCleaner { reader, lock }
     }
 
-    /// Deletes the data that exceeds the maximum size or age. Returns the earliest remaining snapshot if
-    /// anything was deleted. Kafka does this once a minute.
+    /// Deletes the data that exceeds the maximum size or age. Returns the earliest remaining
+    /// snapshot if anything was deleted. Kafka does this once a minute.
     ///
     /// # Errors
     /// If a snapshot cannot be read or a file cannot be removed. The log can still be used.
@@ -70,12 +72,12 @@ impl RetentionCleaner {
         }
     }
 
-    /// Moves the log's start to the end of a snapshot. Deletes earlier snapshots, and segments that end
-    /// before it.
+    /// Moves the log's start to the end of a snapshot. Deletes earlier snapshots, and segments that
+    /// end before it.
     ///
     /// # Errors
-    /// If the snapshot does not exist or is ahead of the log, or a file cannot be removed. The log can still
-    /// be used.
+    /// If the snapshot does not exist or is ahead of the log, or a file cannot be removed. The log
+    /// can still be used.
     pub fn delete_before_snapshot(&self, id: OffsetAndEpoch) -> Result<(), StorageError> {
         // Holding the lock keeps other processes out of the directory until the files are deleted.
         let Some(_lock) = self.lock.upgrade() else {
@@ -185,8 +187,8 @@ impl RetentionCleaner {
             return Ok(false);
         };
 
-        // A time in the future is that of a wrong clock. Such a snapshot is at least as old as the next one, and must
-        // not keep all later ones.
+        // A time in the future is that of a wrong clock. Such a snapshot is at least as old as the
+        // next one, and must not keep all later ones.
         for snapshot in snapshots {
             let header = self.reader.open_snapshot(snapshot.id)?.header()?;
             let age_ms = now.0.saturating_sub(header.last_contained_log_timestamp.0);

@@ -23,9 +23,9 @@ pub(crate) struct ScanResult {
     pub(crate) error: Option<BatchError>,
 }
 
-/// Reads the batches of a file of `len` bytes from `position` on until one is invalid: incomplete, with a
-/// wrong checksum, or not continuing the one before. The first has to continue a log that ends at `end`. Calls
-/// `visit` with each valid batch and its position.
+/// Reads the batches of a file of `len` bytes from `position` on until one is invalid: incomplete,
+/// with a wrong checksum, or not continuing the one before. The first has to continue a log that
+/// ends at `end`. Calls `visit` with each valid batch and its position.
 pub(crate) fn scan_batches<E: From<io::Error>>(
     file: &dyn VfsFile,
     mut position: u64,
@@ -88,9 +88,9 @@ pub(crate) fn scan_batches<E: From<io::Error>>(
     Ok(ScanResult { position, end, error })
 }
 
-/// The position of the first complete batch with a correct checksum at or after `from`. The batch at `from`
-/// does not continue the log, but may be valid otherwise. Later ones count if their offset is at least
-/// `expected`. Epochs are ignored, since the checksum does not cover them.
+/// The position of the first complete batch with a correct checksum at or after `from`. The batch
+/// at `from` does not continue the log, but may be valid otherwise. Later ones count if their
+/// offset is at least `expected`. Epochs are ignored, since the checksum does not cover them.
 pub(crate) fn find_valid_batch(
     file: &dyn VfsFile,
     from: u64,

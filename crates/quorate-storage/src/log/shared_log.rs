@@ -24,7 +24,8 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    /// Removes the segment's file and its index files. This is durable once the directory is synced.
+    /// Removes the segment's file and its index files. This is durable once the directory is
+    /// synced.
     pub(crate) fn remove_files(&self, vfs: &dyn Vfs) -> Result<(), StorageError> {
         vfs.remove(&self.path).context("remove", &self.path)?;
 
@@ -44,7 +45,8 @@ pub(crate) struct LogState {
     /// At or after the first segment's base.
     pub(crate) start: Offset,
     pub(crate) end: Offset,
-    /// The complete segments, without gaps. The thread that removes one from here deletes its files.
+    /// The complete segments, without gaps. The thread that removes one from here deletes its
+    /// files.
     pub(crate) older_segments: Vec<Segment>,
     /// The segment that is written to.
     pub(crate) last_segment: Segment,

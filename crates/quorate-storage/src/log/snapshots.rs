@@ -12,8 +12,8 @@ use crate::file_names;
 use crate::snapshot_file::{PartialSnapshot, SnapshotInfo};
 
 impl MetadataLog {
-    /// Creates an empty snapshot under a temporary name, or returns `None` if a snapshot with this id exists.
-    /// The caller ensures that the id is not above the high watermark.
+    /// Creates an empty snapshot under a temporary name, or returns `None` if a snapshot with this
+    /// id exists. The caller ensures that the id is not above the high watermark.
     pub fn create_snapshot(
         &mut self,
         id: OffsetAndEpoch,
@@ -30,8 +30,8 @@ impl MetadataLog {
         PartialSnapshot::create(Arc::clone(&self.vfs), path, id).map(Some)
     }
 
-    /// Makes a complete snapshot durable and visible. After an error its file is removed, and the log is
-    /// unchanged.
+    /// Makes a complete snapshot durable and visible. After an error its file is removed, and the
+    /// log is unchanged.
     pub fn publish_snapshot(
         &mut self,
         mut partial: PartialSnapshot,
@@ -60,8 +60,8 @@ impl MetadataLog {
         Ok((info, header))
     }
 
-    /// Replaces the log and all earlier snapshots by a snapshot from the leader, durably. The log is empty
-    /// afterwards, and starts at the snapshot's end.
+    /// Replaces the log and all earlier snapshots by a snapshot from the leader, durably. The log
+    /// is empty afterwards, and starts at the snapshot's end.
     pub fn install_snapshot(
         &mut self,
         partial: PartialSnapshot,
@@ -97,8 +97,8 @@ impl MetadataLog {
         state.snapshots.iter().any(|snapshot| snapshot.id == id)
     }
 
-    /// Clears the log. If a crash interrupts this, the snapshot is ahead of the rest of the log, and the next
-    /// start completes it.
+    /// Clears the log. If a crash interrupts this, the snapshot is ahead of the rest of the log,
+    /// and the next start completes it.
     fn reset_to_snapshot(&mut self, id: OffsetAndEpoch) -> Result<(), StorageError> {
         // Segments that are removed from the state here are not deleted by the `RetentionCleaner`.
         let (mut old, last) = {

@@ -1,7 +1,7 @@
 //! The sparse index of a segment: the position of one batch every 4 KiB.
 //!
-//! It is built from the batches when a log is opened. Its files, `.index` and `.timeindex`, are written for
-//! Kafka when a segment is complete or the log is closed, and never read.
+//! It is built from the batches when a log is opened. Its files, `.index` and `.timeindex`, are
+//! written for Kafka when a segment is complete or the log is closed, and never read.
 
 use quorate_protocol::batch::BatchHeader;
 use quorate_types::Offset;
@@ -68,8 +68,8 @@ impl SparseIndex {
         }
     }
 
-    /// Removes the entries from `position` on, which is that of an entry. The batches from there on have to
-    /// be added again.
+    /// Removes the entries from `position` on, which is that of an entry. The batches from there on
+    /// have to be added again.
     pub(crate) fn truncate(&mut self, position: u64) {
         let kept = self.entries.partition_point(|entry| u64::from(entry.position) < position);
         self.entries.truncate(kept);
@@ -97,8 +97,8 @@ impl SparseIndex {
         bytes
     }
 
-    /// The content of the `.timeindex` file of a complete segment, with a last entry for the highest
-    /// timestamp.
+    /// The content of the `.timeindex` file of a complete segment, with a last entry for the
+    /// highest timestamp.
     pub(crate) fn encode_time_index(&mut self) -> Vec<u8> {
         self.add_time_entry();
         let mut bytes = Vec::with_capacity(self.time_entries.len() * 12);

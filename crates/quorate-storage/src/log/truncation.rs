@@ -19,8 +19,8 @@ pub(crate) struct Truncation {
     pub(crate) index: SparseIndex,
 }
 
-/// Determines how to truncate a segment before the batch that contains `end`. Reads the batches from the last
-/// index entry before it.
+/// Determines how to truncate a segment before the batch that contains `end`. Reads the batches
+/// from the last index entry before it.
 pub(crate) fn plan_truncation(segment: &Segment, end: Offset) -> Result<Truncation, StorageError> {
     let mut index = segment.index.clone();
     let from = index.find_position(segment.base, end);

@@ -1,10 +1,11 @@
-//! Reads a node's vote, and marks the directory after the first one, so that a lost vote is detected.
+//! Reads a node's vote, and marks the directory after the first one, so that a lost vote is
+//! detected.
 //!
-//! If `quorum-state` is missing, the node must not vote again unless it has never voted. To distinguish the
-//! two, the directory's id is written to `.lock` after the first vote. Kafka creates the same file and leaves
-//! it empty. A directory whose `.lock` contains its id but which has no `quorum-state` has lost its vote,
-//! even if all other files are missing too. Formatting the directory again assigns a new id, which
-//! invalidates the marker.
+//! If `quorum-state` is missing, the node must not vote again unless it has never voted. To
+//! distinguish the two, the directory's id is written to `.lock` after the first vote. Kafka
+//! creates the same file and leaves it empty. A directory whose `.lock` contains its id but which
+//! has no `quorum-state` has lost its vote, even if all other files are missing too. Formatting the
+//! directory again assigns a new id, which invalidates the marker.
 
 use std::io;
 use std::path::{Path, PathBuf};

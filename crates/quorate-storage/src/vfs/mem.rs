@@ -16,8 +16,8 @@ const TOTAL_BYTES: u64 = 1 << 30;
 
 /// A simulated disk; clones share it.
 ///
-/// Directories are durable at once, everything else once it is synced. After [`MemVfs::crash`] all open files
-/// are unusable, as after the end of a process.
+/// Directories are durable at once, everything else once it is synced. After [`MemVfs::crash`] all
+/// open files are unusable, as after the end of a process.
 ///
 /// ```
 /// use std::path::Path;
@@ -51,9 +51,9 @@ impl fmt::Debug for MemVfs {
 pub enum Crash<'a> {
     /// All unsynced data is lost.
     LoseUnsynced,
-    /// A random part survives: the first changes of file names, and a prefix of each file's unsynced data,
-    /// possibly followed by zeros. This is the behaviour of file systems that extend a file after its blocks
-    /// are written.
+    /// A random part survives: the first changes of file names, and a prefix of each file's
+    /// unsynced data, possibly followed by zeros. This is the behaviour of file systems that extend
+    /// a file after its blocks are written.
     Torn(&'a mut Rng),
 }
 
@@ -63,8 +63,8 @@ impl MemVfs {
         MemVfs::default()
     }
 
-    /// Another disk with the files as they are now, like a backup. All its data is synced, and it has neither the
-    /// locks nor the faults of this one.
+    /// Another disk with the files as they are now, like a backup. All its data is synced, and it
+    /// has neither the locks nor the faults of this one.
     ///
     /// ```
     /// use std::path::Path;

@@ -1,9 +1,9 @@
 //! The file system interface of this crate.
 //!
-//! The trait is small and synchronous, so the same code can run on a simulated disk, [`MemVfs`], which loses
-//! unsynced data. Only what POSIX guarantees is assumed: data is durable after [`VfsFile::sync`], and names
-//! after [`Vfs::sync_dir`]. After a failed sync, the state of all data written since the last successful one
-//! is unknown.
+//! The trait is small and synchronous, so the same code can run on a simulated disk, [`MemVfs`],
+//! which loses unsynced data. Only what POSIX guarantees is assumed: data is durable after
+//! [`VfsFile::sync`], and names after [`Vfs::sync_dir`]. After a failed sync, the state of all data
+//! written since the last successful one is unknown.
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
@@ -73,14 +73,15 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
     /// Makes a file read-only, which protects it from mistakes.
     fn set_read_only(&self, path: &Path) -> io::Result<()>;
 
-    /// Locks a file exclusively until the guard is dropped, and creates it if it does not exist. The error is
-    /// `WouldBlock` if the file is already locked.
+    /// Locks a file exclusively until the guard is dropped, and creates it if it does not exist.
+    /// The error is `WouldBlock` if the file is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn LockGuard>>;
 
     /// Whether a file exists.
     fn exists(&self, path: &Path) -> bool;
 
-    /// The space for new files in a directory, if it is known. It is an error if the directory is read-only.
+    /// The space for new files in a directory, if it is known. It is an error if the directory is
+    /// read-only.
     fn space(&self, dir: &Path) -> io::Result<Option<DiskSpace>> {
         let _ = dir;
         Ok(None)
@@ -104,8 +105,8 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
 
 /// An open file. Handles may be used from several threads at once.
 pub trait VfsFile: fmt::Debug + Send + Sync {
-    /// Reads at most `buffer.len()` bytes from `position` on. Returns how many, which is 0 at the end of the
-    /// file.
+    /// Reads at most `buffer.len()` bytes from `position` on. Returns how many, which is 0 at the
+    /// end of the file.
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
     /// Writes all `bytes` at `position`. After an error, any part of them may be written.
@@ -125,8 +126,9 @@ pub trait VfsFile: fmt::Debug + Send + Sync {
     /// Makes the content and the length durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// A number that is equal for two open handles only if they belong to one file, such as its device and inode.
-    /// Without it, a node does not notice that a file was replaced by another one of the same length.
+    /// A number that is equal for two open handles only if they belong to one file, such as its
+    /// device and inode. Without it, a node does not notice that a file was replaced by another one
+    /// of the same length.
     fn identity(&self) -> io::Result<Option<u128>> {
         Ok(None)
     }
@@ -157,7 +159,8 @@ pub(crate) fn read_chunk(file: &dyn VfsFile, position: u64, len: u64) -> io::Res
     Ok(Bytes::from(bytes))
 }
 
-/// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory.
+/// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the
+/// directory.
 pub fn replace_file(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");

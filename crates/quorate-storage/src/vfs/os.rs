@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use super::{DirEntry, LockGuard, OpenMode, Vfs, VfsFile};
 
-/// The operating system's file system. Files are synced with `fdatasync`. On Unix, only the owner has access to
-/// new files, and files and directories that root creates get the owner of their directory. On Windows, they inherit
-/// the permissions of their directory.
+/// The operating system's file system. Files are synced with `fdatasync`. On Unix, only the owner
+/// has access to new files, and files and directories that root creates get the owner of their
+/// directory. On Windows, they inherit the permissions of their directory.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct OsVfs;
 
@@ -119,9 +119,9 @@ fn open_or_create(path: &Path, mode: OpenMode) -> io::Result<File> {
     }
 }
 
-/// Locks a file exclusively. The lock conflicts with that of Java's `FileChannel.tryLock`. It belongs to the
-/// open file and not to the process: it is held until this file is closed, even if the process opens and
-/// closes the same file elsewhere.
+/// Locks a file exclusively. The lock conflicts with that of Java's `FileChannel.tryLock`. It
+/// belongs to the open file and not to the process: it is held until this file is closed, even if
+/// the process opens and closes the same file elsewhere.
 #[cfg(all(target_os = "linux", feature = "write"))]
 fn try_lock_file(file: &File) -> io::Result<()> {
     set_lock(file, nix::libc::F_WRLCK as nix::libc::c_short)
@@ -200,7 +200,8 @@ impl VfsFile for OsFile {
 #[derive(Debug)]
 struct OsLock(#[allow(dead_code, reason = "only held without the feature `write`")] File);
 
-/// Closing the file is not enough. A child process that another thread is starting shares it until its `exec`.
+/// Closing the file is not enough. A child process that another thread is starting shares it until
+/// its `exec`.
 impl Drop for OsLock {
     fn drop(&mut self) {
         #[cfg(all(target_os = "linux", feature = "write"))]
@@ -221,8 +222,8 @@ mod platform {
 
     use super::parent_directory;
 
-    /// The mode of new files. Only the owner has access, since segments and snapshots contain SCRAM credentials.
-    /// File names are not secret, so the mode of directories depends on the umask.
+    /// The mode of new files. Only the owner has access, since segments and snapshots contain SCRAM
+    /// credentials. File names are not secret, so the mode of directories depends on the umask.
     const FILE_MODE: u32 = 0o600;
 
     pub fn private_file_options() -> OpenOptions {
@@ -263,8 +264,8 @@ mod platform {
 
     /// The user and the group of the directory, if root has created `path` in that of another user.
     ///
-    /// Operators format, recover and back up with `sudo`. The node or the nightly job, which runs as the owner of the
-    /// directory, could not read those files otherwise.
+    /// Operators format, recover and back up with `sudo`. The node or the nightly job, which runs
+    /// as the owner of the directory, could not read those files otherwise.
     fn owner_to_inherit(path: &Path) -> Option<(u32, u32)> {
         const ROOT: u32 = 0;
         if fs::symlink_metadata(path).ok()?.uid() != ROOT {

@@ -1,5 +1,5 @@
-//! The state of a simulated disk: the current and the durable content of each file, and the current and the
-//! durable names.
+//! The state of a simulated disk: the current and the durable content of each file, and the current
+//! and the durable names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -55,8 +55,8 @@ impl FileContent {
         }
     }
 
-    /// Changes the content to that after a crash: the synced data, and a random part of the unsynced data if
-    /// `torn`.
+    /// Changes the content to that after a crash: the synced data, and a random part of the
+    /// unsynced data if `torn`.
     fn crash(&mut self, torn: Option<&mut Rng>) {
         if let (Some(rng), Some(from)) = (torn, self.dirty_from)
             && !rng.one_in(3)

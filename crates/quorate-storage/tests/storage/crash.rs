@@ -178,8 +178,8 @@ proptest! {
     }
 }
 
-/// Interrupts a change of a log with eight segments by a power failure at each of its syncs, with several
-/// random outcomes. `check` gets the recovered state.
+/// Interrupts a change of a log with eight segments by a power failure at each of its syncs, with
+/// several random outcomes. `check` gets the recovered state.
 fn crash_at_each_sync(change: impl Fn(&mut MetadataLog), check: impl Fn(&RecoveredState, &str)) {
     for successful in 0..40 {
         for seed in 0..8 {

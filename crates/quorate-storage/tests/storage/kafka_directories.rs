@@ -1,4 +1,5 @@
-//! Log directories that Apache Kafka has written can be opened, and are changed only where necessary.
+//! Log directories that Apache Kafka has written can be opened, and are changed only where
+//! necessary.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Damaged log directories. Damage that a crash can cause is repaired and reported. Other damage is an error
-//! that names the file, the position and what to do.
+//! Damaged log directories. Damage that a crash can cause is repaired and reported. Other damage is
+//! an error that names the file, the position and what to do.
 
 use std::path::Path;
 
@@ -110,7 +110,8 @@ fn a_corrupt_batch_before_valid_ones_is_an_error() {
         let disk = disk_with_log(5, u64::MAX);
         flip_bit(&disk, &segment_path(0), at);
         let message = open_error(&disk);
-        // The checksum does not cover the epoch, so a higher one is only detected at the next batch.
+        // The checksum does not cover the epoch, so a higher one is only detected at the next
+        // batch.
         let is_epoch = (size + 12..size + 16).contains(&at);
         let positions = if is_epoch { size..=2 * size } else { size..=size };
         let is_reported = |position: usize| {

@@ -1,4 +1,5 @@
-//! The calls for brokers and workers. Marks, labels, weights and the balancer's pause are dynamic configurations.
+//! The calls for brokers and workers. Marks, labels, weights and the balancer's pause are dynamic
+//! configurations.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +22,13 @@ const DELETE: i8 = 1;
 
 /// Brokers and workers. Unless a method says otherwise, it needs AlterConfigs on the cluster.
 impl AdminClient {
-    /// Marks a broker or worker for draining: the node gives up its leaderships, shards and replicas, and is assigned no
-    /// new ones. The mark stays until [`restore`](Self::restore), also if the node restarts.
+    /// Marks a broker or worker for draining: the node gives up its leaderships, shards and
+    /// replicas, and is assigned no new ones. The mark stays until [`restore`](Self::restore), also
+    /// if the node restarts.
     ///
-    /// The controller then moves the leaderships and the shards. The replicas of a broker move only while
-    /// `quorate rebalance` runs. [`drain_progress`](quorate_metadata::MetadataImage::drain_progress) shows what is left.
+    /// The controller then moves the leaderships and the shards. The replicas of a broker move only
+    /// while `quorate rebalance` runs.
+    /// [`drain_progress`](quorate_metadata::MetadataImage::drain_progress) shows what is left.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -33,13 +36,14 @@ impl AdminClient {
         self.set_mark(id, Some(BrokerMark::Drain)).await
     }
 
-    /// Demotes a broker or worker: the node gives up its leaderships and shards, but keeps its replicas. The mark stays
-    /// until [`restore`](Self::restore). The call needs controllers.
+    /// Demotes a broker or worker: the node gives up its leaderships and shards, but keeps its
+    /// replicas. The mark stays until [`restore`](Self::restore). The call needs controllers.
     ///
     /// # Errors
     /// See [`AdminError`].
     pub async fn demote(&self, id: NodeId) -> Result<(), AdminError> {
-        // Kafka's controllers would store the mark and ignore it. Only those of quorate list TransferLeader.
+        // Kafka's controllers would store the mark and ignore it. Only those of quorate list
+        // TransferLeader.
         let versions = self.controller_versions().await?;
         if !versions.api_keys.iter().any(|api| api.api_key == ApiKey::TransferLeader.code()) {
             return Err(AdminError::DemotionUnsupported);
@@ -55,12 +59,13 @@ impl AdminClient {
         self.set_mark(id, None).await
     }
 
-    /// Sets and removes labels of a broker or worker, for example `("disk", "ssd")`, and keeps its other labels. Returns
-    /// all labels that operators have set for the node.
+    /// Sets and removes labels of a broker or worker, for example `("disk", "ssd")`, and keeps its
+    /// other labels. Returns all labels that operators have set for the node.
     ///
-    /// These labels override the labels that the node declares itself, which cannot be removed. The call reads the
-    /// current labels and writes the new ones in two steps, so concurrent calls for one node can overwrite each other.
-    /// It needs controllers, and also Read on the topic `quorate:observer`.
+    /// These labels override the labels that the node declares itself, which cannot be removed. The
+    /// call reads the current labels and writes the new ones in two steps, so concurrent calls for
+    /// one node can overwrite each other. It needs controllers, and also Read on the topic
+    /// `quorate:observer`.
     ///
     /// # Errors
     /// [`AdminError::InvalidSetting`] if a name or a value is empty, or contains `,` or `=`.
@@ -73,8 +78,9 @@ impl AdminClient {
         self.update_labels_and_weight(id, added, removed, None).await
     }
 
-    /// Like [`update_labels`](Self::update_labels), but also [sets the weight](Self::set_weight) if there is one. Both
-    /// change atomically, so the balancer never sees the new labels with the old weight.
+    /// Like [`update_labels`](Self::update_labels), but also [sets the weight](Self::set_weight) if
+    /// there is one. Both change atomically, so the balancer never sees the new labels with the old
+    /// weight.
     ///
     /// # Errors
     /// Those of both methods.
@@ -107,8 +113,8 @@ impl AdminClient {
         Ok(labels)
     }
 
-    /// Sets a node's share of the replicas, leaders or shards, relative to the default of 100. This weight overrides the
-    /// weight that the broker or worker declares itself.
+    /// Sets a node's share of the replicas, leaders or shards, relative to the default of 100. This
+    /// weight overrides the weight that the broker or worker declares itself.
     ///
     /// # Errors
     /// [`AdminError::InvalidSetting`] unless the weight is between 1 and 1,000,000.
@@ -116,8 +122,8 @@ impl AdminClient {
         self.alter_configs(Some(id), vec![(WEIGHT_CONFIG, Some(weight.to_string()))]).await
     }
 
-    /// Stops the controller's balancer and `quorate rebalance --continuous` from starting new moves. Moves in progress
-    /// continue, and [`move_shard`](Self::move_shard) still works.
+    /// Stops the controller's balancer and `quorate rebalance --continuous` from starting new
+    /// moves. Moves in progress continue, and [`move_shard`](Self::move_shard) still works.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -133,11 +139,12 @@ impl AdminClient {
         self.alter_configs(None, vec![(PAUSED_CONFIG, None)]).await
     }
 
-    /// Removes the registration, the labels, the weight and the mark of a broker or worker that is permanently gone. Stop
-    /// the node's process first. The call needs Alter on the cluster.
+    /// Removes the registration, the labels, the weight and the mark of a broker or worker that is
+    /// permanently gone. Stop the node's process first. The call needs Alter on the cluster.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] if the id is not registered, or the worker may still serve its shards.
+    /// [`AdminError::Refused`] if the id is not registered, or the worker may still serve its
+    /// shards.
     pub async fn unregister(&self, id: NodeId) -> Result<(), AdminError> {
         let request = UnregisterBrokerRequest { broker_id: id.0, ..Default::default() };
         let response = self.send(&request, |response| response.error_code).await?;
@@ -149,7 +156,8 @@ impl AdminClient {
         self.alter_configs(Some(id), vec![(MARK_CONFIG, value)]).await
     }
 
-    /// Sets configurations of one broker or of all brokers in one request. A key without a value is removed.
+    /// Sets configurations of one broker or of all brokers in one request. A key without a value is
+    /// removed.
     async fn alter_configs(
         &self,
         broker: Option<NodeId>,

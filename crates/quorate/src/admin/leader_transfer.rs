@@ -1,4 +1,5 @@
-//! Moves the leadership of the controllers to another voter, and waits for the result of the election.
+//! Moves the leadership of the controllers to another voter, and waits for the result of the
+//! election.
 
 use std::time::Duration;
 
@@ -43,21 +44,23 @@ pub struct LeaderTransfer {
 pub enum TransferOutcome {
     /// The target was already the leader.
     Unchanged,
-    /// The leader has resigned, and this voter has won the election. The winner is usually the target, but can be any
-    /// voter, including the previous leader.
+    /// The leader has resigned, and this voter has won the election. The winner is usually the
+    /// target, but can be any voter, including the previous leader.
     Elected(QuorumLeader),
     /// Nothing has changed, for this reason.
     Rejected(String),
-    /// The leader may have resigned, or has lost its leadership in another way. The text says what is known.
+    /// The leader may have resigned, or has lost its leadership in another way. The text says what
+    /// is known.
     Unknown(String),
 }
 
 impl AdminClient {
-    /// Moves the leadership to the voter `target` without a restart, and waits for the result of the election. With
-    /// `None`, the target is any other voter that has caught up.
+    /// Moves the leadership to the voter `target` without a restart, and waits for the result of
+    /// the election. With `None`, the target is any other voter that has caught up.
     ///
-    /// The leader resigns as soon as the target has replicated the whole log. If the target is down or lagging, nothing
-    /// changes. The request is not retried, because the next leader could move the leadership again.
+    /// The leader resigns as soon as the target has replicated the whole log. If the target is down
+    /// or lagging, nothing changes. The request is not retried, because the next leader could move
+    /// the leadership again.
     ///
     /// The call needs controllers, and Describe and Alter on the cluster.
     pub async fn transfer_leader(&self, target: Option<NodeId>) -> LeaderTransfer {

@@ -1,11 +1,13 @@
-//! Administration of a running cluster: create or move shards, drain or label a worker, end a quarantine, take a backup, or
-//! transfer the leadership of the controllers.
+//! Administration of a running cluster: create or move shards, drain or label a worker, end a
+//! quarantine, take a backup, or transfer the leadership of the controllers.
 //!
-//! Use [`AdminClient`] to automate what an operator does with the commands `quorate brokers`, `quorate shards` and
-//! `quorate backup`, which make the same calls. Inside a manager, use the methods of [`Tx`](crate::manager::Tx) instead.
+//! Use [`AdminClient`] to automate what an operator does with the commands `quorate brokers`,
+//! `quorate shards` and `quorate backup`, which make the same calls. Inside a manager, use the
+//! methods of [`Tx`](crate::manager::Tx) instead.
 //!
-//! A call returns when the controllers have committed the change. Shards move afterwards, so follow the metadata to see
-//! the result. This example drains a worker, and waits until the worker can be stopped:
+//! A call returns when the controllers have committed the change. Shards move afterwards, so follow
+//! the metadata to see the result. This example drains a worker, and waits until the worker can be
+//! stopped:
 //!
 //! ```no_run
 //! use quorate::admin::AdminClient;
@@ -47,20 +49,22 @@ use crate::backup::{TakeBackupError, TakenBackup, take_backup};
 use crate::client_options::ConfiguredClient;
 use crate::{ObserverError, ObserverSpec};
 
-/// A client for the administration of a cluster. The [module](self) has an example. Clones share their connections.
+/// A client for the administration of a cluster. The [module](self) has an example. Clones share
+/// their connections.
 ///
-/// Each request is retried while the controllers are down or elect a leader. Every method names the permission that it
-/// needs if the controllers have an authorizer.
+/// Each request is retried while the controllers are down or elect a leader. Every method names the
+/// permission that it needs if the controllers have an authorizer.
 #[derive(Debug, Clone)]
 pub struct AdminClient {
     inner: ConfiguredClient,
 }
 
 impl AdminClient {
-    /// A client of the controllers at these addresses: `host:port`, separated by commas. It connects at its first call.
+    /// A client of the controllers at these addresses: `host:port`, separated by commas. It
+    /// connects at its first call.
     ///
-    /// Most calls also work with the addresses of brokers, which forward the requests. The other calls say that they
-    /// need controllers.
+    /// Most calls also work with the addresses of brokers, which forward the requests. The other
+    /// calls say that they need controllers.
     ///
     /// # Errors
     /// If an address is invalid.
@@ -74,27 +78,28 @@ impl AdminClient {
         AdminClient { inner: self.inner.reconfigure(|it| it.client_security = security) }
     }
 
-    /// Uses only the cluster with this id, and ignores the controllers of other clusters. Without an id, the client
-    /// refuses addresses of different clusters.
+    /// Uses only the cluster with this id, and ignores the controllers of other clusters. Without
+    /// an id, the client refuses addresses of different clusters.
     #[must_use]
     pub fn with_cluster_id(self, cluster_id: &str) -> AdminClient {
         let inner = self.inner.reconfigure(|it| it.cluster_id = Some(cluster_id.to_owned()));
         AdminClient { inner }
     }
 
-    /// Sets how long a request may take with all its retries; 30 seconds by default. A call sends up to three requests.
-    /// A large transfer may take longer while it [makes progress](quorate_client::TransferProgress).
+    /// Sets how long a request may take with all its retries; 30 seconds by default. A call sends
+    /// up to three requests. A large transfer may take longer while it
+    /// [makes progress](quorate_client::TransferProgress).
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> AdminClient {
         AdminClient { inner: self.inner.reconfigure(|it| it.timeout = Some(timeout)) }
     }
 
-    /// Copies the metadata into one file, with every change that was acknowledged before the call. `quorate recover`
-    /// restores the file. The controllers may be Kafka's.
+    /// Copies the metadata into one file, with every change that was acknowledged before the call.
+    /// `quorate recover` restores the file. The controllers may be Kafka's.
     ///
-    /// The file contains the cluster's credentials, so only its owner can read it. An earlier backup at `path` is
-    /// replaced when the new backup is complete, and only if the cluster's log continues the earlier backup. `-`, a
-    /// named pipe or a device receives the backup as a stream.
+    /// The file contains the cluster's credentials, so only its owner can read it. An earlier
+    /// backup at `path` is replaced when the new backup is complete, and only if the cluster's log
+    /// continues the earlier backup. `-`, a named pipe or a device receives the backup as a stream.
     ///
     /// The call needs controllers, and Read on the topic `quorate:observer`.
     ///
@@ -106,7 +111,8 @@ impl AdminClient {
         take_backup(&self.inner.servers, config, path).await
     }
 
-    /// Sends a request to the active controller. `error_of` finds the error code that shows a change of the leader.
+    /// Sends a request to the active controller. `error_of` finds the error code that shows a
+    /// change of the leader.
     async fn send<R: ApiRequest>(
         &self,
         request: &R,
@@ -139,7 +145,8 @@ impl AdminClient {
 
     /// Fetches the metadata as an observer, with every change that was acknowledged before.
     async fn read_metadata(&self) -> Result<MetadataImage, AdminError> {
-        // The client finds its cluster first, so that a call cannot read one cluster and change another.
+        // The client finds its cluster first, so that a call cannot read one cluster and change
+        // another.
         self.controller_versions().await?;
 
         // No call depends on the form of the program's data.
@@ -181,7 +188,8 @@ fn check_error(code: ErrorCode, message: &Option<String>) -> Result<(), ApiError
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// The controller has refused the request. An earlier attempt whose response was lost may have taken effect.
+    /// The controller has refused the request. An earlier attempt whose response was lost may have
+    /// taken effect.
     #[error("{}", error_text(.0.code, &.0.message))]
     Refused(ApiError),
     /// A label or a weight is invalid. Nothing has changed.
@@ -201,7 +209,8 @@ pub enum AdminError {
     /// The controllers are Kafka's, which ignore a demotion. Nothing has changed.
     #[error("the active controller is Kafka's, which cannot demote a broker")]
     DemotionUnsupported,
-    /// The client has the addresses of brokers, but the call needs controllers. Nothing has changed.
+    /// The client has the addresses of brokers, but the call needs controllers. Nothing has
+    /// changed.
     #[error("the servers are brokers, but this call needs the addresses of controllers")]
     NeedsControllers,
     /// The metadata cannot be fetched. Nothing has changed.
@@ -219,7 +228,8 @@ pub enum AdminError {
         /// The API of the request.
         api: ApiKey,
     },
-    /// The login failed, or no active controller responded in time. In the second case the request may have taken effect.
+    /// The login failed, or no active controller responded in time. In the second case the request
+    /// may have taken effect.
     #[error(transparent)]
     Client(#[from] ClientError),
 }

@@ -1,4 +1,5 @@
-//! The calls for shards. A move is a reassignment in Kafka's protocol, and a retry is an unclean election.
+//! The calls for shards. A move is a reassignment in Kafka's protocol, and a retry is an unclean
+//! election.
 
 use quorate_kafka::ApiError;
 use quorate_kafka::manager::is_transient;
@@ -26,12 +27,14 @@ const TOPICS_PER_REQUEST: usize = 1_000;
 
 /// Shards. Moves and retries need Alter on the cluster, and DescribeConfigs on the topic.
 impl AdminClient {
-    /// Creates a single-owner topic with up to about 10,000 shards. The call needs Create on the topic or on the cluster.
-    /// A manager uses [`TopicSpec::single_owner`](crate::manager::TopicSpec::single_owner) instead.
+    /// Creates a single-owner topic with up to about 10,000 shards. The call needs Create on the
+    /// topic or on the cluster. A manager uses
+    /// [`TopicSpec::single_owner`](crate::manager::TopicSpec::single_owner) instead.
     ///
     /// # Errors
-    /// [`AdminError::Refused`] with `TOPIC_ALREADY_EXISTS` can also follow an attempt whose response was lost.
-    /// `REASSIGNMENT_IN_PROGRESS` means that a topic of that name is still being deleted, so retry later.
+    /// [`AdminError::Refused`] with `TOPIC_ALREADY_EXISTS` can also follow an attempt whose
+    /// response was lost. `REASSIGNMENT_IN_PROGRESS` means that a topic of that name is still being
+    /// deleted, so retry later.
     pub async fn create_single_owner_topic(
         &self,
         name: &str,
@@ -65,8 +68,8 @@ impl AdminClient {
         Ok(check_error(result.error_code, &result.error_message)?)
     }
 
-    /// Starts to move a shard: the target worker prepares, the current owner closes the shard, and the target opens it.
-    /// The call returns when the move has begun.
+    /// Starts to move a shard: the target worker prepares, the current owner closes the shard, and
+    /// the target opens it. The call returns when the move has begun.
     ///
     /// # Errors
     /// [`AdminError::Refused`] if the shard does not exist, or the target may not own it.
@@ -103,10 +106,11 @@ impl AdminClient {
         Ok(check_error(result.error_code, &result.error_message)?)
     }
 
-    /// Ends the quarantine or the backoff of a shard, so that the controller assigns the shard to a worker again.
-    /// Returns `false` if the shard needs no retry.
+    /// Ends the quarantine or the backoff of a shard, so that the controller assigns the shard to a
+    /// worker again. Returns `false` if the shard needs no retry.
     ///
-    /// Fix the cause first. Otherwise the shard crashes one more worker, and is quarantined for twice as long.
+    /// Fix the cause first. Otherwise the shard crashes one more worker, and is quarantined for
+    /// twice as long.
     ///
     /// # Errors
     /// See [`AdminError`].
@@ -115,8 +119,9 @@ impl AdminClient {
         Ok(self.retry_shards(topic, vec![index]).await? > 0)
     }
 
-    /// Ends the quarantine of all shards of a topic, as [`retry_shard`](Self::retry_shard) does for one shard. Returns
-    /// how many shards were released. The call needs controllers, and also Read on the topic `quorate:observer`.
+    /// Ends the quarantine of all shards of a topic, as [`retry_shard`](Self::retry_shard) does for
+    /// one shard. Returns how many shards were released. The call needs controllers, and also Read
+    /// on the topic `quorate:observer`.
     ///
     /// # Errors
     /// The first refusal. The other shards may have been released.
@@ -160,8 +165,8 @@ impl AdminClient {
         first_refusal.map_or(Ok(released_count), Err)
     }
 
-    /// Tells for each topic whether it is a single-owner topic, or why the server does not describe it. The call needs
-    /// DescribeConfigs on the topics.
+    /// Tells for each topic whether it is a single-owner topic, or why the server does not describe
+    /// it. The call needs DescribeConfigs on the topics.
     ///
     /// # Errors
     /// If no server responds in time.
@@ -192,7 +197,8 @@ impl AdminClient {
         Ok(results)
     }
 
-    /// For a topic with replicas, the requests for shards would drop copies or elect a leader that lacks records.
+    /// For a topic with replicas, the requests for shards would drop copies or elect a leader that
+    /// lacks records.
     async fn check_single_owner(&self, topic: &str) -> Result<(), AdminError> {
         match self.are_single_owner(&[topic]).await?.pop().transpose()? {
             Some(true) => Ok(()),

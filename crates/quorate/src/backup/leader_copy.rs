@@ -1,12 +1,13 @@
 //! Copies the committed metadata log of a running quorum into one file.
 //!
 //! 1. Confirm the leader. One that is cut off lacks what its successor has acknowledged.
-//! 2. Fetch from offset 0, without a replica id, so the leader does not take this process for a replica. If the leader
-//!    offers a snapshot, fetch it.
-//! 3. Fetch the batches after it, up to the high watermark of the first response. That covers every change that was
-//!    acknowledged before the backup began.
+//! 2. Fetch from offset 0, without a replica id, so the leader does not take this process for a
+//!    replica. If the leader offers a snapshot, fetch it.
+//! 3. Fetch the batches after it, up to the high watermark of the first response. That covers every
+//!    change that was acknowledged before the backup began.
 //!
-//! All responses are of one epoch. If the leader changes or deletes what is still needed, the backup begins again.
+//! All responses are of one epoch. If the leader changes or deletes what is still needed, the
+//! backup begins again.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,7 +33,8 @@ use crate::nodes::run_blocking;
 const PERMISSION_HINT: &str =
     "a backup needs Read on the topic quorate:observer, or ClusterAction and Alter on the cluster";
 
-/// How long the other controllers have to show a second leader. A backup of the wrong one could be empty.
+/// How long the other controllers have to show a second leader. A backup of the wrong one could be
+/// empty.
 const WAIT_FOR_OTHER_LEADERS: Duration = Duration::from_secs(3);
 
 /// The size of a response.
@@ -92,8 +94,8 @@ pub enum TakeBackupError {
         /// By what.
         reason: String,
     },
-    /// No controller can be reached, it rejects this client, there are two leaders, or the addresses belong to
-    /// different clusters.
+    /// No controller can be reached, it rejects this client, there are two leaders, or the
+    /// addresses belong to different clusters.
     #[error(transparent)]
     Client(#[from] ClientError),
 }
@@ -109,8 +111,8 @@ impl TakeBackupError {
     }
 }
 
-/// Implements [`AdminClient::backup`](crate::admin::AdminClient::backup). It retries for `config.request_timeout` while
-/// controllers are down or elect a leader.
+/// Implements [`AdminClient::backup`](crate::admin::AdminClient::backup). It retries for
+/// `config.request_timeout` while controllers are down or elect a leader.
 pub(crate) async fn take_backup(
     controllers: &str,
     config: ConnectionConfig,

@@ -1,7 +1,8 @@
 //! Backups of the cluster metadata, for recovery after the controllers have lost their disks.
 //!
-//! [`AdminClient::backup`](crate::admin::AdminClient::backup) takes a backup from a running cluster. This module contains
-//! its result and its errors, and checks whether a new backup may replace an older one.
+//! [`AdminClient::backup`](crate::admin::AdminClient::backup) takes a backup from a running
+//! cluster. This module contains its result and its errors, and checks whether a new backup may
+//! replace an older one.
 //!
 //! ```no_run
 //! use quorate::admin::AdminClient;
@@ -46,8 +47,8 @@ const REHEARSAL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Why a new backup must not replace an earlier one; `None` if it continues it.
 ///
-/// The cluster id is not enough. Controllers that have lost all disks bootstrap an empty cluster with the same id, and
-/// its log grows beyond the old one.
+/// The cluster id is not enough. Controllers that have lost all disks bootstrap an empty cluster
+/// with the same id, and its log grows beyond the old one.
 fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
     if earlier.cluster_id() != new.cluster_id() {
         let before = earlier.cluster_id();
@@ -73,7 +74,8 @@ fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
         ));
     }
 
-    // An epoch with the same first batch proves one history. A recovery, or a snapshot of Kafka's, lists no epochs.
+    // An epoch with the same first batch proves one history. A recovery, or a snapshot of Kafka's,
+    // lists no epochs.
     let last_epoch = earlier.state().history.start_of_epoch(end.epoch);
     if last_epoch.is_some() && last_epoch == history.start_of_epoch(end.epoch) {
         return None;
@@ -92,10 +94,11 @@ fn has_lost_all_topics(earlier: &LogSource, new: &LogSource) -> bool {
     !ids.is_empty() && ids.iter().all(|id| now.topics().by_id(*id).is_none())
 }
 
-/// Recovers a controller in memory, and runs it until it has committed. Returns its metadata. `image` and `replaced` are
-/// those of the sources that the plan names.
+/// Recovers a controller in memory, and runs it until it has committed. Returns its metadata.
+/// `image` and `replaced` are those of the sources that the plan names.
 ///
-/// The controller opens no file and no socket, so it cannot disturb a running cluster. The call blocks.
+/// The controller opens no file and no socket, so it cannot disturb a running cluster. The call
+/// blocks.
 ///
 /// # Errors
 /// If the recovery cannot be written, or the controller does not become active.
@@ -156,8 +159,8 @@ fn recover_in_memory(
     Ok(spec)
 }
 
-/// A controller does not start with tables unless it has a manager or allows shards. A manager serves for both,
-/// and no request reaches this one.
+/// A controller does not start with tables unless it has a manager or allows shards. A manager
+/// serves for both, and no request reaches this one.
 struct IdleManager;
 
 impl Manager for IdleManager {

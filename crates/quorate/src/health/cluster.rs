@@ -30,7 +30,8 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest) -> ClusterHe
         health.check_observers(survey);
     }
 
-    // A removed controller stays registered, and a bootstrap server may be a name that only the controllers resolve.
+    // A removed controller stays registered, and a bootstrap server may be a name that only the
+    // controllers resolve.
     let unchecked: Vec<&str> = survey.other_failures().map(String::as_str).collect();
     if !unchecked.is_empty() {
         health.notes.push(format!(
@@ -131,8 +132,8 @@ impl ClusterHealth {
         }
     }
 
-    /// Adds a fact about a controller, such as "cannot be reached". If its part in the quorum is a problem already,
-    /// that problem gets the fact: one failure is one problem.
+    /// Adds a fact about a controller, such as "cannot be reached". If its part in the quorum is a
+    /// problem already, that problem gets the fact: one failure is one problem.
     fn add_fact(
         &mut self,
         kind: ProblemKind,
@@ -158,7 +159,8 @@ impl ClusterHealth {
         }
     }
 
-    /// Adds the problems of the controllers' storage and links, and their disagreements about the leader.
+    /// Adds the problems of the controllers' storage and links, and their disagreements about the
+    /// leader.
     pub(super) fn check_own_problems(&mut self, survey: &Survey) {
         let reports: Vec<_> =
             survey.controllers().filter_map(SurveyedController::leadership_report).collect();
@@ -211,13 +213,15 @@ impl ClusterHealth {
         }
     }
 
-    /// Notes the controllers that stay observers. That may be intended, but they do not make the quorum safer.
+    /// Notes the controllers that stay observers. That may be intended, but they do not make the
+    /// quorum safer.
     fn check_observers(&mut self, survey: &Survey) {
         let reports = survey.controllers().filter_map(|it| it.report.as_ref());
         let observers = reports.filter(|report| !report.is_joining && survey.is_observer(report));
         let ids: BTreeSet<_> = observers.map(|report| NodeId(report.node_id)).collect();
 
-        // A recovery ends like this if its last step has failed. All controllers run, but one disk decides everything.
+        // A recovery ends like this if its last step has failed. All controllers run, but one disk
+        // decides everything.
         let voters = survey.voters();
         if voters.len() == 1 {
             for &id in ids.iter().filter(|id| !voters.contains_key(id)) {

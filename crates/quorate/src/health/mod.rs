@@ -1,7 +1,7 @@
 //! Health checks: finds the problems of a cluster, and checks whether a node can be stopped safely.
 //!
-//! Use these checks in monitoring, or before each step of a rolling restart. The command `quorate health` runs the same
-//! checks.
+//! Use these checks in monitoring, or before each step of a rolling restart. The command
+//! `quorate health` runs the same checks.
 //!
 //! ```no_run
 //! # async fn run() {
@@ -34,7 +34,8 @@ use quorate_types::NodeId;
 use self::survey::{Survey, SurveyedController, describe};
 use crate::client_options::ClientOptions;
 
-/// Asks every controller, so it also works without a leader. With an authorizer it needs Describe on the cluster.
+/// Asks every controller, so it also works without a leader. With an authorizer it needs Describe
+/// on the cluster.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct HealthCheck {
@@ -45,8 +46,8 @@ pub struct HealthCheck {
 }
 
 impl HealthCheck {
-    /// A check of the cluster of these controllers: `host:port`, separated by commas. The other voters are found through
-    /// them. An address without a response is a problem in the result.
+    /// A check of the cluster of these controllers: `host:port`, separated by commas. The other
+    /// voters are found through them. An address without a response is a problem in the result.
     pub fn new(controllers: &str) -> HealthCheck {
         HealthCheck {
             controllers: controllers.split(',').map(|it| it.trim().to_owned()).collect(),
@@ -68,8 +69,8 @@ impl HealthCheck {
         self
     }
 
-    /// Sets how long the active controller may take for its report; 30 seconds by default. A controller that shows no
-    /// sign of life within 3 seconds counts as unreachable in any case.
+    /// Sets how long the active controller may take for its report; 30 seconds by default. A
+    /// controller that shows no sign of life within 3 seconds counts as unreachable in any case.
     pub fn with_timeout(mut self, timeout: Duration) -> HealthCheck {
         self.options.timeout = Some(timeout);
         self
@@ -80,20 +81,21 @@ impl HealthCheck {
         HealthCheck { certificate_warning_period: period, ..self }
     }
 
-    /// Whether [`without_node`](Self::without_node) ignores partitions that need all their replicas, such as those with
-    /// only one. Writes to them fail while the node is stopped.
+    /// Whether [`without_node`](Self::without_node) ignores partitions that need all their
+    /// replicas, such as those with only one. Writes to them fail while the node is stopped.
     pub fn with_non_redundant_ignored(self, is_ignored: bool) -> HealthCheck {
         HealthCheck { ignores_non_redundant: is_ignored, ..self }
     }
 
-    /// What is wrong now: with the quorum, the disks, the certificates, the brokers and the partitions.
+    /// What is wrong now: with the quorum, the disks, the certificates, the brokers and the
+    /// partitions.
     pub async fn cluster(&self) -> ClusterHealth {
         self.run(None).await
     }
 
-    /// Why this controller or broker must not be stopped now. Without it, a majority of live voters must remain, and
-    /// every partition must keep a leader and its minimum ISR. Each shard needs another live worker that may own it,
-    /// and that is not ejected.
+    /// Why this controller or broker must not be stopped now. Without it, a majority of live voters
+    /// must remain, and every partition must keep a leader and its minimum ISR. Each shard needs
+    /// another live worker that may own it, and that is not ejected.
     pub async fn without_node(&self, node: NodeId) -> ClusterHealth {
         self.run(Some(node)).await
     }
@@ -165,8 +167,8 @@ impl ClusterHealth {
         self.problems.push(Problem { detail, ..Problem::new(kind, node, summary) });
     }
 
-    /// Lets a controller check brokers and partitions, and adds what it finds. `None` if that has failed, which is a
-    /// problem too.
+    /// Lets a controller check brokers and partitions, and adds what it finds. `None` if that has
+    /// failed, which is a problem too.
     async fn check_metadata(
         &mut self,
         survey: &Survey,

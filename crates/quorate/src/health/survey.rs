@@ -1,7 +1,8 @@
 //! Asks all controllers at once what they know. It needs no leader.
 //!
-//! The named controllers are asked first, then all that they know. A controller of quorate adds
-//! a [`HealthReport`] to its response; of one of Kafka's, only DescribeQuorum and DescribeCluster are known.
+//! The named controllers are asked first, then all that they know. A controller of quorate adds a
+//! [`HealthReport`] to its response; of one of Kafka's, only DescribeQuorum and DescribeCluster are
+//! known.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,17 +17,20 @@ use quorate_types::{Address, ErrorCode, NodeId, Uuid};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// The time for a controller to accept the connection and respond. Dead ones must not delay the result for long.
+/// The time for a controller to accept the connection and respond. Dead ones must not delay the
+/// result for long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Far more than a quorum has voters. The addresses come from the network.
 const ADDRESSES_MAX: usize = 64;
 
 impl Survey {
-    /// Asks the named controllers, and all voters, bootstrap servers and registered controllers that they know.
+    /// Asks the named controllers, and all voters, bootstrap servers and registered controllers
+    /// that they know.
     ///
     /// # Errors
-    /// If the named controllers belong to different clusters, and `config` does not say which one is right.
+    /// If the named controllers belong to different clusters, and `config` does not say which one
+    /// is right.
     pub async fn run(
         named: Vec<String>,
         config: &ConnectionConfig,
@@ -167,7 +171,8 @@ impl SurveyedController {
             return Ok(());
         }
 
-        // Only a leader of Kafka's lists the voters. The registered controllers include removed ones.
+        // Only a leader of Kafka's lists the voters. The registered controllers include removed
+        // ones.
         let endpoint_type = DescribeClusterRequest::CONTROLLERS;
         let request = DescribeClusterRequest { endpoint_type, ..Default::default() };
         let cluster = self.connection.send(&request).await?;
@@ -238,7 +243,8 @@ impl SurveyedController {
     }
 }
 
-/// Whether the controller at an address has no cluster yet. It closes the connection after any request but ApiVersions.
+/// Whether the controller at an address has no cluster yet. It closes the connection after any
+/// request but ApiVersions.
 async fn is_bootstrapping(address: &str, config: &ConnectionConfig) -> bool {
     let Ok(connection) = Connection::open(address, config).await else {
         return false;
@@ -251,7 +257,8 @@ async fn is_bootstrapping(address: &str, config: &ConnectionConfig) -> bool {
     matches!(Answer::from_response(&response), Answer::Status(status) if status.bootstrap().is_none())
 }
 
-/// Sends DescribeQuorum with a health request. The response of a controller that does not lead is no error.
+/// Sends DescribeQuorum with a health request. The response of a controller that does not lead is
+/// no error.
 pub async fn describe(
     connection: &Connection,
     health: &HealthRequest,
@@ -279,7 +286,8 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// The controllers that have responded, the named ones first. One with two addresses may appear twice.
+    /// The controllers that have responded, the named ones first. One with two addresses may appear
+    /// twice.
     pub fn controllers(&self) -> impl Iterator<Item = &SurveyedController> {
         let found = self.results.keys().filter(|address| !self.named.contains(address));
         self.named
@@ -314,8 +322,8 @@ impl Survey {
         }
     }
 
-    /// The leader, unless a controller is in a later epoch: a leader that is cut off does not know that it is replaced.
-    /// One that knows that no majority follows it does not count either.
+    /// The leader, unless a controller is in a later epoch: a leader that is cut off does not know
+    /// that it is replaced. One that knows that no majority follows it does not count either.
     pub fn leader(&self) -> Option<&SurveyedController> {
         let epoch = self.controllers().map(|it| it.quorum.partition.leader_epoch).max()?;
         self.controllers()
@@ -363,7 +371,8 @@ impl Survey {
         !voters.is_empty() && (!has_voter_id || self.check_directory(report).is_err())
     }
 
-    /// A voter is an id with a directory (KIP-853). A controller with that id and another disk does not vote.
+    /// A voter is an id with a directory (KIP-853). A controller with that id and another disk does
+    /// not vote.
     fn check_directory(&self, report: &HealthReport) -> Result<(), SurveyError> {
         let found = report.directory_id;
         match self.voters_source().and_then(|it| it.voter_directory(NodeId(report.node_id))) {

@@ -1,8 +1,9 @@
 //! Whether a node may be stopped.
 //!
-//! Only facts that are newer than the command count. A voter is live if it responds at its address, and the leader has
-//! seen it caught up since the command began. A broker is live if it has sent a heartbeat since; the active controller
-//! checks that. So a node that was killed a moment ago does not count, although nothing has timed out yet.
+//! Only facts that are newer than the command count. A voter is live if it responds at its address,
+//! and the leader has seen it caught up since the command began. A broker is live if it has sent a
+//! heartbeat since; the active controller checks that. So a node that was killed a moment ago does
+//! not count, although nothing has timed out yet.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,7 +51,8 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId
         return ClusterHealth { problems, ..ClusterHealth::default() };
     }
 
-    // Under a leader of Kafka's, a follower's metadata is all there is. That suffices only for a node without replicas.
+    // Under a leader of Kafka's, a follower's metadata is all there is. That suffices only for a
+    // node without replicas.
     let reason = if leader.report.is_some() {
         let reason =
             "the leader has changed, is starting, or is busy with a large change; try again";
@@ -76,7 +78,8 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId
 }
 
 impl ClusterHealth {
-    /// Adds a problem if `node` works only as long as it keeps the certificates that it has in memory.
+    /// Adds a problem if `node` works only as long as it keeps the certificates that it has in
+    /// memory.
     fn check_restart(&mut self, survey: &Survey, node: NodeId) {
         // A controller may have responded at several addresses.
         let mut reports = survey.controllers().filter_map(|it| it.report.as_ref());
@@ -135,7 +138,8 @@ fn has_failed_storage(report: &HealthReport) -> bool {
     report.own_problems.iter().any(|it| Problem::from(it).kind == ProblemKind::FailedStorage)
 }
 
-/// The candidates that have had the leader's whole log after the survey. Waits a moment for `wanted` of them.
+/// The candidates that have had the leader's whole log after the survey. Waits a moment for
+/// `wanted` of them.
 async fn caught_up_voters(
     leader: &SurveyedController,
     candidates: &BTreeSet<NodeId>,

@@ -3,8 +3,8 @@
 use quorate_kafka::AuthorizerConfig;
 use quorate_runtime::StartError;
 
-/// `super.users` and `allow.everyone.if.no.acl.found` of a file without `authorizer.class.name`, or why they are invalid.
-/// Kafka ignores them there, so they count only if the node gets a plugin.
+/// `super.users` and `allow.everyone.if.no.acl.found` of a file without `authorizer.class.name`, or
+/// why they are invalid. Kafka ignores them there, so they count only if the node gets a plugin.
 #[derive(Debug, Clone)]
 pub(crate) struct PluginSettings(pub(crate) Result<AuthorizerConfig, String>);
 

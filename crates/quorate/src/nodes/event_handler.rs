@@ -39,8 +39,8 @@ impl fmt::Debug for EventHandler {
     }
 }
 
-/// Logs the events of a broker with `tracing`; its denials in the format of controllers, under Kafka's name for their
-/// logger.
+/// Logs the events of a broker with `tracing`; its denials in the format of controllers, under
+/// Kafka's name for their logger.
 pub(super) fn log_broker_events(name: String) -> OnEvent {
     Box::new(move |event| match event {
         KafkaEvent::Audit(denial) => {

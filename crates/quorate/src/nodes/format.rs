@@ -49,7 +49,8 @@ impl FormatOptions {
         self.format_on(&OsVfs, now)
     }
 
-    /// Formats the directory in this file system; see [`ControllerSpec::vfs`](crate::ControllerSpec::vfs).
+    /// Formats the directory in this file system; see
+    /// [`ControllerSpec::vfs`](crate::ControllerSpec::vfs).
     ///
     /// # Errors
     /// As [`format`](FormatOptions::format).

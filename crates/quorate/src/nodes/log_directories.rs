@@ -24,10 +24,11 @@ pub(crate) struct CheckedDirectories {
     pub(crate) without_id: Vec<PathBuf>,
 }
 
-/// Checks that all directories belong to this node, and that only the configured one has a metadata log.
+/// Checks that all directories belong to this node, and that only the configured one has a metadata
+/// log.
 ///
-/// As in Kafka, a directory with an I/O error is offline, but one that is missing or not formatted is an error: its
-/// disk may not be mounted yet.
+/// As in Kafka, a directory with an I/O error is offline, but one that is missing or not formatted
+/// is an error: its disk may not be mounted yet.
 pub(crate) fn check_log_directories(
     node: NodeId,
     cluster_id: &str,
@@ -73,8 +74,9 @@ pub(crate) fn check_log_directories(
 }
 
 impl CheckedDirectories {
-    /// Locks the online directories other than `except`. As in Kafka, one that another process uses is an error, and
-    /// one with an I/O error, such as a read-only disk, goes offline. It is an error too if none stays online.
+    /// Locks the online directories other than `except`. As in Kafka, one that another process uses
+    /// is an error, and one with an I/O error, such as a read-only disk, goes offline. It is an
+    /// error too if none stays online.
     pub(super) fn lock(&mut self, except: &Path) -> Result<Vec<DirectoryLock>, StorageError> {
         let mut locks = Vec::new();
         let mut last_error = None;

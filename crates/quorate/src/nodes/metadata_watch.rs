@@ -41,9 +41,9 @@ impl LatestMetadata {
 pub struct MetadataWatch(watch::Receiver<Option<PublishedMetadata>>);
 
 impl MetadataWatch {
-    /// Waits for metadata that it has not returned yet; the first call returns the current one. It skips versions if
-    /// the caller is slow, and a version may differ only in its offset. `None` when the node has stopped. It is cancel
-    /// safe.
+    /// Waits for metadata that it has not returned yet; the first call returns the current one. It
+    /// skips versions if the caller is slow, and a version may differ only in its offset. `None`
+    /// when the node has stopped. It is cancel safe.
     pub async fn next(&mut self) -> Option<PublishedMetadata> {
         self.0.changed().await.ok()?;
         self.0.borrow_and_update().clone()

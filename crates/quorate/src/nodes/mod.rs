@@ -44,7 +44,8 @@ fn parse_addresses(text: &str) -> Result<Vec<Address>, StartError> {
     Ok(addresses)
 }
 
-/// Refuses changes to the fields of a spec's Raft configuration that the start derives, because they would be overwritten.
+/// Refuses changes to the fields of a spec's Raft configuration that the start derives, because
+/// they would be overwritten.
 pub(crate) fn check_derived_raft_fields(raft: &Config, node: NodeId) -> Result<(), StartError> {
     if raft.local.id != node {
         return Err(StartError::invalid_config(format!(

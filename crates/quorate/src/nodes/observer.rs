@@ -59,7 +59,8 @@ const PENDING_UPDATES_MAX: usize = 16;
 /// The bytes of log after which an observer without a directory replaces its log by a snapshot.
 const MEMORY_LOG_BYTES: u64 = 4 * 1024 * 1024;
 
-/// The configuration of an [observer](RunningObserver). Create it, chain its `with_` methods, and [`start`](Self::start) it.
+/// The configuration of an [observer](RunningObserver). Create it, chain its `with_` methods, and
+/// [`start`](Self::start) it.
 #[derive(Debug, Clone)]
 #[must_use]
 #[non_exhaustive]
@@ -76,7 +77,8 @@ pub struct ObserverSpec {
 }
 
 impl ObserverSpec {
-    /// An observer of the controllers at these addresses: `host:port`, separated by commas. It keeps the log in memory.
+    /// An observer of the controllers at these addresses: `host:port`, separated by commas. It
+    /// keeps the log in memory.
     ///
     /// # Errors
     /// If an address has another form.
@@ -96,22 +98,24 @@ impl ObserverSpec {
         }
     }
 
-    /// Sets how connections to controllers are encrypted and authenticated. If the controllers have an authorizer, the
-    /// principal needs Read on the topic `quorate:observer`. Kafka's controllers require ClusterAction on the cluster.
+    /// Sets how connections to controllers are encrypted and authenticated. If the controllers have
+    /// an authorizer, the principal needs Read on the topic `quorate:observer`. Kafka's controllers
+    /// require ClusterAction on the cluster.
     pub fn with_client_security(self, security: ClientSecurity) -> ObserverSpec {
         ObserverSpec { client_security: security, ..self }
     }
 
     /// Follows only the cluster with this id, and ignores the controllers of others.
     ///
-    /// By default the observer reads the id from its directory, or asks the controllers, which must agree. Kafka's
-    /// controllers require Alter on the cluster for that.
+    /// By default the observer reads the id from its directory, or asks the controllers, which must
+    /// agree. Kafka's controllers require Alter on the cluster for that.
     pub fn with_cluster_id(self, cluster_id: &str) -> ObserverSpec {
         ObserverSpec { cluster_id: Some(cluster_id.to_owned()), ..self }
     }
 
-    /// Declares the [levels](ProgramLevels) that this version of your program supports; only level 1 by default. The
-    /// observer stops if the cluster is at another level. A tool that reads none of the program's data passes `1..=i16::MAX`.
+    /// Declares the [levels](ProgramLevels) that this version of your program supports; only level
+    /// 1 by default. The observer stops if the cluster is at another level. A tool that reads none
+    /// of the program's data passes `1..=i16::MAX`.
     ///
     /// # Panics
     /// If the range is empty or begins below 1.
@@ -120,18 +124,19 @@ impl ObserverSpec {
         ObserverSpec { program_levels: ProgramLevels::new(levels), ..self }
     }
 
-    /// Keeps the log in a directory instead of in memory, so that only new records are fetched after a restart. The
-    /// directory must be empty, or that of an earlier observer.
+    /// Keeps the log in a directory instead of in memory, so that only new records are fetched
+    /// after a restart. The directory must be empty, or that of an earlier observer.
     pub fn with_log_dir(self, directory: impl Into<PathBuf>) -> ObserverSpec {
         ObserverSpec { log_dir: Some(directory.into()), ..self }
     }
 
-    /// Starts the observer on the current tokio runtime. It waits for controllers that are down without a time limit,
-    /// and logs why. Dropping the future cancels the start.
+    /// Starts the observer on the current tokio runtime. It waits for controllers that are down
+    /// without a time limit, and logs why. Dropping the future cancels the start.
     ///
     /// # Errors
-    /// If a controller rejects this client, an address is that of a broker, or the directory cannot be used. Also if the
-    /// addresses belong to different clusters and no id says which one is right, or all belong to another one.
+    /// If a controller rejects this client, an address is that of a broker, or the directory cannot
+    /// be used. Also if the addresses belong to different clusters and no id says which one is
+    /// right, or all belong to another one.
     pub async fn start(self) -> Result<RunningObserver, ObserverError> {
         self.start_boxed().await
     }
@@ -215,8 +220,8 @@ impl ObserverSpec {
         Ok(RunningObserver { cluster_id, updates, committed, metrics, progress, node: Some(node) })
     }
 
-    /// Asks without a time limit while the controllers are down or starting. The warnings name the `waiter`.
-    /// Controllers of another cluster than the `expected` one are ignored.
+    /// Asks without a time limit while the controllers are down or starting. The warnings name the
+    /// `waiter`. Controllers of another cluster than the `expected` one are ignored.
     pub(super) async fn wait_for_cluster_id(
         &self,
         waiter: &str,
@@ -245,7 +250,8 @@ impl ObserverSpec {
         retries.run(|| self.discover_cluster_id(expected), is_temporary).await
     }
 
-    /// A client of the controllers. An address such as one with port 0 is skipped, unless there is no other.
+    /// A client of the controllers. An address such as one with port 0 is skipped, unless there is
+    /// no other.
     fn client(&self, config: ConnectionConfig) -> Result<Client, ClientError> {
         let servers = self.bootstrap_servers.iter().map(Address::to_string);
         let (valid, invalid): (Vec<_>, Vec<_>) =
@@ -267,7 +273,8 @@ impl ObserverSpec {
             Err(errors) => errors,
         };
 
-        // What a server has responded says more than that another one is down, unless it belongs to another cluster.
+        // What a server has responded says more than that another one is down, unless it belongs to
+        // another cluster.
         let rank = |error: &ObserverError| {
             let is_foreign =
                 matches!(error, ObserverError::Client(ClientError::OtherCluster { .. }));
@@ -355,7 +362,8 @@ pub enum ObserverError {
     /// An address has another form than `host:port`.
     #[error(transparent)]
     Address(#[from] InvalidAddress),
-    /// No controller can be reached, it does not accept this client, or the addresses belong to other clusters.
+    /// No controller can be reached, it does not accept this client, or the addresses belong to
+    /// other clusters.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The server is a broker. Only controllers send the metadata log.
@@ -393,7 +401,8 @@ impl ObserverError {
             ObserverError::Client(
                 ClientError::Disconnected { .. } | ClientError::TimedOut { .. },
             ) => true,
-            // A controller with an authorizer responds with the second until it has loaded the ACLs.
+            // A controller with an authorizer responds with the second until it has loaded the
+            // ACLs.
             ObserverError::ClusterId { error, .. } => {
                 matches!(error, ErrorCode::NotController | ErrorCode::UnknownServerError)
             }
@@ -435,13 +444,14 @@ impl MetadataUpdate {
 
 /// Follows the metadata of a cluster, whose controllers may be those of Kafka or of quorate.
 ///
-/// It fetches the metadata log as brokers do, but does not register, so the cluster does not depend on it. The
-/// first update contains the whole metadata, with every change that was acknowledged before the start. For that it waits
-/// for the leader's next commit, up to half a second. Each of the others has what has changed. The records of one fetch
-/// are one update. If updates are not received, the observer stops fetching until they are.
+/// It fetches the metadata log as brokers do, but does not register, so the cluster does not depend
+/// on it. The first update contains the whole metadata, with every change that was acknowledged
+/// before the start. For that it waits for the leader's next commit, up to half a second. Each of
+/// the others has what has changed. The records of one fetch are one update. If updates are not
+/// received, the observer stops fetching until they are.
 ///
-/// An observer finds new leaders by itself. While no controller can be reached it keeps trying, and logs
-/// warnings with `tracing`.
+/// An observer finds new leaders by itself. While no controller can be reached it keeps trying, and
+/// logs warnings with `tracing`.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -469,8 +479,8 @@ impl RunningObserver {
         &self.cluster_id
     }
 
-    /// The progress of the observer's downloads. Use it to limit the wait for the [next](Self::next) update without
-    /// discarding a large snapshot on a slow link.
+    /// The progress of the observer's downloads. Use it to limit the wait for the
+    /// [next](Self::next) update without discarding a large snapshot on a slow link.
     pub fn progress(&self) -> TransferProgress {
         self.progress.clone()
     }

@@ -1,7 +1,8 @@
 //! Turns the images of an observer into its updates.
 //!
-//! The first update waits until a leader is confirmed, and until the observer has what that leader has committed. The
-//! first leader that an observer reaches may be cut off, and lack changes that its successor has acknowledged.
+//! The first update waits until a leader is confirmed, and until the observer has what that leader
+//! has committed. The first leader that an observer reaches may be cut off, and lack changes that
+//! its successor has acknowledged.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use crate::box_future::BoxFuture;
 /// The pause after a leader could not be confirmed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The sending side of an observer's updates. The node owns it, so the channel closes when the node ends.
+/// The sending side of an observer's updates. The node owns it, so the channel closes when the node
+/// ends.
 pub(super) struct UpdateSender {
     sender: mpsc::Sender<MetadataUpdate>,
     /// It also gets the images in which only the offset has changed.
@@ -115,13 +117,14 @@ pub(crate) struct CommittedMetadata {
     cluster_id: String,
     latest: LatestMetadata,
     started_confirmations: AtomicU64,
-    /// The number of the last complete confirmation, from 1, and its result. It is locked while one runs.
+    /// The number of the last complete confirmation, from 1, and its result. It is locked while one
+    /// runs.
     last_confirmation: tokio::sync::Mutex<(u64, Offset)>,
 }
 
 impl CommittedMetadata {
-    /// An image with every change that was acknowledged before the call; `None` if the observer has stopped. It waits for
-    /// the controllers without a time limit, and is cancel safe.
+    /// An image with every change that was acknowledged before the call; `None` if the observer has
+    /// stopped. It waits for the controllers without a time limit, and is cancel safe.
     pub(crate) fn read(&self) -> BoxFuture<'_, Option<MetadataImage>> {
         Box::pin(async move {
             let end = self.confirm_end().await;
@@ -138,8 +141,8 @@ impl CommittedMetadata {
 
     /// The end of what a confirmed leader has committed.
     ///
-    /// A confirmation connects to every controller, so all callers that wait share the next one. They cannot share the one
-    /// that runs, which may have begun before a change that they know of.
+    /// A confirmation connects to every controller, so all callers that wait share the next one.
+    /// They cannot share the one that runs, which may have begun before a change that they know of.
     async fn confirm_end(&self) -> Offset {
         let started_before = self.started_confirmations.load(Ordering::SeqCst);
         let mut last = self.last_confirmation.lock().await;

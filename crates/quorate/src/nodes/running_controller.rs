@@ -23,8 +23,9 @@ use crate::backup::{TakeBackupError, TakenBackup, take_backup};
 use crate::box_future::BoxFuture;
 use crate::health::HealthCheck;
 
-/// A running controller, from [`ControllerSpec::start`](crate::ControllerSpec::start). Dropping it is a
-/// [`crash`](Self::crash), which blocks the calling thread. In async code, await [`shutdown`](Self::shutdown).
+/// A running controller, from [`ControllerSpec::start`](crate::ControllerSpec::start). Dropping it
+/// is a [`crash`](Self::crash), which blocks the calling thread. In async code, await
+/// [`shutdown`](Self::shutdown).
 #[doc(alias = "ControllerServer")]
 pub struct RunningController {
     id: NodeId,
@@ -116,8 +117,8 @@ impl RunningController {
         self.handle.metrics()
     }
 
-    /// Takes a backup of the cluster's metadata with this controller's certificate and credentials; see
-    /// [`AdminClient::backup`](crate::admin::AdminClient::backup).
+    /// Takes a backup of the cluster's metadata with this controller's certificate and credentials;
+    /// see [`AdminClient::backup`](crate::admin::AdminClient::backup).
     ///
     /// # Errors
     /// See [`TakeBackupError`].
@@ -128,12 +129,14 @@ impl RunningController {
 
     /// A check of the cluster's health with this controller's certificate and credentials.
     pub fn health_check(&self) -> HealthCheck {
-        // The check finds the voters itself. A configured peer may have been removed, and would count as a problem.
+        // The check finds the voters itself. A configured peer may have been removed, and would
+        // count as a problem.
         let (_, security) = &self.peers;
         HealthCheck::new(&self.advertised_address).with_client_security(security.clone())
     }
 
-    /// Changes the limits on the number of connections, until the cluster's dynamic configs for them change.
+    /// Changes the limits on the number of connections, until the cluster's dynamic configs for
+    /// them change.
     pub fn set_quotas(&self, quotas: ConnectionQuotaConfig) {
         self.handle.set_quotas(quotas);
     }
@@ -149,8 +152,8 @@ impl RunningController {
         self.stop_token.cancelled().await;
     }
 
-    /// Stops the node cleanly: it hands its leadership over, and closes its files and listeners. The shutdown continues
-    /// if the future is dropped after its first poll.
+    /// Stops the node cleanly: it hands its leadership over, and closes its files and listeners.
+    /// The shutdown continues if the future is dropped after its first poll.
     ///
     /// # Errors
     /// If the node had failed before, or was not stopped cleanly.
@@ -174,9 +177,10 @@ impl RunningController {
         stopped
     }
 
-    /// Stops the node as a crash of its process would: nothing is flushed, and other nodes are not notified. It blocks
-    /// until the threads have ended, so that the directory and the ports are free. That takes as long as the current job of the
-    /// disk, and on a runtime with one thread a second for each listener.
+    /// Stops the node as a crash of its process would: nothing is flushed, and other nodes are not
+    /// notified. It blocks until the threads have ended, so that the directory and the ports are
+    /// free. That takes as long as the current job of the disk, and on a runtime with one thread a
+    /// second for each listener.
     pub fn crash(self) {
         self.handle.crash();
     }

@@ -32,7 +32,8 @@ fn malformed(text: &str, expected: &'static str) -> AddressError {
     AddressError::Malformed { text: text.to_owned(), expected }
 }
 
-/// Parses `NAME://host:port`. The host is empty for all interfaces, and the port is 0 if the system chooses it.
+/// Parses `NAME://host:port`. The host is empty for all interfaces, and the port is 0 if the system
+/// chooses it.
 pub fn parse_listener(text: &str) -> Result<Endpoint, AddressError> {
     let form = || malformed(text, "NAME://host:port");
     let (name, address) = text.rsplit_once("://").ok_or_else(form)?;
@@ -48,7 +49,8 @@ pub fn parse_address(text: &str) -> Result<Address, AddressError> {
     text.parse().map_err(|_| malformed(text, "host:port"))
 }
 
-/// Parses the `host:port` of a controller, which may start with `NAME://`. Without a host it is localhost.
+/// Parses the `host:port` of a controller, which may start with `NAME://`. Without a host it is
+/// localhost.
 pub fn parse_controller(text: &str) -> Result<Address, AddressError> {
     let is_valid = |letter: char| letter.is_ascii_alphanumeric() || "-%._".contains(letter);
     let address = match text.split_once("://") {

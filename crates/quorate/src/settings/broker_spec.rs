@@ -15,7 +15,8 @@ use super::{
 };
 use crate::{BrokerListener, BrokerSpec, ListenerSpec};
 
-/// The keys of topics that are created automatically. If they are not set, the controller's values apply.
+/// The keys of topics that are created automatically. If they are not set, the controller's values
+/// apply.
 const AUTO_CREATION_KEYS: [&str; 2] = ["num.partitions", "default.replication.factor"];
 
 /// Keys that an operator may rely on, and that the broker's listeners do not obey.
@@ -23,13 +24,16 @@ const QUOTA_KEYS: [&str; 3] =
     ["max.connections", "max.connections.per.ip", "max.connection.creation.rate"];
 
 impl BrokerSpec {
-    /// Reads a broker's properties file with Kafka's keys, and opens its listeners. It logs unknown keys as warnings.
+    /// Reads a broker's properties file with Kafka's keys, and opens its listeners. It logs unknown
+    /// keys as warnings.
     ///
-    /// With `process.roles=broker,controller`, the broker has a [controller](BrokerSpec::with_controller) in its process.
-    /// The directories must be formatted, by `quorate format` or by Kafka's tool; the cluster's id comes from them.
+    /// With `process.roles=broker,controller`, the broker has a
+    /// [controller](BrokerSpec::with_controller) in its process. The directories must be formatted,
+    /// by `quorate format` or by Kafka's tool; the cluster's id comes from them.
     ///
     /// # Errors
-    /// Invalid settings, with file and line; a directory that is not formatted; a port that is in use.
+    /// Invalid settings, with file and line; a directory that is not formatted; a port that is in
+    /// use.
     pub fn from_properties(file: impl AsRef<Path>) -> Result<BrokerSpec, SettingsError> {
         let settings = Settings::load_file(file.as_ref(), &[])?;
         for warning in settings.warnings() {
@@ -69,7 +73,8 @@ impl BrokerSpec {
     }
 }
 
-/// Opens the broker's listeners, and reads how it authenticates itself to controllers and other brokers.
+/// Opens the broker's listeners, and reads how it authenticates itself to controllers and other
+/// brokers.
 fn add_listeners(
     spec: &mut BrokerSpec,
     settings: &Settings,

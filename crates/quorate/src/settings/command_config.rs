@@ -1,5 +1,5 @@
-//! Reads the file for `--command-config`, in which Kafka's tools have their TLS and SASL settings. Other
-//! keys are ignored.
+//! Reads the file for `--command-config`, in which Kafka's tools have their TLS and SASL settings.
+//! Other keys are ignored.
 
 use std::path::Path;
 
@@ -10,7 +10,8 @@ use super::{Settings, SettingsError, sasl, tls_settings};
 
 const SECURITY_PROTOCOL: &str = "security.protocol";
 
-/// Reads how a client's connections are encrypted and authenticated, for any `with_client_security`.
+/// Reads how a client's connections are encrypted and authenticated, for any
+/// `with_client_security`.
 ///
 /// # Errors
 /// Invalid settings, with file and line.

@@ -1,6 +1,7 @@
-//! Replaces `${NAME:KEY}` and `${NAME:PATH:KEY}` by values of config providers (`config.providers`).
-//! Kafka's three providers are built in, with the parameters that limit what they may read
-//! (`allowed.paths`, `allowlist.pattern`). Other parameters have no effect, as in Kafka.
+//! Replaces `${NAME:KEY}` and `${NAME:PATH:KEY}` by values of config providers
+//! (`config.providers`). Kafka's three providers are built in, with the parameters that limit what
+//! they may read (`allowed.paths`, `allowlist.pattern`). Other parameters have no effect, as in
+//! Kafka.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

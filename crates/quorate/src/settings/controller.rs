@@ -187,8 +187,9 @@ pub(super) fn read_quorum(
     Ok(QuorumServers { static_voters: Some(set), bootstrap_servers: bootstrap })
 }
 
-/// Without a configured address, a static voter advertises its address in `controller.quorum.voters`. Other
-/// nodes are known to reach that one, and may not be able to resolve the name of this machine (KAFKA-20380).
+/// Without a configured address, a static voter advertises its address in
+/// `controller.quorum.voters`. Other nodes are known to reach that one, and may not be able to
+/// resolve the name of this machine (KAFKA-20380).
 fn advertise_voter_address(listener: &mut ListenerSettings, quorum: &QuorumServers, node: NodeId) {
     if listener.is_advertised || listener.has_configured_host {
         return;
@@ -233,7 +234,8 @@ fn read_protected_topics(settings: &Settings) -> Result<Option<ProtectedTopics>,
     Ok(Some(ProtectedTopics::new(pattern, move |topic| names.is_match(topic))))
 }
 
-/// The position of the first `*` after a plain character of a name. A class such as `\d` is not plain.
+/// The position of the first `*` after a plain character of a name. A class such as `\d` is not
+/// plain.
 fn find_glob_star(pattern: &str) -> Option<usize> {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
     pattern.match_indices('*').map(|(star, _)| star).find(|star| {
@@ -258,8 +260,9 @@ pub fn voter_at(
     }
 }
 
-/// With variables, an empty directory is formatted without a command. So a cluster in the default directory would be
-/// bootstrapped anew whenever `/tmp` is emptied, which systemd's `PrivateTmp` does at each restart.
+/// With variables, an empty directory is formatted without a command. So a cluster in the default
+/// directory would be bootstrapped anew whenever `/tmp` is emptied, which systemd's `PrivateTmp`
+/// does at each restart.
 fn check_directory_is_set(settings: &Settings) -> Result<(), SettingsError> {
     let is_set = ["log.dirs", "log.dir", "metadata.log.dir"].iter().any(|key| settings.is_set(key));
     if is_set || !settings.is_from_environment() {

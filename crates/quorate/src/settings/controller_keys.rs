@@ -1,5 +1,6 @@
-//! The effect that each of Kafka's configuration keys has on a controller. `quorate-config` has their
-//! allowed values and defaults. `docs/operations/configuration.md` contains these tables; a test compares them.
+//! The effect that each of Kafka's configuration keys has on a controller. `quorate-config` has
+//! their allowed values and defaults. `docs/operations/configuration.md` contains these tables; a
+//! test compares them.
 
 use super::sasl::UNSUPPORTED_CLASS;
 use super::setting_key::{

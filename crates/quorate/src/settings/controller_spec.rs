@@ -24,14 +24,15 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 const QUEUED_REQUEST_BYTES_MIN: usize = 16 * 1024 * 1024;
 
 impl ControllerSpec {
-    /// Reads a controller's properties file with Kafka's keys, and opens its listeners. It logs unknown keys as warnings.
-    /// It needs the feature `properties`.
+    /// Reads a controller's properties file with Kafka's keys, and opens its listeners. It logs
+    /// unknown keys as warnings. It needs the feature `properties`.
     ///
-    /// The directories must be formatted, by `quorate format` or by Kafka's tool; the cluster's id comes from them. The
-    /// controller reloads its key and trust stores when they change.
+    /// The directories must be formatted, by `quorate format` or by Kafka's tool; the cluster's id
+    /// comes from them. The controller reloads its key and trust stores when they change.
     ///
     /// # Errors
-    /// Invalid settings, with file and line; a directory that is not formatted; a port that is in use.
+    /// Invalid settings, with file and line; a directory that is not formatted; a port that is in
+    /// use.
     pub fn from_properties(file: impl AsRef<Path>) -> Result<ControllerSpec, SettingsError> {
         let settings = Settings::load_file(file.as_ref(), &[])?;
         for warning in settings.warnings() {
@@ -40,8 +41,9 @@ impl ControllerSpec {
         ControllerSpec::from_settings(&settings)
     }
 
-    /// The same for settings that you have loaded. With [settings from the environment](Settings::from_environment) the
-    /// directories may be empty: the controllers in `controller.quorum.voters` then bootstrap or join the cluster.
+    /// The same for settings that you have loaded. With
+    /// [settings from the environment](Settings::from_environment) the directories may be empty:
+    /// the controllers in `controller.quorum.voters` then bootstrap or join the cluster.
     ///
     /// # Errors
     /// As [`from_properties`](ControllerSpec::from_properties).
@@ -71,7 +73,8 @@ impl ControllerSpec {
     }
 }
 
-/// Reads the stores of the controller, and opens its listeners. `controller` was read from `settings` with these `roles`.
+/// Reads the stores of the controller, and opens its listeners. `controller` was read from
+/// `settings` with these `roles`.
 pub(super) fn controller_spec(
     settings: &Settings,
     mut controller: ControllerSettings,
@@ -182,7 +185,8 @@ pub fn connection_limits(
         memory.map(|bytes: usize| bytes.max(QUEUED_REQUEST_BYTES_MIN)),
     );
 
-    // Kafka's default is meant for the tickets of Kerberos. It would let anybody cause much work without a login.
+    // Kafka's default is meant for the tickets of Kerberos. It would let anybody cause much work
+    // without a login.
     let login = "sasl.server.max.receive.size";
     if settings.is_set(login) {
         set_if_some(&mut limits.max_login_frame_bytes, settings.integer_value(login));

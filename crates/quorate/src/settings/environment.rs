@@ -1,7 +1,8 @@
 //! Reads settings from environment variables, by the rules of the image `apache/kafka`.
 //!
-//! A variable `KAFKA_…` sets the key that the rest of its name spells in lower case. `_` stands for `.`, `__` for `_`,
-//! and `___` for `-`. Its value is read like that of a properties file, because the image writes it into one.
+//! A variable `KAFKA_…` sets the key that the rest of its name spells in lower case. `_` stands for
+//! `.`, `__` for `_`, and `___` for `-`. Its value is read like that of a properties file, because
+//! the image writes it into one.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -62,7 +63,8 @@ impl Environment {
         Environment { variables, system_properties }
     }
 
-    /// The names of the variables that set one of Kafka's keys. Others, such as `KAFKA_HOME`, may have another purpose.
+    /// The names of the variables that set one of Kafka's keys. Others, such as `KAFKA_HOME`, may
+    /// have another purpose.
     pub fn known_variables(&self) -> Vec<&str> {
         let names = self.variables.keys().map(String::as_str);
         names
@@ -78,7 +80,8 @@ impl std::fmt::Debug for Environment {
 }
 
 impl Settings {
-    /// Reads the settings from environment variables. `overrides` have the form `key=value` and take precedence.
+    /// Reads the settings from environment variables. `overrides` have the form `key=value` and
+    /// take precedence.
     ///
     /// # Errors
     /// The invalid settings, with the names of their variables.
@@ -110,8 +113,8 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Whether the settings are from environment variables. `controller.quorum.voters` then names the initial voters of a
-    /// dynamic quorum.
+    /// Whether the settings are from environment variables. `controller.quorum.voters` then names
+    /// the initial voters of a dynamic quorum.
     pub fn is_from_environment(&self) -> bool {
         self.file.is_none()
     }
@@ -138,8 +141,8 @@ pub(super) fn variable_of_key(key: &str) -> String {
     format!("{PREFIX}{}", name.to_uppercase())
 }
 
-/// Resolves the backslashes in the value of a variable. Unlike in the image, a line break stays part of the value:
-/// otherwise the lines of a private key would be logged as unknown keys.
+/// Resolves the backslashes in the value of a variable. Unlike in the image, a line break stays
+/// part of the value: otherwise the lines of a private key would be logged as unknown keys.
 fn unescape(name: &str, value: &str) -> Result<String, SettingsError> {
     let mut assignment = "key=".to_owned();
     let mut is_escaped = false;

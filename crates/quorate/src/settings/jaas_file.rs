@@ -1,6 +1,7 @@
 //! Reads the JAAS file that `-Djava.security.auth.login.config` names in the variable `KAFKA_OPTS`.
 //!
-//! Kafka takes its SASL users and passwords from that file unless a `sasl.jaas.config` setting applies.
+//! Kafka takes its SASL users and passwords from that file unless a `sasl.jaas.config` setting
+//! applies.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,7 +25,8 @@ impl fmt::Debug for SystemProperties {
 }
 
 impl SystemProperties {
-    /// Kafka's scripts split the options at every space, even between quotes. The last value of a property counts.
+    /// Kafka's scripts split the options at every space, even between quotes. The last value of a
+    /// property counts.
     pub(super) fn parse(options: &str) -> SystemProperties {
         let words = options.split_ascii_whitespace();
         let pairs = words.filter_map(|word| word.strip_prefix("-D")?.split_once('='));
@@ -38,8 +40,8 @@ impl SystemProperties {
         Some(value.strip_prefix("file:").unwrap_or(value))
     }
 
-    /// Reads the first of these sections that has a module. Returns its place for error messages, and its modules;
-    /// `None` if no JAAS file is named.
+    /// Reads the first of these sections that has a module. Returns its place for error messages,
+    /// and its modules; `None` if no JAAS file is named.
     pub(super) fn read_jaas_section(
         &self,
         names: &[&str],
@@ -76,8 +78,8 @@ impl SystemProperties {
         Ok(Some((place, modules)))
     }
 
-    /// Replaces each `${name}`, as Java does. Otherwise the reference itself would be a valid password. `None` if a
-    /// property is missing or empty.
+    /// Replaces each `${name}`, as Java does. Otherwise the reference itself would be a valid
+    /// password. `None` if a property is missing or empty.
     fn expand(&self, mut text: &str) -> Option<String> {
         let mut expanded = String::new();
         while let Some((before, reference)) = text.split_once("${")

@@ -1,8 +1,8 @@
 //! Reads JKS, the format of Java's key and trust stores before Java 9, with the crate `jks`.
 //!
-//! This uses the crate's decoder, because its `KeyStore` always needs a password, and only supports ASCII in it. The
-//! decoder trusts the lengths in a file. A running controller reloads its stores and must survive a damaged one, so
-//! the lengths are checked first.
+//! This uses the crate's decoder, because its `KeyStore` always needs a password, and only supports
+//! ASCII in it. The decoder trusts the lengths in a file. A running controller reloads its stores
+//! and must survive a damaged one, so the lengths are checked first.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -24,8 +24,8 @@ pub(super) fn is_jks(bytes: &[u8]) -> bool {
     bytes.starts_with(&MAGIC.to_be_bytes())
 }
 
-/// The entries of a file, whose private keys are still encrypted. As in Java, the checksum is verified only if there
-/// is a password.
+/// The entries of a file, whose private keys are still encrypted. As in Java, the checksum is
+/// verified only if there is a password.
 pub(super) fn read_entries(
     bytes: &[u8],
     password: Option<&str>,

@@ -1,5 +1,5 @@
-//! Reads keys and certificates from PEM texts, PKCS#12 files and JKS files, which `ssl.keystore.*` and
-//! `ssl.truststore.*` name.
+//! Reads keys and certificates from PEM texts, PKCS#12 files and JKS files, which `ssl.keystore.*`
+//! and `ssl.truststore.*` name.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -22,7 +22,8 @@ pub enum KeyStoreKind {
     Jks,
 }
 
-/// Reads a key and its certificates from a file. `password` opens the file, and `key_password` a key in PEM or JKS.
+/// Reads a key and its certificates from a file. `password` opens the file, and `key_password` a
+/// key in PEM or JKS.
 pub fn parse_key_store(
     kind: KeyStoreKind,
     bytes: &[u8],
@@ -61,7 +62,8 @@ pub fn parse_key_store(
     Ok(KeyStore { chain, key: PrivatePkcs8KeyDer::from(key).into() })
 }
 
-/// Java chooses among several keys for each connection. The key decides the node's principal, so this does not guess.
+/// Java chooses among several keys for each connection. The key decides the node's principal, so
+/// this does not guess.
 fn single_key<T>(mut keys: impl Iterator<Item = T>) -> Result<T, SettingsError> {
     match (keys.next(), keys.next()) {
         (Some(key), None) => Ok(key),
@@ -105,8 +107,9 @@ pub fn parse_pem_key_store(
     Ok(KeyStore { chain, key })
 }
 
-/// Reads trusted certificates from a file. The certificate of a private key in the file is trusted only if it is
-/// self-issued, because rustls cannot verify it without its issuer. The rest of its chain is never trusted.
+/// Reads trusted certificates from a file. The certificate of a private key in the file is trusted
+/// only if it is self-issued, because rustls cannot verify it without its issuer. The rest of its
+/// chain is never trusted.
 pub fn parse_trust_store(
     kind: KeyStoreKind,
     bytes: &[u8],
@@ -189,7 +192,8 @@ fn describe_pem_error(error: &pem::Error) -> String {
     }
 }
 
-/// Gives BEGIN and END lines of their own: a properties file may have a whole certificate in one line.
+/// Gives BEGIN and END lines of their own: a properties file may have a whole certificate in one
+/// line.
 fn split_pem_lines(pem: &str) -> String {
     let markers = compile_pattern("-----(BEGIN|END) [A-Z0-9 ]+-----");
     markers.replace_all(pem, "\n$0\n").into_owned()

@@ -33,7 +33,8 @@ pub struct ListenerSettings {
 
 /// The listeners of a node, by its roles.
 pub(super) struct NodeListeners {
-    /// In the order of `controller.listener.names`. A controller has at least one, and other controllers use the first.
+    /// In the order of `controller.listener.names`. A controller has at least one, and other
+    /// controllers use the first.
     pub(super) of_controller: Vec<ListenerSettings>,
     /// A broker has at least one, and other brokers use the first.
     pub(super) of_broker: Vec<ListenerSettings>,
@@ -41,7 +42,8 @@ pub(super) struct NodeListeners {
     pub(super) to_controllers: (String, SecurityProtocol),
 }
 
-/// Reads the listeners. `advertised.listeners` may contain those of other nodes, which can share the file.
+/// Reads the listeners. `advertised.listeners` may contain those of other nodes, which can share
+/// the file.
 ///
 /// # Errors
 /// Invalid settings, with file and line.
@@ -105,7 +107,8 @@ pub(super) fn read_listeners(
     Ok(NodeListeners { of_controller, of_broker, to_controllers: (names[0].to_owned(), protocol) })
 }
 
-/// Checks that a controller has all listeners in `names`, and that no node has a listener of a role that it lacks.
+/// Checks that a controller has all listeners in `names`, and that no node has a listener of a role
+/// that it lacks.
 fn check_listeners_of_roles(
     settings: &Settings,
     listeners: &[Endpoint],
@@ -189,7 +192,8 @@ fn check_early_start_listeners(
     }
 }
 
-/// The name of the inter-broker listener. A controller has none, but Kafka rejects contradictory settings.
+/// The name of the inter-broker listener. A controller has none, but Kafka rejects contradictory
+/// settings.
 fn read_inter_broker_listener(
     settings: &Settings,
     names: &[&str],
@@ -232,8 +236,9 @@ fn read_inter_broker_listener(
 struct ListenerProtocols(BTreeMap<String, SecurityProtocol>);
 
 impl ListenerProtocols {
-    /// Reads `listener.security.protocol.map`. By default, a listener named like a protocol uses it, and
-    /// controller listeners use PLAINTEXT unless any listener is named like another protocol.
+    /// Reads `listener.security.protocol.map`. By default, a listener named like a protocol uses
+    /// it, and controller listeners use PLAINTEXT unless any listener is named like another
+    /// protocol.
     fn new(settings: &Settings, controllers: &[&str]) -> Result<ListenerProtocols, SettingsError> {
         let mut protocols = BTreeMap::new();
         for pair in settings.text_value(SECURITY_PROTOCOL_MAP).unwrap_or_default().split(',') {
@@ -292,7 +297,8 @@ impl ListenerProtocols {
     }
 }
 
-/// The advertised host of a listener, or else the host that it binds; `None` if that means all interfaces.
+/// The advertised host of a listener, or else the host that it binds; `None` if that means all
+/// interfaces.
 fn configured_host<'a>(
     listener: &'a Endpoint,
     advertised: Option<&'a Endpoint>,
@@ -314,8 +320,8 @@ fn host_name() -> String {
     full_host_name(name.trim(), &read("/etc/hosts")).to_owned()
 }
 
-/// The full name of a host that has a short name in `/etc/hosts`, as in `10.1.2.3 one.example.com one`;
-/// otherwise the name itself.
+/// The full name of a host that has a short name in `/etc/hosts`, as in
+/// `10.1.2.3 one.example.com one`; otherwise the name itself.
 fn full_host_name<'a>(name: &'a str, hosts: &'a str) -> &'a str {
     let names = |line: &'a str| {
         let line = line.split('#').next().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Reads the cluster's id from a node's log directories, and checks them before a controller starts.
+//! Reads the cluster's id from a node's log directories, and checks them before a controller
+//! starts.
 
 use std::path::Path;
 
@@ -12,14 +13,17 @@ use crate::nodes::controller::NODE_KIND;
 use crate::nodes::format::format_directory;
 use crate::nodes::log_directories::check_log_directories;
 
-/// The id that the image `apache/kafka` uses without `CLUSTER_ID`, so that its brokers have the same.
+/// The id that the image `apache/kafka` uses without `CLUSTER_ID`, so that its brokers have the
+/// same.
 const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
 
 impl ControllerSettings {
-    /// Checks that all directories belong to this node, and returns the cluster id that they were formatted with.
+    /// Checks that all directories belong to this node, and returns the cluster id that they were
+    /// formatted with.
     ///
     /// # Errors
-    /// If one cannot be read or belongs to others, or if the metadata log is in another than the configured one.
+    /// If one cannot be read or belongs to others, or if the metadata log is in another than the
+    /// configured one.
     pub(crate) fn check_log_directories(&self) -> Result<String, SettingsError> {
         let cluster_id = read_cluster_id(&self.metadata_log_dir)?;
 
@@ -32,12 +36,13 @@ impl ControllerSettings {
         Ok(cluster_id)
     }
 
-    /// The same for [settings from the environment](Settings::from_environment), whose directories may be empty. Formats
-    /// those, except that of the metadata log, which the start of the controller formats.
+    /// The same for [settings from the environment](Settings::from_environment), whose directories
+    /// may be empty. Formats those, except that of the metadata log, which the start of the
+    /// controller formats.
     ///
     /// # Errors
-    /// Also if `CLUSTER_ID` is not the id in the directories, or if an empty controller has no other initial voters to ask.
-    /// Nothing is formatted then.
+    /// Also if `CLUSTER_ID` is not the id in the directories, or if an empty controller has no
+    /// other initial voters to ask. Nothing is formatted then.
     pub(crate) fn prepare_log_directories(
         &self,
         settings: &Settings,

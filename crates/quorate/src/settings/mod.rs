@@ -1,14 +1,15 @@
 //! Reads and validates Kafka's configuration, from properties files or from the [`Environment`].
 //!
-//! Use this module to configure a node the way Kafka is configured. An error names the file, the line and the allowed
-//! values, and all errors in a file are reported together. Broker keys are accepted, so that brokers and controllers
-//! can share a file. An unknown key causes a warning. The protocols `SSL` and `SASL_SSL` are an error without the
-//! feature `tls`.
+//! Use this module to configure a node the way Kafka is configured. An error names the file, the
+//! line and the allowed values, and all errors in a file are reported together. Broker keys are
+//! accepted, so that brokers and controllers can share a file. An unknown key causes a warning. The
+//! protocols `SSL` and `SASL_SSL` are an error without the feature `tls`.
 //!
-//! As with Kafka's scripts, the variable `KAFKA_OPTS` of the process can name a JAAS file, even if the other settings
-//! come from a properties file.
+//! As with Kafka's scripts, the variable `KAFKA_OPTS` of the process can name a JAAS file, even if
+//! the other settings come from a properties file.
 //!
-//! To start a node, you only need [`ControllerSpec::from_properties`](crate::ControllerSpec::from_properties) or
+//! To start a node, you only need
+//! [`ControllerSpec::from_properties`](crate::ControllerSpec::from_properties) or
 //! [`BrokerSpec::from_properties`](crate::BrokerSpec::from_properties).
 
 mod addresses;
@@ -70,8 +71,8 @@ pub use self::{
     setting_key::keys_to_markdown,
 };
 
-/// Why a configuration cannot be used: a line for each problem, with the file, the line and the key. It contains no
-/// secrets.
+/// Why a configuration cannot be used: a line for each problem, with the file, the line and the
+/// key. It contains no secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct SettingsError {
@@ -99,7 +100,8 @@ pub struct Settings {
     cluster_id: Option<String>,
     system_properties: SystemProperties,
     entries: BTreeMap<String, SettingEntry>,
-    /// The prefix of keys that take precedence, such as `listener.name.controller.`; otherwise empty.
+    /// The prefix of keys that take precedence, such as `listener.name.controller.`; otherwise
+    /// empty.
     prefix: String,
     /// The values that refer to config providers, as they are written.
     references: BTreeMap<String, String>,
@@ -238,8 +240,8 @@ impl Settings {
             .collect()
     }
 
-    /// The value of an integer key; `None` if it has none, or the type cannot represent it, such as a
-    /// negative number that means "no limit".
+    /// The value of an integer key; `None` if it has none, or the type cannot represent it, such as
+    /// a negative number that means "no limit".
     pub fn integer_value<T: TryFrom<i64>>(&self, name: &str) -> Option<T> {
         T::try_from(java::parse_long(self.text_value(name)?)?).ok()
     }
@@ -286,8 +288,8 @@ impl Settings {
             .collect()
     }
 
-    /// The settings for DescribeConfigs: all of Kafka's keys for controllers, and other keys that are set. As
-    /// in Kafka, `node.id` and `broker.id` have the same value.
+    /// The settings for DescribeConfigs: all of Kafka's keys for controllers, and other keys that
+    /// are set. As in Kafka, `node.id` and `broker.id` have the same value.
     fn described_settings(&self) -> Vec<NodeSetting> {
         let is_shown =
             |key: &&ConfigKey| !key.name.starts_with("quorate.") || self.is_set(key.name);

@@ -1,4 +1,5 @@
-//! Without the feature `tls`, settings that ask for TLS are an error. A node never falls back to plaintext.
+//! Without the feature `tls`, settings that ask for TLS are an error. A node never falls back to
+//! plaintext.
 
 use quorate_runtime::tls::{ClientTls, ServerTls};
 

@@ -55,7 +55,8 @@ pub fn read_quotas(
     Ok(quotas)
 }
 
-/// Checks that the response to a failed authentication is sent before the connection is closed as idle.
+/// Checks that the response to a failed authentication is sent before the connection is closed as
+/// idle.
 ///
 /// # Errors
 /// The delay is too long.

@@ -1,5 +1,5 @@
-//! Checks constraints between several keys. Kafka checks them on every node, even those that only concern
-//! brokers, so a controller does too.
+//! Checks constraints between several keys. Kafka checks them on every node, even those that only
+//! concern brokers, so a controller does too.
 
 use quorate_config::java;
 

@@ -107,13 +107,14 @@ fn read_mechanism(settings: &Settings, key: &str) -> Result<Mechanism, SettingsE
     named.ok_or_else(|| settings.setting_error(key, UNSUPPORTED_MECHANISM))
 }
 
-/// The login modules of a listener's mechanism. The first that exists counts: the listener's setting, the listener's
-/// section of the JAAS file, and the section for all listeners.
+/// The login modules of a listener's mechanism. The first that exists counts: the listener's
+/// setting, the listener's section of the JAAS file, and the section for all listeners.
 fn read_server_context(
     settings: &Settings,
     mechanism: Mechanism,
 ) -> Result<Option<JaasContext>, SettingsError> {
-    // Kafka ignores the key without a listener's prefix, so that key must not replace the users of a file.
+    // Kafka ignores the key without a listener's prefix, so that key must not replace the users of
+    // a file.
     let mut key = jaas_config_key(mechanism);
     if settings.system_properties.jaas_file().is_some() {
         key = settings.listener_key(&key);
@@ -175,7 +176,8 @@ impl JaasContext {
         Ok(Some(JaasContext { place, modules }))
     }
 
-    /// As in Kafka, the first module with an option supplies that option, even if it is meant for another mechanism.
+    /// As in Kafka, the first module with an option supplies that option, even if it is meant for
+    /// another mechanism.
     fn credentials(&self, mechanism: Mechanism) -> Result<Credentials, SettingsError> {
         let option = |name| self.modules.iter().find_map(|module| module.options.get(name));
         let (Some(username), Some(password)) = (option("username"), option("password")) else {

@@ -1,5 +1,5 @@
-//! Reads how listeners authenticate clients and how the controller authenticates itself, including key and
-//! certificate files.
+//! Reads how listeners authenticate clients and how the controller authenticates itself, including
+//! key and certificate files.
 
 use quorate_config::node::file_key;
 use quorate_runtime::ClientSecurity;
@@ -19,8 +19,9 @@ pub struct SecuritySettings {
     pub outgoing: ClientSecurity,
     /// Problems that do not prevent the use of the configuration.
     pub warnings: Vec<String>,
-    /// A failed TLS handshake of the controller with itself, and trusted certificates that lack their issuers. These
-    /// are also among the warnings. They do not prevent a start, because the peers may use Java or other settings.
+    /// A failed TLS handshake of the controller with itself, and trusted certificates that lack
+    /// their issuers. These are also among the warnings. They do not prevent a start, because the
+    /// peers may use Java or other settings.
     pub certificate_problems: Vec<SettingsError>,
 }
 
@@ -62,7 +63,8 @@ impl SecuritySettings {
     }
 }
 
-/// How this node connects to a listener of other nodes. `mechanism_key` names the mechanism of its login.
+/// How this node connects to a listener of other nodes. `mechanism_key` names the mechanism of its
+/// login.
 pub(super) fn read_client_security(
     settings: &Settings,
     listener: &str,
@@ -86,7 +88,8 @@ pub(super) fn listener_security(
 ) -> Result<ListenerSecurity, SettingsError> {
     let settings = &settings.for_listener(&listener.endpoint.name);
 
-    // Ignoring a listener's own class would give its clients other principals than they have in Kafka.
+    // Ignoring a listener's own class would give its clients other principals than they have in
+    // Kafka.
     const BUILDER: &str = "principal.builder.class";
     if settings.text_value(BUILDER) != file_key(BUILDER).and_then(|key| key.default) {
         let problem =

@@ -87,8 +87,8 @@ pub fn find_controller_setting(name: &str) -> Option<&'static ConfigKey> {
     file_key(name).filter(|_| setting_keys().any(|key| key.name == name))
 }
 
-/// What is wrong with a trimmed value; `None` if it is allowed. Keys that only concern brokers have no
-/// effect, but values that stock Kafka rejects are rejected here too.
+/// What is wrong with a trimmed value; `None` if it is allowed. Keys that only concern brokers have
+/// no effect, but values that stock Kafka rejects are rejected here too.
 pub fn value_problem(key: &ConfigKey, value: &str) -> Option<String> {
     match setting_keys().find(|setting| setting.name == key.name) {
         Some(SettingKey { support: Support::Unsupported, note, .. }) => Some((*note).to_owned()),
@@ -138,8 +138,8 @@ pub fn suggest_setting(name: &str) -> Option<&'static str> {
         .map(|(_, known)| known)
 }
 
-/// Lists the keys of a properties file as Markdown tables, with their types, their defaults, and whether quorate supports
-/// them. The text is meant for people, and may change between releases.
+/// Lists the keys of a properties file as Markdown tables, with their types, their defaults, and
+/// whether quorate supports them. The text is meant for people, and may change between releases.
 pub fn keys_to_markdown() -> String {
     let mut text = String::new();
     for section in CONTROLLER_KEY_SECTIONS {

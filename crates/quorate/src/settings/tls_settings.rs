@@ -36,7 +36,8 @@ impl Settings {
         protocol.has_tls().then(|| read_server_tls(&settings, protocol.has_sasl())).transpose()
     }
 
-    /// Reads only the TLS configuration of connections to this listener of other nodes, if it uses TLS.
+    /// Reads only the TLS configuration of connections to this listener of other nodes, if it uses
+    /// TLS.
     pub(crate) fn client_tls(
         &self,
         listener: &ListenerSettings,
@@ -48,8 +49,8 @@ impl Settings {
     /// Checks that a listener's certificate `new` may replace `old` without a restart (KIP-978).
     ///
     /// # Errors
-    /// If the subject changes or an alternative name is removed, unless these settings allow that. Peers would reject
-    /// the node only at their next connection, which is often the next election.
+    /// If the subject changes or an alternative name is removed, unless these settings allow that.
+    /// Peers would reject the node only at their next connection, which is often the next election.
     pub(crate) fn check_certificate_change(
         &self,
         old: &LoadedCertificate,
@@ -114,7 +115,8 @@ impl Settings {
 /// # Errors
 /// Invalid settings, with file and line.
 pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> Result<ServerTls, SettingsError> {
-    // With SASL, client certificates are optional unless this listener has its own `ssl.client.auth`.
+    // With SASL, client certificates are optional unless this listener has its own
+    // `ssl.client.auth`.
     let configured = if has_sasl {
         settings.text_value(&settings.listener_key(CLIENT_AUTH))
     } else {
@@ -155,7 +157,8 @@ pub fn read_server_tls(settings: &Settings, has_sasl: bool) -> Result<ServerTls,
     Ok(tls.with_principal_mapping(move |subject| mapper.principal_name(subject)))
 }
 
-/// Tries the handshake that other controllers perform with this one, and checks whom each listener trusts.
+/// Tries the handshake that other controllers perform with this one, and checks whom each listener
+/// trusts.
 pub fn find_certificate_problems(
     settings: &Settings,
     controller: &ControllerSettings,
@@ -273,8 +276,8 @@ fn read_trust_store(settings: &Settings) -> Result<Option<TrustStore>, SettingsE
         })
 }
 
-/// Whether the `keystore` or `truststore` has the type PEM. As in Kafka, PEM must be in capitals and must not have a
-/// password.
+/// Whether the `keystore` or `truststore` has the type PEM. As in Kafka, PEM must be in capitals
+/// and must not have a password.
 fn is_pem_store(settings: &Settings, store: &str) -> Result<bool, SettingsError> {
     let key = format!("ssl.{store}.type");
     let password = format!("ssl.{store}.password");
@@ -339,8 +342,8 @@ fn contains_bytes(bytes: &[u8], wanted: &[u8]) -> bool {
     bytes.windows(wanted.len()).any(|part| part == wanted)
 }
 
-/// The format and the contents of the `keystore` or `truststore`. Java tells JKS from PKCS12 by the contents,
-/// whichever of the two types is configured.
+/// The format and the contents of the `keystore` or `truststore`. Java tells JKS from PKCS12 by the
+/// contents, whichever of the two types is configured.
 fn read_store_file(
     settings: &Settings,
     store: &str,

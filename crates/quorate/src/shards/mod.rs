@@ -1,11 +1,14 @@
-//! Sharding with a single owner per shard: workers that open shards, and routers that find a shard's owner.
+//! Sharding with a single owner per shard: workers that open shards, and routers that find a
+//! shard's owner.
 //!
-//! Use this module if your service splits its data into shards, and each shard must be served by one process at a time.
-//! The controller assigns each shard of a *single-owner topic* to one worker. quorate does not store or copy the
-//! shard's data: keep the data in storage that all workers can reach, such as an object store.
+//! Use this module if your service splits its data into shards, and each shard must be served by
+//! one process at a time. The controller assigns each shard of a *single-owner topic* to one
+//! worker. quorate does not store or copy the shard's data: keep the data in storage that all
+//! workers can reach, such as an object store.
 //!
-//! A planned move makes three calls, in this order: `prepare` on the next owner, `close` on the old owner, and `open`
-//! on the next owner. If a worker crashes, other workers open its shards after its session has ended.
+//! A planned move makes three calls, in this order: `prepare` on the next owner, `close` on the old
+//! owner, and `open` on the next owner. If a worker crashes, other workers open its shards after
+//! its session has ended.
 //!
 //! ```
 //! use std::sync::Mutex;

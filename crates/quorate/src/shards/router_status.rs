@@ -12,13 +12,15 @@ use quorate_node::metrics::{MetricDefinition, PrometheusText, count_to_f64, writ
 pub struct RouterStatus {
     /// Whether the routes still follow the controllers, or try to. If not, restart the process.
     ///
-    /// Use this for readiness too. A router cannot tell whether it is cut off or all controllers are down, and in an outage
-    /// its last routes are right. So a probe of the contact would take all routers out of service for nothing.
+    /// Use this for readiness too. A router cannot tell whether it is cut off or all controllers
+    /// are down, and in an outage its last routes are right. So a probe of the contact would take
+    /// all routers out of service for nothing.
     pub is_running: bool,
-    /// The time since the active controller has last responded, normally below a second. The routes can be outdated by
-    /// that much. `None` if they have stopped.
+    /// The time since the active controller has last responded, normally below a second. The routes
+    /// can be outdated by that much. `None` if they have stopped.
     pub since_controller_contact: Option<Duration>,
-    /// The shards that a worker serves, or whose [last owner](super::Route::is_last_owner) is tried.
+    /// The shards that a worker serves, or whose [last owner](super::Route::is_last_owner) is
+    /// tried.
     pub shards_with_route: usize,
     /// The shards whose requests wait, because they are being opened or closed, or have no owner.
     pub shards_without_route: usize,

@@ -18,11 +18,12 @@ use crate::box_future::BoxFuture;
 use crate::nodes::observer_updates::CommittedMetadata;
 use crate::nodes::{ObserverError, ObserverSpec, RunningObserver};
 
-/// How long a shard that is not in the metadata is waited for, before the controllers are asked. A new one mostly
-/// arrives within this time.
+/// How long a shard that is not in the metadata is waited for, before the controllers are asked. A
+/// new one mostly arrives within this time.
 const UNKNOWN_SHARD_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a route that has failed is waited on. It stays the same if only the worker's lease or network is out.
+/// How long a route that has failed is waited on. It stays the same if only the worker's lease or
+/// network is out.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// Where to send the requests for a shard.
@@ -43,8 +44,8 @@ pub struct Route {
     pub address: String,
     /// The epoch of the owner's grant.
     pub epoch: LeaderEpoch,
-    /// Whether the worker's session has ended, and the shard has no successor yet. The worker may be
-    /// dead. If it is only cut off from the controllers, it can still
+    /// Whether the worker's session has ended, and the shard has no successor yet. The worker may
+    /// be dead. If it is only cut off from the controllers, it can still
     /// [confirm its grant](super::Grant::confirm) and serve the request.
     pub is_last_owner: bool,
 }
@@ -57,7 +58,8 @@ impl Route {
         Route::of(image, topic, index, &topic.partition(index)?)
     }
 
-    /// What a request brings to the worker, for [`WorkerHandle::shard`](super::WorkerHandle::shard).
+    /// What a request brings to the worker, for
+    /// [`WorkerHandle::shard`](super::WorkerHandle::shard).
     pub fn shard(&self) -> ShardRef {
         ShardRef { index: self.index, shard_count: self.shard_count, topic_id: self.topic_id }
     }
@@ -109,10 +111,11 @@ pub enum RouteError {
     Stopped,
 }
 
-/// The owners of all shards, kept up to date by an [observer](RunningObserver). Clones share it, and the last one stops it.
+/// The owners of all shards, kept up to date by an [observer](RunningObserver). Clones share it,
+/// and the last one stops it.
 ///
-/// A route can be outdated at any time. The worker then refuses the request. Retry with a new route, which can name
-/// another shard:
+/// A route can be outdated at any time. The worker then refuses the request. Retry with a new
+/// route, which can name another shard:
 ///
 /// ```no_run
 /// # use quorate::shards::{RouteError, Routes, ShardRef};
@@ -135,8 +138,8 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Follows the controllers at these addresses: `host:port`, separated by commas. It returns when it has their
-    /// metadata, and waits for that without a time limit.
+    /// Follows the controllers at these addresses: `host:port`, separated by commas. It returns
+    /// when it has their metadata, and waits for that without a time limit.
     ///
     /// # Errors
     /// As [`ObserverSpec::start`].
@@ -168,21 +171,23 @@ impl Routes {
         })
     }
 
-    /// The owner of a key: that of the shard with the index `hash % shard_count`. All routers need the same hash function,
-    /// in all their versions; the hashers of the standard library do not promise that.
+    /// The owner of a key: that of the shard with the index `hash % shard_count`. All routers need
+    /// the same hash function, in all their versions; the hashers of the standard library do not
+    /// promise that.
     ///
-    /// It waits while the shard moves, or has neither an owner nor a [last owner](Route::is_last_owner).
-    /// The wait has no time limit, and is cancel safe.
+    /// It waits while the shard moves, or has neither an owner nor a
+    /// [last owner](Route::is_last_owner). The wait has no time limit, and is cancel safe.
     ///
     /// # Errors
-    /// If there is no such topic. The controllers confirm that first, so a topic is found as soon as its creation is
-    /// acknowledged. That takes about half a second, and as long as no controller responds.
+    /// If there is no such topic. The controllers confirm that first, so a topic is found as soon
+    /// as its creation is acknowledged. That takes about half a second, and as long as no
+    /// controller responds.
     pub async fn owner_of_hash(&self, topic: &str, hash: u64) -> Result<Route, RouteError> {
         self.owner_with(topic, |shard_count| (hash % shard_count as u64) as i32).await
     }
 
-    /// The owner of the shard with a fixed index. Do not compute the index from the number of shards, which can change
-    /// before this call; use [`owner_with`](Self::owner_with) for that.
+    /// The owner of the shard with a fixed index. Do not compute the index from the number of
+    /// shards, which can change before this call; use [`owner_with`](Self::owner_with) for that.
     ///
     /// # Errors
     /// As [`owner_with`](Self::owner_with).
@@ -190,8 +195,8 @@ impl Routes {
         self.owner_with(topic, |_| index).await
     }
 
-    /// Like [`owner_of_hash`](Self::owner_of_hash), with your own mapping. `choose_index` gets the number of shards, which
-    /// is at least 1. It is called again when the metadata changes.
+    /// Like [`owner_of_hash`](Self::owner_of_hash), with your own mapping. `choose_index` gets the
+    /// number of shards, which is at least 1. It is called again when the metadata changes.
     ///
     /// # Errors
     /// Also if the topic has no shard with that index.
@@ -205,7 +210,8 @@ impl Routes {
             let image = images.borrow_and_update().clone();
             images.has_changed().map_err(|_| RouteError::Stopped)?;
 
-            // The index and the route come from one image, so the route names the count that the index is based on.
+            // The index and the route come from one image, so the route names the count that the
+            // index is based on.
             if let Ok(index) = choose_shard(&image, topic, &choose_index) {
                 if let Some(route) = Route::find(&image, topic, index) {
                     return Ok(route);
@@ -235,7 +241,8 @@ impl Routes {
         }
     }
 
-    /// Waits after a request on `route` has failed: until the route changes, but at most a tenth of a second.
+    /// Waits after a request on `route` has failed: until the route changes, but at most a tenth of
+    /// a second.
     pub async fn wait_before_retry(&self, route: &Route) {
         self.wait_before_retry_boxed(route).await;
     }
@@ -268,7 +275,8 @@ impl Routes {
         self.images.borrow().clone()
     }
 
-    /// The state of the routes, for probes and metrics. It asks the observer's own thread, and no controller.
+    /// The state of the routes, for probes and metrics. It asks the observer's own thread, and no
+    /// controller.
     pub async fn status(&self) -> RouterStatus {
         let quorum = self.metrics.read().await.map(|metrics| metrics.node.quorum);
 

@@ -36,8 +36,8 @@ const LEAVE_SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
 /// How often the loads of the shards are measured.
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The configuration of a worker. Create it, chain its `with_` methods, and [`start`](Self::start) it. The
-/// [module](crate::shards) has an example.
+/// The configuration of a worker. Create it, chain its `with_` methods, and [`start`](Self::start)
+/// it. The [module](crate::shards) has an example.
 ///
 /// A worker needs neither an id nor a directory. Its controllers need a manager, or
 /// [`with_shards`](crate::ControllerSpec::with_shards).
@@ -62,28 +62,31 @@ impl WorkerSpec {
         Ok(WorkerSpec { broker, config })
     }
 
-    /// Sets where clients reach this worker. [Routes](crate::shards::Routes) return the text as it is.
-    /// [`start`](Self::start) refuses a wildcard, such as `0.0.0.0:7000`, `[::]:7000`, `:7000` or port 0.
+    /// Sets where clients reach this worker. [Routes](crate::shards::Routes) return the text as it
+    /// is. [`start`](Self::start) refuses a wildcard, such as `0.0.0.0:7000`, `[::]:7000`, `:7000`
+    /// or port 0.
     pub fn with_address(mut self, address: impl Into<String>) -> WorkerSpec {
         self.config.address = address.into();
         self
     }
 
-    /// Joins only the cluster with this id, and ignores the controllers of others. Without an id, the worker refuses
-    /// addresses of different clusters.
+    /// Joins only the cluster with this id, and ignores the controllers of others. Without an id,
+    /// the worker refuses addresses of different clusters.
     pub fn with_cluster_id(mut self, cluster_id: &str) -> WorkerSpec {
         self.broker = self.broker.with_cluster_id(cluster_id);
         self
     }
 
-    /// Adds a label, which placers see, and a manager in [`broker_settings`](quorate_metadata::MetadataImage::broker_settings).
-    /// An operator's label of the same name wins. The address and the labels have at most 8 KiB together.
+    /// Adds a label, which placers see, and a manager in
+    /// [`broker_settings`](quorate_metadata::MetadataImage::broker_settings). An operator's label
+    /// of the same name wins. The address and the labels have at most 8 KiB together.
     pub fn with_label(mut self, name: impl Into<String>, value: impl Into<String>) -> WorkerSpec {
         self.config.labels.insert(name.into(), value.into());
         self
     }
 
-    /// Sets this worker's share of the load, relative to the default of 100: from 1 to 1,000,000. An operator's weight wins.
+    /// Sets this worker's share of the load, relative to the default of 100: from 1 to 1,000,000.
+    /// An operator's weight wins.
     pub fn with_weight(mut self, weight: u32) -> WorkerSpec {
         self.broker = self.broker.with_weight(weight);
         self
@@ -100,8 +103,8 @@ impl WorkerSpec {
         self
     }
 
-    /// Declares the [levels](quorate_metadata::ProgramLevels) that this version of your program supports; only level 1 by default. The
-    /// worker stops if the cluster is at another level.
+    /// Declares the [levels](quorate_metadata::ProgramLevels) that this version of your program
+    /// supports; only level 1 by default. The worker stops if the cluster is at another level.
     ///
     /// # Panics
     /// If the range is empty or begins below 1.
@@ -111,9 +114,10 @@ impl WorkerSpec {
         self
     }
 
-    /// Sets the id, in place of a random one. A new process with the same id waits for the session of the previous one,
-    /// and the registration of a dead one stays until it is unregistered. Choose an id below 2³⁰: what operators set for
-    /// a larger one is removed a day after the worker has left, as for a drawn id.
+    /// Sets the id, in place of a random one. A new process with the same id waits for the session
+    /// of the previous one, and the registration of a dead one stays until it is unregistered.
+    /// Choose an id below 2³⁰: what operators set for a larger one is removed a day after the
+    /// worker has left, as for a drawn id.
     pub fn with_id(mut self, id: NodeId) -> WorkerSpec {
         self.broker.node = id;
         self.broker.raft.local.id = id;
@@ -121,9 +125,10 @@ impl WorkerSpec {
         self
     }
 
-    /// Lets grants stay valid while the controllers cannot be reached. Reads then go on in an outage of any length, but
-    /// **they can be stale**: another worker may have the shard. [`Grant::confirm`](crate::shards::Grant::confirm) serves
-    /// through an outage without that risk.
+    /// Lets grants stay valid while the controllers cannot be reached. Reads then go on in an
+    /// outage of any length, but **they can be stale**: another worker may have the shard.
+    /// [`Grant::confirm`](crate::shards::Grant::confirm) serves through an outage without that
+    /// risk.
     pub fn without_lease(mut self) -> WorkerSpec {
         self.config.has_lease = false;
         self
@@ -141,41 +146,45 @@ impl WorkerSpec {
         self
     }
 
-    /// Sets how long [`RunningWorker::leave`] may take; 25 seconds by default. Keep it a few seconds below the time after which the
-    /// process is killed: 30 seconds in Kubernetes, and 10 in Docker.
+    /// Sets how long [`RunningWorker::leave`] may take; 25 seconds by default. Keep it a few
+    /// seconds below the time after which the process is killed: 30 seconds in Kubernetes, and 10
+    /// in Docker.
     pub fn with_leave_timeout(mut self, timeout: Duration) -> WorkerSpec {
         self.config.leave_timeout = timeout;
         self
     }
 
-    /// Sets how many shards are prepared at a time, and how many are opened or closed; 256 each by default.
+    /// Sets how many shards are prepared at a time, and how many are opened or closed; 256 each by
+    /// default.
     pub fn with_max_concurrent_calls(mut self, count: usize) -> WorkerSpec {
         self.config.max_concurrent_calls = count;
         self
     }
 
-    /// Sets how connections to controllers are encrypted and authenticated. If they have an authorizer, the worker needs
-    /// Write on the topics with the prefix `quorate:worker:`, or on `quorate:worker:ID` if it has [an id](Self::with_id).
+    /// Sets how connections to controllers are encrypted and authenticated. If they have an
+    /// authorizer, the worker needs Write on the topics with the prefix `quorate:worker:`, or on
+    /// `quorate:worker:ID` if it has [an id](Self::with_id).
     pub fn with_client_security(mut self, security: ClientSecurity) -> WorkerSpec {
         self.broker = self.broker.with_client_security(security);
         self
     }
 
-    /// Changes the broker that this worker is, for example to serve Kafka's clients on a listener, or to set its rack.
-    /// The directories and the heartbeat interval are not used.
+    /// Changes the broker that this worker is, for example to serve Kafka's clients on a listener,
+    /// or to set its rack. The directories and the heartbeat interval are not used.
     pub fn with_broker(mut self, change: impl FnOnce(BrokerSpec) -> BrokerSpec) -> WorkerSpec {
         self.broker = change(self.broker);
         self
     }
 
-    /// Starts the worker. Returns when it can get shards. The calls of `owner` run on the current tokio runtime, and
-    /// heartbeats on threads of their own.
+    /// Starts the worker. Returns when it can get shards. The calls of `owner` run on the current
+    /// tokio runtime, and heartbeats on threads of their own.
     ///
-    /// It waits for controllers without a time limit, and logs why. Dropping the future stops the worker.
+    /// It waits for controllers without a time limit, and logs why. Dropping the future stops the
+    /// worker.
     ///
     /// # Errors
-    /// If the settings are invalid, if the controllers belong to different clusters or to the wrong one, or if they do
-    /// not allow workers or this client.
+    /// If the settings are invalid, if the controllers belong to different clusters or to the wrong
+    /// one, or if they do not allow workers or this client.
     pub async fn start<O: ShardOwner>(self, owner: O) -> Result<RunningWorker<O>, StartError> {
         let runner = ShardRunner::new(owner);
         let (broker, status) = self.start_broker_boxed(runner.clone()).await?;
@@ -311,7 +320,8 @@ impl WorkerSpec {
     }
 }
 
-/// Measures the loads on the user's runtime, so that a slow owner delays no heartbeat. It ends with the worker.
+/// Measures the loads on the user's runtime, so that a slow owner delays no heartbeat. It ends with
+/// the worker.
 async fn report_loads(runner: Weak<dyn DynRunner>, node: MessageSender<BrokerMessage>) {
     loop {
         tokio::time::sleep(LOAD_INTERVAL).await;
@@ -358,7 +368,8 @@ async fn wait_for_final_refusal(broker: &RunningBroker, is_ephemeral: bool) -> S
     }
 }
 
-/// A clock that keeps counting while the machine is suspended. Rust's `Instant` does not, on Linux and macOS.
+/// A clock that keeps counting while the machine is suspended. Rust's `Instant` does not, on Linux
+/// and macOS.
 #[cfg(unix)]
 fn lease_clock() -> LeaseClock {
     use nix::time::ClockId;
@@ -381,7 +392,8 @@ fn lease_clock() -> LeaseClock {
     Arc::new(move || -> MonoTime { clock.mono() })
 }
 
-/// A running worker, for the tasks that serve its clients. Clones share the worker, but do not keep it running.
+/// A running worker, for the tasks that serve its clients. Clones share the worker, but do not keep
+/// it running.
 pub struct WorkerHandle<O: ShardOwner> {
     broker: BrokerHandle,
     runner: Arc<ShardRunner<O>>,
@@ -389,22 +401,24 @@ pub struct WorkerHandle<O: ShardOwner> {
 }
 
 impl<O: ShardOwner> WorkerHandle<O> {
-    /// A shard, for one request. `routed` is what the client has sent: the [shard of its route](crate::shards::Route::shard).
-    /// After a read from the shard, [check its grant](crate::shards::Grant::check).
+    /// A shard, for one request. `routed` is what the client has sent: the
+    /// [shard of its route](crate::shards::Route::shard). After a read from the shard,
+    /// [check its grant](crate::shards::Grant::check).
     ///
     /// # Errors
-    /// If it is not open here, has begun to close, or the lease has expired. Also if the router had another topic id or
-    /// number of shards than this worker.
+    /// If it is not open here, has begun to close, or the lease has expired. Also if the router had
+    /// another topic id or number of shards than this worker.
     pub fn shard(&self, topic: &str, routed: ShardRef) -> Result<OpenShard<O::Shard>, NotOwner> {
         self.runner.shard(topic, routed)
     }
 
-    /// Like [`shard`](Self::shard), but also when the lease has expired, so that requests succeed while the controllers are
-    /// down. **Before each response, [confirm the grant](crate::shards::Grant::confirm)** with the storage.
+    /// Like [`shard`](Self::shard), but also when the lease has expired, so that requests succeed
+    /// while the controllers are down. **Before each response,
+    /// [confirm the grant](crate::shards::Grant::confirm)** with the storage.
     ///
     /// # Errors
-    /// If the shard is not open here, or has begun to close. Also if the router had another topic id or number of shards
-    /// than this worker.
+    /// If the shard is not open here, or has begun to close. Also if the router had another topic
+    /// id or number of shards than this worker.
     pub fn unconfirmed_shard(
         &self,
         topic: &str,
@@ -413,10 +427,11 @@ impl<O: ShardOwner> WorkerHandle<O> {
         self.runner.unconfirmed_shard(topic, routed)
     }
 
-    /// A shard for the worker's own tasks, or for a protocol that has only a name and an index, such as Kafka's.
+    /// A shard for the worker's own tasks, or for a protocol that has only a name and an index,
+    /// such as Kafka's.
     ///
-    /// **It accepts a request from an outdated router.** If clients map keys to shards, a write can then go to a shard in
-    /// which nobody looks for it. Use [`shard`](Self::shard) for those.
+    /// **It accepts a request from an outdated router.** If clients map keys to shards, a write can
+    /// then go to a shard in which nobody looks for it. Use [`shard`](Self::shard) for those.
     ///
     /// # Errors
     /// If the shard is not open here, has begun to close, or the lease has expired.
@@ -433,7 +448,8 @@ impl<O: ShardOwner> WorkerHandle<O> {
         self.runner.open_shards()
     }
 
-    /// The state of the worker, for probes and metrics. It asks the worker's own thread, and no controller.
+    /// The state of the worker, for probes and metrics. It asks the worker's own thread, and no
+    /// controller.
     pub async fn status(&self) -> WorkerStatus {
         self.status.read().await
     }
@@ -487,8 +503,8 @@ impl<O: ShardOwner> fmt::Debug for WorkerHandle<O> {
 
 /// The owner of a running worker. It has all methods of a [`WorkerHandle`].
 ///
-/// Dropping it is a crash, which blocks the calling thread: its grants end, no shard is closed, and the controller waits
-/// for its session. Await [`leave`](Self::leave) instead.
+/// Dropping it is a crash, which blocks the calling thread: its grants end, no shard is closed, and
+/// the controller waits for its session. Await [`leave`](Self::leave) instead.
 pub struct RunningWorker<O: ShardOwner> {
     handle: WorkerHandle<O>,
     broker: RunningBroker,
@@ -500,17 +516,19 @@ impl<O: ShardOwner> RunningWorker<O> {
         self.handle.clone()
     }
 
-    /// Hands all shards over to other workers, and unregisters. Keep serving requests until this returns: each shard is
-    /// open here until its next owner has prepared.
+    /// Hands all shards over to other workers, and unregisters. Keep serving requests until this
+    /// returns: each shard is open here until its next owner has prepared.
     ///
-    /// It returns within the [leave timeout](WorkerSpec::with_leave_timeout), and logs what it waits for. When half of that
-    /// has passed, the worker [tells running requests to end](crate::shards::Grant::closing), and closes the remaining shards
-    /// without waiting for their next owners. Dropping the future is a crash.
+    /// It returns within the [leave timeout](WorkerSpec::with_leave_timeout), and logs what it
+    /// waits for. When half of that has passed, the worker
+    /// [tells running requests to end](crate::shards::Grant::closing), and closes the remaining
+    /// shards without waiting for their next owners. Dropping the future is a crash.
     ///
     /// # Errors
-    /// - If shards are still open at the timeout, or their `close` has failed or timed out. The error names them.
-    /// - If no controller has responded for six seconds, or until the timeout. The worker has closed its shards anyway, and
-    ///   the controller waits for its session.
+    /// - If shards are still open at the timeout, or their `close` has failed or timed out. The
+    ///   error names them.
+    /// - If no controller has responded for six seconds, or until the timeout. The worker has
+    ///   closed its shards anyway, and the controller waits for its session.
     /// - If the worker had stopped by itself.
     pub async fn leave(self) -> Result<(), NodeError> {
         self.broker.shutdown().await

@@ -23,7 +23,8 @@ use super::dyn_runner::DynRunner;
 use crate::nodes::broker::hosted_node::BrokerStatus;
 use crate::nodes::{BrokerHandle, RunningBroker};
 
-/// The methods of an owner. Each has its metrics from the start, so that Prometheus sees the first failure as an increase.
+/// The methods of an owner. Each has its metrics from the start, so that Prometheus sees the first
+/// failure as an increase.
 const METHODS: [&str; 4] = ["prepare", "discard", "open", "close"];
 
 /// The state of a worker at one time, from [`WorkerHandle::status`](super::WorkerHandle::status).
@@ -32,8 +33,8 @@ const METHODS: [&str; 4] = ["prepare", "discard", "open", "close"];
 pub struct WorkerStatus {
     /// Whether the worker has not stopped. Use this for a liveness probe.
     pub is_running: bool,
-    /// Whether it is registered and not fenced, as far as it knows. A worker that is cut off does not learn that its session
-    /// has ended; its lease expires before that.
+    /// Whether it is registered and not fenced, as far as it knows. A worker that is cut off does
+    /// not learn that its session has ended; its lease expires before that.
     pub has_session: bool,
     /// Whether the controller has begun to hand its shards over, because it leaves.
     pub is_leaving: bool,
@@ -42,10 +43,11 @@ pub struct WorkerStatus {
     pub has_passed_trial: bool,
     /// Why the controller has ejected it, according to its newest metadata.
     pub ejection: Option<EjectionCause>,
-    /// How long its lease is still valid: zero if it has expired, and `None` for a worker without a lease.
+    /// How long its lease is still valid: zero if it has expired, and `None` for a worker without a
+    /// lease.
     pub lease_remaining: Option<Duration>,
-    /// The time since the active controller has last sent metadata, or confirmed that there is none. It is normally below a
-    /// second, and `None` if the worker has stopped.
+    /// The time since the active controller has last sent metadata, or confirmed that there is
+    /// none. It is normally below a second, and `None` if the worker has stopped.
     pub since_controller_contact: Option<Duration>,
     /// Its shards, according to its newest metadata.
     pub shards: ShardCounts,
@@ -60,8 +62,9 @@ impl WorkerStatus {
     ///
     /// A worker serves its trial shard before it is ready, so routers must be able to reach it.
     ///
-    /// It does not depend on the lease or the contact. Otherwise an outage of the controllers would take all workers out of
-    /// service at once, although they can still serve. Alert on those instead.
+    /// It does not depend on the lease or the contact. Otherwise an outage of the controllers would
+    /// take all workers out of service at once, although they can still serve. Alert on those
+    /// instead.
     pub fn is_ready(&self) -> bool {
         // Slow controllers can cost all workers their leases at once.
         let is_broken = self.ejection.is_some_and(|cause| cause != EjectionCause::NoLease);
@@ -115,9 +118,11 @@ pub struct CallStats {
     pub running: u64,
     /// The calls that have ended, including those that have failed.
     pub ended: u64,
-    /// The calls that have returned an error, panicked or timed out. A `prepare` whose move was cancelled counts too.
+    /// The calls that have returned an error, panicked or timed out. A `prepare` whose move was
+    /// cancelled counts too.
     pub failed: u64,
-    /// The durations of the calls that have ended. That of `close` includes the wait for the shard's last request.
+    /// The durations of the calls that have ended. That of `close` includes the wait for the
+    /// shard's last request.
     pub duration: Histogram,
 }
 

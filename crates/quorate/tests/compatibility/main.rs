@@ -146,7 +146,8 @@ fn supported_apis(send: fn(Bytes) -> Bytes) -> SupportedApis {
     apis.map(|api| (api.api_key, range(api.min_version, api.max_version))).collect()
 }
 
-/// The table's first four columns: API and key, versions, and whether controllers and brokers support it.
+/// The table's first four columns: API and key, versions, and whether controllers and brokers
+/// support it.
 fn parse_api_table(document: &str) -> Vec<[String; 4]> {
     let (_, after) = document.split_once(TABLE_MARKER).expect("the document contains the marker");
     let rows = after.lines().skip_while(|line| !line.starts_with('|')).skip(2);

@@ -1,4 +1,5 @@
-//! `Client::send_to_controller` finds the active controller with few permissions, and leaves frozen ones.
+//! `Client::send_to_controller` finds the active controller with few permissions, and leaves frozen
+//! ones.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -24,8 +25,8 @@ use crate::common::*;
 /// Longer than a test may take, so that only a probe can end a wait.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Controllers with a second listener for the user `worker`, who has CLUSTER_ACTION and nothing else. Returns the
-/// addresses of those listeners too, that of the active controller last.
+/// Controllers with a second listener for the user `worker`, who has CLUSTER_ACTION and nothing
+/// else. Returns the addresses of those listeners too, that of the active controller last.
 fn start_restricted_controllers(count: i32) -> (TcpQuorum, Vec<(RunningController, String)>) {
     let mut cluster = TcpQuorum::new(count);
     let users = [("worker".to_owned(), Secret::new("secret"))];

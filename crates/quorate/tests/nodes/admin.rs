@@ -215,7 +215,8 @@ async fn a_retry_ends_a_quarantine_and_dead_workers_are_unregistered() {
     cluster.create_topic().await;
     let mut crashed = Vec::new();
     for _ in 0..2 {
-        // A second crash counts against the shard only if the worker has announced the call, which it does first.
+        // A second crash counts against the shard only if the worker has announced the call, which
+        // it does first.
         timeout(PATIENCE, cluster.owner.open_called.notified()).await.unwrap();
         for worker in &workers {
             if worker.status().await.calls["open"].running > 0 {

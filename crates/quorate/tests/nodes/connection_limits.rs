@@ -1,4 +1,5 @@
-//! Limits on the number, the idle time and the memory of connections, and the events that report them.
+//! Limits on the number, the idle time and the memory of connections, and the events that report
+//! them.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};

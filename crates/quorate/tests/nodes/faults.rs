@@ -1,6 +1,6 @@
-//! Disk faults of a running controller. If its disk is full or fails, the controller acknowledges nothing
-//! more, reports the reason and stops, so that another one takes over. A disk that removes files slowly
-//! delays no request.
+//! Disk faults of a running controller. If its disk is full or fails, the controller acknowledges
+//! nothing more, reports the reason and stops, so that another one takes over. A disk that removes
+//! files slowly delays no request.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,6 +1,7 @@
 //! Features that share code or files, run together. `docs/testing.md` lists the pairs.
 //!
-//! Every cluster here has a manager, a placer of its own, brokers on the library, and TLS with SASL.
+//! Every cluster here has a manager, a placer of its own, brokers on the library, and TLS with
+//! SASL.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -173,7 +174,8 @@ impl Scenario {
         assert!((0..3).any(|_| eventually(leads)), "controller {id} does not lead");
     }
 
-    /// Creates a topic through the manager and one with CreateTopics. Both must reach the broker with the highest id.
+    /// Creates a topic through the manager and one with CreateTopics. Both must reach the broker
+    /// with the highest id.
     fn assert_serves(&self, name: &str, broker: &RunningBroker, entry_count: usize) {
         let runtime = &self.cluster.runtime;
         let manager = ManagerClient::<Creator>::new(&self.addresses)
@@ -264,7 +266,8 @@ fn a_controller_from_addresses_replaces_its_disk_and_then_leads() {
     replace_disk_of_leader(&scenario, |id| scenario.controller_spec(id));
 }
 
-/// Variables name the cluster and list the initial voters as static ones. They do not enable auto-join.
+/// Variables name the cluster and list the initial voters as static ones. They do not enable
+/// auto-join.
 #[test]
 fn a_controller_with_the_settings_of_variables_replaces_its_disk_and_then_leads() {
     let scenario = Scenario::new();

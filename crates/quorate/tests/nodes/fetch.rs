@@ -27,7 +27,8 @@ fn first_fetch_request(epoch: Epoch) -> Request {
     })
 }
 
-/// Stock Kafka stops with a `RecordBatchTooLargeException` if a response does not fit into one of its segments.
+/// Stock Kafka stops with a `RecordBatchTooLargeException` if a response does not fit into one of
+/// its segments.
 #[test]
 fn a_fetch_response_is_not_larger_than_a_segment() {
     const SEGMENT_BYTES: usize = 2000;

@@ -49,7 +49,8 @@ fn start_slow_proxy(server: SocketAddr) -> io::Result<String> {
     Ok(address)
 }
 
-/// A controller with about 500 KB of metadata, and the address of the slow proxy that it advertises.
+/// A controller with about 500 KB of metadata, and the address of the slow proxy that it
+/// advertises.
 async fn start_distant_controller(directory: &TempDir) -> (RunningController, String) {
     let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = start_slow_proxy(socket.local_addr().unwrap()).unwrap();
@@ -57,7 +58,8 @@ async fn start_distant_controller(directory: &TempDir) -> (RunningController, St
     let spec = spec.with_start_mode(StartMode::Standalone).with_socket(socket).with_shards();
     let controller = spec.start().await.unwrap();
 
-    // One large topic would stall a debug build for so long that the client sends its request again.
+    // One large topic would stall a debug build for so long that the client sends its request
+    // again.
     let admin = AdminClient::new(&address).unwrap();
     for number in 0..18 {
         admin.create_single_owner_topic(&format!("t{number}"), 500).await.unwrap();

@@ -1,4 +1,5 @@
-//! Stopping and starting nodes: clean shutdowns, crashes, and directories that a node must not start with.
+//! Stopping and starting nodes: clean shutdowns, crashes, and directories that a node must not
+//! start with.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -350,7 +350,8 @@ async fn only_a_crashed_worker_without_a_lease_is_replaced_before_its_session_en
     cluster.admin.create_single_owner_topic("other", 1).await.unwrap();
     assert!(timeout(Duration::from_secs(2), b_listener.accept()).await.is_err());
 
-    // The listeners close first, because stopping a worker can take longer than the controller probes.
+    // The listeners close first, because stopping a worker can take longer than the controller
+    // probes.
     let b_id = b.id();
     drop((a_listener, a));
     wait_until("b has all shards", || b.open_shards().len() == 21).await;

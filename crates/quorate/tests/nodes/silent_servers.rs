@@ -1,6 +1,8 @@
-//! Clients leave a server that does not respond, whatever their timeout is, and also if their caller stops waiting.
+//! Clients leave a server that does not respond, whatever their timeout is, and also if their
+//! caller stops waiting.
 //!
-//! A listener that is never served behaves like a process after SIGSTOP: the kernel accepts its connections.
+//! A listener that is never served behaves like a process after SIGSTOP: the kernel accepts its
+//! connections.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,5 @@
-//! The service as processes. Its data is in a temporary directory, or below the URL in `TEST_STORAGE`.
+//! The service as processes. Its data is in a temporary directory, or below the URL in
+//! `TEST_STORAGE`.
 
 mod clients;
 mod mistakes;
@@ -146,7 +147,8 @@ impl Site {
 
     /// The program with the certificate of `principal`.
     fn command(&self, principal: &str, arguments: &str) -> Command {
-        // Cargo's variable for this path has a hyphen, so a shell script around the compiler drops it.
+        // Cargo's variable for this path has a hyphen, so a shell script around the compiler drops
+        // it.
         let program = env::current_exe().unwrap().with_file_name("../tenant-service");
         let mut command = Command::new(program);
         command.args(arguments.split(' ')).current_dir(&self.directory);

@@ -1,4 +1,5 @@
-//! Ordinary mistakes of an operator, none of which may lose a tenant's data or bring deleted data back.
+//! Ordinary mistakes of an operator, none of which may lose a tenant's data or bring deleted data
+//! back.
 //!
 //! These tests change the stored files, so they always use a directory.
 
@@ -25,7 +26,8 @@ fn site() -> Site {
     site
 }
 
-/// Starts a controller, a worker and a router. The tenant `demo` has one shard, and `key` has that value.
+/// Starts a controller, a worker and a router. The tenant `demo` has one shard, and `key` has that
+/// value.
 async fn start(site: &Site, value: &str) -> [Process; 3] {
     let controller = site.controller();
     assert!(site.run("admin", "create demo --shards 1"));

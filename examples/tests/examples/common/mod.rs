@@ -44,7 +44,8 @@ pub fn program(name: &str) -> PathBuf {
 
 /// The first of [`PORT_COUNT`] free ports in a row, below the kernel's ephemeral ports.
 ///
-/// No range is returned twice, because a test that has killed its processes binds their ports again.
+/// No range is returned twice, because a test that has killed its processes binds their ports
+/// again.
 pub fn free_base_port() -> u16 {
     static NEXT_RANGE: AtomicU16 = AtomicU16::new(0);
     let start = 10_000 + (std::process::id() % 50) as u16 * 300;

@@ -1,5 +1,6 @@
-//! `own-broker PROGRAM DIRECTORY` starts two processes of a broker program, the first with a controller. It writes a
-//! record to the second, stops that one, and reads the record from the first.
+//! `own-broker PROGRAM DIRECTORY` starts two processes of a broker program, the first with a
+//! controller. It writes a record to the second, stops that one, and reads the record from the
+//! first.
 
 use std::net::TcpListener;
 use std::path::Path;

@@ -1,5 +1,6 @@
 //! A `QuorumController` on raft-rs, without `quorate-raft`. The placer, the manager and the brokers
-//! are those of `examples/composed`, whose files `run` copies here. Disks and network are in memory.
+//! are those of `examples/composed`, whose files `run` copies here. Disks and network are in
+//! memory.
 
 mod broker;
 mod cluster;

@@ -145,7 +145,8 @@ async fn join_broken_workers(
     let broken = cluster.add_workers(4, fault)?;
     cluster.watch(span / 3).await?;
     if has_failover {
-        // The active controller has found the broken workers by now, and its successor has to do that again.
+        // The active controller has found the broken workers by now, and its successor has to do
+        // that again.
         let (_, active) = cluster.cluster.describe_controllers().await?;
         cluster.cluster.controllers[active].signal("KILL")?;
     }
@@ -199,7 +200,8 @@ async fn fail_writes(cluster: &mut WatchedCluster, span: Duration) -> Figures {
     cluster.set_fault(0, &Fault::FailingWrites)?;
     cluster.watch(span).await?;
 
-    // The write that releases a shard is retried until it succeeds, so the interruption covers all further releases.
+    // The write that releases a shard is retried until it succeeds, so the interruption covers all
+    // further releases.
     let longest = cluster.totals.interruptions.values().max().copied();
     let returned = cluster.totals.grants.get(&0).copied().unwrap_or(0);
     let trials_max = 1 + span.as_secs() as usize / 60;
@@ -236,7 +238,8 @@ async fn crash_in_a_loop(
     ])
 }
 
-/// The shards become deadly while they are open. They open again, among hundreds of others, when their owner crashes.
+/// The shards become deadly while they are open. They open again, among hundreds of others, when
+/// their owner crashes.
 async fn make_shards_deadly(cluster: &mut WatchedCluster, count: usize) -> Figures {
     let owned = cluster.shards_of(0);
     ensure!(owned.len() > count, "the first worker has too few shards");
@@ -359,7 +362,8 @@ fn named_shards(problem: &Problem) -> impl Iterator<Item = usize> {
     problem.partitions.examples.iter().map(|it| it.index as usize)
 }
 
-/// The first problem that names shards, all of which are unserved, and has these words in its reason.
+/// The first problem that names shards, all of which are unserved, and has these words in its
+/// reason.
 fn find_report(cluster: &WatchedCluster, health: &ClusterHealth, reason: &str) -> Option<String> {
     let is_unserved = |shard: usize| cluster.shards[shard].unserved_since.is_some();
     let is_true = |it: &&Problem| named_shards(it).count() > 0 && named_shards(it).all(is_unserved);

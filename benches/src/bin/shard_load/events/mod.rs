@@ -1,7 +1,9 @@
-//! Events with workers that half work, and how many shards are unserved meanwhile. Nobody intervenes.
+//! Events with workers that half work, and how many shards are unserved meanwhile. Nobody
+//! intervenes.
 //!
-//! Each event has a cluster of its own, with its own loopback addresses and directory, so several can run side by side.
-//! The number that begins its name is that of its row in `docs/performance.md`.
+//! Each event has a cluster of its own, with its own loopback addresses and directory, so several
+//! can run side by side. The number that begins its name is that of its row in
+//! `docs/performance.md`.
 
 mod common_causes;
 mod cut;
@@ -39,13 +41,15 @@ pub struct Options {
     /// How many events run side by side. Those with 200,000 shards run alone, after the others
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
-    /// Stores the figures and the data of the chart in this file. It keeps the events that do not run
+    /// Stores the figures and the data of the chart in this file. It keeps the events that do not
+    /// run
     #[arg(long)]
     results: Option<PathBuf>,
     /// How long a lasting fault is watched. The goals are for the default
     #[arg(long, default_value_t = 120)]
     seconds: u64,
-    /// Divides the shards and the requests by this, to try the events with a debug build. The goals are for 1
+    /// Divides the shards and the requests by this, to try the events with a debug build. The goals
+    /// are for 1
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=20))]
     shrink: u8,
     /// Prints the names of the events
@@ -230,7 +234,8 @@ pub fn run(options: &Options) -> anyhow::Result<bool> {
     Ok(missed.is_empty())
 }
 
-/// Runs an event on a runtime of its own, and prints its figures. Returns whether it has met its goals.
+/// Runs an event on a runtime of its own, and prints its figures. Returns whether it has met its
+/// goals.
 fn run_event(event: &Event, options: &Options) -> anyhow::Result<bool> {
     let mut layout = event.layout;
     if layout.shard_count > MAX_UNSHRUNK_SHARDS {

@@ -1,5 +1,6 @@
-//! Proxies in front of the controllers that can lose the responses to heartbeats. Workers then keep their sessions, and
-//! lose their leases. The proxies can also cut the workers off, and let all other clients through.
+//! Proxies in front of the controllers that can lose the responses to heartbeats. Workers then keep
+//! their sessions, and lose their leases. The proxies can also cut the workers off, and let all
+//! other clients through.
 
 use std::io;
 use std::net::SocketAddr;

@@ -21,7 +21,8 @@ const WEIGHT_MAX: u64 = 3;
 const TICKS_PER_SECOND: u32 = 50;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// On a busy machine, more attempts at a time would all time out together, and open ever more connections.
+/// On a busy machine, more attempts at a time would all time out together, and open ever more
+/// connections.
 const ATTEMPTS_MAX: usize = 16;
 
 pub fn topic_name(number: usize) -> String {

@@ -1,6 +1,7 @@
 //! A cluster under load, and the record of which shards it serves.
 //!
-//! A shard is *unserved* while it has no route, the process of its owner has ended, or a client retries a request for it.
+//! A shard is *unserved* while it has no route, the process of its owner has ended, or a client
+//! retries a request for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -245,7 +246,8 @@ impl WatchedCluster {
         self.watch_until(time, |_| false).await.map(|_| ())
     }
 
-    /// Takes samples until the condition holds, and returns how long that took. `None` if the time is over first.
+    /// Takes samples until the condition holds, and returns how long that took. `None` if the time
+    /// is over first.
     pub async fn watch_until(
         &mut self,
         time_max: Duration,

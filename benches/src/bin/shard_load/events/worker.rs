@@ -1,6 +1,8 @@
-//! A worker whose storage can be broken while it runs. It keeps no data, so that many clusters fit on one machine.
+//! A worker whose storage can be broken while it runs. It keeps no data, so that many clusters fit
+//! on one machine.
 //!
-//! A request is the line `GET TOPIC SHARD`, `PUT TOPIC SHARD` or `READY`, and the response is `OK` or `REFUSED`.
+//! A request is the line `GET TOPIC SHARD`, `PUT TOPIC SHARD` or `READY`, and the response is `OK`
+//! or `REFUSED`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -71,7 +73,8 @@ pub enum Loads {
     Zero,
     /// The requests of the last second.
     Requests,
-    /// A rate that varies by half around 100 times the shard's weight. No client could load 200,000 shards like that.
+    /// A rate that varies by half around 100 times the shard's weight. No client could load 200,000
+    /// shards like that.
     SimulatedRequests,
 }
 

@@ -1,4 +1,5 @@
-//! Brokers, a controller whose records commit at once, and a network that delays and loses messages.
+//! Brokers, a controller whose records commit at once, and a network that delays and loses
+//! messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -116,7 +117,8 @@ impl BrokersWithController {
         self.start_process(id, &[broker_directory(id)]);
     }
 
-    /// Starts a broker whose jobs wait for [`run_storage_jobs`](BrokersWithController::run_storage_jobs), and which does not fetch.
+    /// Starts a broker whose jobs wait for
+    /// [`run_storage_jobs`](BrokersWithController::run_storage_jobs), and which does not fetch.
     pub(super) fn start_broker_with_storage(&mut self, id: i32, directories: &[DirectoryId]) {
         self.slow_brokers.insert(id);
         self.start_process(id, directories);

@@ -100,8 +100,8 @@ struct TestReplicas {
 }
 
 impl TestReplicas {
-    /// Brokers 1, 2 and 3, unfenced. Broker 1 has the directories with these numbers, and has published
-    /// nothing.
+    /// Brokers 1, 2 and 3, unfenced. Broker 1 has the directories with these numbers, and has
+    /// published nothing.
     fn with_directories(numbers: &[i32]) -> TestReplicas {
         TestReplicas::with_config(numbers, |_| {})
     }

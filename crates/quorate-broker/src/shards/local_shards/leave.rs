@@ -1,4 +1,5 @@
-//! The deadline of a worker that leaves. Its process is killed soon afterwards, so no flush may depend on another worker.
+//! The deadline of a worker that leaves. Its process is killed soon afterwards, so no flush may
+//! depend on another worker.
 //!
 //! | Part of the timeout | From then on |
 //! |---|---|
@@ -67,7 +68,8 @@ impl LocalShards {
         });
     }
 
-    /// Whether the leave timeout has passed, so that the worker must stop without waiting for anything.
+    /// Whether the leave timeout has passed, so that the worker must stop without waiting for
+    /// anything.
     pub(crate) fn has_leave_expired(&self) -> bool {
         self.has_reached(LeaveStage::Expired)
     }
@@ -76,7 +78,8 @@ impl LocalShards {
         self.leave.as_ref().map_or(&[], |leave| &leave.unclosed)
     }
 
-    /// Notes that a step has failed. If it was to flush a shard, the leave must not end with success.
+    /// Notes that a step has failed. If it was to flush a shard, the leave must not end with
+    /// success.
     pub(super) fn record_failed_step(&mut self, id: PartitionId, step: Step, reason: &str) {
         if matches!(step, Step::Close(CloseReason::Moved | CloseReason::WorkerStops))
             && let Some(leave) = self.leave.as_mut().filter(|it| it.stage < LeaveStage::Expired)

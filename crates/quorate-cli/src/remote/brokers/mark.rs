@@ -1,6 +1,8 @@
-//! `quorate brokers drain` and `demote`: sets a mark, and follows the metadata until the broker has given up its work.
+//! `quorate brokers drain` and `demote`: sets a mark, and follows the metadata until the broker has
+//! given up its work.
 //!
-//! The command only watches. The controller moves leaders and shards, and `quorate rebalance` moves replicas.
+//! The command only watches. The controller moves leaders and shards, and `quorate rebalance` moves
+//! replicas.
 
 use std::collections::BTreeMap;
 

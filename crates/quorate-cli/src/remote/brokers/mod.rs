@@ -1,4 +1,5 @@
-//! `quorate brokers`: manages the registrations, labels and marks of brokers and workers, and pauses the balancer.
+//! `quorate brokers`: manages the registrations, labels and marks of brokers and workers, and
+//! pauses the balancer.
 
 mod mark;
 mod settings;
@@ -21,8 +22,9 @@ use crate::output;
 
 /// Manage brokers and workers.
 ///
-/// Labels, weights, drain and demotion marks, and the balancer's pause are stored as dynamic configurations. With ACLs,
-/// the principal needs AlterConfigs on the cluster to change them, and Read on the topic quorate:observer to read them.
+/// Labels, weights, drain and demotion marks, and the balancer's pause are stored as dynamic
+/// configurations. With ACLs, the principal needs AlterConfigs on the cluster to change them, and
+/// Read on the topic quorate:observer to read them.
 #[derive(Debug, Args)]
 pub struct Brokers {
     #[command(subcommand)]
@@ -35,13 +37,14 @@ enum Command {
     Label(Label),
     /// Move everything off a broker or worker, and wait until the node can be stopped permanently.
     ///
-    /// The controller moves partition leadership and shards. To move a broker's replicas, also run `quorate rebalance`
-    /// with --continuous or --remove-brokers. The node stays marked for draining if you interrupt this command.
+    /// The controller moves partition leadership and shards. To move a broker's replicas, also run
+    /// `quorate rebalance` with --continuous or --remove-brokers. The node stays marked for
+    /// draining if you interrupt this command.
     Drain(Mark),
     /// Move partition leadership off a broker, or shards off a worker, and wait until none is left.
     ///
-    /// A demoted broker keeps its replicas, and is elected leader only if no other replica can lead. The node stays
-    /// demoted if you interrupt this command.
+    /// A demoted broker keeps its replicas, and is elected leader only if no other replica can
+    /// lead. The node stays demoted if you interrupt this command.
     Demote(Mark),
     Restore(Restore),
     /// Stop the controller's balancer and `quorate rebalance --continuous` from starting new moves.
@@ -53,7 +56,8 @@ enum Command {
 
 /// List the registered brokers and workers, with their addresses, labels, weights and marks.
 ///
-/// It fetches all metadata from the controllers. With ACLs, the principal needs Read on the topic quorate:observer.
+/// It fetches all metadata from the controllers. With ACLs, the principal needs Read on the topic
+/// quorate:observer.
 #[derive(Debug, Args)]
 struct List {
     #[command(flatten)]
@@ -81,8 +85,8 @@ struct ListedBroker {
 
 /// Remove the registration of a broker or worker that is permanently gone.
 ///
-/// Stop the node's process first. A broker's replicas stay assigned to its id, but are no longer in sync or eligible to
-/// lead. With ACLs, the principal needs Alter on the cluster.
+/// Stop the node's process first. A broker's replicas stay assigned to its id, but are no longer in
+/// sync or eligible to lead. With ACLs, the principal needs Alter on the cluster.
 #[derive(Debug, Args)]
 struct Unregister {
     /// The id of the broker or worker.

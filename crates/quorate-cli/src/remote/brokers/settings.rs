@@ -12,7 +12,8 @@ use crate::output;
 
 /// Set or remove labels of a broker or worker, or set its weight. Other labels are unchanged.
 ///
-/// The replica placer uses labels and weights. Existing replicas move only at the next `quorate rebalance`.
+/// The replica placer uses labels and weights. Existing replicas move only at the next
+/// `quorate rebalance`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("changes").required(true).multiple(true))]
 pub struct Label {
@@ -25,7 +26,8 @@ pub struct Label {
     /// The labels to remove. Labels that the node set itself when it registered are kept.
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', group = "changes")]
     remove: Vec<String>,
-    /// The node's relative share of replicas, leaders or shards. A node without a weight counts as 100.
+    /// The node's relative share of replicas, leaders or shards. A node without a weight counts
+    /// as 100.
     #[arg(long, group = "changes")]
     weight: Option<u32>,
     #[command(flatten)]

@@ -39,7 +39,8 @@ pub const METADATA_PROPAGATION_TIME: Duration = Duration::from_millis(500);
 pub struct ClusterLayout {
     /// The running brokers by id.
     pub brokers: BTreeMap<i32, Broker>,
-    /// Brokers that are registered but do not run, if [`ClusterLayout::read_fenced_brokers`] has been called.
+    /// Brokers that are registered but do not run, if [`ClusterLayout::read_fenced_brokers`] has
+    /// been called.
     pub fenced_brokers: BTreeSet<i32>,
     /// The sorted names of the topics.
     pub topics: Vec<String>,
@@ -56,9 +57,11 @@ pub struct Broker {
     /// The log directories that work.
     pub directories: Vec<LogDirectory>,
     pub has_failed_directory: bool,
-    /// Whether it does not support DescribeLogDirs. Then it counts as one directory with empty replicas.
+    /// Whether it does not support DescribeLogDirs. Then it counts as one directory with empty
+    /// replicas.
     pub is_without_sizes: bool,
-    /// The names of its replicas that Metadata does not list, usually because an ACL hides their topic.
+    /// The names of its replicas that Metadata does not list, usually because an ACL hides their
+    /// topic.
     pub hidden_replicas: Vec<String>,
     /// The limits of its replication; `None` if the caller may not read the broker's configuration.
     pub throttle_rates: Option<ThrottleRates>,
@@ -110,7 +113,8 @@ pub struct Partition {
     /// The index of the topic's name.
     pub topic: usize,
     pub index: i32,
-    /// The brokers with a replica, beginning with the preferred leader. During a reassignment, those after it.
+    /// The brokers with a replica, beginning with the preferred leader. During a reassignment,
+    /// those after it.
     pub replicas: Vec<i32>,
     /// The current leader, or -1.
     pub leader: i32,
@@ -158,7 +162,8 @@ impl Partition {
         self.replicas.contains(&broker) && self.location(broker).is_none()
     }
 
-    /// Changes it to the state after its reassignment is cancelled. The order of the replicas may be different then.
+    /// Changes it to the state after its reassignment is cancelled. The order of the replicas may
+    /// be different then.
     pub fn revert_reassignment(&mut self) {
         let added = std::mem::take(&mut self.adding_replicas);
         self.replicas.append(&mut self.removing_replicas);
@@ -179,8 +184,8 @@ impl ClusterLayout {
 
     /// Asks each running broker for its directories and sizes, and ejects those that fail.
     ///
-    /// If most of them fail, that is an error. The cause is then more likely this command's network or permissions,
-    /// and the few other brokers would get all replicas.
+    /// If most of them fail, that is an error. The cause is then more likely this command's network
+    /// or permissions, and the few other brokers would get all replicas.
     pub fn read_directories_or_eject(&mut self, client: &ClientArgs) -> anyhow::Result<()> {
         let mut failures = 0;
         for id in Vec::from_iter(self.brokers.keys().copied()) {
@@ -403,15 +408,16 @@ impl ClusterLayout {
     }
 }
 
-/// Whether the value of `cordoned.log.dirs` names a directory. It has the spelling of `log.dirs`, which may be relative
-/// or end with a slash, and brokers report absolute paths.
+/// Whether the value of `cordoned.log.dirs` names a directory. It has the spelling of `log.dirs`,
+/// which may be relative or end with a slash, and brokers report absolute paths.
 fn is_cordoned(cordoned: &str, directory: &str) -> bool {
     let mut paths = cordoned.split(',').map(str::trim).filter(|path| !path.is_empty());
     paths.any(|path| path == "*" || Path::new(directory).ends_with(path.trim_start_matches("./")))
 }
 
-/// The brokers and topics. A broker learns of changes later than the controller, which knows the reassignments. A
-/// reassigned partition would still have its old and new replicas, so this waits until the replicas do not change.
+/// The brokers and topics. A broker learns of changes later than the controller, which knows the
+/// reassignments. A reassigned partition would still have its old and new replicas, so this waits
+/// until the replicas do not change.
 fn read_metadata(client: &ClientArgs) -> anyhow::Result<MetadataResponse> {
     let until = Instant::now() + client.timeout();
     let mut previous = None;
@@ -469,7 +475,8 @@ pub fn describe_log_dirs(
     }
 }
 
-/// Some settings of a broker, or `None` if the caller may not read them. Older releases do not have all of them.
+/// Some settings of a broker, or `None` if the caller may not read them. Older releases do not have
+/// all of them.
 pub fn read_broker_configs(
     client: &ClientArgs,
     id: i32,
@@ -495,9 +502,9 @@ pub fn read_broker_configs(
 
 /// Sends a request that only the controller can handle. `error` is the error code of a response.
 ///
-/// With KRaft every broker forwards it, and Metadata names a random broker as the controller, which may be one that
-/// does not respond. So the named one is asked only after a refusal, which comes from the other brokers of a ZooKeeper
-/// cluster.
+/// With KRaft every broker forwards it, and Metadata names a random broker as the controller, which
+/// may be one that does not respond. So the named one is asked only after a refusal, which comes
+/// from the other brokers of a ZooKeeper cluster.
 pub fn send_to_controller<R: ApiRequest>(
     client: &ClientArgs,
     request: &R,

@@ -1,14 +1,19 @@
-//! `quorate rebalance --continuous`: observes the cluster, [decides](super::decision), plans and runs the plan, in a loop.
+//! `quorate rebalance --continuous`: observes the cluster, [decides](super::decision), plans and
+//! runs the plan, in a loop.
 //!
-//! A plan can run for hours, so the observations continue meanwhile. If the decision changes, the plan is left and a new
-//! one is made. The reassignments in progress continue, as after Ctrl-C.
+//! A plan can run for hours, so the observations continue meanwhile. If the decision changes, the
+//! plan is left and a new one is made. The reassignments in progress continue, as after Ctrl-C.
 //!
-//! A broker can send heartbeats and serve nothing. It must not keep the replicas of a dead one from being replaced:
-//! 1. A broker that does not respond, or whose moves have stalled, is ejected: the plan gives it nothing.
-//! 2. The partitions of dead brokers have a plan of their own, which comes first and waits for no other move.
+//! A broker can send heartbeats and serve nothing. It must not keep the replicas of a dead one from
+//! being replaced:
+//! 1. A broker that does not respond, or whose moves have stalled, is ejected: the plan gives it
+//!    nothing.
+//! 2. The partitions of dead brokers have a plan of their own, which comes first and waits for no
+//!    other move.
 //! 3. Moves without progress are cancelled.
 //!
-//! Only the delays and ejections are in memory. A new process begins them again, and takes the rest from the cluster.
+//! Only the delays and ejections are in memory. A new process begins them again, and takes the rest
+//! from the cluster.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -34,8 +39,8 @@ use crate::start::signals::StopSignals;
 /// The options of the loop.
 #[derive(Debug, Args)]
 pub struct ContinuousArgs {
-    /// Keep the cluster balanced until SIGTERM: fill new brokers, empty brokers that are marked for draining, and
-    /// replace dead brokers.
+    /// Keep the cluster balanced until SIGTERM: fill new brokers, empty brokers that are marked for
+    /// draining, and replace dead brokers.
     #[arg(
         long,
         group = "changes",
@@ -51,13 +56,15 @@ pub struct ContinuousArgs {
         requires = "continuous"
     )]
     interval: u32,
-    /// Replace a broker that has been down for this long. Choose a time that is longer than a restart.
+    /// Replace a broker that has been down for this long. Choose a time that is longer than a
+    /// restart.
     #[arg(long, value_name = "SECONDS", default_value_t = 1800, requires = "continuous")]
     replace_after: u32,
     /// Do not replace any broker while more than this many brokers are down.
     #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "continuous")]
     max_down_brokers: usize,
-    /// Cancel the moves to a broker that has copied nothing for this long, and choose other brokers.
+    /// Cancel the moves to a broker that has copied nothing for this long, and choose other
+    /// brokers.
     #[arg(
         long,
         value_name = "SECONDS",
@@ -181,8 +188,8 @@ impl<'a> ContinuousRun<'a> {
         self.config.interval
     }
 
-    /// A failure begins the delays of dead brokers again, which one silent broker must not cause. The client leaves a
-    /// broker after a timeout, so the second attempt asks another one.
+    /// A failure begins the delays of dead brokers again, which one silent broker must not cause.
+    /// The client leaves a broker after a timeout, so the second attempt asks another one.
     fn read_replicas(&self) -> anyhow::Result<ClusterLayout> {
         let read = || ClusterLayout::read_replicas(&self.command.source);
         read().or_else(|_| read())
@@ -248,7 +255,8 @@ impl<'a> ContinuousRun<'a> {
         // The next round reads the cluster again, and handles the error if it lasts.
         let cluster = self.read_replicas().context(Interrupted)?;
         match (decision, self.decide(&cluster)) {
-            // A dead broker is no longer down when its last replica has moved, which is what the plan is for.
+            // A dead broker is no longer down when its last replica has moved, which is what the
+            // plan is for.
             (
                 Decision::Balance { dead, draining },
                 Decision::Balance { dead: left, draining: marked },
@@ -276,8 +284,8 @@ impl<'a> ContinuousRun<'a> {
     }
 }
 
-/// Plans the repair of the partitions of dead brokers, or if none of them can move, everything else. As with
-/// [`RebalancePlan::new`], `cluster` gets the state after the plan's cancellations.
+/// Plans the repair of the partitions of dead brokers, or if none of them can move, everything
+/// else. As with [`RebalancePlan::new`], `cluster` gets the state after the plan's cancellations.
 pub fn plan_round(
     cluster: &mut ClusterLayout,
     options: &PlanOptions<'_>,
@@ -294,7 +302,8 @@ pub fn plan_round(
         plan = RebalancePlan::new(cluster, options)?;
     }
 
-    // The controller returns the leadership to a broker that has restarted, at the pace of its settings.
+    // The controller returns the leadership to a broker that has restarted, at the pace of its
+    // settings.
     plan.without_preferred_leader.clear();
 
     // A move that stalls delays all later batches, so the likely ones come last.
@@ -305,7 +314,8 @@ pub fn plan_round(
     Ok(plan)
 }
 
-/// Returns a channel that the first SIGTERM or SIGINT disconnects. A second one ends the process at once.
+/// Returns a channel that the first SIGTERM or SIGINT disconnects. A second one ends the process at
+/// once.
 fn watch_signals() -> std::io::Result<Receiver<()>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut signals = StopSignals::new(&runtime)?;

@@ -1,7 +1,8 @@
-//! Decides what `--continuous` does next. It does no I/O: the time and the state of the cluster are arguments.
+//! Decides what `--continuous` does next. It does no I/O: the time and the state of the cluster are
+//! arguments.
 //!
-//! A broker is *down* if it has replicas and does not run. It is *dead* once it has been seen down for the whole delay.
-//! The first row that applies decides:
+//! A broker is *down* if it has replicas and does not run. It is *dead* once it has been seen down
+//! for the whole delay. The first row that applies decides:
 //!
 //! | Condition | Decision | Reason |
 //! |---|---|---|
@@ -10,11 +11,13 @@
 //! | a broker is down, but not dead | `WaitForRestart` | a restart must move no replica |
 //! | else | `Balance`, without the dead brokers and the draining ones | |
 //!
-//! The delay of a broker begins again when it runs, while too many are down, and when the cluster cannot be read. A
-//! broker that was cut off needs time to return, and one that nobody has watched may have run meanwhile.
+//! The delay of a broker begins again when it runs, while too many are down, and when the cluster
+//! cannot be read. A broker that was cut off needs time to return, and one that nobody has watched
+//! may have run meanwhile.
 //!
-//! A broker whose moves have [stalled](super::stall) is *ejected* for a while, so that the next plan chooses other
-//! receivers. The cause can also be the leader of a partition, so the stalled partitions come last in that plan.
+//! A broker whose moves have [stalled](super::stall) is *ejected* for a while, so that the next
+//! plan chooses other receivers. The cause can also be the leader of a partition, so the stalled
+//! partitions come last in that plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

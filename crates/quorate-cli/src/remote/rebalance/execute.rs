@@ -1,16 +1,19 @@
 //! Runs a plan in batches.
 //!
 //! 1. Cancel the reassignments that the plan replaces, and print each.
-//! 2. Limit the replication rate of the moved replicas, if requested ([`throttle`](super::throttle)).
-//! 3. [Wait](super::wait) for the moves of the selected topics that are in progress, for example those of an interrupted run.
-//! 4. For each batch: wait for disk space, skip partitions that have changed, choose directories, reassign the
-//!    partitions, wait until all new replicas are in sync, check the result, and elect the preferred leaders. Kafka
-//!    removes a replica only after its successor is in sync, so no partition has fewer in-sync replicas than before.
+//! 2. Limit the replication rate of the moved replicas, if requested
+//!    ([`throttle`](super::throttle)).
+//! 3. [Wait](super::wait) for the moves of the selected topics that are in progress, for example
+//!    those of an interrupted run.
+//! 4. For each batch: wait for disk space, skip partitions that have changed, choose directories,
+//!    reassign the partitions, wait until all new replicas are in sync, check the result, and elect
+//!    the preferred leaders. Kafka removes a replica only after its successor is in sync, so no
+//!    partition has fewer in-sync replicas than before.
 //! 5. Elect the preferred leaders of the other partitions, for example those of an interrupted run.
 //! 6. Remove the limits.
 //!
-//! If the controller refuses a reassignment, for example because of a placer's rule, the rest of that batch is completed
-//! and no other batch begins.
+//! If the controller refuses a reassignment, for example because of a placer's rule, the rest of
+//! that batch is completed and no other batch begins.
 //!
 //! The state is in the cluster only. A new run plans the rest.
 
@@ -44,7 +47,8 @@ use crate::output;
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How many partitions one request elects leaders for. Kafka rejects requests that lead to more than 10,000 records.
+/// How many partitions one request elects leaders for. Kafka rejects requests that lead to more
+/// than 10,000 records.
 const ELECTIONS_PER_REQUEST: usize = 1000;
 
 const LIMITS_ARE_SET: &str = "replication limits may still be set; run this command again to continue, which removes them in the end";
@@ -59,14 +63,17 @@ pub struct PlanExecution<'a> {
     pub volumes: &'a Volumes<'a>,
     /// How many partitions move at a time; at least 1.
     pub batch_size: usize,
-    /// The moves to a broker are cancelled if it copies nothing for this long. `None` waits without a limit.
+    /// The moves to a broker are cancelled if it copies nothing for this long. `None` waits without
+    /// a limit.
     pub cancel_after: Option<Duration>,
-    /// It is called before each batch and during each wait. An error ends the run; the moves in progress continue.
+    /// It is called before each batch and during each wait. An error ends the run; the moves in
+    /// progress continue.
     pub check_interrupt: &'a dyn Fn() -> anyhow::Result<()>,
 }
 
 impl PlanExecution<'_> {
-    /// Returns whether all partitions have their planned replicas and directories. If not, the reasons are printed.
+    /// Returns whether all partitions have their planned replicas and directories. If not, the
+    /// reasons are printed.
     pub fn run(&self, rate: Option<u64>) -> anyhow::Result<bool> {
         let Some(rate) = rate else {
             self.cancel_reassignments()?;
@@ -128,7 +135,8 @@ impl PlanExecution<'_> {
         ]))
     }
 
-    /// The replicas of partitions that are copied, and their sources. Moves in the background keep their limits.
+    /// The replicas of partitions that are copied, and their sources. Moves in the background keep
+    /// their limits.
     fn replicas_to_throttle(&self, partitions: &[usize]) -> ThrottledReplicas {
         let mut topics = ThrottledReplicas::new();
         for at in partitions.iter().chain(&self.plan.background_partitions) {
@@ -270,8 +278,8 @@ impl PlanExecution<'_> {
         Ok(moving.collect())
     }
 
-    /// Returns the partitions that have the expected replicas and are not being reassigned, and the others. Deleted
-    /// partitions are in neither list.
+    /// Returns the partitions that have the expected replicas and are not being reassigned, and the
+    /// others. Deleted partitions are in neither list.
     fn check_replicas(
         &self,
         batch: &[usize],
@@ -282,7 +290,8 @@ impl PlanExecution<'_> {
             batch.iter().partition(|at| reassigning.contains(at));
         let mut expected = Vec::new();
 
-        // Brokers learn of the last change later than the controller, so other replicas count only after a while.
+        // Brokers learn of the last change later than the controller, so other replicas count only
+        // after a while.
         let until = Instant::now() + self.client.timeout();
         while !open.is_empty() {
             let current = self.read_partitions(&open)?;
@@ -332,7 +341,8 @@ impl PlanExecution<'_> {
         Ok(current)
     }
 
-    /// Moves replicas to other directories of their broker, and tells brokers where to create new ones.
+    /// Moves replicas to other directories of their broker, and tells brokers where to create new
+    /// ones.
     fn alter_replica_log_dirs(
         &self,
         batch: &[usize],
@@ -366,7 +376,8 @@ impl PlanExecution<'_> {
             let response = self.client.send_to_broker(id, &request)?;
             for topic in response.results {
                 for partition in topic.partitions {
-                    // A broker returns ReplicaNotAvailable for a future replica, and remembers the directory.
+                    // A broker returns ReplicaNotAvailable for a future replica, and remembers the
+                    // directory.
                     let expected = [ErrorCode::None, ErrorCode::ReplicaNotAvailable];
                     if !expected.contains(&partition.error_code) {
                         problems.add_problem(
@@ -392,8 +403,8 @@ impl PlanExecution<'_> {
         self.alter_reassignments(&changed, |at| Some(self.plan.replicas[at].clone()), |_| {})
     }
 
-    /// Reassigns partitions, or cancels their reassignments if they get no replicas. Calls `on_success` for each
-    /// partition that has changed, also if another one is refused.
+    /// Reassigns partitions, or cancels their reassignments if they get no replicas. Calls
+    /// `on_success` for each partition that has changed, also if another one is refused.
     pub fn alter_reassignments(
         &self,
         partitions: &[usize],
@@ -491,7 +502,8 @@ impl PlanExecution<'_> {
     }
 }
 
-/// The error of a whole request. With ZooKeeper, a broker that is not the controller says so for each partition.
+/// The error of a whole request. With ZooKeeper, a broker that is not the controller says so for
+/// each partition.
 fn election_error(response: &ElectLeadersResponse) -> ErrorCode {
     let mut results = response.replica_election_results.iter().flat_map(|it| &it.partition_result);
     if results.any(|result| result.error_code == ErrorCode::NotController) {
@@ -500,7 +512,8 @@ fn election_error(response: &ElectLeadersResponse) -> ErrorCode {
     response.error_code
 }
 
-/// The partitions that have a problem, by its description. There may be thousands, so only one of them is printed.
+/// The partitions that have a problem, by its description. There may be thousands, so only one of
+/// them is printed.
 #[derive(Default)]
 struct PartitionProblems(BTreeMap<String, Vec<String>>);
 

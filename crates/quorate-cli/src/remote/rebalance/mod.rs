@@ -1,14 +1,16 @@
 //! `quorate rebalance`: plans and runs the moves of replicas that balance a cluster.
 //!
-//! 1. [`cluster`] reads brokers, replicas and sizes, and [`source`] adds what only the controllers know.
-//! 2. [`plan`] computes the new replicas and writes them in the format of `kafka-reassign-partitions`.
+//! 1. [`cluster`] reads brokers, replicas and sizes, and [`source`] adds what only the controllers
+//!    know.
+//! 2. [`plan`] computes the new replicas and writes them in the format of
+//!    `kafka-reassign-partitions`.
 //! 3. [`report`] shows the brokers before and after.
 //! 4. [`volumes`] checks the free space.
 //! 5. [`execute`] runs the plan in batches, and [`wait`] waits for each.
 //! 6. [`removal`] checks that removed brokers are empty.
 //!
-//! Everything that can refuse the command comes before the first change. Only the controller's refusal of a move comes
-//! later: Kafka's protocol has no way to try a reassignment.
+//! Everything that can refuse the command comes before the first change. Only the controller's
+//! refusal of a move comes later: Kafka's protocol has no way to try a reassignment.
 //!
 //! [`continuous`] repeats these steps, and [`decision`] says when. It cancels moves that [`stall`].
 
@@ -50,10 +52,10 @@ use crate::output;
 
 /// Balance a cluster with the fewest replica moves.
 ///
-/// Without --execute or --continuous, only prints the plan. The plan spreads replicas and preferred leaders evenly over
-/// the brokers, including new brokers without replicas, and over each broker's log directories. The replicas of a
-/// partition stay in different racks. With --controllers, the plan also respects labels, weights, drain and demotion
-/// marks, and the placer's rules.
+/// Without --execute or --continuous, only prints the plan. The plan spreads replicas and preferred
+/// leaders evenly over the brokers, including new brokers without replicas, and over each broker's
+/// log directories. The replicas of a partition stay in different racks. With --controllers, the
+/// plan also respects labels, weights, drain and demotion marks, and the placer's rules.
 ///
 /// With --execute, press Ctrl-C to stop. Run the command again to continue.
 #[derive(Debug, Args)]
@@ -63,11 +65,12 @@ pub struct Rebalance {
     /// Move replicas only to these brokers, such as new ones.
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
     add_brokers: Vec<i32>,
-    /// Move all replicas off these brokers, so that they can be shut down. Combined with --add-brokers, no other
-    /// replicas move.
+    /// Move all replicas off these brokers, so that they can be shut down. Combined with
+    /// --add-brokers, no other replicas move.
     #[arg(long, value_name = "ID,…", value_delimiter = ',')]
     remove_brokers: Vec<i32>,
-    /// Move only replicas of topics whose whole name matches this pattern, and spread each such topic evenly.
+    /// Move only replicas of topics whose whole name matches this pattern, and spread each such
+    /// topic evenly.
     #[arg(long, value_name = "REGEX", value_parser = compile_topic_pattern)]
     topics: Option<Regex>,
     /// The quantity to balance across the brokers.
@@ -82,14 +85,15 @@ pub struct Rebalance {
     /// Run the plan, and wait until it is complete.
     #[arg(long, group = "changes")]
     execute: bool,
-    /// Limit the replication of moved replicas for each broker, in bytes per second, such as 50MB or 50MiB.
+    /// Limit the replication of moved replicas for each broker, in bytes per second, such as 50MB
+    /// or 50MiB.
     #[arg(long, value_name = "RATE", value_parser = report::parse_bytes, requires = "changes")]
     throttle: Option<u64>,
     /// How many partitions are moved at the same time.
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     batch_size: usize,
-    /// Assume that each log directory is on its own disk. By default, directories on one host that report the same size
-    /// and free space count as one disk.
+    /// Assume that each log directory is on its own disk. By default, directories on one host that
+    /// report the same size and free space count as one disk.
     #[arg(long)]
     separate_disks: bool,
     #[command(flatten)]
@@ -140,7 +144,8 @@ impl Rebalance {
         } else {
             report::plan_text(&cluster, &plan, &options)
         };
-        // `print_text` exits with code 0 if nobody reads, which would promise that the plan fits and has run.
+        // `print_text` exits with code 0 if nobody reads, which would promise that the plan fits
+        // and has run.
         if self.execute || fits.is_err() {
             output::print_report(text.trim_end());
         } else {

@@ -17,7 +17,8 @@ use super::cluster::{ClusterLayout, Partition};
 use super::report::name_partitions;
 use crate::output::ErrorLines;
 
-/// The place of a replica that its broker does not have yet. It is none of the directories, so the planner chooses one.
+/// The place of a replica that its broker does not have yet. It is none of the directories, so the
+/// planner chooses one.
 const NO_DIRECTORY: NodeId = NodeId(-1);
 
 /// What the command was asked to do.
@@ -28,14 +29,15 @@ pub struct PlanOptions<'a> {
     pub added: &'a [i32],
     /// The brokers to drain.
     pub removed: &'a [i32],
-    /// Dead brokers among the removed ones. If there are any, only their partitions change, and the plan waits for no
-    /// other move.
+    /// Dead brokers among the removed ones. If there are any, only their partitions change, and the
+    /// plan waits for no other move.
     pub repaired: &'a [i32],
     /// The topics that may change; `None` for all.
     pub topics: Option<&'a Regex>,
     /// Their placer has the rules, which apply if the cluster was read with the controllers.
     pub plugins: Option<&'a Plugins>,
-    /// Whether the plan leaves out the partitions that cannot leave a removed broker. Otherwise they refuse it.
+    /// Whether the plan leaves out the partitions that cannot leave a removed broker. Otherwise
+    /// they refuse it.
     pub skips_stuck_partitions: bool,
 }
 
@@ -59,7 +61,8 @@ impl PlanOptions<'_> {
         }
     }
 
-    /// The topics as the placer sees them, in the order of the cluster's. Without the controllers there are none.
+    /// The topics as the placer sees them, in the order of the cluster's. Without the controllers
+    /// there are none.
     fn placer_topics<'a>(
         &'a self,
         cluster: &'a ClusterLayout,
@@ -88,8 +91,8 @@ impl PlanOptions<'_> {
         if !self.repaired.is_empty() {
             return replicas.iter().any(|id| self.repaired.contains(id));
         }
-        // Balancing could make an ejected broker the preferred leader, or move a replica that is in sync while the
-        // ejected one is not.
+        // Balancing could make an ejected broker the preferred leader, or move a replica that is in
+        // sync while the ejected one is not.
         replicas.iter().any(|id| self.removed.contains(id))
             || !replicas.iter().any(|id| cluster.is_ejected(*id))
     }
@@ -167,7 +170,8 @@ pub struct RebalancePlan {
     pub replicas: Vec<Vec<i32>>,
     /// The directories that replicas should be in, by partition and broker. Others keep theirs.
     pub target_directories: BTreeMap<(usize, i32), usize>,
-    /// The partitions whose reassignment is cancelled first, and the brokers that they were moving to.
+    /// The partitions whose reassignment is cancelled first, and the brokers that they were moving
+    /// to.
     pub cancelled_reassignments: BTreeMap<usize, Vec<i32>>,
     /// The selected partitions that are moving already. The plan starts after that.
     pub moving_partitions: Vec<usize>,
@@ -182,7 +186,8 @@ pub struct RebalancePlan {
 }
 
 impl RebalancePlan {
-    /// Plans the changes. `cluster` gets the state after the plan's cancellations; the real cluster does not change.
+    /// Plans the changes. `cluster` gets the state after the plan's cancellations; the real cluster
+    /// does not change.
     pub fn new(
         cluster: &mut ClusterLayout,
         options: &PlanOptions<'_>,
@@ -230,7 +235,8 @@ impl RebalancePlan {
         !self.changed_partitions.is_empty() || !self.cancelled_reassignments.is_empty()
     }
 
-    /// Plans to cancel the reassignments that copy to a removed broker, or may wait forever for a stopped one.
+    /// Plans to cancel the reassignments that copy to a removed broker, or may wait forever for a
+    /// stopped one.
     fn cancel_reassignments(
         &mut self,
         cluster: &mut ClusterLayout,
@@ -252,7 +258,8 @@ impl RebalancePlan {
         }
     }
 
-    /// Refuses a plan that puts a partition into fewer racks because a broker in another rack gets no replicas.
+    /// Refuses a plan that puts a partition into fewer racks because a broker in another rack gets
+    /// no replicas.
     fn check_racks(
         &self,
         cluster: &ClusterLayout,
@@ -278,7 +285,8 @@ impl RebalancePlan {
                 continue;
             }
 
-            // A replica in a worse rack is better than none. A later plan moves it, when the ejected broker works.
+            // A replica in a worse rack is better than none. A later plan moves it, when the
+            // ejected broker works.
             let is_remaining =
                 |id: &&i32| !options.removed.contains(id) && !cluster.is_ejected(**id);
             let mut remaining = cluster.brokers.keys().filter(is_remaining);
@@ -295,7 +303,8 @@ impl RebalancePlan {
 
     /// Distributes the replicas of each broker among its directories.
     ///
-    /// The planner only knows brokers. So it gets each directory as a broker, whose id is the index of the directory.
+    /// The planner only knows brokers. So it gets each directory as a broker, whose id is the index
+    /// of the directory.
     fn balance_directories(
         &mut self,
         cluster: &ClusterLayout,
@@ -367,7 +376,8 @@ impl RebalancePlan {
         chosen.map(|((_, broker), directory)| (*broker, *directory))
     }
 
-    /// The brokers that get a replica of a partition, by this plan or by a reassignment in progress.
+    /// The brokers that get a replica of a partition, by this plan or by a reassignment in
+    /// progress.
     pub fn receiving_brokers(
         &self,
         cluster: &ClusterLayout,

@@ -23,7 +23,8 @@ pub struct CopyProgress {
     completed_bytes: u64,
     total_partitions: usize,
     total_bytes: u64,
-    /// The number of copied bytes in the last line, and the time of the last line with a larger number than before.
+    /// The number of copied bytes in the last line, and the time of the last line with a larger
+    /// number than before.
     last_copied_bytes: u64,
     last_progress_at: Instant,
     /// Whether the replication is limited.

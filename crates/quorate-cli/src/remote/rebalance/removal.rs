@@ -1,7 +1,7 @@
 //! Finds out whether the brokers of `--remove-brokers` can be switched off.
 //!
-//! Metadata does not show that: it omits the topics that an ACL hides from the caller. A broker lists all replicas in
-//! its log directories, so both must show nothing.
+//! Metadata does not show that: it omits the topics that an ACL hides from the caller. A broker
+//! lists all replicas in its log directories, so both must show nothing.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -52,7 +52,8 @@ impl RemainingReplicas {
         remaining
     }
 
-    /// The replicas that are on the removed brokers when all partitions have their `planned` replicas.
+    /// The replicas that are on the removed brokers when all partitions have their `planned`
+    /// replicas.
     pub fn after_plan(
         cluster: &ClusterLayout,
         options: &PlanOptions<'_>,
@@ -139,7 +140,8 @@ fn obstacle(cluster: &ClusterLayout, options: &PlanOptions<'_>, partition: &Part
     }
 }
 
-/// Why the replicas of a broker cannot all be moved now, in sentences. Empty if a plan exists. Free space is not checked.
+/// Why the replicas of a broker cannot all be moved now, in sentences. Empty if a plan exists. Free
+/// space is not checked.
 pub fn drain_obstacles(image: &MetadataImage, plugins: &Plugins, id: i32) -> Vec<String> {
     let mut cluster = ClusterLayout::from_image(image);
     let removed = [id];

@@ -1,5 +1,6 @@
-//! What only the controllers know: the labels, weights and marks of brokers, the settings of topics that a placer
-//! reads, and which brokers are workers. Kafka's brokers hide the values of keys that they do not know.
+//! What only the controllers know: the labels, weights and marks of brokers, the settings of topics
+//! that a placer reads, and which brokers are workers. Kafka's brokers hide the values of keys that
+//! they do not know.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,8 +26,8 @@ pub const NO_CONTROLLERS: &str =
 pub struct ClusterSource {
     #[command(flatten)]
     pub client: ClientArgs,
-    /// Also read labels, weights, marks, placement rules and whether balancing is paused from these controllers. With
-    /// ACLs, the principal needs Read on the topic quorate:observer.
+    /// Also read labels, weights, marks, placement rules and whether balancing is paused from these
+    /// controllers. With ACLs, the principal needs Read on the topic quorate:observer.
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_server)]
     controllers: Vec<String>,
     /// The connection settings for the controllers, if they differ from --command-config.
@@ -41,8 +42,9 @@ impl ClusterSource {
 
     /// Reads the metadata of the controllers, which is then at least as new as `described`.
     ///
-    /// Metadata shows shards as replicas and their workers as brokers, so a plan would mix them with the real ones. They
-    /// are removed from `described`. Without the controllers, a cluster with shards is refused.
+    /// Metadata shows shards as replicas and their workers as brokers, so a plan would mix them
+    /// with the real ones. They are removed from `described`. Without the controllers, a cluster
+    /// with shards is refused.
     pub fn read_image_and_omit_shards(
         &self,
         described: &mut MetadataResponse,
@@ -143,7 +145,8 @@ impl ClusterLayout {
         self.image.as_ref()?.broker_mark(NodeId(id))
     }
 
-    /// The running brokers that are marked for a drain. One that is down is replaced like any other.
+    /// The running brokers that are marked for a drain. One that is down is replaced like any
+    /// other.
     pub fn draining_brokers(&self) -> BTreeSet<i32> {
         let ids = self.brokers.keys().copied();
         ids.filter(|id| self.mark(*id) == Some(BrokerMark::Drain)).collect()

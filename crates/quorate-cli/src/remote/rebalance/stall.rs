@@ -1,7 +1,8 @@
-//! Finds the brokers whose copies make no progress. It does no I/O: the time and the sizes are arguments.
+//! Finds the brokers whose copies make no progress. It does no I/O: the time and the sizes are
+//! arguments.
 //!
-//! Progress is judged for each broker, not for each partition. A throttled broker copies its partitions in turn, so one
-//! of them can wait for long although nothing is wrong.
+//! Progress is judged for each broker, not for each partition. A throttled broker copies its
+//! partitions in turn, so one of them can wait for long although nothing is wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +22,8 @@ pub struct PendingCopies {
 #[error("{description}")]
 pub struct Stalled {
     pub description: String,
-    /// The stalled brokers that have not copied anything. If a broker has, the cause is more likely the leader.
+    /// The stalled brokers that have not copied anything. If a broker has, the cause is more likely
+    /// the leader.
     pub ejected_brokers: BTreeSet<i32>,
     /// The names of the partitions whose moves are cancelled.
     pub partitions: Vec<String>,
@@ -46,7 +48,8 @@ impl StallDetector {
         detector
     }
 
-    /// Handles the brokers that moves are waiting for, and returns how long each has made no progress.
+    /// Handles the brokers that moves are waiting for, and returns how long each has made no
+    /// progress.
     pub fn observe(
         &mut self,
         now: MonoTime,
@@ -91,8 +94,9 @@ impl StallDetector {
 mod tests {
     use super::*;
 
-    /// Broker 7 gets three replicas. Each row has the time in seconds, the number and the size of those that are
-    /// pending, and the expected idle time. Returns whether the broker has made progress.
+    /// Broker 7 gets three replicas. Each row has the time in seconds, the number and the size of
+    /// those that are pending, and the expected idle time. Returns whether the broker has made
+    /// progress.
     #[track_caller]
     fn check(rows: &[(u64, usize, Option<u64>, u64)]) -> bool {
         let mut detector = StallDetector::new([7; 3].into_iter());

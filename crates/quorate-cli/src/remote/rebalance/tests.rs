@@ -412,7 +412,8 @@ fn an_uneven_cluster_is_not_called_balanced() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Broker 1 has 10 replicas of 10 GB. The directories of brokers 2 and 3 have these sizes and this free space in GB.
+/// Broker 1 has 10 replicas of 10 GB. The directories of brokers 2 and 3 have these sizes and this
+/// free space in GB.
 fn cluster_with_disks(disks: &[(u64, u64)]) -> ClusterLayout {
     let mut cluster = cluster_with(&[1, 2, 3], &[("a", repeat(&[&[1]], 10))]);
     cluster.partitions.iter_mut().for_each(|partition| partition.bytes = 10 * GB);
@@ -519,7 +520,8 @@ fn a_topic_that_needs_all_brokers_does_not_stop_a_continuous_replacement() -> an
     Ok(())
 }
 
-/// Broker 3 is dead, and has a replica of the four partitions of `a`. The brokers 4 and 5 are empty.
+/// Broker 3 is dead, and has a replica of the four partitions of `a`. The brokers 4 and 5 are
+/// empty.
 fn cluster_with_dead_broker() -> ClusterLayout {
     let topics = [("a", repeat(&[&[1, 3], &[2, 3]], 4)), ("b", repeat(&[&[1, 2], &[2, 1]], 8))];
     cluster_with(&[1, 2, 4, 5], &topics)

@@ -1,13 +1,16 @@
 //! Limits the replication rate while replicas are copied.
 //!
-//! A limit has two parts: a rate for each broker, and a list of the limited replicas for each topic. Kafka counts all
-//! traffic of the listed replicas, also what producers write, so only replicas that are being moved are listed.
+//! A limit has two parts: a rate for each broker, and a list of the limited replicas for each
+//! topic. Kafka counts all traffic of the listed replicas, also what producers write, so only
+//! replicas that are being moved are listed.
 //!
-//! Other tools and operators use the same settings, and an interrupted run leaves no state but the settings. So this
-//! command marks its own, and changes no others:
-//! - Its entries of a list are between two entries that match no broker. The rest of the list stays.
-//! - Its rate for moves between log directories is 1 higher than the other two. It does not replace other rates of a
-//!   broker, since a later run could not restore them. Defaults for all brokers apply again when its rates are removed.
+//! Other tools and operators use the same settings, and an interrupted run leaves no state but the
+//! settings. So this command marks its own, and changes no others:
+//! - Its entries of a list are between two entries that match no broker. The rest of the list
+//!   stays.
+//! - Its rate for moves between log directories is 1 higher than the other two. It does not replace
+//!   other rates of a broker, since a later run could not restore them. Defaults for all brokers
+//!   apply again when its rates are removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +40,8 @@ pub const THROTTLE_RATE_KEYS: [&str; 3] = [
     "replica.alter.log.dirs.io.max.bytes.per.second",
 ];
 
-/// The replicas of a topic that the limits hold for, as `partition:broker` separated by commas. Replicas in sync are
-/// never limited.
+/// The replicas of a topic that the limits hold for, as `partition:broker` separated by commas.
+/// Replicas in sync are never limited.
 const THROTTLED_REPLICAS_KEYS: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
 
@@ -144,7 +147,8 @@ impl<'a> ReplicationThrottle<'a> {
         self.rate
     }
 
-    /// Sets the rates of all brokers that respond. A copy from another one is limited by its receiver.
+    /// Sets the rates of all brokers that respond. A copy from another one is limited by its
+    /// receiver.
     pub fn set_rates(&self) -> anyhow::Result<()> {
         self.cluster
             .responding_brokers()
@@ -173,7 +177,8 @@ impl<'a> ReplicationThrottle<'a> {
         self.throttled_topics.extend(own);
         let mut result = self.set_throttled_replicas(&ThrottledReplicas::new());
 
-        // A tool that has started meanwhile may have set the same rate, which cannot be told from ours.
+        // A tool that has started meanwhile may have set the same rate, which cannot be told from
+        // ours.
         let new_topic = foreign.difference(&self.foreign_topics).next();
         if let Some(topic) = new_topic {
             output::print_error(format_args!(
@@ -281,7 +286,8 @@ fn check_no_foreign_rates(client: &ClientArgs, cluster: &ClusterLayout) -> anyho
 
 /// The rates of a broker that no other tool has changed since this command has set them to `rate`.
 fn keys_to_remove(current: ThrottleRates, rate: u64) -> impl Iterator<Item = &'static str> {
-    // The broker may not know of the last change yet. Then it reports no rates, or those of an earlier run.
+    // The broker may not know of the last change yet. Then it reports no rates, or those of an
+    // earlier run.
     let is_own = move |at: &usize| {
         !current.is_foreign() || current.0[*at] == ThrottleRates::own(rate).0[*at]
     };

@@ -1,8 +1,8 @@
 //! Checks that the disks have space for new replicas. A broker with a full disk fails.
 //!
-//! Kafka reports the size and the free space of each log directory's volume, but not which directories share a volume.
-//! Directories on one host count as one volume if their numbers are the same. That also holds for equal empty disks,
-//! which `--separate-disks` is for.
+//! Kafka reports the size and the free space of each log directory's volume, but not which
+//! directories share a volume. Directories on one host count as one volume if their numbers are the
+//! same. That also holds for equal empty disks, which `--separate-disks` is for.
 
 use std::time::{Duration, Instant};
 
@@ -100,8 +100,9 @@ impl<'a> Volumes<'a> {
         Ok(())
     }
 
-    /// Measures the free space again, and waits until a batch fits. Producers have written since the plan was made,
-    /// and the replicas that earlier batches have removed may not be deleted yet.
+    /// Measures the free space again, and waits until a batch fits. Producers have written since
+    /// the plan was made, and the replicas that earlier batches have removed may not be deleted
+    /// yet.
     pub fn wait_for_space(
         &self,
         client: &ClientArgs,
@@ -158,7 +159,8 @@ impl<'a> Volumes<'a> {
         pending
     }
 
-    /// The sizes of the replicas that a batch takes off a volume, and of those that it copies to it.
+    /// The sizes of the replicas that a batch takes off a volume, and of those that it copies to
+    /// it.
     fn removed_and_added_bytes(&self, volume: &Volume, batch: &[usize]) -> [u64; 2] {
         let mut bytes = [0_u64; 2];
         for at in batch {

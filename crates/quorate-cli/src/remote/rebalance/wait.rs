@@ -1,6 +1,7 @@
 //! Waits for the moves of a batch, and says which brokers it waits for.
 //!
-//! With a time limit for stalls, it cancels the moves to a broker that makes no [progress](super::stall).
+//! With a time limit for stalls, it cancels the moves to a broker that makes no
+//! [progress](super::stall).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -76,7 +77,8 @@ impl<'a> MoveWait<'a> {
         }
     }
 
-    /// Whether all moves are complete. Otherwise prints the progress and looks for stalls, if it is time.
+    /// Whether all moves are complete. Otherwise prints the progress and looks for stalls, if it is
+    /// time.
     fn check(&mut self, progress: &mut CopyProgress) -> anyhow::Result<bool> {
         let reassigning = self.execution.read_reassigning()?;
         let moving = Vec::from_iter(reassigning.intersection(&self.partitions).copied());
@@ -120,8 +122,9 @@ impl<'a> MoveWait<'a> {
             let (new, old): (Vec<i32>, Vec<i32>) =
                 state.replica_nodes.iter().filter(is_lagging).partition(|id| is_new(id));
 
-            // Some releases of Kafka also wait for the replicas that stay. A cancellation would then discard the
-            // complete copies. If only new replicas are in sync, it would discard acknowledged records.
+            // Some releases of Kafka also wait for the replicas that stay. A cancellation would
+            // then discard the complete copies. If only new replicas are in sync, it would discard
+            // acknowledged records.
             let can_cancel = !new.is_empty() && !state.isr_nodes.iter().all(is_new);
             let brokers = if new.is_empty() { old } else { new };
             for broker in brokers {
@@ -131,7 +134,8 @@ impl<'a> MoveWait<'a> {
         Ok(awaited)
     }
 
-    /// What the receivers have of the partitions, and a sentence about each receiver that does not respond.
+    /// What the receivers have of the partitions, and a sentence about each receiver that does not
+    /// respond.
     fn read_copy_state(&self, awaited: &[AwaitedReplica]) -> (CopyState, Vec<String>) {
         let execution = self.execution;
         let topics = execution.group_by_topic(self.partitions.iter().copied()).into_iter();
@@ -191,7 +195,8 @@ impl<'a> MoveWait<'a> {
                 if plan.receiving_brokers(cluster, at).any(|receiver| receiver == id) {
                     state.copied_bytes = state.copied_bytes.saturating_add(bytes);
                 }
-                // A replica that is in sync grows with its producers, which would hide a stall of the others.
+                // A replica that is in sync grows with its producers, which would hide a stall of
+                // the others.
                 if replica.is_future_key || awaited.contains(&at) {
                     let pending = state.pending.entry(id).or_default();
                     pending.bytes = Some(pending.bytes.unwrap_or(0).saturating_add(bytes));
@@ -200,7 +205,8 @@ impl<'a> MoveWait<'a> {
         }
     }
 
-    /// Fails with [`Stalled`] after it has cancelled the moves to brokers that have been idle for `limit`.
+    /// Fails with [`Stalled`] after it has cancelled the moves to brokers that have been idle for
+    /// `limit`.
     fn cancel_stalled_moves(
         &mut self,
         state: &CopyState,

@@ -159,8 +159,8 @@ fn create_topic<C: ControllerExtension>(
     })
 }
 
-/// Validates the configuration of a new topic, chooses its replicas, and applies the policy. Returns the plan and
-/// the configuration.
+/// Validates the configuration of a new topic, chooses its replicas, and applies the policy.
+/// Returns the plan and the configuration.
 pub(crate) fn plan_topic<C: ControllerExtension>(
     controller: &C,
     proposal: &mut Proposal<'_, C>,

@@ -1,5 +1,5 @@
-//! The requests that create and delete topics and add partitions. They check permissions, quotas and
-//! policies, and leave the rest to the replication manager.
+//! The requests that create and delete topics and add partitions. They check permissions, quotas
+//! and policies, and leave the rest to the replication manager.
 
 mod create;
 mod create_partitions;

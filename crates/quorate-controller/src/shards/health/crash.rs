@@ -154,8 +154,8 @@ pub(crate) struct Crash {
 /// The part of one shard in a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Involvement {
-    /// It had opened, and shards with earlier crashes explain this one. If the crash counted against
-    /// it, each test of a suspect would make new suspects.
+    /// It had opened, and shards with earlier crashes explain this one. If the crash counted
+    /// against it, each test of a suspect would make new suspects.
     Bystander,
     /// It is one of `among` possible causes. `survived` is `None` if it was opening.
     Cause { survived: Option<Duration>, among: usize },

@@ -1,12 +1,12 @@
 //! The recent attempts to serve one shard.
 //!
-//! A failure can be the shard's, the worker's, or that of the whole storage. Only a comparison tells
-//! them apart:
+//! A failure can be the shard's, the worker's, or that of the whole storage. Only a comparison
+//! tells them apart:
 //!
 //! 1. The shard goes to another worker: at once after its first failure, and then with exponential
 //!    backoff.
-//! 2. Only the failure of a healthy shard counts against a worker at once. So a corrupt shard counts
-//!    once, against one worker.
+//! 2. Only the failure of a healthy shard counts against a worker at once. So a corrupt shard
+//!    counts once, against one worker.
 //! 3. When the shard settles on a worker where it has not failed, its failures are *confirmed*.
 
 use std::time::Duration;
@@ -110,7 +110,8 @@ impl ShardHealth {
         self.failing.is_none() && self.is_due(now)
     }
 
-    /// Whether a drain must move it without a warm-up, which could crash one worker after the other.
+    /// Whether a drain must move it without a warm-up, which could crash one worker after the
+    /// other.
     pub(crate) fn has_lost_target(&self) -> bool {
         self.has_lost_target
     }

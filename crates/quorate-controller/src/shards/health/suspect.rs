@@ -16,7 +16,8 @@
 //! that is its first shard, so the test after a control prefers an empty process.
 //!
 //! Testing a thousand suspects would take longer than most causes last. So when the
-//! [crashes have stopped](super::timeline), the suspects open as a *group*, unless they are isolated.
+//! [crashes have stopped](super::timeline), the suspects open as a *group*, unless they are
+//! isolated.
 
 use std::fmt;
 use std::time::Duration;
@@ -163,7 +164,8 @@ impl CrashHistory {
         }
     }
 
-    /// A crash that comes later than all earlier ones does not repeat them, and may be a coincidence.
+    /// A crash that comes later than all earlier ones does not repeat them, and may be a
+    /// coincidence.
     fn is_test(&self, evidence: Evidence) -> bool {
         self.is_suspect()
             && evidence.among == 1

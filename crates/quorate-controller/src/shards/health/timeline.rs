@@ -13,7 +13,8 @@ use quorate_types::{MonoTime, WallTime};
 use super::suspect::{CrashHistory, Suspicion};
 use super::{FAILURE_MEMORY, SETTLE_TIME, WAIT_MAX};
 
-/// A repeated quarantine ignores the changes during this fraction of its length: 19 s, 38 s, and so on.
+/// A repeated quarantine ignores the changes during this fraction of its length: 19 s, 38 s, and so
+/// on.
 const COOLDOWN_DIVISOR: u32 = 64;
 
 /// The crashes of the whole cluster in which shards were involved.
@@ -68,8 +69,9 @@ impl CrashTimeline {
         self.time_since_crash(now).min(control_age) >= WAIT_MAX
     }
 
-    /// Whether a shard opens with the others when the crashes have stopped. A group that has crashed
-    /// before gets another attempt only under new conditions, for example with more workers.
+    /// Whether a shard opens with the others when the crashes have stopped. A group that has
+    /// crashed before gets another attempt only under new conditions, for example with more
+    /// workers.
     pub(crate) fn admits_to_group(&self, history: CrashHistory) -> bool {
         let has_changed = self.last_change.map(|(at, _)| at) > self.deaths.map(|(_, last)| last);
         history.suspicion() <= Suspicion::Suspect || (has_changed && history.failed_tests() == 0)

@@ -10,8 +10,8 @@
 //! | probing, trusted | its trial fails, or [`FAILURES_MAX`] healthy shards | suspended |
 //! | suspended | the suspension ends | probing |
 //!
-//! The state is only a preference, so it needs no control. An *ejection* names the worker as broken,
-//! and needs another worker that serves what has failed here.
+//! The state is only a preference, so it needs no control. An *ejection* names the worker as
+//! broken, and needs another worker that serves what has failed here.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ use super::{FAILURE_MEMORY, SETTLE_TIME, WAIT_MAX};
 /// So many failures in a row are no coincidence.
 const FAILURES_MAX: u32 = 3;
 
-/// It is twice as long for an ejected worker, because each trial can cost a whole timeout of `open`.
+/// It is twice as long for an ejected worker, because each trial can cost a whole timeout of
+/// `open`.
 const SUSPENSION: Duration = Duration::from_secs(30);
 
 /// Each shard that a probing worker opens lets it receive this many more, as in TCP's slow start.
@@ -72,7 +73,8 @@ pub(crate) struct WorkerHealth {
     progress: Progress,
     failure_count: u32,
     last_failure: Option<MonoTime>,
-    /// When a shard that was failing already has last failed here too, while the worker was not trusted.
+    /// When a shard that was failing already has last failed here too, while the worker was not
+    /// trusted.
     last_shared_failure: Option<MonoTime>,
     /// Whether it has opened no shard since its last failure.
     has_failed_last: bool,
@@ -164,8 +166,9 @@ impl WorkerHealth {
         }
     }
 
-    /// A shard that was failing elsewhere has failed here too. That does not count against the worker.
-    /// But a process that starts during an outage sees no other kind of failure, and is no control.
+    /// A shard that was failing elsewhere has failed here too. That does not count against the
+    /// worker. But a process that starts during an outage sees no other kind of failure, and is no
+    /// control.
     pub(crate) fn on_shared_failure(&mut self, now: MonoTime) {
         if self.breaker != Breaker::Trusted {
             self.last_shared_failure = Some(now);

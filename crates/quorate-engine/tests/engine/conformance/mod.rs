@@ -1,4 +1,5 @@
-//! The conformance suites name the fault of each faulty implementation, and find none in the correct ones.
+//! The conformance suites name the fault of each faulty implementation, and find none in the
+//! correct ones.
 
 mod controller;
 mod log;

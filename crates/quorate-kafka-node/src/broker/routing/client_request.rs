@@ -30,8 +30,8 @@ pub(super) struct ConnectedClient {
 /// A request of an authenticated client, with the metadata and the ACLs at the time of its arrival.
 ///
 /// Nothing in its body has been checked. Its handler asks for the permission on each topic in it.
-/// [`authorize`](Self::authorize) and the methods `can_…` report each denial as an [audit event](crate::audit) of the
-/// broker, with a rate limit.
+/// [`authorize`](Self::authorize) and the methods `can_…` report each denial as an
+/// [audit event](crate::audit) of the broker, with a rate limit.
 #[derive(Clone)]
 pub struct ClientRequest {
     pub(super) router: Arc<RequestRouter>,
@@ -71,10 +71,12 @@ impl ClientRequest {
     /// Decodes the body. Its records are slices of the frame.
     ///
     /// # Errors
-    /// If the body is malformed, or `quorate_protocol` does not know the API or the version. If it has more than 100,000
-    /// topics, partitions and other entries, unless it is a follower's Fetch. Close the connection then.
+    /// If the body is malformed, or `quorate_protocol` does not know the API or the version. If it
+    /// has more than 100,000 topics, partitions and other entries, unless it is a follower's Fetch.
+    /// Close the connection then.
     pub fn decode(&self) -> Result<Request, DecodeError> {
-        // A follower may have any number of partitions. A small request has few entries, whoever sends it.
+        // A follower may have any number of partitions. A small request has few entries, whoever
+        // sends it.
         let is_of_follower = self.api() == ApiKey::Fetch
             && self.frame.len() > ENTRIES_MAX
             && self.authorizer().allows_cluster(AclOperation::CLUSTER_ACTION);
@@ -113,8 +115,9 @@ impl ClientRequest {
         self.router.cache.image()
     }
 
-    /// The value of a topic's configuration that DescribeConfigs reports: the topic's own, or else the default of the
-    /// broker, of the cluster or of Kafka. `None` if the key is unknown or has no value.
+    /// The value of a topic's configuration that DescribeConfigs reports: the topic's own, or else
+    /// the default of the broker, of the cluster or of Kafka. `None` if the key is unknown or has
+    /// no value.
     pub fn topic_config(&self, topic: &str, key: &str) -> Option<String> {
         let router = &self.router;
         let image = self.metadata();
@@ -125,13 +128,14 @@ impl ClientRequest {
         key.parse(&resolver.effective_config_with_own_value(key, own).value?).ok()
     }
 
-    /// All permissions of the client. Its checks report no denial, so use it to filter a listing, or to try a permission
-    /// that has an alternative.
+    /// All permissions of the client. Its checks report no denial, so use it to filter a listing,
+    /// or to try a permission that has an alternative.
     pub fn authorizer(&self) -> ClientAuthorizer<'_> {
         self.router.authorizer_for(&self.client)
     }
 
-    /// Whether the client may perform `operation` on a resource, such as a group. A denial is reported.
+    /// Whether the client may perform `operation` on a resource, such as a group. A denial is
+    /// reported.
     pub fn authorize(
         &self,
         operation: AclOperation,
@@ -154,7 +158,8 @@ impl ClientRequest {
         self.router.denials.push(self, MissingPermission { operation, resource_type, name });
     }
 
-    /// Whether the client may produce to a topic. If not, respond with `TOPIC_AUTHORIZATION_FAILED`.
+    /// Whether the client may produce to a topic. If not, respond with
+    /// `TOPIC_AUTHORIZATION_FAILED`.
     pub fn can_write(&self, topic: &str) -> bool {
         self.authorize(AclOperation::WRITE, ResourceType::TOPIC, topic)
     }
@@ -164,19 +169,20 @@ impl ClientRequest {
         self.authorize(AclOperation::READ, ResourceType::TOPIC, topic)
     }
 
-    /// Whether the client may list the offsets of a topic. If not, respond with `TOPIC_AUTHORIZATION_FAILED`.
+    /// Whether the client may list the offsets of a topic. If not, respond with
+    /// `TOPIC_AUTHORIZATION_FAILED`.
     pub fn can_describe(&self, topic: &str) -> bool {
         self.authorize(AclOperation::DESCRIBE, ResourceType::TOPIC, topic)
     }
 
-    /// Whether the client may fetch as a follower. Check it before you trust the replica id of a Fetch: a follower
-    /// reads uncommitted records and moves the high watermark.
+    /// Whether the client may fetch as a follower. Check it before you trust the replica id of a
+    /// Fetch: a follower reads uncommitted records and moves the high watermark.
     pub fn can_replicate(&self) -> bool {
         self.authorize(AclOperation::CLUSTER_ACTION, ResourceType::CLUSTER, CLUSTER_NAME)
     }
 
-    /// Whether the client may get a producer id: it may write idempotently, or write to some topic (KIP-679). If not,
-    /// respond with `CLUSTER_AUTHORIZATION_FAILED`.
+    /// Whether the client may get a producer id: it may write idempotently, or write to some topic
+    /// (KIP-679). If not, respond with `CLUSTER_AUTHORIZATION_FAILED`.
     pub fn can_init_producer_id(&self) -> bool {
         let authorizer = self.authorizer();
         if authorizer.allows_cluster(AclOperation::IDEMPOTENT_WRITE)

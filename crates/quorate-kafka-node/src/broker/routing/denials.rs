@@ -1,9 +1,11 @@
-//! The denials that a broker decides itself, on their way from the sessions of any thread to the events of the node.
+//! The denials that a broker decides itself, on their way from the sessions of any thread to the
+//! events of the node.
 //!
 //! 1. Only a denied request takes the lock.
-//! 2. The rate limit comes before the queue, and only the node ends an interval. So the queue is bounded, also while
-//!    the node does not run.
-//! 3. A denial does not wake the node. Its next round takes the events, at the latest that of the next heartbeat.
+//! 2. The rate limit comes before the queue, and only the node ends an interval. So the queue is
+//!    bounded, also while the node does not run.
+//! 3. A denial does not wake the node. Its next round takes the events, at the latest that of the
+//!    next heartbeat.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -43,7 +45,8 @@ impl DenialQueue {
         let principal = request.principal();
         let mut state = self.lock();
 
-        // A handler may check a request long after its arrival. An interval that started then would be over at once.
+        // A handler may check a request long after its arrival. An interval that started then would
+        // be over at once.
         let now = request.received_at.max(state.drained_at);
         if !state.limiter.allows_line(now, principal, api, AuditResult::Denied(permission.error()))
         {
@@ -55,7 +58,8 @@ impl DenialQueue {
         state.events.push(KafkaEvent::Audit(Box::new(event)));
     }
 
-    /// Moves the denials to `events`. The numbers of the others follow when the interval or the node has ended.
+    /// Moves the denials to `events`. The numbers of the others follow when the interval or the
+    /// node has ended.
     pub(in crate::broker) fn drain_events(
         &self,
         now: MonoTime,
@@ -80,8 +84,8 @@ impl DenialQueue {
 
 /// Reports the denials in a response from the image.
 ///
-/// A listing of all topics or tokens leaves out those that the client may not see. They have no error in the response,
-/// so they are not reported, as in Kafka.
+/// A listing of all topics or tokens leaves out those that the client may not see. They have no
+/// error in the response, so they are not reported, as in Kafka.
 pub(super) fn report_denials_in_response(
     request: &ClientRequest,
     authorizer: &ClientAuthorizer<'_>,

@@ -1,5 +1,5 @@
-//! DescribeClientQuotas (KIP-546), DescribeUserScramCredentials (KIP-554) and DescribeDelegationToken (KIP-48), which
-//! only brokers answer.
+//! DescribeClientQuotas (KIP-546), DescribeUserScramCredentials (KIP-554) and
+//! DescribeDelegationToken (KIP-48), which only brokers answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -148,7 +148,8 @@ pub(super) fn describe_scram_credentials(
     DescribeUserScramCredentialsResponse { results: results.collect(), ..Default::default() }
 }
 
-/// The tokens of the named principals, or all, as far as the client may see them. A token includes its secret.
+/// The tokens of the named principals, or all, as far as the client may see them. A token includes
+/// its secret.
 pub(super) fn describe_delegation_tokens(
     request: &ClientRequest,
     body: &DescribeDelegationTokenRequest,

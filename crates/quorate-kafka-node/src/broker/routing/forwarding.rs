@@ -1,5 +1,5 @@
-//! Requests that a broker sends to the active controller in the name of a client (KIP-590). The controller checks
-//! the client's permissions.
+//! Requests that a broker sends to the active controller in the name of a client (KIP-590). The
+//! controller checks the client's permissions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use super::local_requests::unsupported;
 use super::{ClientRequest, RequestRouter, SessionError};
 use crate::controller::authorization::error_response;
 
-/// The maximum number of topics that are being created automatically. Clients retry their Metadata requests, so the
-/// others are created later.
+/// The maximum number of topics that are being created automatically. Clients retry their Metadata
+/// requests, so the others are created later.
 const CREATING_TOPICS_MAX: usize = 1000;
 
 /// A request for the active controller.
@@ -48,7 +48,8 @@ impl ForwardedRequest {
     /// The frame to send to the client, from the result of the Envelope.
     ///
     /// # Errors
-    /// If the controller does not support the version of the request. The client reconnects and learns the versions again.
+    /// If the controller does not support the version of the request. The client reconnects and
+    /// learns the versions again.
     pub fn to_response_frame(
         &self,
         result: Result<Response, OutboundError>,
@@ -71,8 +72,9 @@ impl ForwardedRequest {
         Ok(request.encode_response(response.ok_or_else(|| unsupported(request))?)?)
     }
 
-    /// How long the client's next request must wait after this response frame, because the client has exceeded its
-    /// `controller_mutation_rate` (KIP-599). The controller cannot do that: it sees only the broker's connection.
+    /// How long the client's next request must wait after this response frame, because the client
+    /// has exceeded its `controller_mutation_rate` (KIP-599). The controller cannot do that: it
+    /// sees only the broker's connection.
     pub fn throttle_time(&self, response: &Bytes) -> Option<Duration> {
         let api = self.0.api();
         if !matches!(api, ApiKey::CreateTopics | ApiKey::CreatePartitions | ApiKey::DeleteTopics) {
@@ -105,7 +107,8 @@ impl TopicCreation {
             .retain(|topic| creating.len() < CREATING_TOPICS_MAX && creating.insert(topic.clone()));
     }
 
-    /// The request to send to the controller. Without settings of the broker, those of the controller apply.
+    /// The request to send to the controller. Without settings of the broker, those of the
+    /// controller apply.
     pub(in crate::broker) fn to_envelope(
         &self,
         router: &RequestRouter,

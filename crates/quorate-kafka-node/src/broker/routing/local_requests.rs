@@ -29,7 +29,8 @@ pub(super) fn route_to_broker(
         return Ok(RequestRoute::Respond(Box::new(api_versions(&request))));
     }
 
-    // A request is decoded before it is forwarded too, so that the controller gets no malformed ones.
+    // A request is decoded before it is forwarded too, so that the controller gets no malformed
+    // ones.
     let decoded = request.decode()?;
     if let Some(error) =
         find_rejection(&request).or_else(|| reject_security_change(&request, &decoded))
@@ -75,8 +76,9 @@ fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
     }
 }
 
-/// The error of a request that sets a TLS or SASL setting of this broker, which would have no effect. Only the broker
-/// can reject it, because the controller accepts such changes for Kafka's brokers.
+/// The error of a request that sets a TLS or SASL setting of this broker, which would have no
+/// effect. Only the broker can reject it, because the controller accepts such changes for Kafka's
+/// brokers.
 fn reject_security_change(request: &ClientRequest, decoded: &Request) -> Option<ApiError> {
     const DELETE: i8 = 1;
     let is_this_broker = |kind: i8, name: &str| {

@@ -1,8 +1,9 @@
 //! Routes the requests of a broker's clients.
 //!
-//! A [`RequestRouter`] is an immutable view of a broker: its settings and one image. The node replaces it when
-//! anything changes, so any number of threads can route without a lock. A [`ClientSession`] is the state of
-//! one connection. [`ClientSession::route`] decides about each frame, in this order:
+//! A [`RequestRouter`] is an immutable view of a broker: its settings and one image. The node
+//! replaces it when anything changes, so any number of threads can route without a lock. A
+//! [`ClientSession`] is the state of one connection. [`ClientSession::route`] decides about each
+//! frame, in this order:
 //!
 //! | Frame | [`RequestRoute`] |
 //! |---|---|
@@ -55,8 +56,8 @@ const LOCAL_APIS: [ApiKey; 12] = [
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct RouterConfig {
-    /// The APIs that the storage handles, with the versions that ApiVersions lists. They take precedence over those of
-    /// the router, except for ApiVersions and SASL.
+    /// The APIs that the storage handles, with the versions that ApiVersions lists. They take
+    /// precedence over those of the router, except for ApiVersions and SASL.
     pub served_apis: BTreeMap<ApiKey, VersionRange>,
     /// The listeners whose clients must log in, by name.
     pub sasl_listeners: BTreeMap<String, SaslConfig>,
@@ -82,7 +83,8 @@ impl RouterConfig {
         !is_connection_api(api) && self.served_apis.contains_key(&api)
     }
 
-    /// All APIs of a listener with their versions. A later entry replaces an earlier one with the same key.
+    /// All APIs of a listener with their versions. A later entry replaces an earlier one with the
+    /// same key.
     pub(super) fn offered_apis(&self) -> impl Iterator<Item = (i16, VersionRange)> {
         let forwarded = FORWARDABLE_API_KEYS.iter().map(|key| ApiKey::from_code(*key));
         let own = LOCAL_APIS.into_iter().chain(forwarded);

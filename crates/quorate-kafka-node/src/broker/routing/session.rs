@@ -48,7 +48,8 @@ pub struct LocalResponse {
     pub header: RequestHeader,
     /// The response.
     pub response: Response,
-    /// The missing topics that the request causes to be created. The response does not wait for them.
+    /// The missing topics that the request causes to be created. The response does not wait for
+    /// them.
     pub creation: Option<TopicCreation>,
 }
 
@@ -118,8 +119,9 @@ struct SaslLogin {
 }
 
 impl ClientSession {
-    /// A new connection to a listener, from an IP address of 4 or 16 bytes. `certificate_subject` is that of the
-    /// client's trusted TLS certificate. `nonces` must not be shared with another session.
+    /// A new connection to a listener, from an IP address of 4 or 16 bytes. `certificate_subject`
+    /// is that of the client's trusted TLS certificate. `nonces` must not be shared with another
+    /// session.
     pub fn new(
         router: &RequestRouter,
         listener: &str,
@@ -213,7 +215,8 @@ impl ClientSession {
         route_to_broker(request, &mut self.rng)
     }
 
-    /// Processes a frame of a login. Returns `None` if the frame is a request that the client may send.
+    /// Processes a frame of a login. Returns `None` if the frame is a request that the client may
+    /// send.
     fn authenticate(
         &mut self,
         now: Now,
@@ -253,7 +256,8 @@ impl ClientSession {
     }
 }
 
-/// The maximum size of a request, whoever handles it. A response can take many times the memory of its request.
+/// The maximum size of a request, whoever handles it. A response can take many times the memory of
+/// its request.
 fn request_bytes_max(api: ApiKey) -> usize {
     match api {
         // Only the limit of frames applies to records.

@@ -60,7 +60,8 @@ impl Watch {
         connections.iter().for_each(|conn| self.detector.on_closed(self.now, *conn, true));
     }
 
-    /// Answers all probes until none is due. The host name `broker` has the IP address of the heartbeats.
+    /// Answers all probes until none is due. The host name `broker` has the IP address of the
+    /// heartbeats.
     fn finds_crash(&mut self, mut refuses: impl FnMut(&str) -> bool) -> bool {
         loop {
             self.detector.tick(self.now);

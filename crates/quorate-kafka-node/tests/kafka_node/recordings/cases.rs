@@ -10,9 +10,10 @@
 //!   ours active ERRORS
 //! ```
 //!
-//! FRAME is in hex, with placeholders for random ids. ERRORS are the error codes of the response with their
-//! messages, `-` for a response without an error, or `closed` if the connection is closed. A line `ours`
-//! contains an intended difference of quorate. `{leader}` is the id of the active controller.
+//! FRAME is in hex, with placeholders for random ids. ERRORS are the error codes of the response
+//! with their messages, `-` for a response without an error, or `closed` if the connection is
+//! closed. A line `ours` contains an intended difference of quorate. `{leader}` is the id of the
+//! active controller.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -128,7 +129,8 @@ pub fn send(
     }
 }
 
-/// Asserts that all results are as expected. A result is a name, the expected and the actual errors.
+/// Asserts that all results are as expected. A result is a name, the expected and the actual
+/// errors.
 pub fn assert_all(state: &str, results: impl IntoIterator<Item = (&'static str, String, String)>) {
     let differ = results.into_iter().filter(|(_, expected, actual)| expected != actual);
     let differences: Vec<String> = differ

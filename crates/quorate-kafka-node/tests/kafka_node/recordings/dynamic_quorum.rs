@@ -21,7 +21,8 @@ const RECORDING: &str = include_str!("data/dynamic-quorum.txt");
 const STOCK_LOG: &[u8] =
     include_bytes!("../../../../quorate-kafka/tests/data/stock-4.2.0-dynamic.log");
 /// Recorded requests between controllers that quorate does not send:
-/// - 426, 429: campaigns of controller 3 after controller 2 was killed; the replay stops controller 3 meanwhile;
+/// - 426, 429: campaigns of controller 3 after controller 2 was killed; the replay stops controller
+///   3 meanwhile;
 /// - 504: EndQuorumEpoch; the preferred successors have another order.
 const NOT_SENT: [usize; 3] = [426, 429, 504];
 /// Recorded requests between controllers that get another response:

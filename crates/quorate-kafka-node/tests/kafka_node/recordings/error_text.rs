@@ -2,8 +2,8 @@
 
 use super::translation::DecodedResponse;
 
-/// The error codes and messages of a response, or `-` if it has no error field. Those of a response in an
-/// Envelope come first.
+/// The error codes and messages of a response, or `-` if it has no error field. Those of a response
+/// in an Envelope come first.
 pub fn of(response: &DecodedResponse) -> String {
     let mut errors = parse_errors(&response.text());
     if response.has_inner() {

@@ -1,4 +1,5 @@
-//! Adds the API versions, features and topic configurations of Kafka 4.3 and 4.4 to recorded messages of 4.2.
+//! Adds the API versions, features and topic configurations of Kafka 4.3 and 4.4 to recorded
+//! messages of 4.2.
 
 use quorate_protocol::messages::api_versions::ApiVersion;
 use quorate_protocol::messages::create_topics::{CreatableTopicConfigs, CreatableTopicResult};

@@ -5,8 +5,8 @@
 //! their responses. [`replay::Replay`] sends the requests, translates ids and offsets that differ
 //! between clusters ([`translation`]), and compares the bytes.
 //!
-//! `data/states.txt` and `data/errors.txt` contain single requests with the errors of stock controllers
-//! ([`cases`]).
+//! `data/states.txt` and `data/errors.txt` contain single requests with the errors of stock
+//! controllers ([`cases`]).
 
 mod cases;
 mod dynamic_quorum;

@@ -83,8 +83,8 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// A replay with the first random seed with which the same controller as in the recording wins the
-    /// first election. It has to lead after `micros`.
+    /// A replay with the first random seed with which the same controller as in the recording wins
+    /// the first election. It has to lead after `micros`.
     pub fn with_first_leader(
         replay: impl Fn(u64) -> Replay,
         micros: u64,
@@ -386,13 +386,15 @@ fn first_difference(one: &str, other: &str) -> usize {
     same.count()
 }
 
-/// Whether the exchange belongs to Raft. The controllers of quorate have such exchanges of their own.
+/// Whether the exchange belongs to Raft. The controllers of quorate have such exchanges of their
+/// own.
 pub fn is_quorum_exchange(exchange: &Exchange, controllers: &[i32]) -> bool {
     let peer = exchange.raft_client_node();
     if peer.is_some_and(|id| controllers.contains(&id.0)) {
         return exchange.api() != ApiKey::ApiVersions;
     }
-    // Snapshots have other offsets and other bytes. Without a leader brokers fetch many times a second.
+    // Snapshots have other offsets and other bytes. Without a leader brokers fetch many times a
+    // second.
     let response = exchange.response.as_ref();
     match response.map(|frame| DecodedResponse::decode(&exchange.request, frame).response) {
         Some(Response::Fetch(response)) => {

@@ -1,5 +1,5 @@
-//! Replays a cluster with three static voters, SASL and ACLs that is formatted by Kafka 4.0 and upgraded to
-//! 4.2. Then one controller moves to another port, and a fourth joins.
+//! Replays a cluster with three static voters, SASL and ACLs that is formatted by Kafka 4.0 and
+//! upgraded to 4.2. Then one controller moves to another port, and a fourth joins.
 
 use std::time::Duration;
 

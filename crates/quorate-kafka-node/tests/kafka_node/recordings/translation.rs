@@ -1,14 +1,15 @@
-//! Translates recorded requests and responses to a cluster of quorate. Only these values are translated:
+//! Translates recorded requests and responses to a cluster of quorate. Only these values are
+//! translated:
 //! - **topic ids**, which are random;
 //! - **broker epochs**, which are offsets of the log;
-//! - **offsets of the log and epochs of the quorum**: the stock log contains a NoOp record every half second, and
-//!   elections without a winner;
+//! - **offsets of the log and epochs of the quorum**: the stock log contains a NoOp record every
+//!   half second, and elections without a winner;
 //! - **features and API versions that Kafka 4.3 and 4.4 added**, in ApiVersions, and their **topic
 //!   configurations**, in CreateTopics;
 //! - **times** in DescribeQuorum and of delegation tokens;
 //! - **ids and HMACs** of delegation tokens;
-//! - **the order** of partitions in ElectLeaders, and of replicas in DescribeQuorum, which is that of Java hash
-//!   sets.
+//! - **the order** of partitions in ElectLeaders, and of replicas in DescribeQuorum, which is that
+//!   of Java hash sets.
 
 use std::collections::BTreeMap;
 

@@ -212,7 +212,8 @@ fn slow_observers_get_responses_within_their_maximum_wait_and_records_in_turn() 
     let mut cluster = LaggingObservers::new(8 * MIB);
     cluster.fetch_large_change(0..OBSERVER_COUNT);
 
-    // They never catch up, and always fetch in the same order. Each turn has room for at least three.
+    // They never catch up, and always fetch in the same order. Each turn has room for at least
+    // three.
     let mut served = BTreeSet::new();
     for _ in 0..OBSERVER_COUNT.div_ceil(3) {
         let mut responses = cluster.receive_fetches();

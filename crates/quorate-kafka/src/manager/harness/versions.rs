@@ -13,14 +13,16 @@ use crate::manager::{Manager, Plugins};
 
 /// Versions of the program.
 impl<M: Manager> ManagerHarness<M> {
-    /// Makes a controller with these plugins the active one, as a failover during a rolling upgrade or a rollback does. The
-    /// metadata stays.
+    /// Makes a controller with these plugins the active one, as a failover during a rolling upgrade
+    /// or a rollback does. The metadata stays.
     ///
-    /// Running workers keep their version, and those that are [added](Self::add_worker) from now on have this one.
-    /// [`call`](Self::call) remains a client of the first version; [`call_as`](Self::call_as) is one of any other.
+    /// Running workers keep their version, and those that are [added](Self::add_worker) from now on
+    /// have this one. [`call`](Self::call) remains a client of the first version;
+    /// [`call_as`](Self::call_as) is one of any other.
     ///
     /// # Errors
-    /// If that controller would stop, because it does not support the cluster's level. The previous one stays active.
+    /// If that controller would stop, because it does not support the cluster's level. The previous
+    /// one stays active.
     pub fn deploy_controller(&mut self, plugins: Plugins) -> Result<(), ProgramLevelError> {
         let config = controller_config(plugins);
         config.program_levels().check(self.image(), true)?;
@@ -45,7 +47,8 @@ impl<M: Manager> ManagerHarness<M> {
     /// Finalizes a level of the program, as `quorate features finalize` does.
     ///
     /// # Errors
-    /// If the controller, a broker or a worker does not support the level, or if it is lower than the present one.
+    /// If the controller, a broker or a worker does not support the level, or if it is lower than
+    /// the present one.
     pub fn finalize_program_level(&mut self, level: i16) -> Result<(), ApiError> {
         let feature_updates = vec![feature_upgrade(Features::PROGRAM, level)];
         match self.execute(UpdateFeaturesRequest { feature_updates, ..Default::default() }) {

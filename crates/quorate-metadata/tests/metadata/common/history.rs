@@ -25,7 +25,8 @@ impl History {
     }
 }
 
-/// Histories of up to `length` records. They start with a random `metadata.version`, which may increase.
+/// Histories of up to `length` records. They start with a random `metadata.version`, which may
+/// increase.
 pub fn histories(length: usize) -> impl Strategy<Value = History> {
     let steps = prop::collection::vec((0..25u8, any::<u64>()), 0..length);
     let versions = prop::sample::select(vec![7, 10, 12, 14, 16, 18, 22, 23, 29, 29]);

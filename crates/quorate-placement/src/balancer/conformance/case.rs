@@ -6,12 +6,13 @@ use quorate_types::Rng;
 
 use crate::balancer::{BrokerAvailability, MoveLimits};
 
-/// The number of brokers with replicas. Their ids begin at [`FIRST_BROKER`], and those of workers at 0.
+/// The number of brokers with replicas. Their ids begin at [`FIRST_BROKER`], and those of workers
+/// at 0.
 pub(super) const BROKERS: usize = 4;
 pub(super) const FIRST_BROKER: i32 = 1000;
 
-/// A cluster, and what happens to it. The number of a worker is taken modulo the workers that exist, so any part of a
-/// case can be removed.
+/// A cluster, and what happens to it. The number of a worker is taken modulo the workers that
+/// exist, so any part of a case can be removed.
 #[derive(Debug, Clone)]
 pub(super) struct Case {
     /// Decides how long moves take, and the noise.

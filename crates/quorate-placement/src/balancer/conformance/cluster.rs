@@ -199,7 +199,8 @@ impl Cluster {
         }
     }
 
-    /// Moves the shards of draining and demoted workers to the emptiest ones, as a controller does without a balancer.
+    /// Moves the shards of draining and demoted workers to the emptiest ones, as a controller does
+    /// without a balancer.
     pub(super) fn drain_workers(&mut self) {
         for at in 0..self.shards.len() {
             let shard = &self.shards[at];
@@ -262,7 +263,8 @@ impl Cluster {
         }
     }
 
-    /// Ends about two thirds of the moves in flight. Returns whether any move that can end was in flight.
+    /// Ends about two thirds of the moves in flight. Returns whether any move that can end was in
+    /// flight.
     pub(super) fn end_some_moves(&mut self) -> bool {
         let mut had_moves = false;
         for shard in self.shards.iter_mut().filter(|it| Some(it.view.index) != self.hanging) {

@@ -1,8 +1,9 @@
 //! A property suite for balancers.
 //!
-//! [`check`] runs a balancer in a loop on small random clusters. Workers join, drain and fail, loads change, moves take
-//! several rounds or never end, and the controller fails over. The result names the first violated
-//! [`BalancerProperty`], with the smallest case that was found to violate it.
+//! [`check`] runs a balancer in a loop on small random clusters. Workers join, drain and fail,
+//! loads change, moves take several rounds or never end, and the controller fails over. The result
+//! names the first violated [`BalancerProperty`], with the smallest case that was found to violate
+//! it.
 //!
 //! ```
 //! use quorate_placement::balancer::conformance::{BalancerProperty, BalancerSuite};
@@ -34,8 +35,8 @@ pub use quorate_types::Violation;
 use self::case::Case;
 use super::Balancer;
 
-/// What a balancer should do. A cluster is at rest when the balancer proposes nothing and no move that can end is in
-/// flight.
+/// What a balancer should do. A cluster is at rest when the balancer proposes nothing and no move
+/// that can end is in flight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BalancerProperty {
@@ -43,8 +44,8 @@ pub enum BalancerProperty {
     NoPanic,
     /// The same arguments give the same plan. Required.
     Deterministic,
-    /// Each move starts at the present owner or leader, of a shard that is not moving, and a new leader is in the ISR.
-    /// Required.
+    /// Each move starts at the present owner or leader, of a shard that is not moving, and a new
+    /// leader is in the ISR. Required.
     ValidMoves,
     /// Nothing goes to a cordoned, demoted, draining or fenced broker. Required.
     ActiveTargets,
@@ -58,17 +59,23 @@ pub enum BalancerProperty {
     Drains,
     /// At rest, no shard violates a rule that an active worker would meet.
     RepairsRules,
-    /// At rest, no worker has a quarter more load for its weight than another one, if a move could clearly reduce that.
+    /// At rest, no worker has a quarter more load for its weight than another one, if a move could
+    /// clearly reduce that.
     Balance,
-    /// At rest, each partition is led by its preferred leader, if that has been in sync for the delay.
+    /// At rest, each partition is led by its preferred leader, if that has been in sync for the
+    /// delay.
     ReturnsLeaders,
-    /// A new worker and a broker that has just restarted get only what has to move, until their delay has passed.
+    /// A new worker and a broker that has just restarted get only what has to move, until their
+    /// delay has passed.
     Delays,
-    /// Loads that vary by 5 % cause no move in a cluster at rest, as long as all workers stay within 9 % of each other.
+    /// Loads that vary by 5 % cause no move in a cluster at rest, as long as all workers stay
+    /// within 9 % of each other.
     IgnoresNoise,
-    /// A new controller moves nothing in a cluster at rest, neither before it has the loads nor afterwards.
+    /// A new controller moves nothing in a cluster at rest, neither before it has the loads nor
+    /// afterwards.
     Failover,
-    /// If each worker is replaced by a new one within the fill delay, there are at most 1.5 moves for each shard.
+    /// If each worker is replaced by a new one within the fill delay, there are at most 1.5 moves
+    /// for each shard.
     RollingReplacement,
 }
 
@@ -108,8 +115,8 @@ impl BalancerSuite {
         self
     }
 
-    /// Switches a property off, for a balancer that violates it on purpose. Moves that are not allowed are dropped, as
-    /// by a controller.
+    /// Switches a property off, for a balancer that violates it on purpose. Moves that are not
+    /// allowed are dropped, as by a controller.
     #[must_use]
     pub const fn without(mut self, property: BalancerProperty) -> BalancerSuite {
         self.skipped_properties |= 1 << property as u32;

@@ -43,10 +43,11 @@ pub(crate) struct ReplicaBalancer<'a> {
     rack_sizes: Vec<usize>,
     /// Whether replicas may be moved to a broker.
     is_receiver: Vec<bool>,
-    /// The movable partitions from the smallest to the largest. Their positions are the numbers below.
+    /// The movable partitions from the smallest to the largest. Their positions are the numbers
+    /// below.
     partitions: Vec<PlannedPartition>,
-    /// Whether a replica of the partition has moved. The replicas of others are preferred, since a partition
-    /// should not move as a whole.
+    /// Whether a replica of the partition has moved. The replicas of others are preferred, since a
+    /// partition should not move as a whole.
     has_moved: Vec<bool>,
     /// The moves so far, in their order.
     moves: Vec<ReplicaMove>,
@@ -56,18 +57,21 @@ pub(crate) struct ReplicaBalancer<'a> {
     violations_before_drain: BTreeMap<usize, u32>,
     /// The partitions whose drain would raise their violations.
     undrainable: Vec<UndrainablePartition>,
-    /// False if no replica of the broker can move to another rack. It saves searching its partitions for each broker.
+    /// False if no replica of the broker can move to another rack. It saves searching its
+    /// partitions for each broker.
     may_leave_rack: Vec<bool>,
     /// The movable partitions on each broker.
     partitions_on_broker: Vec<BTreeSet<usize>>,
     broker_totals: Vec<BrokerTotals>,
-    /// What each broker has of other partitions than the given ones. If it is known, it breaks ties.
+    /// What each broker has of other partitions than the given ones. If it is known, it breaks
+    /// ties.
     other_amounts: Option<Vec<u64>>,
     /// The level of each broker by the measure, and what breaks ties.
     loads: BrokerLoads<(u128, u128)>,
     /// What each broker has of each topic, sorted by topic.
     topic_totals: Vec<Vec<(usize, BrokerTotals)>>,
-    /// The first movable partition of each topic, if moves that make a topic less even are forbidden.
+    /// The first movable partition of each topic, if moves that make a topic less even are
+    /// forbidden.
     spread_topics: Option<BTreeMap<usize, usize>>,
     /// For two brokers, the first partition that may be movable from the one to the other. It saves
     /// searching the same partitions again. The list of a broker is empty until it is needed.
@@ -132,7 +136,8 @@ impl<'a> ReplicaBalancer<'a> {
         this
     }
 
-    /// Counts all partitions, and keeps the movable ones. Returns what the cluster has after the drain.
+    /// Counts all partitions, and keeps the movable ones. Returns what the cluster has after the
+    /// drain.
     fn add_partitions(&mut self, partitions: &[AssignedPartition]) -> BrokerTotals {
         let Planner { ids, rules, .. } = self.planner;
         let mut total = BrokerTotals::default();
@@ -182,7 +187,8 @@ impl<'a> ReplicaBalancer<'a> {
         total
     }
 
-    /// Builds the indices of each broker from sorted lists, which is much faster than inserting each replica.
+    /// Builds the indices of each broker from sorted lists, which is much faster than inserting
+    /// each replica.
     fn index_partitions(&mut self) {
         for totals in &mut self.topic_totals {
             totals.sort_by_key(|(topic, _)| *topic);
@@ -232,8 +238,8 @@ impl<'a> ReplicaBalancer<'a> {
         self.tolerance = tolerance;
     }
 
-    /// Compares brokers only with each other, and lets replicas of every size move. One huge replica raises the means so
-    /// far that all other differences would seem negligible.
+    /// Compares brokers only with each other, and lets replicas of every size move. One huge
+    /// replica raises the means so far that all other differences would seem negligible.
     pub(crate) fn ignore_means(&mut self) {
         self.mean_level = None;
         self.first_relevant = 0;
@@ -248,7 +254,8 @@ impl<'a> ReplicaBalancer<'a> {
         &self.moves
     }
 
-    /// Lets the amounts of the whole cluster decide between brokers that have the same of the given partitions.
+    /// Lets the amounts of the whole cluster decide between brokers that have the same of the given
+    /// partitions.
     pub(super) fn break_ties_by_totals(&mut self, totals: &[u64]) {
         let amounts = totals.iter().zip(self.broker_amounts());
         self.other_amounts = Some(amounts.map(|(total, own)| total.saturating_sub(own)).collect());
@@ -374,8 +381,8 @@ impl<'a> ReplicaBalancer<'a> {
         }
     }
 
-    /// Whether a replica may move without more violations, and without making the distribution among racks less even,
-    /// nor that of a topic that has to stay spread.
+    /// Whether a replica may move without more violations, and without making the distribution
+    /// among racks less even, nor that of a topic that has to stay spread.
     fn is_movable(&self, number: usize, from: usize, to: usize) -> bool {
         let PlannedPartition { topic_number, replica_bytes, ref replicas, .. } =
             self.partitions[number];
@@ -500,8 +507,8 @@ impl<'a> ReplicaBalancer<'a> {
         true
     }
 
-    /// Relieves a broker in two moves: to a second broker, which gives a replica to a third one. Racks can
-    /// make this necessary.
+    /// Relieves a broker in two moves: to a second broker, which gives a replica to a third one.
+    /// Racks can make this necessary.
     fn relieve_in_two_moves(&mut self, from: usize) -> bool {
         let brokers = 0..self.broker_totals.len();
         let lower: Vec<usize> = brokers.clone().filter(|to| self.is_uneven(from, *to)).collect();
@@ -526,7 +533,8 @@ impl<'a> ReplicaBalancer<'a> {
         self.partitions.partition_point(|partition| partition.replica_bytes < bytes)
     }
 
-    /// The partitions that may have changed: a replica has moved, or a rule may have chosen another leader.
+    /// The partitions that may have changed: a replica has moved, or a rule may have chosen another
+    /// leader.
     pub(super) fn into_changed_partitions(self) -> Vec<PlannedPartition> {
         let all = self.partitions.into_iter().zip(self.has_moved);
         let changed = all

@@ -1,12 +1,14 @@
-//! The moves that are necessary whatever the load: off removed brokers, for a placer's rules, and to other racks.
+//! The moves that are necessary whatever the load: off removed brokers, for a placer's rules, and
+//! to other racks.
 
 use super::{REMOVED_BROKER, ReplicaBalancer};
 use crate::rebalance::loads::BalanceLoads;
 use crate::rebalance::{RebalanceError, UndrainablePartition};
 
 impl ReplicaBalancer<'_> {
-    /// Moves replicas off removed brokers, to brokers with fewer violations, and to racks with fewer replicas of the
-    /// partition. After [`RebalanceError::Undrainable`], the moves of all other partitions are planned.
+    /// Moves replicas off removed brokers, to brokers with fewer violations, and to racks with
+    /// fewer replicas of the partition. After [`RebalanceError::Undrainable`], the moves of all
+    /// other partitions are planned.
     pub(crate) fn move_where_necessary(&mut self) -> Result<(), RebalanceError> {
         // Large partitions first: the small ones then compensate for differences.
         for number in (0..self.partitions.len()).rev() {
@@ -90,7 +92,8 @@ impl ReplicaBalancer<'_> {
         Ok(())
     }
 
-    /// The number of replicas of a partition in each rack. All are 0 if a placer's rules replace that about racks.
+    /// The number of replicas of a partition in each rack. All are 0 if a placer's rules replace
+    /// that about racks.
     fn replicas_in_racks(&self, number: usize) -> Vec<usize> {
         let partition = &self.partitions[number];
         let mut in_rack = vec![0; self.rack_sizes.len()];
@@ -102,8 +105,9 @@ impl ReplicaBalancer<'_> {
         in_rack
     }
 
-    /// The best receiver for a replica, and the violations with it. It has the fewest violations, of which up to
-    /// `accepted` are as good as none; then the rack with the fewest replicas of the partition; then the least load.
+    /// The best receiver for a replica, and the violations with it. It has the fewest violations,
+    /// of which up to `accepted` are as good as none; then the rack with the fewest replicas of the
+    /// partition; then the least load.
     fn best_receiver(&self, number: usize, slot: usize, accepted: u32) -> Option<(usize, u32)> {
         let replicas = &self.partitions[number].replicas;
         let in_rack = self.replicas_in_racks(number);
@@ -113,7 +117,8 @@ impl ReplicaBalancer<'_> {
         for to in
             self.loads.ascending().filter(|to| self.is_receiver[*to] && !replicas.contains(to))
         {
-            // Tiny replicas do not change which broker has the fewest bytes, so that one would get them all.
+            // Tiny replicas do not change which broker has the fewest bytes, so that one would get
+            // them all.
             let is_tiny = number < self.first_relevant;
             let replica_count = if is_tiny { self.broker_totals[to].replicas } else { 0 };
             let count_level = self.planner.weighted(to, replica_count).level();
@@ -130,7 +135,8 @@ impl ReplicaBalancer<'_> {
         best.map(|(_, receiver)| receiver)
     }
 
-    /// A replica's position in the partition's list, and a broker on which the partition has fewer violations.
+    /// A replica's position in the partition's list, and a broker on which the partition has fewer
+    /// violations.
     fn move_for_rules(&self, number: usize) -> Option<(usize, usize)> {
         let before = self.violations(number);
         if before == 0 {
@@ -150,7 +156,8 @@ impl ReplicaBalancer<'_> {
         moves.min().map(|(_, _, slot, to)| (slot, to))
     }
 
-    /// A replica's position in the partition's list, and a broker in a rack that has at least two replicas fewer.
+    /// A replica's position in the partition's list, and a broker in a rack that has at least two
+    /// replicas fewer.
     fn move_to_other_rack(&self, number: usize) -> Option<(usize, usize)> {
         // Nearly all partitions end at one of these two checks, without a look at the brokers.
         let replicas = &self.partitions[number].replicas;
@@ -163,7 +170,8 @@ impl ReplicaBalancer<'_> {
             return None;
         }
 
-        // The replica in the fullest rack on the most loaded broker, unless the rules keep it there.
+        // The replica in the fullest rack on the most loaded broker, unless the rules keep it
+        // there.
         let mut slots: Vec<usize> = (0..replicas.len()).collect();
         slots.sort_by_key(|slot| (in_rack[rack(*slot)], self.loads.get(replicas[*slot])));
         let before = self.violations(number);

@@ -355,7 +355,8 @@ fn a_suite_that_checks_nothing_fails() {
     assert!(conformance::check_cluster(&[], &[]).unwrap_err().is_unchecked);
 }
 
-/// Rendezvous hashing: a partition is on the brokers with the lowest hashes, in as many racks as possible.
+/// Rendezvous hashing: a partition is on the brokers with the lowest hashes, in as many racks as
+/// possible.
 struct RendezvousPlacer {
     /// Whether partitions are numbered from 0 in each request, which is a fault.
     ignores_start_partition: bool,
@@ -412,7 +413,8 @@ fn capacity(broker: &UsableBroker) -> u32 {
     if broker.id == NodeId(0) { 2 } else { 1 }
 }
 
-/// Replaces each broker of the striped placer by a random one of the same rack, in proportion to the capacity.
+/// Replaces each broker of the striped placer by a random one of the same rack, in proportion to
+/// the capacity.
 fn place_by_capacity(
     rng: &mut Rng,
     spec: PlacementSpec,

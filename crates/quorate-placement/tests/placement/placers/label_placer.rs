@@ -184,7 +184,8 @@ fn shards_that_are_placed_one_by_one_follow_the_weights() {
             owner.leader_count += 1;
         }
 
-        // The weights add up to the number of shards. The balancer starts at a deviation of a tenth.
+        // The weights add up to the number of shards. The balancer starts at a deviation of a
+        // tenth.
         for worker in &workers {
             let share = worker.weight as usize;
             assert!(worker.replica_count.abs_diff(share) <= share / 10, "{seed}: {workers:?}");

@@ -1,4 +1,5 @@
-//! The suite fits a placer with two levels of failure domains, and checks properties of the user's own.
+//! The suite fits a placer with two levels of failure domains, and checks properties of the user's
+//! own.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! The suite fits a placer that uses a subset of the brokers, and names the faults that such a placer can have.
+//! The suite fits a placer that uses a subset of the brokers, and names the faults that such a
+//! placer can have.
 
 use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
 use quorate_placement::{

@@ -61,7 +61,8 @@ async fn a_leader_that_is_cut_off_loses_its_epoch_and_its_late_work_is_fenced() 
     timeout(TIMEOUT, leadership.lost(old_epoch)).await.expect("the leader resigns");
     assert_eq!(leadership.epoch(), None);
 
-    // Whichever node leads next, the old epoch is over, also for a caller that has missed the change.
+    // Whichever node leads next, the old epoch is over, also for a caller that has missed the
+    // change.
     let other_id = (index as i32 + 1) % 3 + 1;
     let nodes = [leader, start_notes(&directory, other_id, &peers).await];
     let (_, epoch) = wait_for_leader(&nodes).await;

@@ -23,7 +23,8 @@ struct Count {
 
 #[derive(Default)]
 struct Gates {
-    /// `apply` waits for this lock when it is called for the second time with [`Step::Wait`]: at the commit.
+    /// `apply` waits for this lock when it is called for the second time with [`Step::Wait`]: at
+    /// the commit.
     commit: Mutex<()>,
     wait_step_count: AtomicUsize,
     /// The `drop` of a spoiled copy waits for this lock.

@@ -1,4 +1,5 @@
-//! The state is changed in place, and yet nobody sees the records of a failed request, or half of a request.
+//! The state is changed in place, and yet nobody sees the records of a failed request, or half of a
+//! request.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -40,20 +40,23 @@ pub struct RunArgs {
     /// Run workers with shards instead of brokers. Every fourth seed ends with a disaster recovery.
     #[arg(long, conflicts_with = "brokers")]
     shards: bool,
-    /// End each run with shards with the liveness phase, in which faults last and no operator helps.
+    /// End each run with shards with the liveness phase, in which faults last and no operator
+    /// helps.
     #[arg(long, requires = "shards")]
     liveness: bool,
-    /// Add a fault that hits all workers, such as a bad release. All shards must be served soon after it.
+    /// Add a fault that hits all workers, such as a bad release. All shards must be served soon
+    /// after it.
     #[arg(long, requires = "shards")]
     common_cause: bool,
     /// End with links or disks that stay slow. Work must complete, without sending much twice.
     #[arg(long, requires = "shards", conflicts_with_all = ["liveness", "common_cause"])]
     slowness: bool,
-    /// Repeat each history with one more fault at each event before the faults end: a killed process, a
-    /// power failure, a delay. Only failures are printed.
+    /// Repeat each history with one more fault at each event before the faults end: a killed
+    /// process, a power failure, a delay. Only failures are printed.
     #[arg(long)]
     interrupt_every_event: bool,
-    /// One more fault at the event with that number, such as `1200:kill`, `1200:power-loss` or `1200:late`.
+    /// One more fault at the event with that number, such as `1200:kill`, `1200:power-loss` or
+    /// `1200:late`.
     #[arg(long, value_name = "EVENT:KIND", conflicts_with = "interrupt_every_event")]
     interrupt: Option<Interruption>,
     /// The number of parallel runs; by default one for each core.

@@ -13,8 +13,8 @@
 //! mistake (KIP-903). One request to each leader contains all partitions that are due.
 //!
 //! A follower in the ISR sends nothing more after the leader has accepted its fetch. A follower
-//! outside the ISR keeps fetching, because only a new fetch lets it join. Its pauses grow from 50 ms
-//! to a second.
+//! outside the ISR keeps fetching, because only a new fetch lets it join. Its pauses grow from 50
+//! ms to a second.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -221,8 +221,8 @@ impl DatalessReplicas {
         self.fetchers.values().filter_map(LeaderFetcher::deadline).min()
     }
 
-    /// Handles a fetch as the leader. The accepted followers can join the ISR. A fetch of a consumer
-    /// or without leader epochs gets `INVALID_REQUEST` for each partition.
+    /// Handles a fetch as the leader. The accepted followers can join the ISR. A fetch of a
+    /// consumer or without leader epochs gets `INVALID_REQUEST` for each partition.
     pub(super) fn handle_fetch(&self, now: MonoTime, request: &FetchRequest) -> FetchResponse {
         let follower = fetching_follower(request);
         let follower_epoch = BrokerEpoch(request.replica_state.replica_epoch);
@@ -252,8 +252,8 @@ impl DatalessReplicas {
 
         let mut to_refetch = BTreeSet::new();
         for (id, epoch) in accepted {
-            // A partition that is due has changed since the request, which may have had another broker
-            // epoch.
+            // A partition that is due has changed since the request, which may have had another
+            // broker epoch.
             if let Some(replica) = self.replicas.get_mut(&id)
                 && replica.leader_epoch == epoch
                 && !fetcher.due_partitions.contains(&id)

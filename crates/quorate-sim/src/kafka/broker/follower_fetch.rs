@@ -44,8 +44,8 @@ pub(super) fn fetch_request(
     }
 }
 
-/// The follower that sends the request. `None` if it comes from a consumer, or has no leader epochs and
-/// so does not show whether the follower is in sync.
+/// The follower that sends the request. `None` if it comes from a consumer, or has no leader epochs
+/// and so does not show whether the follower is in sync.
 pub(super) fn fetching_follower(request: &FetchRequest) -> Option<NodeId> {
     let mut partitions = request.topics.iter().flat_map(|topic| &topic.partitions);
     let has_epochs = partitions.all(|partition| partition.current_leader_epoch >= 0);

@@ -1,5 +1,5 @@
-//! The listener of a simulated broker, which has no logins. It answers the fetches of followers without records, and
-//! refuses producers and consumers.
+//! The listener of a simulated broker, which has no logins. It answers the fetches of followers
+//! without records, and refuses producers and consumers.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! A broker in the simulation: a [`BrokerNode`], and what a program adds around that node.
 //!
-//! It serves the connections of clients with the node's router, as the tasks of a real broker do. Unless the simulation
-//! runs a storage for it, its replicas have no records, and its followers fetch only to stay in sync.
+//! It serves the connections of clients with the node's router, as the tasks of a real broker do.
+//! Unless the simulation runs a storage for it, its replicas have no records, and its followers
+//! fetch only to stay in sync.
 
 mod dataless_replicas;
 mod follower_fetch;
@@ -79,7 +80,8 @@ impl BrokerProcess {
         })
     }
 
-    /// Runs the jobs of the replicas without records, which take no time. Returns whether there were any.
+    /// Runs the jobs of the replicas without records, which take no time. Returns whether there
+    /// were any.
     fn run_jobs(&mut self, now: Now) -> bool {
         let mut any = false;
         while !self.has_storage

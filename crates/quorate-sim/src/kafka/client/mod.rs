@@ -147,11 +147,11 @@ impl Client {
         }
     }
 
-    /// All faults have ended. The client abandons its pending request and creates a topic, which shows
-    /// that the cluster works. Then it pauses longer, because only timeouts have to pass.
+    /// All faults have ended. The client abandons its pending request and creates a topic, which
+    /// shows that the cluster works. Then it pauses longer, because only timeouts have to pass.
     ///
-    /// It changes no more voters, because every new leader restarts the sessions of crashed brokers, so
-    /// they might never be fenced.
+    /// It changes no more voters, because every new leader restarts the sessions of crashed
+    /// brokers, so they might never be fenced.
     pub fn on_faults_ended(&mut self, now: MonoTime) {
         self.cluster.changeable_voters.clear();
         self.pause = PAUSE_AFTER_FAULTS;

@@ -118,7 +118,8 @@ impl<R: Replication> DataSimulation<R> {
             return;
         };
 
-        // The broker's own mark is not asked: one that never writes it would excuse every unclean election.
+        // The broker's own mark is not asked: one that never writes it would excuse every unclean
+        // election.
         if let Some(process) = &broker.process {
             let has_shut_down = self.nodes.machines[&id].shut_down_pid == Some(process.pid);
             let had_time_to_close = broker.job_slowdown == 1 && process.job.is_none();
@@ -127,7 +128,8 @@ impl<R: Replication> DataSimulation<R> {
             broker.stopped_cleanly = is_clean.then_some(process.incarnation);
         }
 
-        // The power may fail right after a stop, also after one that the broker has marked as clean.
+        // The power may fail right after a stop, also after one that the broker has marked as
+        // clean.
         if broker.process.take().is_some() && self.nodes.rng.one_in(3) {
             broker.files.crash(Crash::Torn(&mut self.nodes.rng));
             self.nodes.note(Some(id), || "loses unsynced records");

@@ -30,7 +30,8 @@ pub(super) struct Producer {
     awaited_responses: usize,
     /// The number of batches of this turn. It pauses once for each, which keeps the logs short.
     sent_batches: usize,
-    /// Increases when it sends and when it has all responses. Timers and responses of earlier turns are ignored.
+    /// Increases when it sends and when it has all responses. Timers and responses of earlier turns
+    /// are ignored.
     turn: u64,
     /// The number of unclean elections of its partition when it got its id.
     unclean_elections: u64,
@@ -90,7 +91,8 @@ impl<R: Replication> DataSimulation<R> {
             return;
         }
 
-        // The new leader may lack the producer's last batches, and would refuse its sequence for ever.
+        // The new leader may lack the producer's last batches, and would refuse its sequence for
+        // ever.
         let unclean_elections = self.invariants.unclean_elections_of(producer.partition);
         if producer.unclean_elections != unclean_elections {
             producer.unclean_elections = unclean_elections;
@@ -247,8 +249,8 @@ impl<R: Replication> DataSimulation<R> {
                 self.invariants.on_consumed(id, leader_epoch, batches, high_watermark)?;
         }
 
-        // The response's high watermark is the leader's own claim. The replicas must have the batch now,
-        // before their next fetch hides that it was shown too early.
+        // The response's high watermark is the leader's own claim. The replicas must have the batch
+        // now, before their next fetch hides that it was shown too early.
         if has_read_new_batch {
             self.check_logs(id)?;
         }

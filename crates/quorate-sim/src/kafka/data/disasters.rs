@@ -1,7 +1,7 @@
 //! The loss of the quorum while producers write, and its recovery.
 //!
-//! All invariants hold across a disaster. Each strikes when the sources have all committed changes of
-//! partitions and brokers, because no recovery can know the others.
+//! All invariants hold across a disaster. Each strikes when the sources have all committed changes
+//! of partitions and brokers, because no recovery can know the others.
 
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ pub enum Disaster {
     Majority,
     /// All controllers are lost. The brokers keep running.
     AllControllers,
-    /// As before, but the first recovery misses the broker with the newest log. The others follow it for a
-    /// while, and then it is replaced.
+    /// As before, but the first recovery misses the broker with the newest log. The others follow
+    /// it for a while, and then it is replaced.
     MissedBroker,
     /// All controllers get new addresses. The brokers are restarted to learn them.
     NewAddresses,
@@ -105,8 +105,8 @@ impl<R: Replication> DataSimulation<R> {
         }
         let has_missed_topic = self.has_topic(newest, "missed");
 
-        // The blocked responses must not arrive. A connection that only fell silent would outlast all faults: an idle one
-        // is given up 30 s after its next request.
+        // The blocked responses must not arrive. A connection that only fell silent would outlast
+        // all faults: an idle one is given up 30 s after its next request.
         self.lose_controllers()?;
         others.iter().for_each(|broker| self.nodes.reset_connections_of(*broker));
         self.nodes.heal_network();

@@ -24,7 +24,8 @@ impl<R: Replication> DataSimulation<R> {
         Ok(())
     }
 
-    /// Ends these faults. A broker with a failed directory or replica is restarted, as its log demands.
+    /// Ends these faults. A broker with a failed directory or replica is restarted, as its log
+    /// demands.
     pub(super) fn repair_storage(&mut self) -> CheckResult {
         self.is_expansion_hidden = false;
         for (id, broker) in &mut self.brokers {
@@ -39,8 +40,8 @@ impl<R: Replication> DataSimulation<R> {
         self.nodes.start_all()
     }
 
-    /// The controller has accepted a new member. The leader learns nothing of it, and the member gets no
-    /// more records.
+    /// The controller has accepted a new member. The leader learns nothing of it, and the member
+    /// gets no more records.
     pub(super) fn hide_expansion(&mut self, leader: NodeId, member: NodeId) {
         self.is_expansion_hidden = false;
         for controller in self.nodes.controllers() {

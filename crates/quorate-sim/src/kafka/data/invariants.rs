@@ -1,5 +1,5 @@
-//! The invariants of records. They know only the committed metadata, the responses to clients, and the
-//! bytes of the logs.
+//! The invariants of records. They know only the committed metadata, the responses to clients, and
+//! the bytes of the logs.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,8 @@ const BELOW_HIGH_WATERMARK: &str = "consumers see nothing above the high waterma
 const REPLICAS_AGREE: &str = "replicas agree below their high watermarks";
 const VALID_BATCHES: &str = "a log consists of whole batches without gaps";
 
-/// The offset, the length, the leader epoch and the format come first. Brokers change nothing after them.
+/// The offset, the length, the leader epoch and the format come first. Brokers change nothing after
+/// them.
 const CONTENT_START: usize = 17;
 
 /// The log of a replica in a running process.
@@ -101,7 +102,8 @@ impl DataInvariants {
         &mut self,
         image: &MetadataImage,
     ) -> Result<Vec<ChangedPartition>, InvariantViolation> {
-        // A stop counts from the next registration. Until then the ISR may be full with the dead broker.
+        // A stop counts from the next registration. Until then the ISR may be full with the dead
+        // broker.
         for broker in image.brokers() {
             let before = self.registrations.insert(broker.id, broker.incarnation);
             let Some(before) = before.filter(|before| *before != broker.incarnation) else {
@@ -154,7 +156,8 @@ impl DataInvariants {
         self.partitions.entry(id).or_default().add_committed(id, leader_epoch, offset, batch)
     }
 
-    /// A leader has responded to a consumer. Returns whether a batch was not known as committed yet.
+    /// A leader has responded to a consumer. Returns whether a batch was not known as committed
+    /// yet.
     pub(super) fn on_consumed(
         &mut self,
         id: PartitionId,
@@ -172,7 +175,8 @@ impl DataInvariants {
                 return Err(violation(BELOW_HIGH_WATERMARK, id, detail));
             }
 
-            // The high watermark itself may be wrong. So the caller looks for a new batch in the logs.
+            // The high watermark itself may be wrong. So the caller looks for a new batch in the
+            // logs.
             self.consumed += 1;
             history.add_committed(id, leader_epoch, header.base_offset, &batch)?;
         }
@@ -209,7 +213,8 @@ impl DataInvariants {
                 history.check_has_committed(id, log.broker, &batches)?;
             }
 
-            // After an unclean election the others have a part of the old history until they truncate.
+            // After an unclean election the others have a part of the old history until they
+            // truncate.
             if is_electable || history.unclean_elections == 0 {
                 let count =
                     batches.partition_point(|(it, _)| it.end_offset() <= log.high_watermark);

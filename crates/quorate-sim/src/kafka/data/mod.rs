@@ -1,9 +1,9 @@
 //! The simulator with data: brokers that replicate records, under faults.
 //!
-//! The controllers and the brokers' nodes are those of [`kafka`](super). Each of three brokers also has
-//! a [`Replication`], which is your code, with two log directories on a simulated disk. The topic has three
-//! replicas and a minimum ISR of 2. ELR is on, and unclean elections are off. Idempotent producers write
-//! with `acks=all` and retry, and consumers read.
+//! The controllers and the brokers' nodes are those of [`kafka`](super). Each of three brokers also
+//! has a [`Replication`], which is your code, with two log directories on a simulated disk. The
+//! topic has three replicas and a minimum ISR of 2. ELR is on, and unclean elections are off.
+//! Idempotent producers write with `acks=all` and retry, and consumers read.
 //!
 //! | Invariant | Checked |
 //! |---|---|
@@ -19,10 +19,11 @@
 //!
 //! [`run_with_disaster`] also loses the quorum and recovers it.
 //!
-//! The invariants of Raft and of the metadata hold too. `examples/broker_simulation.rs` implements the
-//! trait for the example broker.
+//! The invariants of Raft and of the metadata hold too. `examples/broker_simulation.rs` implements
+//! the trait for the example broker.
 //!
-//! [`run_with_manager`] adds your manager to the controllers, with your requests and your invariants.
+//! [`run_with_manager`] adds your manager to the controllers, with your requests and your
+//! invariants.
 
 mod brokers;
 mod clients;

@@ -54,8 +54,9 @@ pub fn run<R: Replication>(seed: u64, options: RunOptions) -> RunReport<DataStat
     run_seed::<R>(seed, options, Plugins::default(), None, None)
 }
 
-/// The same with a manager in the controllers, which gets the requests of `workload` throughout. The active
-/// controller is also killed and cut off. A panic of the manager, or a tick that exceeds a batch, is a violation.
+/// The same with a manager in the controllers, which gets the requests of `workload` throughout.
+/// The active controller is also killed and cut off. A panic of the manager, or a tick that exceeds
+/// a batch, is a violation.
 pub fn run_with_manager<R: Replication>(
     seed: u64,
     options: RunOptions,
@@ -226,7 +227,8 @@ impl<R: Replication> Workload for DataSimulation<R> {
 }
 
 impl<R: Replication> DataSimulation<R> {
-    /// Ends the faults of the storage, which outlast all others, and waits until the producers can write again.
+    /// Ends the faults of the storage, which outlast all others, and waits until the producers can
+    /// write again.
     fn wait_until_writable(&mut self) -> CheckResult {
         self.repair_storage()?;
         self.producers.iter_mut().for_each(|producer| producer.acknowledged = 0);
@@ -275,7 +277,8 @@ impl<R: Replication> DataSimulation<R> {
         Ok(())
     }
 
-    /// Whether all replicas are in the ISR, and have the same records, and know that those are committed.
+    /// Whether all replicas are in the ISR, and have the same records, and know that those are
+    /// committed.
     fn is_in_sync(&mut self) -> bool {
         self.partitions.clone().into_iter().all(|id| {
             let isr_size = self.image().topics().partition(id).map_or(0, |it| it.isr.len());

@@ -1,7 +1,7 @@
 //! The events of records, which happen between the steps of the nodes.
 //!
-//! Produce and Fetch are passed as values, without connections. They take the latency of the simulated
-//! network, and cannot pass where that is blocked.
+//! Produce and Fetch are passed as values, without connections. They take the latency of the
+//! simulated network, and cannot pass where that is blocked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The committed metadata, computed from the bytes of the committed log only, with the replica that brokers
-//! use.
+//! The committed metadata, computed from the bytes of the committed log only, with the replica that
+//! brokers use.
 
 use std::collections::BTreeMap;
 

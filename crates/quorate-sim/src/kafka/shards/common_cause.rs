@@ -151,7 +151,8 @@ impl<W: ShardWorkload> CommonCausePhase<'_, W> {
             }
             Cause::MassRestarts(_) => self.next_mass_restart = Some(self.sim.nodes.now),
             Cause::Overload { killed_count, stay_away } => {
-                // The controller can count on a worker only if that is back within the shortest session.
+                // The controller can count on a worker only if that is back within the shortest
+                // session.
                 let delay = if stay_away { self.plan.duration } else { SAMPLE_INTERVAL };
                 self.kill_first(killed_count, delay);
             }

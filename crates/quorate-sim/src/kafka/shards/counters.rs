@@ -1,7 +1,9 @@
-//! The workload of the binary: each shard is a counter, read from memory and written through to a fenced storage.
+//! The workload of the binary: each shard is a counter, read from memory and written through to a
+//! fenced storage.
 //!
-//! Its calls are slow. Until the liveness phase they also fail and hang at random, and it gives up shards. Half of its
-//! requests rely on the lease alone, and the others ask the storage when the lease has expired.
+//! Its calls are slow. Until the liveness phase they also fail and hang at random, and it gives up
+//! shards. Half of its requests rely on the lease alone, and the others ask the storage when the
+//! lease has expired.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -157,7 +159,8 @@ impl ShardWorkload for Counters {
             _ => {}
         }
 
-        // The request has read or written now. What it may conclude from a later check depends on this moment.
+        // The request has read or written now. What it may conclude from a later check depends on
+        // this moment.
         let staleness = self.storage.lock().describe_staleness(&counter);
         if asks_storage {
             let check = || self.is_newest_fence(&counter, worker.context());

@@ -14,7 +14,8 @@ use crate::kafka::driver::Workload;
 use crate::kafka::faults::WorkerFault;
 use crate::violation::CheckResult;
 
-/// The longest delay of a heartbeat's response. After a second the worker would no longer accept it.
+/// The longest delay of a heartbeat's response. After a second the worker would no longer accept
+/// it.
 const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(950);
 
 /// A delay of the log at which a worker gets no record, because its fetches time out.
@@ -149,7 +150,8 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         heartbeats.into_iter().flatten().try_for_each(|it| self.nodes.send_to_controller(it))
     }
 
-    /// The worker and its clients still know only the old topic, whose deletion erases the fences of its shards.
+    /// The worker and its clients still know only the old topic, whose deletion erases the fences
+    /// of its shards.
     fn recreate_topic_without(&mut self, worker: NodeId) -> CheckResult {
         let session = self.nodes.cluster.spec.session_timeout;
         let create = create_request(RECREATED_TOPIC, 4, None);
@@ -181,7 +183,8 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         Ok(())
     }
 
-    /// The old controller has no reason to write. A record that it cannot commit would end all renewals at once.
+    /// The old controller has no reason to write. A record that it cannot commit would end all
+    /// renewals at once.
     fn isolate_idle_controller(&mut self) -> CheckResult {
         let spec = &self.nodes.cluster.spec;
         let time = spec.fetch_timeout + spec.session_timeout * 2;

@@ -1,7 +1,7 @@
 //! The invariants of the lease and of the handover.
 //!
-//! They see what the user's code sees: the calls of its owner, and its grants. They compare those of all workers with each
-//! other, and with the committed log.
+//! They see what the user's code sees: the calls of its owner, and its grants. They compare those
+//! of all workers with each other, and with the committed log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,8 @@ pub(super) type SharedInvariants = Arc<Mutex<ShardInvariants>>;
 /// The grants of all workers.
 #[derive(Debug, Default)]
 pub(super) struct ShardInvariants {
-    /// Without leases the controller takes shards from valid grants by design. Only an actual overlap is reported then.
+    /// Without leases the controller takes shards from valid grants by design. Only an actual
+    /// overlap is reported then.
     pub(super) has_leases: bool,
     holders: BTreeMap<PartitionId, Vec<Holder>>,
     granted_epochs: BTreeSet<(PartitionId, LeaderEpoch)>,
@@ -47,7 +48,8 @@ struct Holder {
     shard: String,
     grant: Grant,
     state: HolderState,
-    /// Whether its worker's session may have ended, so that a successor need not wait for its `close`.
+    /// Whether its worker's session may have ended, so that a successor need not wait for its
+    /// `close`.
     may_be_lost: bool,
     /// Whether its grant was valid when its state last changed.
     was_valid: bool,
@@ -81,12 +83,14 @@ impl ShardInvariants {
         }
     }
 
-    /// The quorum is lost. The recovered log takes all shards at once, and then waits for their leases.
+    /// The quorum is lost. The recovered log takes all shards at once, and then waits for their
+    /// leases.
     pub(super) fn on_disaster(&mut self) {
         self.holders.values_mut().flatten().for_each(|holder| holder.is_from_lost_log = true);
     }
 
-    /// The code of a machine does not run for a while, so its `close` may exceed its timeout without being dropped.
+    /// The code of a machine does not run for a while, so its `close` may exceed its timeout
+    /// without being dropped.
     pub(super) fn on_code_stopped(&mut self, machine: NodeId) {
         for holder in self.holders.values_mut().flatten() {
             holder.may_be_lost |= holder.machine == machine;
@@ -185,7 +189,8 @@ impl ShardInvariants {
 }
 
 impl Holder {
-    /// The controller must not take a shard while its grant is valid, even if the next owner happens to open it late.
+    /// The controller must not take a shard while its grant is valid, even if the next owner
+    /// happens to open it late.
     fn compare_with_log(&self, id: PartitionId, committed: &MetadataImage) -> CheckResult {
         let epoch = committed.topics().partition(id).map(|shard| shard.leader_epoch);
         if epoch == Some(self.grant.epoch()) || self.is_from_lost_log {

@@ -1,12 +1,14 @@
-//! The simulator with shards: workers that run your [`ShardOwner`](quorate_broker::shards::ShardOwner) and your
-//! requests, under faults. Implement [`ShardWorkload`], and [`run`] it. `docs/simulation.md` has an example.
+//! The simulator with shards: workers that run your
+//! [`ShardOwner`](quorate_broker::shards::ShardOwner) and your requests, under faults. Implement
+//! [`ShardWorkload`], and [`run`] it. `docs/simulation.md` has an example.
 //!
-//! Workers are killed, paused, cut off, replaced, and started twice with one id. Their responses are delayed, they lag
-//! behind the log, and their code is blocked while their heartbeats go on. Their calls fail, hang or are slow, and their
-//! storage is read-only. Controllers fail over, and differ in their
-//! session timeouts. The clock of each machine is up to 5 % fast or slow. Meanwhile an operator moves shards, cancels
-//! moves, creates and deletes topics, and tries to unregister workers. If names are reused, a topic is also deleted and
-//! created again while a worker is cut off.
+//! Workers are killed, paused, cut off, replaced, and started twice with one id. Their responses
+//! are delayed, they lag behind the log, and their code is blocked while their heartbeats go on.
+//! Their calls fail, hang or are slow, and their storage is read-only. Controllers fail over, and
+//! differ in their session timeouts. The clock of each machine is up to 5 % fast or slow. Meanwhile
+//! an operator moves shards, cancels moves, creates and deletes topics, and tries to unregister
+//! workers. If names are reused, a topic is also deleted and created again while a worker is cut
+//! off.
 //!
 //! | Invariant | Checked |
 //! |---|---|
@@ -20,25 +22,26 @@
 //!
 //! The invariants of Raft and of the metadata hold too.
 //!
-//! With [`has_liveness_phase`](super::RunOptions::has_liveness_phase) the run ends with a phase in which some workers stay
-//! broken and no operator helps. It checks that shards are served, that `health` and `health --without` give true answers,
-//! and that the cluster converges, and it reports the [`Availability`]. `docs/testing.md` lists its faults and bounds.
+//! With [`has_liveness_phase`](super::RunOptions::has_liveness_phase) the run ends with a phase in
+//! which some workers stay broken and no operator helps. It checks that shards are served, that
+//! `health` and `health --without` give true answers, and that the cluster converges, and it
+//! reports the [`Availability`]. `docs/testing.md` lists its faults and bounds.
 //!
 //! With [`has_common_cause_phase`](super::RunOptions::has_common_cause_phase) one fault hits all
 //! workers, such as a bad release. Every shard must be served soon after that fault has ended.
 //!
-//! With [`has_slowness_phase`](super::RunOptions::has_slowness_phase) links or disks of the controllers
-//! become slow for good. Transfers must complete, and the shards must stay served.
+//! With [`has_slowness_phase`](super::RunOptions::has_slowness_phase) links or disks of the
+//! controllers become slow for good. Transfers must complete, and the shards must stay served.
 //!
 //! # Your code
 //!
-//! Each worker has a tokio runtime whose clock is virtual, so `tokio::spawn`, `tokio::time` and `tokio::sync` work. A pause
-//! stops polling its tasks, and a kill drops them. Timers are up to 10 ms late, and in the liveness phase up to 100 ms
-//! while no call of the owner runs.
+//! Each worker has a tokio runtime whose clock is virtual, so `tokio::spawn`, `tokio::time` and
+//! `tokio::sync` work. A pause stops polling its tasks, and a kill drops them. Timers are up to 10
+//! ms late, and in the liveness phase up to 100 ms while no call of the owner runs.
 //!
-//! A seed repeats its run only if your code uses no real clocks, threads, sockets or files, and no other randomness than
-//! [`WorkerContext::rng`]. So give `tokio::select!` the option `biased`, and do not rely on the order of a `HashMap` or
-//! of the tasks that a `watch` channel wakes.
+//! A seed repeats its run only if your code uses no real clocks, threads, sockets or files, and no
+//! other randomness than [`WorkerContext::rng`]. So give `tokio::select!` the option `biased`, and
+//! do not rely on the order of a `HashMap` or of the tasks that a `watch` channel wakes.
 
 mod common_cause;
 pub(crate) mod counters;

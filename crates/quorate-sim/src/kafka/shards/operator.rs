@@ -1,4 +1,5 @@
-//! The operator, who sends requests about shards, topics and workers at any time. Many of them must be refused.
+//! The operator, who sends requests about shards, topics and workers at any time. Many of them must
+//! be refused.
 
 use std::fmt;
 

@@ -37,12 +37,14 @@ const FIRST_DRAWN_ID: i32 = 1000;
 /// The label of workers that placement rules name.
 pub(super) const POOL_LABEL: &str = "pool";
 
-/// How long all shards may take to open after the last fault. It exceeds the longest pause after a failed `open`.
+/// How long all shards may take to open after the last fault. It exceeds the longest pause after a
+/// failed `open`.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// How often that is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A shard that is quarantined gets a worker again if its last owner returns. The operator waits for that.
+/// A shard that is quarantined gets a worker again if its last owner returns. The operator waits
+/// for that.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// How long marks stay after the faults while a shard is not open.
@@ -58,7 +60,8 @@ pub struct ShardStats {
     pub planned_closes: u64,
     /// The number of requests that have succeeded.
     pub requests: u64,
-    /// The number of shards that the operator had to retry, because their owners had died while they opened them.
+    /// The number of shards that the operator had to retry, because their owners had died while
+    /// they opened them.
     pub quarantined: u64,
     /// How well the shards were served in the liveness phase, if the run has reached it.
     pub availability: Option<Availability>,
@@ -72,7 +75,8 @@ impl fmt::Display for ShardStats {
     }
 }
 
-/// Runs one seed with two to four workers of `workload`. Call it outside of a tokio runtime, in a plain `#[test]`.
+/// Runs one seed with two to four workers of `workload`. Call it outside of a tokio runtime, in a
+/// plain `#[test]`.
 pub fn run(seed: u64, options: RunOptions, workload: impl ShardWorkload) -> RunReport<ShardStats> {
     let run = Run { seed, options };
     let mut rng = Rng::new(seed);
@@ -383,7 +387,8 @@ impl<W: ShardWorkload> ShardSimulation<W> {
             return Some(format!("the topic {name} is not created"));
         }
 
-        // A manager may move shards all the time, so one that is being prepared elsewhere counts as open.
+        // A manager may move shards all the time, so one that is being prepared elsewhere counts as
+        // open.
         for shard in all_shards(image) {
             let is_served =
                 |owner| invariants.serving_machine(shard.id, owner, shard.epoch).is_some();
@@ -449,7 +454,8 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         id
     }
 
-    /// Starts the next process of a machine, as a supervisor does. It has the same address, and perhaps a new id.
+    /// Starts the next process of a machine, as a supervisor does. It has the same address, and
+    /// perhaps a new id.
     pub(super) fn restart_worker(&mut self, machine: NodeId) -> CheckResult {
         if let Some(worker) = self.workers.get_mut(&machine).filter(|it| it.is_ephemeral) {
             worker.id = NodeId(FIRST_DRAWN_ID + self.drawn_id_count);

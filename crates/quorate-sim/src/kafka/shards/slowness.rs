@@ -1,8 +1,9 @@
 //! The slowness phase: links or disks of the controllers become slow, and stay so.
 //!
-//! Timeouts can turn slowness into an outage that never ends, for example by discarding each transfer
-//! shortly before it is complete. The seed selects one [`Fault`]. In each case all workers must catch
-//! up, without much being sent twice, and with no more changes of leader than the fault calls for.
+//! Timeouts can turn slowness into an outage that never ends, for example by discarding each
+//! transfer shortly before it is complete. The seed selects one [`Fault`]. In each case all workers
+//! must catch up, without much being sent twice, and with no more changes of leader than the fault
+//! calls for.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +55,8 @@ enum Fault {
     FailoverWithSlowVoter,
 }
 
-/// Each fault, the changes of leader that it calls for, and the longest outage of a shard in seconds.
+/// Each fault, the changes of leader that it calls for, and the longest outage of a shard in
+/// seconds.
 const FAULTS: [(Fault, usize, u32); 9] = [
     (Fault::LargeChange, 0, 2),
     (Fault::MassStart, 0, 2),

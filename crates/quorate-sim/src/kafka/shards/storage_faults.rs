@@ -1,4 +1,5 @@
-//! Gray failures of workers: the process runs and sends heartbeats, but the calls of its owner do not work.
+//! Gray failures of workers: the process runs and sends heartbeats, but the calls of its owner do
+//! not work.
 //!
 //! The simulator wraps the user's owner, so these faults need no support from the user's code.
 
@@ -61,15 +62,18 @@ pub(super) struct StorageFaults {
     pub(super) by_machine: BTreeMap<NodeId, StorageFault>,
     /// Whether every shard acts like a poison shard.
     pub(super) is_bad_release: bool,
-    /// How long after its `open` a poison shard kills the worker. With `None` the `open` never returns.
+    /// How long after its `open` a poison shard kills the worker. With `None` the `open` never
+    /// returns.
     pub(super) poison_delay: Option<Duration>,
-    /// The machines whose processes the simulator has yet to kill, each with the index of the poison shard.
+    /// The machines whose processes the simulator has yet to kill, each with the index of the
+    /// poison shard.
     pub(super) poisoned: Vec<(NodeId, i32)>,
     /// The number of calls of `prepare` and `open` on each machine.
     pub(super) attempts: BTreeMap<NodeId, u64>,
     /// Whether the user's code has to stop injecting faults of its own.
     pub(super) is_liveness_phase: bool,
-    /// Whether the wait for all shards to open has lasted long. Random failures could prolong it without end.
+    /// Whether the wait for all shards to open has lasted long. Random failures could prolong it
+    /// without end.
     pub(super) is_recovery_late: bool,
 }
 
@@ -156,7 +160,8 @@ impl<O: ShardOwner> ShardOwner for FaultyOwner<O> {
         self.owner.open(shard, grant).await
     }
 
-    /// The fault comes second, because an owner may rely on a `close` for each `open` that has succeeded.
+    /// The fault comes second, because an owner may rely on a `close` for each `open` that has
+    /// succeeded.
     async fn close(&self, shard: O::Shard, reason: CloseReason) -> Result<(), ShardError> {
         self.owner.close(shard, reason).await?;
         self.use_storage(Calls::Close).await

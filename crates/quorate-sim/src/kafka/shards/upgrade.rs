@@ -1,6 +1,8 @@
-//! Upgrades and rollbacks between the two versions of a workload that has a [next one](ShardWorkload::next_version).
+//! Upgrades and rollbacks between the two versions of a workload that has a
+//! [next one](ShardWorkload::next_version).
 //!
-//! A process has the version that is deployed when it starts. So the restarts of the faults mix the versions too.
+//! A process has the version that is deployed when it starts. So the restarts of the faults mix the
+//! versions too.
 
 use std::time::Duration;
 

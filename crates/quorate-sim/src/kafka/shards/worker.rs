@@ -1,7 +1,8 @@
 //! The process of a worker: its node, its log in memory, and a tokio runtime for the user's code.
 //!
-//! The runtime's clock is paused. The process moves it to the machine's time, and so runs the tasks that are due. Tokio
-//! does not tell when its next timer is, so the process does that at short intervals.
+//! The runtime's clock is paused. The process moves it to the machine's time, and so runs the tasks
+//! that are due. Tokio does not tell when its next timer is, so the process does that at short
+//! intervals.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
@@ -40,7 +41,8 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// The longest time between two runs of the tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The same while no call runs in the liveness phase, whose minutes would otherwise consist mostly of these runs.
+/// The same while no call runs in the liveness phase, whose minutes would otherwise consist mostly
+/// of these runs.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A worker fetches the log without an id, and never gives up its registration.
@@ -149,7 +151,8 @@ impl WorkerProcess {
         self.lease_time.store(now.0, Ordering::Relaxed);
     }
 
-    /// Runs none of the user's code for some time, as if a call blocked its thread. The node goes on.
+    /// Runs none of the user's code for some time, as if a call blocked its thread. The node goes
+    /// on.
     pub(super) fn block_code(&mut self, time: Duration) {
         self.next_poll = self.next_poll + time;
         self.is_blocked = true;
@@ -170,8 +173,8 @@ impl WorkerProcess {
         self.next_poll = now.mono + interval;
         self.is_blocked = false;
 
-        // A paused clock moves to the next timer whenever all tasks wait. After a pause of the process it must jump instead,
-        // so that the tasks see the time that they have missed.
+        // A paused clock moves to the next timer whenever all tasks wait. After a pause of the
+        // process it must jump instead, so that the tasks see the time that they have missed.
         let missed = elapsed.saturating_sub(interval * 2);
         self.runtime.block_on(async {
             if !missed.is_zero() {

@@ -39,8 +39,8 @@ const LIVENESS_CLIENT_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Your workers and their clients in one run.
 ///
-/// It outlives all workers. So it holds what they share, such as a storage in memory, and what the clients know, such as
-/// the acknowledged writes.
+/// It outlives all workers. So it holds what they share, such as a storage in memory, and what the
+/// clients know, such as the acknowledged writes.
 pub trait ShardWorkload: Send + Sync + 'static {
     /// The code of a worker.
     type Owner: ShardOwner;
@@ -48,8 +48,9 @@ pub trait ShardWorkload: Send + Sync + 'static {
     /// The owner of a new worker process. It can spawn tasks, which end with the process.
     fn new_owner(&self, context: WorkerContext) -> Self::Owner;
 
-    /// Handles one request of a client on `worker`, and checks its result. The shard was opened there, but may have moved
-    /// on, as if the client had an old route. A few requests run at a time on each worker.
+    /// Handles one request of a client on `worker`, and checks its result. The shard was opened
+    /// there, but may have moved on, as if the client had an old route. A few requests run at a
+    /// time on each worker.
     ///
     /// # Errors
     /// [`NotOwner`] only refuses the request. Any other error, or a panic, fails the run.
@@ -60,17 +61,19 @@ pub trait ShardWorkload: Send + Sync + 'static {
         index: i32,
     ) -> impl Future<Output = Result<(), ShardError>> + Send;
 
-    /// The plugins of all controllers, such as your manager. The simulator creates topics of its own. The shards of a
-    /// manager's topics get requests and moves too.
+    /// The plugins of all controllers, such as your manager. The simulator creates topics of its
+    /// own. The shards of a manager's topics get requests and moves too.
     fn plugins(&self) -> Plugins {
         Plugins::default()
     }
 
-    /// The plugins of the next version of your program, with its [levels](Plugins::with_program_levels); none by default.
+    /// The plugins of the next version of your program, with its
+    /// [levels](Plugins::with_program_levels); none by default.
     ///
-    /// The cluster starts with [`plugins`](Self::plugins). Before each fault, some controllers and a worker are upgraded or
-    /// rolled back. After the faults all get the next version, and its highest level is finalized. A new worker learns
-    /// its version from [`WorkerContext::program_levels`].
+    /// The cluster starts with [`plugins`](Self::plugins). Before each fault, some controllers and
+    /// a worker are upgraded or rolled back. After the faults all get the next version, and its
+    /// highest level is finalized. A new worker learns its version from
+    /// [`WorkerContext::program_levels`].
     fn next_version(&self) -> Option<Plugins> {
         None
     }
@@ -83,7 +86,8 @@ pub struct SimulatedWorker<O: ShardOwner> {
 }
 
 impl<O: ShardOwner> SimulatedWorker<O> {
-    /// A shard, for one request. Its client has the worker's own metadata, so there is no route to check.
+    /// A shard, for one request. Its client has the worker's own metadata, so there is no route to
+    /// check.
     ///
     /// # Errors
     /// If it is not open here, has begun to close, or the lease has expired.
@@ -92,8 +96,8 @@ impl<O: ShardOwner> SimulatedWorker<O> {
     }
 
     /// Like [`shard`](Self::shard), but also when the lease has expired. The request must
-    /// [confirm](quorate_broker::shards::Grant::confirm) the grant. Its route is as old as the worker's metadata, as if the
-    /// router were cut off together with the worker.
+    /// [confirm](quorate_broker::shards::Grant::confirm) the grant. Its route is as old as the
+    /// worker's metadata, as if the router were cut off together with the worker.
     ///
     /// # Errors
     /// If it is not open here, or has begun to close.
@@ -166,7 +170,8 @@ impl WorkerContext {
         self.id
     }
 
-    /// The levels that this worker supports: those of the plugins of [its version](ShardWorkload::next_version).
+    /// The levels that this worker supports: those of the plugins of
+    /// [its version](ShardWorkload::next_version).
     pub fn program_levels(&self) -> ProgramLevels {
         self.levels
     }
@@ -176,8 +181,8 @@ impl WorkerContext {
         self.shared.lock().rng.fork()
     }
 
-    /// Whether the liveness phase has begun. If your storage fails at random, it has to work from then on: the checks rely
-    /// on healthy workers, and the simulator itself breaks the others.
+    /// Whether the liveness phase has begun. If your storage fails at random, it has to work from
+    /// then on: the checks rely on healthy workers, and the simulator itself breaks the others.
     pub fn is_liveness_phase(&self) -> bool {
         self.faults.lock().is_liveness_phase
     }
@@ -193,8 +198,9 @@ impl WorkerContext {
         self.shared.lock().image.clone()
     }
 
-    /// Sends a request to the manager over the simulated network. Like a real client, it retries for up to 30 s while
-    /// there is no response or a transient error, so the manager can get the request more than once.
+    /// Sends a request to the manager over the simulated network. Like a real client, it retries
+    /// for up to 30 s while there is no response or a transient error, so the manager can get the
+    /// request more than once.
     ///
     /// # Errors
     /// The error of the controller or its manager, or `REQUEST_TIMED_OUT`.
@@ -226,7 +232,8 @@ impl WorkerContext {
     }
 }
 
-/// Creates the owner of a new process, and spawns its clients. The worker's runtime must be the current one.
+/// Creates the owner of a new process, and spawns its clients. The worker's runtime must be the
+/// current one.
 pub(super) fn start_workload<W: ShardWorkload>(
     workload: &Arc<W>,
     context: WorkerContext,

@@ -24,8 +24,8 @@ fn client_socket(conn: ConnId) -> Socket {
 
 /// The client.
 impl TestCluster {
-    /// Sends a request in its newest version on a new connection, and waits for the response. Returns `None` if the
-    /// connection is closed or [`RESPONSE_TIMEOUT`] passes.
+    /// Sends a request in its newest version on a new connection, and waits for the response.
+    /// Returns `None` if the connection is closed or [`RESPONSE_TIMEOUT`] passes.
     ///
     /// # Panics
     /// If the node is not running, or the request or the response is invalid.
@@ -110,7 +110,8 @@ impl TestCluster {
         self.simulation.cluster.inboxes.get(&conn).map_or(0, VecDeque::len)
     }
 
-    /// Waits for the next frame. Returns `None` if the connection is closed or [`RESPONSE_TIMEOUT`] passes.
+    /// Waits for the next frame. Returns `None` if the connection is closed or [`RESPONSE_TIMEOUT`]
+    /// passes.
     pub fn receive(&mut self, conn: ConnId) -> Option<Bytes> {
         self.run_until(RESPONSE_TIMEOUT, |cluster| {
             cluster.received_count(conn) > 0 || !cluster.is_open(conn)

@@ -23,7 +23,8 @@ use crate::kafka::node_configs;
 use crate::kafka::process::KafkaProcess;
 use crate::machine::DIRECTORY;
 
-/// The configuration of the node on a machine. The cluster id and the directory id come from its disk.
+/// The configuration of the node on a machine. The cluster id and the directory id come from its
+/// disk.
 #[non_exhaustive]
 pub struct MachineConfig {
     /// `node.id`. At first it is the id of the machine.
@@ -34,7 +35,8 @@ pub struct MachineConfig {
     pub static_voters: Option<VoterSet>,
     /// `controller.quorum.auto.join.enable`
     pub auto_join: bool,
-    /// Whether a controller replaces the voter with its id and another directory, as one that starts from variables does.
+    /// Whether a controller replaces the voter with its id and another directory, as one that
+    /// starts from variables does.
     pub replaces_previous_disk: bool,
     /// When the node writes snapshots and deletes old segments.
     pub snapshot_config: SnapshotConfig,
@@ -46,10 +48,11 @@ pub struct MachineConfig {
     pub session_timeout: Duration,
     /// `broker.heartbeat.interval.ms`
     pub heartbeat_interval: Duration,
-    /// The placer, the policies and the manager of a controller. A broker uses only their program levels. Machines with
-    /// different plugins are versions of a program that run side by side.
+    /// The placer, the policies and the manager of a controller. A broker uses only their program
+    /// levels. Machines with different plugins are versions of a program that run side by side.
     pub plugins: Plugins,
-    /// Changes the configuration of a controller at each start, after the other fields have been applied.
+    /// Changes the configuration of a controller at each start, after the other fields have been
+    /// applied.
     pub configure_controller: Box<dyn Fn(ControllerConfig) -> ControllerConfig>,
     pub(super) storage_factory: Option<StorageFactory>,
     pub(super) address: Address,

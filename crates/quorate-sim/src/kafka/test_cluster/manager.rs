@@ -25,11 +25,12 @@ impl TestCluster {
         }
     }
 
-    /// Sends a request to the manager of the active controller. Like a real client, it retries the request for up to
-    /// 30 s while there is no response or a transient error.
+    /// Sends a request to the manager of the active controller. Like a real client, it retries the
+    /// request for up to 30 s while there is no response or a transient error.
     ///
     /// # Errors
-    /// The error of the controller or its manager, or `REQUEST_TIMED_OUT` if there never was a response.
+    /// The error of the controller or its manager, or `REQUEST_TIMED_OUT` if there never was a
+    /// response.
     pub fn call_manager<M: Manager>(
         &mut self,
         request: &M::Request,

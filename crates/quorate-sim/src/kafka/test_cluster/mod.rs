@@ -1,7 +1,9 @@
-//! A Kafka cluster that a test controls step by step: it starts and kills nodes, sends requests, and lets time pass.
+//! A Kafka cluster that a test controls step by step: it starts and kills nodes, sends requests,
+//! and lets time pass.
 //!
-//! Nothing happens that the test has not asked for. A frame takes [`FRAME_DELAY`], a round of a disk [`SYNC_DELAY`],
-//! and the nodes have Kafka's default timeouts. The same steps give the same history.
+//! Nothing happens that the test has not asked for. A frame takes [`FRAME_DELAY`], a round of a
+//! disk [`SYNC_DELAY`], and the nodes have Kafka's default timeouts. The same steps give the same
+//! history.
 //!
 //! ```
 //! use std::time::Duration;
@@ -105,7 +107,8 @@ pub fn address(id: NodeId) -> Address {
     Address::new(host_name(id), PORT)
 }
 
-/// A log directory as `kafka-storage format` writes it by default. Machines expect it in [`DIRECTORY`].
+/// A log directory as `kafka-storage format` writes it by default. Machines expect it in
+/// [`DIRECTORY`].
 pub fn format_spec(
     node: NodeId,
     directory: DirectoryId,
@@ -121,8 +124,8 @@ pub fn format_spec(
 /// Controllers and brokers in a simulation without random faults, and the test as their client.
 ///
 /// # Panics
-/// Methods panic if there is no machine with the given id. They also panic, and so fail the test, if a node violates
-/// an invariant of Raft or reports a bug.
+/// Methods panic if there is no machine with the given id. They also panic, and so fail the test,
+/// if a node violates an invariant of Raft or reports a bug.
 pub struct TestCluster {
     simulation: Simulation<TestNodes>,
     last_conn: u64,
@@ -136,15 +139,16 @@ impl TestCluster {
         TestCluster::empty_with_seed(42)
     }
 
-    /// A cluster without machines whose nodes draw other random numbers, such as their election timeouts.
+    /// A cluster without machines whose nodes draw other random numbers, such as their election
+    /// timeouts.
     pub fn empty_with_seed(seed: u64) -> TestCluster {
         let nodes = TestNodes::new(Rng::new(seed));
         let simulation = Simulation::new(nodes, TIMING, Rng::new(seed), RunHistory::new(false));
         TestCluster { simulation, last_conn: 0, last_correlation_id: 0 }
     }
 
-    /// The voters of a dynamic quorum and brokers, which have just started. Their ids are those of [`controller`] and
-    /// [`broker`].
+    /// The voters of a dynamic quorum and brokers, which have just started. Their ids are those of
+    /// [`controller`] and [`broker`].
     pub fn new(controller_count: i32, broker_count: i32) -> TestCluster {
         let mut cluster = TestCluster::formatted(controller_count, broker_count);
         cluster.start_all();
@@ -182,7 +186,8 @@ impl TestCluster {
         cluster
     }
 
-    /// A [new](Self::new) cluster that is [ready](Self::wait_until_ready), and its active controller.
+    /// A [new](Self::new) cluster that is [ready](Self::wait_until_ready), and its active
+    /// controller.
     pub fn running(controller_count: i32, broker_count: i32) -> (TestCluster, NodeId) {
         let mut cluster = TestCluster::new(controller_count, broker_count);
         let active = cluster.wait_until_ready();
@@ -212,7 +217,8 @@ impl TestCluster {
         &mut self.simulation.cluster.node_mut(id).config
     }
 
-    /// Sets the session timeout of all machines from their next start on. Brokers send six heartbeats in that time.
+    /// Sets the session timeout of all machines from their next start on. Brokers send six
+    /// heartbeats in that time.
     pub fn set_session_timeout(&mut self, timeout: Duration) {
         for id in self.ids() {
             let config = self.config(id);
@@ -221,7 +227,8 @@ impl TestCluster {
         }
     }
 
-    /// Changes the address that a machine advertises after its next start. Its old address still leads to it.
+    /// Changes the address that a machine advertises after its next start. Its old address still
+    /// leads to it.
     pub fn set_address(&mut self, id: NodeId, address: Address) {
         self.add_address(id, address.clone());
         self.config(id).address = address;
@@ -274,7 +281,8 @@ impl TestCluster {
 
 /// Faults. Those of single files are injected through [`TestCluster::disk`].
 impl TestCluster {
-    /// Reports to a node that its DNS lookups of these machines have a problem, and no others. Connections still work.
+    /// Reports to a node that its DNS lookups of these machines have a problem, and no others.
+    /// Connections still work.
     pub fn report_lookup_problem(&mut self, id: NodeId, peers: &[NodeId], problem: LookupProblem) {
         let problems = peers.iter().map(|peer| (address(*peer).host, problem)).collect();
         let pid = self.simulation.machines[&id].pid;
@@ -287,7 +295,8 @@ impl TestCluster {
 
     /// Kills the node of a machine. Its connections are closed, and its files stay as they are.
     pub fn kill(&mut self, id: NodeId) {
-        // A disk that hangs does not finish its round, which the simulation would otherwise decide at random.
+        // A disk that hangs does not finish its round, which the simulation would otherwise decide
+        // at random.
         let health = self.machine(id).disk.health();
         self.simulation.set_disk_health(id, DiskHealth::Hanging);
         self.simulation.crash(id, CrashKind::Killed);
@@ -295,8 +304,9 @@ impl TestCluster {
         self.simulation.cluster.node_mut(id).storage = None;
     }
 
-    /// Turns a machine off, which loses a part of its unsynced data. Its peers never learn that their connections are
-    /// gone, as behind a firewall that drops the packets of unknown connections.
+    /// Turns a machine off, which loses a part of its unsynced data. Its peers never learn that
+    /// their connections are gone, as behind a firewall that drops the packets of unknown
+    /// connections.
     pub fn lose_power(&mut self, id: NodeId) {
         self.simulation.crash(id, CrashKind::PowerLoss);
         self.simulation.net.forget_connections(id);
@@ -306,14 +316,16 @@ impl TestCluster {
         node.storage_disk.crash(Crash::LoseUnsynced);
     }
 
-    /// Blocks the network between a machine and all others, including the test. Its node keeps running.
+    /// Blocks the network between a machine and all others, including the test. Its node keeps
+    /// running.
     pub fn cut_off(&mut self, id: NodeId) {
         self.simulation.isolate(id);
         self.simulation.net.block(id, CLIENT_ID);
         self.simulation.net.block(CLIENT_ID, id);
     }
 
-    /// Resets the connections of a machine, and refuses new ones to and from it for some time. Its node keeps running.
+    /// Resets the connections of a machine, and refuses new ones to and from it for some time. Its
+    /// node keeps running.
     pub fn refuse_connections(&mut self, id: NodeId, time: Duration) {
         self.simulation.refuse_connections(id, time);
     }
@@ -323,8 +335,8 @@ impl TestCluster {
         self.simulation.heal_network();
     }
 
-    /// Kills the node of a machine and gives it another disk. Raft assumes that a voter never loses its state, so
-    /// for a controller this exceeds Raft.
+    /// Kills the node of a machine and gives it another disk. Raft assumes that a voter never loses
+    /// its state, so for a controller this exceeds Raft.
     pub fn replace_disk(&mut self, id: NodeId, disk: MemVfs) {
         self.kill(id);
         let is_replaced_by_recovery = self.simulation.invariants.lacks_recovered_log(id);
@@ -341,8 +353,8 @@ impl TestCluster {
         expect_no_violation(self.simulation.remove_metadata_log(id));
     }
 
-    /// Gives a controller a new disk that continues the log of the sources, as `quorate recover` does, and
-    /// starts it. It is the only voter.
+    /// Gives a controller a new disk that continues the log of the sources, as `quorate recover`
+    /// does, and starts it. It is the only voter.
     pub fn recover(&mut self, id: NodeId, sources: &[SourceDisk]) {
         self.recover_and_return_plan(id, sources);
     }
@@ -373,13 +385,15 @@ impl TestCluster {
         self.simulation.cluster.dropped_api = api;
     }
 
-    /// Lets nodes report [bugs](quorate_node::events::NodeEvent::Fault), such as a panic of a placer.
+    /// Lets nodes report [bugs](quorate_node::events::NodeEvent::Fault), such as a panic of a
+    /// placer.
     pub fn allow_faults(&mut self) {
         self.simulation.cluster.allows_faults = true;
     }
 
-    /// Stops checking the invariants of Raft. They assume that the nodes of this cluster have written all logs, that
-    /// each has the id of its machine, and that only they send requests for elections.
+    /// Stops checking the invariants of Raft. They assume that the nodes of this cluster have
+    /// written all logs, that each has the id of its machine, and that only they send requests for
+    /// elections.
     pub fn disable_invariants(&mut self) {
         self.simulation.invariants.disable();
     }
@@ -411,7 +425,8 @@ impl TestCluster {
         true
     }
 
-    /// Waits until a controller is active and all running brokers know that they are unfenced. Returns that controller.
+    /// Waits until a controller is active and all running brokers know that they are unfenced.
+    /// Returns that controller.
     ///
     /// # Panics
     /// If that takes more than 30 s.

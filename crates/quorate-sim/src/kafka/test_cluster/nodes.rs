@@ -60,8 +60,8 @@ pub(super) struct TestNodes {
     pub(super) dropped_api: Option<ApiKey>,
     pub(super) allows_faults: bool,
     pub(super) due_brokers: DueBrokers,
-    /// The source of the nodes' seeds. The generator of the simulation advances with every frame, so with that one an
-    /// additional request would change all later elections.
+    /// The source of the nodes' seeds. The generator of the simulation advances with every frame,
+    /// so with that one an additional request would change all later elections.
     pub(super) rng: Rng,
 }
 
@@ -184,7 +184,8 @@ impl SimulatedCluster for TestNodes {
                 simulation.cluster.record(id, || NodeActivity::Throttled(duration));
                 Some(output)
             }
-            // The test damages files and configurations, so only it knows whether a node should stop.
+            // The test damages files and configurations, so only it knows whether a node should
+            // stop.
             NodeOutput::Stopped { fault } => {
                 simulation.cluster.node_mut(id).failure = fault;
                 Some(NodeOutput::Stopped { fault: None })
@@ -199,7 +200,8 @@ impl SimulatedCluster for TestNodes {
 }
 
 impl Simulation<TestNodes> {
-    /// Replaces an address by the one under which the network knows its machine, or refuses the connection.
+    /// Replaces an address by the one under which the network knows its machine, or refuses the
+    /// connection.
     fn route_connection(&mut self, from: NodeId, conn: ConnId, to: &Address) -> Option<NodeOutput> {
         if let Some(machine) = self.cluster.addresses.get(to) {
             return Some(NodeOutput::Connect { conn, to: address(*machine) });

@@ -1,4 +1,5 @@
-//! Users' storages on the brokers of a test. The cluster takes the place of the thread that runs their jobs.
+//! Users' storages on the brokers of a test. The cluster takes the place of the thread that runs
+//! their jobs.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -29,7 +30,8 @@ pub(super) fn new_storage_disk() -> MemVfs {
     files
 }
 
-/// The brokers with a storage that need attention. A large cluster is not searched after each event.
+/// The brokers with a storage that need attention. A large cluster is not searched after each
+/// event.
 #[derive(Default)]
 pub(super) struct DueBrokers {
     /// Their storage has requested that they are driven.
@@ -57,10 +59,12 @@ impl DueBrokers {
 
 /// Storages.
 impl TestCluster {
-    /// Gives every broker a storage from its next start on. `new_storage` is called at each start, with the broker's
-    /// id and the files that its earlier processes have left in [`STORAGE_DIRECTORY`].
+    /// Gives every broker a storage from its next start on. `new_storage` is called at each start,
+    /// with the broker's id and the files that its earlier processes have left in
+    /// [`STORAGE_DIRECTORY`].
     ///
-    /// Jobs take no time, and nothing is replicated between the storages; [`data`](crate::kafka::data) does that.
+    /// Jobs take no time, and nothing is replicated between the storages;
+    /// [`data`](crate::kafka::data) does that.
     pub fn set_storage(
         &mut self,
         new_storage: impl Fn(NodeId, Arc<dyn Vfs>) -> Box<dyn ReplicaStorage> + 'static,

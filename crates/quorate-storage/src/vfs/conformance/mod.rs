@@ -1,8 +1,8 @@
 //! A conformance suite for file systems: everything that the metadata log relies on.
 //!
-//! A [`VfsSuite`] uses the file system as the log does. Its `check` names the first violated [`VfsProperty`], and
-//! [`vfs_tests!`](crate::vfs_tests) expands to one test for each. With a simulated power failure
-//! ([`VfsSuite::power_failure`]) it also checks which data survives.
+//! A [`VfsSuite`] uses the file system as the log does. Its `check` names the first violated
+//! [`VfsProperty`], and [`vfs_tests!`](crate::vfs_tests) expands to one test for each. With a
+//! simulated power failure ([`VfsSuite::power_failure`]) it also checks which data survives.
 //!
 //! ```
 //! use quorate_storage::vfs::conformance::{VfsProperty, VfsSuite};
@@ -43,14 +43,14 @@ pub enum VfsProperty {
     NoPanic,
     /// [`Vfs::create_dir_all`] creates a directory and its parents, and succeeds if it exists.
     Directories,
-    /// Opening for writing creates a missing file and keeps the content of an existing one, unless it should be
-    /// truncated.
+    /// Opening for writing creates a missing file and keeps the content of an existing one, unless
+    /// it should be truncated.
     OpenModes,
-    /// Files have the written content, also if it replaces a part or starts after the end. Every open file shows it at
-    /// once.
+    /// Files have the written content, also if it replaces a part or starts after the end. Every
+    /// open file shows it at once.
     Writes,
-    /// A read at the end of a file, or after it, returns no bytes. One shortly before the end returns the rest. And
-    /// [`Vfs::read_all`] fails for a longer file than expected.
+    /// A read at the end of a file, or after it, returns no bytes. One shortly before the end
+    /// returns the rest. And [`Vfs::read_all`] fails for a longer file than expected.
     ReadsAtEnd,
     /// Bytes after the new end are gone after [`VfsFile::truncate`], also if the file grows again.
     Truncate,
@@ -60,34 +60,38 @@ pub enum VfsProperty {
     Rename,
     /// A removed file has no name any more, but stays readable where it is open.
     Remove,
-    /// [`Vfs::list`] returns the files and directories in a directory, sorted by name, and nothing below these.
+    /// [`Vfs::list`] returns the files and directories in a directory, sorted by name, and nothing
+    /// below these.
     List,
     /// [`Vfs::exists`] is true for files only.
     Exists,
     /// A read-only file can be read, renamed and removed.
     ReadOnly,
-    /// A file can be locked once. Only dropping the guard releases the lock, and opening the file does not.
+    /// A file can be locked once. Only dropping the guard releases the lock, and opening the file
+    /// does not.
     Lock,
     /// A metadata log that is closed and opened again has the same records.
     MetadataLog,
-    /// After [`Vfs::sync_dir`] a power failure changes no names. New directories are durable at once.
+    /// After [`Vfs::sync_dir`] a power failure changes no names. New directories are durable at
+    /// once.
     SyncedNames,
-    /// After [`VfsFile::sync`] a power failure changes neither the content nor the length of a file, also if the
-    /// file was written through another handle.
+    /// After [`VfsFile::sync`] a power failure changes neither the content nor the length of a
+    /// file, also if the file was written through another handle.
     SyncedContent,
     /// A power failure during a replacement leaves the old or the new content.
     AtomicReplacement,
     /// A metadata log has all synced records after a power failure.
     SyncedRecords,
-    /// A simulated power failure loses content that is not synced, at least sometimes. Otherwise tests with it do not
-    /// find a missing sync.
+    /// A simulated power failure loses content that is not synced, at least sometimes. Otherwise
+    /// tests with it do not find a missing sync.
     LosesUnsyncedContent,
     /// The same for the names of files.
     LosesUnsyncedNames,
 }
 
 impl VfsProperty {
-    /// All properties, in the order in which they are checked. The violation of one often causes that of a later one.
+    /// All properties, in the order in which they are checked. The violation of one often causes
+    /// that of a later one.
     pub const ALL: [VfsProperty; 20] = [
         VfsProperty::NoPanic,
         VfsProperty::Directories,
@@ -132,8 +136,8 @@ impl fmt::Debug for VfsSuite {
 }
 
 impl VfsSuite {
-    /// A suite that creates its files below `dir`, which must be empty or missing. The suite keeps `dir`, which can be
-    /// a temporary directory that is removed when it is dropped.
+    /// A suite that creates its files below `dir`, which must be empty or missing. The suite keeps
+    /// `dir`, which can be a temporary directory that is removed when it is dropped.
     pub fn new(vfs: impl Vfs, dir: impl AsRef<Path> + 'static) -> VfsSuite {
         VfsSuite {
             vfs: Arc::new(vfs),
@@ -143,8 +147,8 @@ impl VfsSuite {
         }
     }
 
-    /// Also checks which data survives a power failure. `fail` simulates one, and then makes the disk usable again. It
-    /// may keep a part of the data that is not synced.
+    /// Also checks which data survives a power failure. `fail` simulates one, and then makes the
+    /// disk usable again. It may keep a part of the data that is not synced.
     #[must_use]
     pub fn power_failure(mut self, fail: impl Fn() + 'static) -> VfsSuite {
         self.power_failure = Some(Box::new(fail));
@@ -318,8 +322,8 @@ fn expect_equal<T: PartialEq + Debug>(call: &str, found: T, expected: T) -> Chec
     Err(format!("{call} returned {found} instead of {expected}"))
 }
 
-/// Expands to one test for each [`VfsProperty`](crate::vfs::conformance::VfsProperty) of a file system. The argument is a
-/// [`VfsSuite`](crate::vfs::conformance::VfsSuite).
+/// Expands to one test for each [`VfsProperty`](crate::vfs::conformance::VfsProperty) of a file
+/// system. The argument is a [`VfsSuite`](crate::vfs::conformance::VfsSuite).
 ///
 /// ```
 /// # #[cfg(test)]

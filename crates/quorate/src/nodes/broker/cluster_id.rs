@@ -1,4 +1,5 @@
-//! The cluster id of a broker that starts with empty directories, and knows only the addresses of the controllers.
+//! The cluster id of a broker that starts with empty directories, and knows only the addresses of
+//! the controllers.
 
 use std::path::Path;
 
@@ -15,7 +16,8 @@ use crate::nodes::format::format_directory;
 use crate::nodes::{ObserverError, ObserverSpec, run_blocking};
 
 impl BrokerSpec {
-    /// The configured cluster id, or else the one in the directory. Empty directories are formatted with that of the controllers.
+    /// The configured cluster id, or else the one in the directory. Empty directories are formatted
+    /// with that of the controllers.
     pub(super) fn find_cluster_id(
         &self,
     ) -> impl Future<Output = Result<String, StartError>> + Send + use<> {
@@ -62,8 +64,8 @@ impl BrokerSpec {
     }
 }
 
-/// The cluster id for an empty directory. The controllers are asked also if one is configured, because a wrong id would
-/// stay in the directory.
+/// The cluster id for an empty directory. The controllers are asked also if one is configured,
+/// because a wrong id would stay in the directory.
 fn choose_cluster_id(
     node: NodeId,
     configured: Option<String>,

@@ -25,21 +25,24 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 /// The connection of a client or a follower to one of the broker's listeners.
 ///
-/// It handles one request at a time, as Kafka does, which keeps the responses in order. After an error it closes the
-/// socket and logs the reason, and [`next_request`](ClientConnection::next_request) returns `None`. The same happens if
-/// a future of one of its methods is dropped before it completes. Drop the connection to close it.
+/// It handles one request at a time, as Kafka does, which keeps the responses in order. After an
+/// error it closes the socket and logs the reason, and
+/// [`next_request`](ClientConnection::next_request) returns `None`. The same happens if a future of
+/// one of its methods is dropped before it completes. Drop the connection to close it.
 pub struct ClientConnection {
     broker: Arc<SharedBroker>,
     listener: Arc<ListenerSpec>,
     peer: SocketAddr,
     /// A child of the broker's token, so that waiting for it takes no lock that connections share.
     stop_token: CancellationToken,
-    /// `None` once the connection is closed. A method takes it, and puts it back when it has succeeded.
+    /// `None` once the connection is closed. A method takes it, and puts it back when it has
+    /// succeeded.
     state: Option<ConnectionState>,
 }
 
 enum ConnectionState {
-    /// The TLS handshake is next. It is not part of the accept loop, which a slow client would hold up.
+    /// The TLS handshake is next. It is not part of the accept loop, which a slow client would hold
+    /// up.
     Accepted(TcpStream),
     Open(FramedStream, Session),
 }
@@ -61,10 +64,11 @@ impl ClientConnection {
         self.peer
     }
 
-    /// The next request of an API that you [serve](crate::BrokerSpec::with_served_api). All others are answered meanwhile.
-    /// `None` if the connection is closed or the broker has stopped.
+    /// The next request of an API that you [serve](crate::BrokerSpec::with_served_api). All others
+    /// are answered meanwhile. `None` if the connection is closed or the broker has stopped.
     ///
-    /// Respond before you call it again, unless the request has no response, like Produce with `acks=0`.
+    /// Respond before you call it again, unless the request has no response, like Produce with
+    /// `acks=0`.
     pub async fn next_request(&mut self) -> Option<ClientRequest> {
         let state = self.state.take()?;
         let result = self.stop_token.run_until_cancelled(self.read_request(state)).await?;
@@ -179,7 +183,8 @@ impl ClientConnection {
     }
 }
 
-/// Answers frames until the client has logged in, if it has to. Returns `false` if the connection ends first.
+/// Answers frames until the client has logged in, if it has to. Returns `false` if the connection
+/// ends first.
 async fn log_in(stream: &mut FramedStream, session: &mut Session) -> Result<bool, BoxError> {
     while !session.is_authenticated() {
         let Some(frame) = stream.read_frame(session.max_frame_bytes()).await? else {

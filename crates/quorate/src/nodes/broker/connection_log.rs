@@ -1,4 +1,5 @@
-//! Logs failed logins and closed connections. Any client can cause them, so the number of lines is limited.
+//! Logs failed logins and closed connections. Any client can cause them, so the number of lines is
+//! limited.
 
 use parking_lot::Mutex;
 use quorate_node::log_rate_limit::{EventKind, EventRateLimiter};
@@ -17,7 +18,8 @@ impl ConnectionLog {
         ConnectionLog { node, clock, limiter }
     }
 
-    /// Logs a line unless there were too many of its kind. Their number is logged with the next line after the interval.
+    /// Logs a line unless there were too many of its kind. Their number is logged with the next
+    /// line after the interval.
     pub(super) fn log(&self, kind: EventKind, text: String) {
         let node = self.node;
         let now = self.clock.mono();

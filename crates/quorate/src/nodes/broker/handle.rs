@@ -62,7 +62,8 @@ pub(super) struct SharedBroker {
     published: LatestMetadata,
     listeners: Listeners,
     inter_broker_security: ClientSecurity,
-    /// The unused ids of the current block. Held while the next block is requested, so that callers share it.
+    /// The unused ids of the current block. Held while the next block is requested, so that callers
+    /// share it.
     producer_ids: tokio::sync::Mutex<Range<i64>>,
 }
 
@@ -108,7 +109,8 @@ impl SharedBroker {
         self.stop_token.cancel();
     }
 
-    /// Sends a request through the node, which knows the active controller. `None` if the node has stopped.
+    /// Sends a request through the node, which knows the active controller. `None` if the node has
+    /// stopped.
     pub(super) async fn send_to_controller(
         &self,
         request: Request,
@@ -119,21 +121,23 @@ impl SharedBroker {
     }
 }
 
-/// A running broker, for the tasks that serve its clients and fetch from its leaders. Clones share the broker, but do
-/// not keep it running.
+/// A running broker, for the tasks that serve its clients and fetch from its leaders. Clones share
+/// the broker, but do not keep it running.
 #[derive(Clone)]
 pub struct BrokerHandle(Arc<SharedBroker>);
 
 impl BrokerHandle {
-    /// The next connection of any listener, or `None` once the broker has stopped. It is cancel safe.
+    /// The next connection of any listener, or `None` once the broker has stopped. It is cancel
+    /// safe.
     pub async fn accept(&self) -> Option<ClientConnection> {
         let accepted = self.0.stop_token.run_until_cancelled(self.0.listeners.accept());
         let (listener, socket, peer) = accepted.await?;
         Some(ClientConnection::new(self.0.clone(), listener, socket, peer))
     }
 
-    /// The session of a connection that you have accepted yourself, or `None` if the broker has no listener of that
-    /// name. `certificate_subject` is that of the client's verified TLS certificate.
+    /// The session of a connection that you have accepted yourself, or `None` if the broker has no
+    /// listener of that name. `certificate_subject` is that of the client's verified TLS
+    /// certificate.
     pub fn session(
         &self,
         listener: &str,
@@ -145,11 +149,12 @@ impl BrokerHandle {
         is_known.then(|| Session::new(self.0.clone(), listener, peer, certificate_subject))
     }
 
-    /// Connects to the inter-broker listener of another broker, with this broker's certificate and credentials.
-    /// Connect again once the connection is not [usable](Connection::is_usable).
+    /// Connects to the inter-broker listener of another broker, with this broker's certificate and
+    /// credentials. Connect again once the connection is not [usable](Connection::is_usable).
     ///
     /// # Errors
-    /// If that broker is not registered with such a listener, cannot be reached, or rejects this one.
+    /// If that broker is not registered with such a listener, cannot be reached, or rejects this
+    /// one.
     pub async fn connect_to_broker(&self, broker: NodeId) -> Result<Connection, ClientError> {
         let listener = self.0.listeners.specs.first().map_or("", |spec| &spec.endpoint.name);
         let image = self.metadata().image;
@@ -164,11 +169,12 @@ impl BrokerHandle {
         Connection::open(&address, &config).await
     }
 
-    /// An id for a producer that no broker of the cluster has handed out before, for InitProducerId. The broker gets
-    /// them from the controller in blocks (KIP-730).
+    /// An id for a producer that no broker of the cluster has handed out before, for
+    /// InitProducerId. The broker gets them from the controller in blocks (KIP-730).
     ///
     /// # Errors
-    /// `COORDINATOR_LOAD_IN_PROGRESS`, after which producers retry, if there is no new block in time.
+    /// `COORDINATOR_LOAD_IN_PROGRESS`, after which producers retry, if there is no new block in
+    /// time.
     pub async fn next_producer_id(&self) -> Result<i64, ErrorCode> {
         let next = async {
             let mut ids = self.0.producer_ids.lock().await;
@@ -240,7 +246,8 @@ impl BrokerHandle {
         self.0.clock
     }
 
-    /// The time on the broker's clock, for the calls of a [`SharedIsr`](quorate_broker::replicas::SharedIsr).
+    /// The time on the broker's clock, for the calls of a
+    /// [`SharedIsr`](quorate_broker::replicas::SharedIsr).
     pub fn now(&self) -> MonoTime {
         self.0.clock.mono()
     }
@@ -300,7 +307,8 @@ impl Drop for ShutdownGuard {
 }
 
 /// The owner of a running broker. It has all methods of a [`BrokerHandle`]. Dropping it is a
-/// [`crash`](RunningBroker::crash), which blocks the calling thread. In async code, await [`shutdown`](Self::shutdown).
+/// [`crash`](RunningBroker::crash), which blocks the calling thread. In async code, await
+/// [`shutdown`](Self::shutdown).
 #[doc(alias = "BrokerServer")]
 pub struct RunningBroker {
     handle: BrokerHandle,
@@ -337,21 +345,24 @@ impl RunningBroker {
         &self.metrics
     }
 
-    /// The controller in the same process, if there is one. If it fails, the broker continues with the others.
+    /// The controller in the same process, if there is one. If it fails, the broker continues with
+    /// the others.
     pub fn controller(&self) -> Option<&RunningController> {
         self.threads.as_ref()?.controller.as_ref()
     }
 
-    /// Stops the broker cleanly. Keep serving its connections until this returns: followers catch up through them.
+    /// Stops the broker cleanly. Keep serving its connections until this returns: followers catch
+    /// up through them.
     ///
-    /// 1. The controller moves the leaderships to other brokers. If it does not respond within
-    ///    the [shutdown timeout](BrokerSpec::with_shutdown_timeout), the broker logs that and goes on.
+    /// 1. The controller moves the leaderships to other brokers. If it does not respond within the
+    ///    [shutdown timeout](BrokerSpec::with_shutdown_timeout), the broker logs that and goes on.
     /// 2. The storage is [closed](quorate_broker::replicas::ReplicaStorage::close).
-    /// 3. Every directory gets a clean-shutdown file, so that the broker stays eligible as a leader (KIP-966).
+    /// 3. Every directory gets a clean-shutdown file, so that the broker stays eligible as a leader
+    ///    (KIP-966).
     /// 4. The controller of this process stops, if there is one.
     ///
-    /// Dropping the future stops the broker as in a crash, so you can use `tokio::time::timeout`. The directories stay
-    /// locked until the storage has ended its current job.
+    /// Dropping the future stops the broker as in a crash, so you can use `tokio::time::timeout`.
+    /// The directories stay locked until the storage has ended its current job.
     ///
     /// # Errors
     /// If the broker had stopped by itself, or if the stop is not marked as clean.
@@ -382,11 +393,12 @@ impl RunningBroker {
         })
     }
 
-    /// Stops the broker as a crash of its process would: the storage is dropped without being closed, and nobody is
-    /// notified.
+    /// Stops the broker as a crash of its process would: the storage is dropped without being
+    /// closed, and nobody is notified.
     ///
-    /// It blocks until the threads have ended: at most two seconds for the current job of the storage, and ten in all if
-    /// the disk of the metadata log hangs. The directories stay locked for as long as a thread may write to them.
+    /// It blocks until the threads have ended: at most two seconds for the current job of the
+    /// storage, and ten in all if the disk of the metadata log hangs. The directories stay locked
+    /// for as long as a thread may write to them.
     pub fn crash(self) {
         drop(self);
     }

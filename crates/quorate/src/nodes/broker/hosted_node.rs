@@ -1,4 +1,5 @@
-//! Connects a [`BrokerNode`] on the event loop with the storage thread and the user's tasks. It decides nothing.
+//! Connects a [`BrokerNode`] on the event loop with the storage thread and the user's tasks. It
+//! decides nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,8 +102,8 @@ impl HostedNode {
         }
     }
 
-    /// Publishes the router, the status and the metadata in this order, so that a task that sees one also sees the
-    /// earlier ones.
+    /// Publishes the router, the status and the metadata in this order, so that a task that sees
+    /// one also sees the earlier ones.
     fn publish(&self) {
         let router = self.node.router();
         let is_new_router = !Arc::ptr_eq(router, &self.shared.router.load());
@@ -201,7 +202,8 @@ impl Node for HostedNode {
 
         loop {
             match self.node.poll()? {
-                // The clean-shutdown file belongs in the directories of the replicas, not in that of the metadata log.
+                // The clean-shutdown file belongs in the directories of the replicas, not in that
+                // of the metadata log.
                 NodeOutput::Disk(DiskJob::WriteOnClose { content, .. }) => {
                     self.send_to_storage(StorageCommand::MarkClean(content));
                 }

@@ -8,8 +8,8 @@
 //! | the user's tasks | TLS, frames, SASL, routing, Produce and Fetch | `connection.rs`, `session.rs` |
 //! | the user's runtime | the calls of a `ShardOwner`, concurrently | `shards/worker.rs` |
 //!
-//! The event loop publishes an immutable router, which the user's tasks read without a lock. They send it a message
-//! only for what needs the active controller.
+//! The event loop publishes an immutable router, which the user's tasks read without a lock. They
+//! send it a message only for what needs the active controller.
 
 mod cluster_id;
 mod connection;

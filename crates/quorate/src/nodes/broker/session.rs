@@ -26,8 +26,8 @@ pub enum Routed {
     Rejected(Bytes),
 }
 
-/// The state of one connection that you read and write yourself. A [`ClientConnection`](crate::ClientConnection) does
-/// that for you.
+/// The state of one connection that you read and write yourself. A
+/// [`ClientConnection`](crate::ClientConnection) does that for you.
 pub struct Session {
     broker: Arc<SharedBroker>,
     client: ClientSession,
@@ -72,11 +72,12 @@ impl Session {
         }
     }
 
-    /// Routes a frame without its length prefix. Send the responses of a connection in the order of its requests.
+    /// Routes a frame without its length prefix. Send the responses of a connection in the order of
+    /// its requests.
     ///
-    /// A request of yours is returned at once; that takes no lock and copies nothing of its body. This waits only for
-    /// the response to a forwarded request, for at most a minute, after a failed login, and while the client is
-    /// throttled for its `controller_mutation_rate`.
+    /// A request of yours is returned at once; that takes no lock and copies nothing of its body.
+    /// This waits only for the response to a forwarded request, for at most a minute, after a
+    /// failed login, and while the client is throttled for its `controller_mutation_rate`.
     ///
     /// # Errors
     /// If the connection must be closed.

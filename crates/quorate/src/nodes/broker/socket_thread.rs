@@ -1,7 +1,7 @@
 //! The thread for the sockets of the broker's node, and of its controller if it has one.
 //!
-//! They do not run on the user's tokio runtime. A handler that blocks its workers on a slow disk would stop the
-//! heartbeats, and the controller would fence the broker.
+//! They do not run on the user's tokio runtime. A handler that blocks its workers on a slow disk
+//! would stop the heartbeats, and the controller would fence the broker.
 
 use std::io;
 use std::thread;

@@ -32,16 +32,17 @@ use crate::nodes::{ControllerSpec, ListenerSecurity, ListenerSpec, parse_address
 pub struct BrokerListener {
     /// Its name, its advertised address and its security.
     pub spec: ListenerSpec,
-    /// Its socket. Without one the listener is only advertised: accept its connections yourself, and pass their
-    /// frames to a [`Session`](crate::Session).
+    /// Its socket. Without one the listener is only advertised: accept its connections yourself,
+    /// and pass their frames to a [`Session`](crate::Session).
     pub socket: Option<TcpListener>,
 }
 
-/// The configuration of a broker. Create it, chain its `with_` methods, and [`start`](Self::start) it. The public
-/// fields hold further settings, which few programs change. No setting has both a field and a `with_` method.
+/// The configuration of a broker. Create it, chain its `with_` methods, and [`start`](Self::start)
+/// it. The public fields hold further settings, which few programs change. No setting has both a
+/// field and a `with_` method.
 ///
-/// The library registers the broker, follows the metadata, keeps the ISRs, authenticates clients, and answers or
-/// forwards every request about metadata. You store the records:
+/// The library registers the broker, follows the metadata, keeps the ISRs, authenticates clients,
+/// and answers or forwards every request about metadata. You store the records:
 ///
 /// ```no_run
 /// # use quorate::broker::replicas::ReplicaStorage;
@@ -77,7 +78,8 @@ pub struct BrokerListener {
 #[must_use]
 #[non_exhaustive]
 pub struct BrokerSpec {
-    /// `log.dirs`: the directories of the replicas. One that cannot be read at the start stays offline.
+    /// `log.dirs`: the directories of the replicas. One that cannot be read at the start stays
+    /// offline.
     pub log_dirs: Vec<PathBuf>,
     /// `metadata.log.dir`. It may be one of `log_dirs`. The broker stops if it fails.
     pub metadata_log_dir: PathBuf,
@@ -89,25 +91,28 @@ pub struct BrokerSpec {
     pub bootstrap_servers: Vec<Address>,
     /// `controller.quorum.voters`, if the quorum is static.
     pub static_voters: Option<VoterSet>,
-    /// Timeouts of the connection to the quorum. Leave the replica key, the endpoints and the number of bootstrap
-    /// servers as they are: [`start`](Self::start) derives them, and refuses other values.
+    /// Timeouts of the connection to the quorum. Leave the replica key, the endpoints and the
+    /// number of bootstrap servers as they are: [`start`](Self::start) derives them, and refuses
+    /// other values.
     pub raft: Config,
     /// Segments of the metadata log.
     pub log: LogConfig,
     /// When snapshots are written and deleted.
     pub snapshots: SnapshotConfig,
-    /// `log.dir.failure.timeout.ms`: the broker stops if it cannot report a failed directory within this time.
+    /// `log.dir.failure.timeout.ms`: the broker stops if it cannot report a failed directory within
+    /// this time.
     pub directory_failure_timeout: Duration,
     /// `replica.lag.time.max.ms`
     pub max_replica_lag_time: Duration,
     /// Settings of the metadata cache, which client requests are answered from.
     pub metadata_cache: MetadataCacheConfig,
-    /// The defaults of topics by Kafka's keys for brokers, such as `min.insync.replicas`. `num.partitions` and
-    /// `default.replication.factor` apply to topics that are created automatically.
+    /// The defaults of topics by Kafka's keys for brokers, such as `min.insync.replicas`.
+    /// `num.partitions` and `default.replication.factor` apply to topics that are created
+    /// automatically.
     pub topic_defaults: BTreeMap<String, String>,
-    /// Limits of connections. A [`ClientConnection`](crate::ClientConnection) obeys the sizes of frames, the
-    /// timeouts and the memory, which is at least 1.25 times the largest frame. It does not obey the quotas: the number of
-    /// connections is up to your accept loop.
+    /// Limits of connections. A [`ClientConnection`](crate::ClientConnection) obeys the sizes of
+    /// frames, the timeouts and the memory, which is at least 1.25 times the largest frame. It does
+    /// not obey the quotas: the number of connections is up to your accept loop.
     pub limits: Limits,
     /// The clock, which all nodes of a process share.
     pub clock: Clock,
@@ -133,11 +138,12 @@ pub struct BrokerSpec {
 }
 
 impl BrokerSpec {
-    /// A broker of the controllers at these addresses: `host:port`, separated by commas. It has no listener yet. If its
-    /// directory is empty, [`start`](Self::start) asks a controller for the cluster's id, and formats the directory.
+    /// A broker of the controllers at these addresses: `host:port`, separated by commas. It has no
+    /// listener yet. If its directory is empty, [`start`](Self::start) asks a controller for the
+    /// cluster's id, and formats the directory.
     ///
-    /// The broker may have the id of a controller. For that it fetches the metadata log without an id, so
-    /// DescribeQuorum does not list it.
+    /// The broker may have the id of a controller. For that it fetches the metadata log without an
+    /// id, so DescribeQuorum does not list it.
     ///
     /// # Errors
     /// If an address is invalid or repeated.
@@ -150,8 +156,8 @@ impl BrokerSpec {
         Ok(BrokerSpec { is_from_addresses: true, ..spec })
     }
 
-    /// A broker whose directory was [formatted](crate::FormatOptions) for this cluster, as Kafka's are. It has Kafka's
-    /// defaults and no listener, and finds the controllers through `bootstrap`.
+    /// A broker whose directory was [formatted](crate::FormatOptions) for this cluster, as Kafka's
+    /// are. It has Kafka's defaults and no listener, and finds the controllers through `bootstrap`.
     pub fn formatted(
         node: NodeId,
         cluster_id: &str,
@@ -206,15 +212,17 @@ impl BrokerSpec {
         self.node
     }
 
-    /// The listeners that were added or read from a properties file. Take the socket of a listener to accept its
-    /// connections yourself.
+    /// The listeners that were added or read from a properties file. Take the socket of a listener
+    /// to accept its connections yourself.
     pub fn listeners_mut(&mut self) -> &mut [BrokerListener] {
         &mut self.listeners
     }
 
-    /// Adds a listener without TLS and SASL. If the port of `endpoint` is 0, that of the socket is advertised.
+    /// Adds a listener without TLS and SASL. If the port of `endpoint` is 0, that of the socket is
+    /// advertised.
     ///
-    /// Other brokers connect to the first listener. A worker that has no Kafka clients needs no listener.
+    /// Other brokers connect to the first listener. A worker that has no Kafka clients needs no
+    /// listener.
     pub fn with_listener(self, endpoint: Endpoint, socket: TcpListener) -> BrokerSpec {
         let security = ListenerSecurity::default();
         self.with_secure_listener(ListenerSpec { endpoint, security }, socket)
@@ -226,7 +234,8 @@ impl BrokerSpec {
         self
     }
 
-    /// Adds a label that placers see, such as `disk` = `ssd`. Neither part can be empty, or contain `,` or `=`.
+    /// Adds a label that placers see, such as `disk` = `ssd`. Neither part can be empty, or contain
+    /// `,` or `=`.
     ///
     /// An operator's label of the same name wins. Kafka's own controllers ignore labels.
     pub fn with_label(mut self, name: impl Into<String>, value: impl Into<String>) -> BrokerSpec {
@@ -234,14 +243,15 @@ impl BrokerSpec {
         self
     }
 
-    /// Sets the broker's share of the replicas, relative to the default of 100: from 1 to 1,000,000. An operator's weight wins.
+    /// Sets the broker's share of the replicas, relative to the default of 100: from 1 to
+    /// 1,000,000. An operator's weight wins.
     pub fn with_weight(mut self, weight: u32) -> BrokerSpec {
         self.weight = Some(weight);
         self
     }
 
-    /// Declares the [levels](ProgramLevels) that this version of your program supports; only level 1 by default. The
-    /// broker stops if the cluster is at another level.
+    /// Declares the [levels](ProgramLevels) that this version of your program supports; only level
+    /// 1 by default. The broker stops if the cluster is at another level.
     ///
     /// # Panics
     /// If the range is empty or begins below 1.
@@ -267,15 +277,16 @@ impl BrokerSpec {
         Ok(())
     }
 
-    /// Sets the storage. Its methods run on a thread of their own, so they may block. They may also spawn tasks on
-    /// the tokio runtime that starts the broker.
+    /// Sets the storage. Its methods run on a thread of their own, so they may block. They may also
+    /// spawn tasks on the tokio runtime that starts the broker.
     pub fn with_storage(mut self, storage: impl ReplicaStorage + 'static) -> BrokerSpec {
         self.storage = Some(Box::new(storage));
         self
     }
 
-    /// Lists these versions of an API in ApiVersions, and passes its requests to you. Any API of Kafka can be served,
-    /// also one that the library would answer, except ApiVersions and those of SASL.
+    /// Lists these versions of an API in ApiVersions, and passes its requests to you. Any API of
+    /// Kafka can be served, also one that the library would answer, except ApiVersions and those of
+    /// SASL.
     pub fn with_served_api(mut self, api: ApiKey, versions: RangeInclusive<i16>) -> BrokerSpec {
         let (min, max) = versions.into_inner();
         // A known API can also be named by its key.
@@ -283,33 +294,35 @@ impl BrokerSpec {
         self
     }
 
-    /// Enables authorization with these super users. ACLs decide about other clients, unless the broker has
-    /// [an authorizer](Self::with_authorizer).
+    /// Enables authorization with these super users. ACLs decide about other clients, unless the
+    /// broker has [an authorizer](Self::with_authorizer).
     pub fn with_authorizer_config(mut self, config: AuthorizerConfig) -> BrokerSpec {
         self.router.authorizer = Some(config);
         self
     }
 
-    /// `delegation.token.secret.key`: lets clients log in with delegation tokens. The controllers need
-    /// [the same key](ControllerSpec::with_delegation_tokens).
+    /// `delegation.token.secret.key`: lets clients log in with delegation tokens. The controllers
+    /// need [the same key](ControllerSpec::with_delegation_tokens).
     pub fn with_delegation_token_key(mut self, key: Secret) -> BrokerSpec {
         self.router.token_key = Some(key);
         self
     }
 
-    /// Decides with `authorizer` what clients may do, in place of the ACLs. This enables authorization, with the super
-    /// users of [`with_authorizer_config`](Self::with_authorizer_config) or of the properties file.
+    /// Decides with `authorizer` what clients may do, in place of the ACLs. This enables
+    /// authorization, with the super users of
+    /// [`with_authorizer_config`](Self::with_authorizer_config) or of the properties file.
     ///
     /// Controllers check the forwarded requests, so give them the same authorizer with
-    /// [`Plugins::with_authorizer`](quorate_kafka::Plugins::with_authorizer). A controller in this process that has no
-    /// plugin gets this one.
+    /// [`Plugins::with_authorizer`](quorate_kafka::Plugins::with_authorizer). A controller in this
+    /// process that has no plugin gets this one.
     pub fn with_authorizer(mut self, authorizer: impl Authorizer + 'static) -> BrokerSpec {
         self.router.authorizer_plugin = Some(AuthorizerPlugin::new(authorizer));
         self
     }
 
-    /// Describes a configuration of your own that topics can have; without the key its values are hidden. Controllers
-    /// get the same key from [`Plugins::with_topic_config`](quorate_kafka::Plugins::with_topic_config).
+    /// Describes a configuration of your own that topics can have; without the key its values are
+    /// hidden. Controllers get the same key from
+    /// [`Plugins::with_topic_config`](quorate_kafka::Plugins::with_topic_config).
     ///
     /// # Panics
     /// See [`TopicConfigKeys::add`](quorate_kafka::configs::TopicConfigKeys::add).
@@ -319,8 +332,8 @@ impl BrokerSpec {
         self
     }
 
-    /// Passes each event to a function too, before it is logged. It runs on the thread that sends heartbeats, so it must
-    /// not block.
+    /// Passes each event to a function too, before it is logged. It runs on the thread that sends
+    /// heartbeats, so it must not block.
     pub fn with_event_handler(
         mut self,
         handler: impl FnMut(&KafkaEvent) + Send + 'static,
@@ -329,27 +342,28 @@ impl BrokerSpec {
         self
     }
 
-    /// Runs a controller in the same process (`process.roles=broker,controller`). It starts before the broker and stops
-    /// after it.
+    /// Runs a controller in the same process (`process.roles=broker,controller`). It starts before
+    /// the broker and stops after it.
     ///
-    /// The two may share their id and their directories. The metadata log on disk is the controller's; the broker
-    /// keeps its copy in memory. The controller needs its cluster id and a formatted directory.
+    /// The two may share their id and their directories. The metadata log on disk is the
+    /// controller's; the broker keeps its copy in memory. The controller needs its cluster id and a
+    /// formatted directory.
     pub fn with_controller(mut self, mut spec: ControllerSpec) -> BrokerSpec {
         spec.start_mode = None;
         self.controller = Some(spec);
         self
     }
 
-    /// Starts the broker only in the cluster with this id, and ignores the controllers of others. Without an id, a broker
-    /// with an empty directory refuses addresses of different clusters.
+    /// Starts the broker only in the cluster with this id, and ignores the controllers of others.
+    /// Without an id, a broker with an empty directory refuses addresses of different clusters.
     pub fn with_cluster_id(mut self, cluster_id: &str) -> BrokerSpec {
         cluster_id.clone_into(&mut self.cluster_id);
         self
     }
 
-    /// Sets how connections to controllers are encrypted and authenticated. If the controllers have an authorizer, a
-    /// worker needs Write on the topic `quorate:worker:ID`. A broker that forwards requests needs ClusterAction on the
-    /// cluster, which equals a super user.
+    /// Sets how connections to controllers are encrypted and authenticated. If the controllers have
+    /// an authorizer, a worker needs Write on the topic `quorate:worker:ID`. A broker that forwards
+    /// requests needs ClusterAction on the cluster, which equals a super user.
     pub fn with_client_security(mut self, security: ClientSecurity) -> BrokerSpec {
         self.client_security = security;
         self
@@ -361,15 +375,16 @@ impl BrokerSpec {
         self
     }
 
-    /// `broker.heartbeat.interval.ms`: two seconds by default, and at most a third of the controllers' session timeout. A
-    /// short interval also makes the broker look for a new active controller more often, and fetch less metadata at a time.
+    /// `broker.heartbeat.interval.ms`: two seconds by default, and at most a third of the
+    /// controllers' session timeout. A short interval also makes the broker look for a new active
+    /// controller more often, and fetch less metadata at a time.
     pub fn with_heartbeat_interval(mut self, interval: Duration) -> BrokerSpec {
         self.heartbeat_interval = interval;
         self
     }
 
-    /// Sets how long a controlled shutdown may take before the broker stops anyway; five minutes by default. The storage
-    /// has as long to close.
+    /// Sets how long a controlled shutdown may take before the broker stops anyway; five minutes by
+    /// default. The storage has as long to close.
     pub fn with_shutdown_timeout(mut self, timeout: Duration) -> BrokerSpec {
         self.shutdown_timeout = timeout;
         self

@@ -65,7 +65,8 @@ pub(crate) struct NodeParts {
     pub(crate) controller: Option<RunningController>,
 }
 
-/// Waits until the broker is unfenced, and logs why that takes long. Returns `false` if it stops first.
+/// Waits until the broker is unfenced, and logs why that takes long. Returns `false` if it stops
+/// first.
 pub(crate) async fn wait_until_started(
     broker: &RunningBroker,
     name: &str,
@@ -93,16 +94,18 @@ pub(crate) async fn failed_start(broker: RunningBroker) -> StartError {
 }
 
 impl BrokerSpec {
-    /// Starts the broker. Returns when its storage has recovered and the controller has unfenced it. The connections of
-    /// clients use the current tokio runtime; those to controllers have a thread of their own.
+    /// Starts the broker. Returns when its storage has recovered and the controller has unfenced
+    /// it. The connections of clients use the current tokio runtime; those to controllers have a
+    /// thread of their own.
     ///
-    /// It waits for controllers without a time limit, and logs why. Dropping the future stops the broker, so you can
-    /// use `tokio::time::timeout`. After a restart it also waits until the session of the previous process has
-    /// expired (`broker.session.timeout.ms` of the controllers), as Kafka's brokers do.
+    /// It waits for controllers without a time limit, and logs why. Dropping the future stops the
+    /// broker, so you can use `tokio::time::timeout`. After a restart it also waits until the
+    /// session of the previous process has expired (`broker.session.timeout.ms` of the
+    /// controllers), as Kafka's brokers do.
     ///
     /// # Errors
-    /// If there is no storage, if a directory belongs to another node or is in use, or if the broker stops before it is
-    /// unfenced, for example because all its directories have failed.
+    /// If there is no storage, if a directory belongs to another node or is in use, or if the
+    /// broker stops before it is unfenced, for example because all its directories have failed.
     pub async fn start(self) -> Result<RunningBroker, StartError> {
         self.start_boxed().await
     }
@@ -127,7 +130,8 @@ impl BrokerSpec {
         })
     }
 
-    /// A combined node must not ask the controllers for the cluster's id, because its own has not started yet.
+    /// A combined node must not ask the controllers for the cluster's id, because its own has not
+    /// started yet.
     fn take_cluster_id_of_controller(&mut self) -> Result<(), StartError> {
         let Some(controller) = &self.controller else {
             return Ok(());
@@ -152,7 +156,8 @@ impl BrokerSpec {
         };
         self.plugin_settings.apply(&mut self.router.authorizer)?;
 
-        // The broker does not check the requests that it forwards, so its own controller must not allow everything.
+        // The broker does not check the requests that it forwards, so its own controller must not
+        // allow everything.
         if let Some(settings) = self.controller.as_mut().map(|spec| &mut spec.settings)
             && settings.plugins.authorizer().is_none()
         {
@@ -178,7 +183,8 @@ impl BrokerSpec {
         let limits = self.limits.clone();
         let runtime = RuntimeConfig { tokio: &socket_thread.tokio, clock: self.clock, limits };
 
-        // The log locks its own directory. The storage shares that lock, because it may outlive the log.
+        // The log locks its own directory. The storage shares that lock, because it may outlive the
+        // log.
         let mut locks = checked.lock(&self.metadata_log_dir)?;
         let (controller, controller_lock) = self.start_controller(&runtime)?.unzip();
         let opened = match controller {
@@ -240,8 +246,8 @@ impl BrokerSpec {
         let log_name = self.log_name();
         let mut runtime =
             RuntimeConfig { tokio: &socket_thread.tokio, clock: self.clock, limits: self.limits };
-        // This node accepts no connections, so their memory limit would only halve the size of its frames. The response
-        // to a forwarded request can be several times as large as the request.
+        // This node accepts no connections, so their memory limit would only halve the size of its
+        // frames. The response to a forwarded request can be several times as large as the request.
         runtime.limits.max_memory_bytes = runtime.limits.max_frame_bytes.saturating_mul(2);
         let worker = DiskWorker::for_observer(parts.log);
         let sockets =
@@ -258,7 +264,8 @@ impl BrokerSpec {
         ))
     }
 
-    /// Checks the listeners and their authorizer, and fills in the ports that the system has chosen.
+    /// Checks the listeners and their authorizer, and fills in the ports that the system has
+    /// chosen.
     pub(crate) fn complete_listeners(&mut self) -> Result<(), StartError> {
         self.complete_authorizer()?;
 
@@ -371,8 +378,8 @@ impl BrokerSpec {
         self.snapshots = snapshots;
         let state = initial_raft_state(&recovered, None, false)?;
 
-        // With the id of the controller, the leader would count the broker's fetches as that voter's
-        // acknowledgements, although nothing is on its disk.
+        // With the id of the controller, the leader would count the broker's fetches as that
+        // voter's acknowledgements, although nothing is on its disk.
         Ok(OpenedLog { log, state, local: ReplicaKey::new(ANONYMOUS_REPLICA_ID, None) })
     }
 

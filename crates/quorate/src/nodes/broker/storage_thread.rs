@@ -1,4 +1,5 @@
-//! The thread that owns the user's storage. However long a job takes, the event loop keeps sending heartbeats.
+//! The thread that owns the user's storage. However long a job takes, the event loop keeps sending
+//! heartbeats.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,14 +22,15 @@ use crate::nodes::log_directories::DirectoryLock;
 /// Work for the thread. It ends when the sender is dropped.
 pub(crate) enum StorageCommand {
     Run(StorageJob),
-    /// Write the clean-shutdown file with this content into every directory. The storage has closed.
+    /// Write the clean-shutdown file with this content into every directory. The storage has
+    /// closed.
     MarkClean(Bytes),
 }
 
 /// The end of the thread.
 pub(crate) struct StorageThread {
-    /// Whether the clean-shutdown files were written, if any. It is sent when the storage is dropped and the
-    /// directories are unlocked.
+    /// Whether the clean-shutdown files were written, if any. It is sent when the storage is
+    /// dropped and the directories are unlocked.
     ended: Receiver<Result<(), StorageError>>,
 }
 
@@ -49,8 +51,8 @@ impl StorageThread {
             let mut result = Ok(());
             let mut is_unmarked = false;
             for command in commands {
-                // The first job follows the registration. A start that gives up before it, because the controllers
-                // are down, leaves the files for the next one.
+                // The first job follows the registration. A start that gives up before it, because
+                // the controllers are down, leaves the files for the next one.
                 if !std::mem::replace(&mut is_unmarked, true) {
                     remove_clean_marks(&directories);
                 }
@@ -72,8 +74,8 @@ impl StorageThread {
         Ok((sender, StorageThread { ended }))
     }
 
-    /// Waits for the end of the thread, after the node has stopped. `None` if it has panicked or is still in a job; a
-    /// blocked thread cannot be ended and is left behind.
+    /// Waits for the end of the thread, after the node has stopped. `None` if it has panicked or is
+    /// still in a job; a blocked thread cannot be ended and is left behind.
     pub(super) fn join(&self, timeout: Duration) -> Option<Result<(), StorageError>> {
         self.ended.recv_timeout(timeout).ok()
     }
@@ -81,7 +83,8 @@ impl StorageThread {
 
 fn remove_clean_marks(directories: &[PathBuf]) {
     for directory in directories {
-        // A file that stays loses no records: its epoch is older than the registration, so the controller ignores it.
+        // A file that stays loses no records: its epoch is older than the registration, so the
+        // controller ignores it.
         if let Err(error) = take_previous_broker_epoch(&OsVfs, directory) {
             tracing::warn!("{error}");
         }

@@ -1,10 +1,14 @@
-//! Logs the audit events of a controller, one line for each resource. A thread decodes and formats them.
+//! Logs the audit events of a controller, one line for each resource. A thread decodes and formats
+//! them.
 //!
-//! 1. Lines of changes have no rate limit. They are lost only if the thread is far behind, and then they are counted.
-//! 2. Any client can cause denials and failures, so their lines are limited for each principal. The others are counted,
-//!    and the number is logged at the end of the interval.
-//! 3. Rejections have their own memory in the queue, also those of a request with changes, so they displace no change.
-//! 4. The levels at the end of a request decide whether it is logged, so a later change of a level erases no line.
+//! 1. Lines of changes have no rate limit. They are lost only if the thread is far behind, and then
+//!    they are counted.
+//! 2. Any client can cause denials and failures, so their lines are limited for each principal. The
+//!    others are counted, and the number is logged at the end of the interval.
+//! 3. Rejections have their own memory in the queue, also those of a request with changes, so they
+//!    displace no change.
+//! 4. The levels at the end of a request decide whether it is logged, so a later change of a level
+//!    erases no line.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Updates the connection quotas while the controller runs, after `kafka-configs --alter` for all nodes or
-//! for this one.
+//! Updates the connection quotas while the controller runs, after `kafka-configs --alter` for all
+//! nodes or for this one.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs};

@@ -1,5 +1,5 @@
-//! Logs the events of a node. A separate thread formats the lines, since the node must not wait for that. The
-//! rate of events that clients can cause is limited.
+//! Logs the events of a node. A separate thread formats the lines, since the node must not wait for
+//! that. The rate of events that clients can cause is limited.
 
 use std::io;
 use std::sync::Arc;
@@ -26,17 +26,18 @@ const TOPIC_LINES_MAX: usize = 4;
 /// How often the numbers of suppressed events are logged.
 const SUPPRESSED_EVENTS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A thread that has logged events pauses for this time. Meanwhile the event loop need not wake it. After a longer pause
-/// it would have so many lines that it takes the processor from a request.
+/// A thread that has logged events pauses for this time. Meanwhile the event loop need not wake it.
+/// After a longer pause it would have so many lines that it takes the processor from a request.
 pub(super) const COLLECT_TIME: Duration = Duration::from_millis(1);
 
-/// Returns a function that logs events, and the thread that writes them. The thread ends when the function is
-/// dropped and all events are written.
+/// Returns a function that logs events, and the thread that writes them. The thread ends when the
+/// function is dropped and all events are written.
 pub(super) fn start_event_log(node: NodeId, clock: Clock) -> io::Result<(OnEvent, JoinHandle<()>)> {
     let (sender, events) = crossbeam_channel::unbounded::<Vec<KafkaEvent>>();
     let limiter = Arc::new(Mutex::new(EventRateLimiter::new(event_kind)));
     let writer_limiter = limiter.clone();
-    // It tells the controllers of a process apart. With this level it is enabled whenever a line is.
+    // It tells the controllers of a process apart. With this level it is enabled whenever a line
+    // is.
     let span = error_span!("controller", id = node.0);
     let (audit_log, audit_writer) = AuditLog::start(span.clone(), clock)?;
 
@@ -71,8 +72,8 @@ pub(super) fn start_event_log(node: NodeId, clock: Clock) -> io::Result<(OnEvent
         };
         drop(limiter);
 
-        // Events of topics are logged together with the next other event, which is at the latest that of
-        // their publication.
+        // Events of topics are logged together with the next other event, which is at the latest
+        // that of their publication.
         let is_last = !is_topic_event(&event);
         if is_event_logged(&event) {
             together.push(event);

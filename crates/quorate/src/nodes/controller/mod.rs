@@ -10,5 +10,6 @@ mod start;
 
 pub use spec::{ControllerSpec, ListenerSecurity, ListenerSpec};
 
-/// The kind of node in the status and in the empty directory of every controller. That of a service is its name.
+/// The kind of node in the status and in the empty directory of every controller. That of a service
+/// is its name.
 pub(crate) const NODE_KIND: &str = "controller";

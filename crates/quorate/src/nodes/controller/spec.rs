@@ -79,10 +79,11 @@ impl ListenerSpec {
     }
 }
 
-/// The configuration of a controller. Create it, chain its `with_` methods, and [`start`](Self::start) it.
+/// The configuration of a controller. Create it, chain its `with_` methods, and
+/// [`start`](Self::start) it.
 ///
-/// The public fields tune the network, Raft and the storage, which few programs need. No setting has both a field and a
-/// `with_` method.
+/// The public fields tune the network, Raft and the storage, which few programs need. No setting
+/// has both a field and a `with_` method.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -95,8 +96,8 @@ impl ListenerSpec {
 /// # Ok(()) }
 /// ```
 ///
-/// A controller [logs](crate::loggers) its events and its audit trail, and obeys the connection quotas that
-/// `kafka-configs` sets, as the `quorate` binary does.
+/// A controller [logs](crate::loggers) its events and its audit trail, and obeys the connection
+/// quotas that `kafka-configs` sets, as the `quorate` binary does.
 #[derive(Debug)]
 #[must_use]
 #[non_exhaustive]
@@ -105,15 +106,16 @@ pub struct ControllerSpec {
     pub metadata_log_dir: PathBuf,
     /// The file system of that directory.
     pub vfs: Arc<dyn Vfs>,
-    /// The listeners; at least one. The other controllers connect to the first one, and their first ones have the same
-    /// name. Brokers and tools can use all of them.
+    /// The listeners; at least one. The other controllers connect to the first one, and their first
+    /// ones have the same name. Brokers and tools can use all of them.
     pub listeners: Vec<ListenerSpec>,
     /// `controller.quorum.bootstrap.servers`
     pub bootstrap_servers: Vec<Address>,
     /// `controller.quorum.voters`, if the quorum is static.
     pub static_voters: Option<VoterSet>,
-    /// Timeouts of the quorum, and whether the controller joins it automatically. Leave the replica key, the
-    /// endpoints and the number of bootstrap servers as they are: [`start`](Self::start) derives them, and refuses other values.
+    /// Timeouts of the quorum, and whether the controller joins it automatically. Leave the replica
+    /// key, the endpoints and the number of bootstrap servers as they are: [`start`](Self::start)
+    /// derives them, and refuses other values.
     pub raft: Config,
     /// Segments and batches of the metadata log.
     pub log: LogConfig,
@@ -121,8 +123,8 @@ pub struct ControllerSpec {
     pub snapshots: SnapshotConfig,
     /// Limits of connections. Dynamic configs of the cluster override the quotas.
     pub limits: Limits,
-    /// `quorate.status.page.names.enable`: whether the status page shows the names of topics, hosts and racks, and the
-    /// cluster's id. By default it does so only without an authorizer.
+    /// `quorate.status.page.names.enable`: whether the status page shows the names of topics, hosts
+    /// and racks, and the cluster's id. By default it does so only without an authorizer.
     pub status_page_names: Option<bool>,
 
     pub(crate) node: NodeId,
@@ -145,9 +147,9 @@ pub struct ControllerSpec {
 }
 
 impl ControllerSpec {
-    /// One of the controllers at these addresses: `host:port`, separated by commas. The first is that of controller 1,
-    /// the second that of controller 2, and so on. All controllers need the same list. The directory needs no
-    /// formatting.
+    /// One of the controllers at these addresses: `host:port`, separated by commas. The first is
+    /// that of controller 1, the second that of controller 2, and so on. All controllers need the
+    /// same list. The directory needs no formatting.
     ///
     /// # Errors
     /// If an address is invalid or repeated, or none is that of `node`.
@@ -175,13 +177,15 @@ impl ControllerSpec {
         let mut spec = ControllerSpec::formatted(node, "", directory, endpoint_at(own.clone()));
         spec.bootstrap_servers = addresses;
         spec.is_from_addresses = true;
-        // A controller that has lost its disk takes the place of its old directory among the voters.
+        // A controller that has lost its disk takes the place of its old directory among the
+        // voters.
         spec.raft.auto_join = true;
         Ok(spec.with_start_mode(StartMode::BootstrapOrJoin))
     }
 
-    /// The only controller of its cluster, for a laptop or a test; see [`StartMode::Standalone`]. Its id is 1. With the
-    /// port 0 it listens on a free one, which [`RunningController::address`](crate::RunningController::address) returns.
+    /// The only controller of its cluster, for a laptop or a test; see [`StartMode::Standalone`].
+    /// Its id is 1. With the port 0 it listens on a free one, which
+    /// [`RunningController::address`](crate::RunningController::address) returns.
     ///
     /// # Errors
     /// If the address is not `host:port`.
@@ -198,8 +202,8 @@ impl ControllerSpec {
         Ok(spec.with_start_mode(StartMode::Standalone))
     }
 
-    /// A controller whose directory was [formatted](crate::FormatOptions) for this cluster, as Kafka's are. It has
-    /// Kafka's defaults, and one listener.
+    /// A controller whose directory was [formatted](crate::FormatOptions) for this cluster, as
+    /// Kafka's are. It has Kafka's defaults, and one listener.
     pub fn formatted(
         node: NodeId,
         cluster_id: &str,
@@ -257,8 +261,9 @@ impl ControllerSpec {
         self.settings.protected_topics.as_ref()
     }
 
-    /// Sets what the controller does if its directory is empty. The peers of a [formatted](Self::formatted) one are its
-    /// [`static_voters`](Self::static_voters); a quorum that they bootstrap is dynamic all the same.
+    /// Sets what the controller does if its directory is empty. The peers of a
+    /// [formatted](Self::formatted) one are its [`static_voters`](Self::static_voters); a quorum
+    /// that they bootstrap is dynamic all the same.
     pub fn with_start_mode(mut self, start_mode: StartMode) -> ControllerSpec {
         self.start_mode = Some(start_mode);
         self
@@ -276,20 +281,23 @@ impl ControllerSpec {
         self
     }
 
-    /// `quorate.shards.enable`: allows [workers and single-owner topics](crate::shards), as a manager does too. All
-    /// controllers need it. From then on, Kafka's own brokers and controllers cannot join the cluster.
+    /// `quorate.shards.enable`: allows [workers and single-owner topics](crate::shards), as a
+    /// manager does too. All controllers need it. From then on, Kafka's own brokers and controllers
+    /// cannot join the cluster.
     pub fn with_shards(mut self) -> ControllerSpec {
         self.settings.shards_enable = true;
         self
     }
 
-    /// Enables authorization with these super users. ACLs decide about other clients, unless the plugins have an authorizer.
+    /// Enables authorization with these super users. ACLs decide about other clients, unless the
+    /// plugins have an authorizer.
     pub fn with_authorizer_config(mut self, config: AuthorizerConfig) -> ControllerSpec {
         self.settings.authorizer = Some(config);
         self
     }
 
-    /// Enables delegation tokens. Brokers need [the same key](crate::BrokerSpec::with_delegation_token_key).
+    /// Enables delegation tokens. Brokers need
+    /// [the same key](crate::BrokerSpec::with_delegation_token_key).
     pub fn with_delegation_tokens(mut self, config: DelegationTokenConfig) -> ControllerSpec {
         self.settings.delegation_tokens = Some(config);
         self
@@ -307,20 +315,22 @@ impl ControllerSpec {
         self
     }
 
-    /// `num.partitions`: the number of partitions of a new topic whose request names none; 1 by default.
+    /// `num.partitions`: the number of partitions of a new topic whose request names none; 1 by
+    /// default.
     pub fn with_num_partitions(mut self, count: i32) -> ControllerSpec {
         self.settings.num_partitions = count;
         self
     }
 
-    /// `default.replication.factor`: the number of replicas of a new topic whose request names none; 1 by default.
+    /// `default.replication.factor`: the number of replicas of a new topic whose request names
+    /// none; 1 by default.
     pub fn with_default_replication_factor(mut self, factor: i16) -> ControllerSpec {
         self.settings.default_replication_factor = factor;
         self
     }
 
-    /// Sets a default for topics or a limit for groups by Kafka's key for brokers, for example `min.insync.replicas` or
-    /// `log.retention.hours`.
+    /// Sets a default for topics or a limit for groups by Kafka's key for brokers, for example
+    /// `min.insync.replicas` or `log.retention.hours`.
     pub fn with_static_config(
         mut self,
         key: impl Into<String>,
@@ -330,8 +340,8 @@ impl ControllerSpec {
         self
     }
 
-    /// `leader.imbalance.check.interval.seconds`: how often leadership returns to the preferred replicas; every five
-    /// minutes by default. `None` equals `auto.leader.rebalance.enable=false`.
+    /// `leader.imbalance.check.interval.seconds`: how often leadership returns to the preferred
+    /// replicas; every five minutes by default. `None` equals `auto.leader.rebalance.enable=false`.
     pub fn with_leader_imbalance_check_interval(
         mut self,
         interval: Option<Duration>,
@@ -340,22 +350,22 @@ impl ControllerSpec {
         self
     }
 
-    /// `unclean.leader.election.interval.ms`: how often the controller tries an unclean election for leaderless
-    /// partitions that allow one; every five minutes by default.
+    /// `unclean.leader.election.interval.ms`: how often the controller tries an unclean election
+    /// for leaderless partitions that allow one; every five minutes by default.
     pub fn with_unclean_election_interval(mut self, interval: Duration) -> ControllerSpec {
         self.settings.unclean_election_interval = interval;
         self
     }
 
-    /// `metadata.max.idle.interval.ms`: how often the active controller writes a NoOp record; every 500 ms by default,
-    /// and never with `None`.
+    /// `metadata.max.idle.interval.ms`: how often the active controller writes a NoOp record; every
+    /// 500 ms by default, and never with `None`.
     pub fn with_max_idle_interval(mut self, interval: Option<Duration>) -> ControllerSpec {
         self.settings.max_idle_interval = interval;
         self
     }
 
-    /// `controller.quota.window.num` × `controller.quota.window.size.seconds`: the time for which an unused
-    /// `controller_mutation_rate` accumulates; 11 seconds by default.
+    /// `controller.quota.window.num` × `controller.quota.window.size.seconds`: the time for which
+    /// an unused `controller_mutation_rate` accumulates; 11 seconds by default.
     pub fn with_mutation_quota_window(mut self, window: Duration) -> ControllerSpec {
         self.settings.mutation_quota_window = window;
         self
@@ -379,10 +389,12 @@ impl ControllerSpec {
         self
     }
 
-    /// `quorate.fence.crashed.brokers`: fences a broker, or a worker without a lease, as soon as its process is gone: it
-    /// has closed its connections, and its listeners refuse new ones. Set it on all controllers.
+    /// `quorate.fence.crashed.brokers`: fences a broker, or a worker without a lease, as soon as
+    /// its process is gone: it has closed its connections, and its listeners refuse new ones. Set
+    /// it on all controllers.
     ///
-    /// The active controller then connects to the addresses that brokers and workers advertise. It sends nothing there.
+    /// The active controller then connects to the addresses that brokers and workers advertise. It
+    /// sends nothing there.
     pub fn with_fencing_of_crashed_brokers(mut self) -> ControllerSpec {
         self.settings.fence_crashed_brokers = true;
         self
@@ -394,14 +406,15 @@ impl ControllerSpec {
         self
     }
 
-    /// Uses a socket that you have bound for the first listener that has none, for example one on all interfaces. By
-    /// default a listener binds the address of its endpoint.
+    /// Uses a socket that you have bound for the first listener that has none, for example one on
+    /// all interfaces. By default a listener binds the address of its endpoint.
     pub fn with_socket(mut self, socket: TcpListener) -> ControllerSpec {
         self.sockets.push(socket);
         self
     }
 
-    /// Passes each event to a function too, before it is logged. It runs on the event loop, so it must not block.
+    /// Passes each event to a function too, before it is logged. It runs on the event loop, so it
+    /// must not block.
     pub fn with_event_handler(
         mut self,
         handler: impl FnMut(&KafkaEvent) + Send + 'static,
@@ -410,16 +423,17 @@ impl ControllerSpec {
         self
     }
 
-    /// Serves the controller's probes, metrics and status page. The server responds from the time it is opened, so also
-    /// while the controller loads its log or waits for its peers. The running node keeps it open. It needs the feature
-    /// `http`.
+    /// Serves the controller's probes, metrics and status page. The server responds from the time
+    /// it is opened, so also while the controller loads its log or waits for its peers. The running
+    /// node keeps it open. It needs the feature `http`.
     #[cfg(feature = "http")]
     pub fn with_http_server(mut self, server: HttpServer) -> ControllerSpec {
         self.http = Some(server);
         self
     }
 
-    /// The server of the probes, for example to add metrics of your own. It needs the feature `http`.
+    /// The server of the probes, for example to add metrics of your own. It needs the feature
+    /// `http`.
     #[cfg(feature = "http")]
     pub fn http_server(&self) -> Option<&HttpServer> {
         self.http.as_ref()

@@ -47,8 +47,9 @@ use crate::nodes::{
 };
 
 impl ControllerSpec {
-    /// Opens the listeners and the directory, and starts the controller on the current tokio runtime. It returns without
-    /// waiting for the other controllers; the first metadata of [`RunningController::watch`] shows that there is a cluster.
+    /// Opens the listeners and the directory, and starts the controller on the current tokio
+    /// runtime. It returns without waiting for the other controllers; the first metadata of
+    /// [`RunningController::watch`] shows that there is a cluster.
     ///
     /// | The directory | The other controllers | The controller |
     /// |---|---|---|
@@ -60,11 +61,13 @@ impl ControllerSpec {
     /// [`with_start_mode`](Self::with_start_mode) changes the rows of an empty directory, and a
     /// [formatted](Self::formatted) controller refuses one.
     ///
-    /// The controllers ask each other on the first listener, with its TLS and its login. Under SASL they need PLAIN,
-    /// and with an authorizer they must be super users: a new cluster has neither SCRAM users nor ACLs.
+    /// The controllers ask each other on the first listener, with its TLS and its login. Under SASL
+    /// they need PLAIN, and with an authorizer they must be super users: a new cluster has neither
+    /// SCRAM users nor ACLs.
     ///
     /// # Errors
-    /// If its files, sockets or threads cannot be used, or the directory does not fit ([`DirectoryError`]).
+    /// If its files, sockets or threads cannot be used, or the directory does not fit
+    /// ([`DirectoryError`]).
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -248,7 +251,8 @@ impl ControllerSpec {
         node
     }
 
-    /// Reads all that the controller needs from its directory, because the event loop reads no files.
+    /// Reads all that the controller needs from its directory, because the event loop reads no
+    /// files.
     fn member_parts(
         &self,
         files: &LogDirectory,
@@ -317,7 +321,8 @@ impl ControllerSpec {
         raft.endpoints = self.listeners.iter().map(|it| it.endpoint.clone()).collect();
         raft.max_fetch_bytes = self.raft.max_fetch_bytes.min(segment_bytes);
 
-        // Also without auto-join, a controller with a new disk takes the place of the voter with its id.
+        // Also without auto-join, a controller with a new disk takes the place of the voter with
+        // its id.
         if self.can_be_joined() && !raft.auto_join {
             raft.disk_replacement = read_disk_replacement(&*self.vfs, &self.metadata_log_dir);
         }
@@ -335,13 +340,15 @@ impl ControllerSpec {
         raft
     }
 
-    /// With a start mode the configured voters only name the peers, unless the log is that of an existing static quorum.
+    /// With a start mode the configured voters only name the peers, unless the log is that of an
+    /// existing static quorum.
     fn choose_static_voters(
         &self,
         status: &NodeStatus,
         state: &mut PersistentState,
     ) -> Result<(), DirectoryError> {
-        // A directory that bootstraps or joins belongs to a dynamic quorum, even if its log does not show that yet.
+        // A directory that bootstraps or joins belongs to a dynamic quorum, even if its log does
+        // not show that yet.
         let path = &self.metadata_log_dir;
         let is_formatted = status
             .bootstrap()
@@ -352,8 +359,9 @@ impl ControllerSpec {
             state.static_voters = None;
         }
 
-        // A new static quorum and a new disk for a dynamic one are formatted alike. As static voters, two such disks
-        // would elect a second leader; as observers, a new quorum would wait for ever.
+        // A new static quorum and a new disk for a dynamic one are formatted alike. As static
+        // voters, two such disks would elect a second leader; as observers, a new quorum would wait
+        // for ever.
         if state.static_voters.is_some() && state.log.end == Offset::ZERO {
             return Err(DirectoryError::FormattedWithoutVoters { directory: path.clone() });
         }
@@ -437,8 +445,8 @@ fn sasl_listener(spec: &ListenerSpec) -> ListenerConfig {
     ListenerConfig { name: spec.endpoint.name.clone(), sasl: spec.security.sasl.clone() }
 }
 
-/// Lists every API that a controller may have. A client that missed its API would give up, but after a closed connection it
-/// tries again.
+/// Lists every API that a controller may have. A client that missed its API would give up, but
+/// after a closed connection it tries again.
 fn all_api_versions() -> ApiVersionsResponse {
     // Clients recognize a broker by this API.
     let apis = ApiKey::ALL.iter().filter(|api| **api != ApiKey::Metadata).filter_map(|api| {

@@ -1,8 +1,8 @@
-//! The latest changes of the cluster, for the status page. The event loop records them, so the work for each event and
-//! the memory are bounded.
+//! The latest changes of the cluster, for the status page. The event loop records them, so the work
+//! for each event and the memory are bounded.
 //!
-//! Texts are written here and not taken from events, so that a new event cannot reveal a name or a secret. They never
-//! contain the value of a configuration.
+//! Texts are written here and not taken from events, so that a new event cannot reveal a name or a
+//! secret. They never contain the value of a configuration.
 
 use std::collections::VecDeque;
 
@@ -16,7 +16,8 @@ use super::status::shorten;
 /// The number of changes that are kept.
 const CHANGES_MAX: usize = 100;
 
-/// Changes of one group within this time are one entry. One request would otherwise displace all others.
+/// Changes of one group within this time are one entry. One request would otherwise displace all
+/// others.
 const GROUP_MS: u64 = 5_000;
 
 /// The number of keys that are named for a change of a configuration.
@@ -95,7 +96,8 @@ impl ChangeLog {
             KafkaEvent::Node(NodeEvent::PeerBack { id, .. }) => {
                 self.add(now, false, format!("controller {id} is back"));
             }
-            // The next image shares nothing with the last one, so a comparison would walk all of both.
+            // The next image shares nothing with the last one, so a comparison would walk all of
+            // both.
             KafkaEvent::Node(NodeEvent::SnapshotLoaded { .. }) => {
                 self.image = None;
                 if !self.is_replaying {

@@ -1,5 +1,5 @@
-//! Asks the leader about the voters, as `quorate health` does. A follower hears only from its leader, so its page
-//! would otherwise miss the death of another follower.
+//! Asks the leader about the voters, as `quorate health` does. A follower hears only from its
+//! leader, so its page would otherwise miss the death of another follower.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use quorate_runtime::ClientSecurity;
 use quorate_types::NodeId;
 use tokio::runtime::Handle;
 
-/// The time limit for connecting and for the response together. The page is needed most when the leader hangs.
+/// The time limit for connecting and for the response together. The page is needed most when the
+/// leader hangs.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// What only the leader knows.
@@ -29,7 +30,8 @@ pub(super) struct LeaderView {
 }
 
 impl LeaderView {
-    /// The view in a response. `None` if the leader denies the request, or is one of Kafka's own controllers.
+    /// The view in a response. `None` if the leader denies the request, or is one of Kafka's own
+    /// controllers.
     pub(super) fn from_response(
         response: &DescribeQuorumResponse,
         cluster_id: &str,
@@ -64,8 +66,8 @@ impl LeaderClient {
         LeaderClient { security, connection: Mutex::default() }
     }
 
-    /// The response of another node that leads. `None` if there is none, or if it does not respond. Call it on a
-    /// thread for blocking work of a tokio runtime.
+    /// The response of another node that leads. `None` if there is none, or if it does not respond.
+    /// Call it on a thread for blocking work of a tokio runtime.
     pub(super) fn ask(
         &self,
         node: NodeId,

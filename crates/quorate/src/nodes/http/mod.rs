@@ -1,7 +1,8 @@
 //! What a controller serves on its HTTP listener: its metrics and its status page.
 //!
-//! The page is the static files in `page/`, which fetch `/status.json` and show it as text. The event loop only notes
-//! the latest changes. Everything else is computed from a published image, on another thread, and only on request.
+//! The page is the static files in `page/`, which fetch `/status.json` and show it as text. The
+//! event loop only notes the latest changes. Everything else is computed from a published image, on
+//! another thread, and only on request.
 
 mod changes;
 mod leader_view;
@@ -68,7 +69,8 @@ struct StatusPage {
 }
 
 impl ControllerHttp {
-    /// Prepares the listener of a controller, if it has one. The returned function also notes the changes for the page.
+    /// Prepares the listener of a controller, if it has one. The returned function also notes the
+    /// changes for the page.
     pub(super) fn prepare(
         spec: &ControllerSpec,
         cluster_id: Arc<OnceLock<String>>,

@@ -9,8 +9,8 @@ use quorate_metadata::MetadataImage;
 use quorate_runtime::Clock;
 use quorate_types::MonoTime;
 
-/// A result is reused for this multiple of the time that its scan took. So scans use at most a tenth of a core, and
-/// the result for a small cluster is always current.
+/// A result is reused for this multiple of the time that its scan took. So scans use at most a
+/// tenth of a core, and the result for a small cluster is always current.
 const REUSE_FACTOR: u32 = 9;
 
 /// A result is not reused for longer, however slow the machine is.
@@ -28,7 +28,8 @@ impl PartitionCache {
         PartitionCache { default_min_isr, clock: Clock::new(), last: Mutex::default() }
     }
 
-    /// The partitions that need attention in this image, or in a recent one. It blocks during a scan.
+    /// The partitions that need attention in this image, or in a recent one. It blocks during a
+    /// scan.
     pub(super) fn get(
         &self,
         image: &MetadataImage,

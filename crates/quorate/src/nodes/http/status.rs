@@ -1,5 +1,5 @@
-//! The data of the status page, as JSON. Its size does not depend on the number of partitions, and is limited for any
-//! number of brokers.
+//! The data of the status page, as JSON. Its size does not depend on the number of partitions, and
+//! is limited for any number of brokers.
 
 use quorate_kafka::balancer::BalancerStatus;
 use quorate_kafka_node::health::{
@@ -236,7 +236,8 @@ impl Status<'_> {
     }
 }
 
-/// A name from a client, with a limited length, and without characters that hide or reorder the text around it.
+/// A name from a client, with a limited length, and without characters that hide or reorder the
+/// text around it.
 pub(super) fn shorten(name: &str) -> String {
     let is_invisible = |it: char| {
         it.is_control() || matches!(it, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

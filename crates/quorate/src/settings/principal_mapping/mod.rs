@@ -1,10 +1,13 @@
-//! Kafka's `ssl.principal.mapping.rules`, which derive the name of a principal from the subject of a certificate.
+//! Kafka's `ssl.principal.mapping.rules`, which derive the name of a principal from the subject of
+//! a certificate.
 //!
-//! For example, `RULE:^CN=([^,]+),OU=ops$/$1/L,DEFAULT` maps `CN=Alice,OU=ops` to `alice`, and leaves other subjects as
-//! they are. The first rule whose pattern matches the whole subject applies.
+//! For example, `RULE:^CN=([^,]+),OU=ops$/$1/L,DEFAULT` maps `CN=Alice,OU=ops` to `alice`, and
+//! leaves other subjects as they are. The first rule whose pattern matches the whole subject
+//! applies.
 //!
-//! The result decides who is a super user, so it is either Kafka's result or a refusal. A rule that might behave
-//! differently in Java is an error of the configuration, and a subject that might is not mapped.
+//! The result decides who is a super user, so it is either Kafka's result or a refusal. A rule that
+//! might behave differently in Java is an error of the configuration, and a subject that might is
+//! not mapped.
 
 mod pattern;
 
@@ -15,7 +18,8 @@ use regex_automata::nfa::thompson::pikevm::PikeVM;
 use self::pattern::JavaPattern;
 use super::SettingsError;
 
-/// The replacement can take quadratic time, on the thread that performs all handshakes of a listener.
+/// The replacement can take quadratic time, on the thread that performs all handshakes of a
+/// listener.
 const MAX_SUBJECT_BYTES: usize = 4096;
 
 /// The rules of a listener.
@@ -108,7 +112,8 @@ impl SslPrincipalMapper {
 
     /// The name of the principal; `None` if the client must be rejected.
     pub(super) fn principal_name(&self, subject: &str) -> Option<String> {
-        // Skipping the rules would let such a subject reach `DEFAULT`, and escape the ACLs that deny its real name.
+        // Skipping the rules would let such a subject reach `DEFAULT`, and escape the ACLs that
+        // deny its real name.
         if !self.rules.is_empty()
             && (subject.len() > MAX_SUBJECT_BYTES || subject.contains(is_special_in_java))
         {
@@ -148,15 +153,17 @@ impl Rule {
         let name = self.replace_all(subject);
         match self.case {
             LetterCase::Unchanged => Some(name),
-            // A sigma has another small form at the end of a word, and Java has its own definition of a word.
+            // A sigma has another small form at the end of a word, and Java has its own definition
+            // of a word.
             LetterCase::Lower if name.contains('Σ') => None,
             LetterCase::Lower => Some(name.to_lowercase()),
             LetterCase::Upper => Some(name.to_uppercase()),
         }
     }
 
-    /// Kafka does not use the match of the whole subject. It searches again, and replaces every match. Unlike Rust's
-    /// iterators, Java also finds an empty match right after another match, so `RULE:.*/a/` yields `aa`.
+    /// Kafka does not use the match of the whole subject. It searches again, and replaces every
+    /// match. Unlike Rust's iterators, Java also finds an empty match right after another match, so
+    /// `RULE:.*/a/` yields `aa`.
     fn replace_all(&self, subject: &str) -> String {
         let mut cache = self.anywhere.create_cache();
         let mut groups = self.anywhere.create_captures();
@@ -194,7 +201,8 @@ impl Rule {
     }
 }
 
-/// Java's `.` and `$` make exceptions for line breaks, and Java can start a match in the middle of a surrogate pair.
+/// Java's `.` and `$` make exceptions for line breaks, and Java can start a match in the middle of
+/// a surrogate pair.
 fn is_special_in_java(letter: char) -> bool {
     matches!(letter, '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}' | '\u{10000}'..)
 }
@@ -222,7 +230,8 @@ fn parse_replacement(text: &str, pattern: &JavaPattern) -> Result<Vec<Replacemen
                 ReplacementPart::Group(pattern.group_index(&digits)?)
             }
             '\\' => match letters.next().ok_or(RuleError::Malformed)? {
-                // Kafka looks for references without regard to the backslash, and may add a second one.
+                // Kafka looks for references without regard to the backslash, and may add a second
+                // one.
                 '$' if letters.peek().is_some_and(char::is_ascii_digit) => {
                     return Err(RuleError::Unsupported("an escaped $ before a digit"));
                 }

@@ -1,8 +1,8 @@
 //! Translates the common subset of Java's regular expressions for the crate `regex-automata`.
 //!
-//! The two dialects look alike, but read the same text differently. For example, Java's `\w` and `(?i)` know only ASCII,
-//! and `[[:alpha:]]` and `\<` are plain characters there. So no text is passed through: each known construct is
-//! written out, and every other construct is rejected.
+//! The two dialects look alike, but read the same text differently. For example, Java's `\w` and
+//! `(?i)` know only ASCII, and `[[:alpha:]]` and `\<` are plain characters there. So no text is
+//! passed through: each known construct is written out, and every other construct is rejected.
 
 use std::str::Chars;
 
@@ -10,20 +10,22 @@ use regex_automata::nfa::thompson::{self, pikevm::PikeVM};
 
 use super::RuleError;
 
-/// Counted repetitions multiply the size of a compiled pattern, and a search needs memory for each state and group.
+/// Counted repetitions multiply the size of a compiled pattern, and a search needs memory for each
+/// state and group.
 const MAX_COMPILED_BYTES: usize = 256 * 1024;
 const MAX_GROUPS: usize = 200;
 
 /// A translated pattern.
 pub(super) struct JavaPattern {
     text: String,
-    /// For each of Java's groups, its index in `text`. That is `None` for a group within a repetition, for which Java
-    /// can report the text of an attempt that it has abandoned.
+    /// For each of Java's groups, its index in `text`. That is `None` for a group within a
+    /// repetition, for which Java can report the text of an attempt that it has abandoned.
     groups: Vec<Option<usize>>,
 }
 
 impl JavaPattern {
-    /// The pattern must have passed `is_java_pattern`, which also limits the depth of the recursion here.
+    /// The pattern must have passed `is_java_pattern`, which also limits the depth of the recursion
+    /// here.
     pub(super) fn translate(pattern: &str) -> Result<JavaPattern, RuleError> {
         let mut translator = Translator {
             letters: pattern.chars(),
@@ -56,7 +58,8 @@ impl JavaPattern {
     }
 }
 
-/// This engine prefers alternatives in the order of Java's backtracking, and needs only linear time.
+/// This engine prefers alternatives in the order of Java's backtracking, and needs only linear
+/// time.
 fn compile(pattern: &str) -> Result<PikeVM, RuleError> {
     let limit = thompson::Config::new().nfa_size_limit(Some(MAX_COMPILED_BYTES));
     PikeVM::builder()
@@ -65,7 +68,8 @@ fn compile(pattern: &str) -> Result<PikeVM, RuleError> {
         .map_err(|_| RuleError::Unsupported("a pattern of this size"))
 }
 
-/// A `translate_` method that returns a boolean says whether its part of the pattern can match the empty text.
+/// A `translate_` method that returns a boolean says whether its part of the pattern can match the
+/// empty text.
 struct Translator<'a> {
     letters: Chars<'a>,
     output: JavaPattern,
@@ -78,8 +82,8 @@ impl Translator<'_> {
     fn translate_alternatives(&mut self) -> Result<bool, RuleError> {
         let mut can_be_empty = false;
         loop {
-            // Without a group for each alternative, the library turns `.*a|.*b` into `.*(?:a|b)`, which prefers another
-            // match.
+            // Without a group for each alternative, the library turns `.*a|.*b` into `.*(?:a|b)`,
+            // which prefers another match.
             self.open_group();
             can_be_empty |= self.translate_sequence()?;
             self.output.text.push(')');

@@ -202,7 +202,8 @@ async fn a_controller_that_only_joins_bootstraps_nothing_and_a_standalone_one_is
     first.shutdown().await.unwrap();
 }
 
-/// A controller whose listener requires a login. The user `controller` is a super user, and `guest` has no permission.
+/// A controller whose listener requires a login. The user `controller` is a super user, and `guest`
+/// has no permission.
 fn sasl_controller(addresses: &str, id: i32, parent: &Path) -> ControllerSpec {
     let users = ["controller", "guest"].map(|user| (user.to_owned(), Secret::new("secret")));
     let plain = MechanismConfig::new(users);

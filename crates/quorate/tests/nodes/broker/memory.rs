@@ -50,7 +50,8 @@ fn large_requests_wait_while_the_storage_holds_earlier_ones() {
     let broker = cluster.runtime.block_on(spec.start()).unwrap();
     let frame = encode_frame(9, 1, &produce_request("orders", -1).into());
 
-    // Each client disconnects after its request, and the storage keeps that, as if it waited for a follower.
+    // Each client disconnects after its request, and the storage keeps that, as if it waited for a
+    // follower.
     let mut held = Vec::new();
     let waiting = loop {
         assert!(held.len() * frame.len() <= FRAME_BYTES_MAX, "{} requests are held", held.len());

@@ -36,7 +36,8 @@ use quorate::{
 
 use crate::common::*;
 
-/// A storage without records that remembers its calls. It panics on topics whose names begin with `panic`.
+/// A storage without records that remembers its calls. It panics on topics whose names begin with
+/// `panic`.
 #[derive(Clone, Default)]
 pub(crate) struct TestStorage {
     /// The last assignment of each topic's partition.

@@ -194,7 +194,8 @@ fn an_own_authorizer_decides_served_answered_and_forwarded_requests() {
     assert!(eventually(|| produce(&alice, "bob.orders").0 == ErrorCode::None));
 }
 
-/// Starts a secure broker that collects the lines of its denials, and those with the numbers of suppressed ones.
+/// Starts a secure broker that collects the lines of its denials, and those with the numbers of
+/// suppressed ones.
 fn start_audited_broker(
     cluster: &TcpQuorum,
     parent: &Path,

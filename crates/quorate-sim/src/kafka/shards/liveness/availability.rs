@@ -8,7 +8,8 @@ use quorate_metadata::PartitionId;
 use quorate_types::{MonoTime, NodeId};
 use serde::ser::{Serialize, SerializeStruct, Serializer};
 
-/// How well the shards were served while the faults lasted. A shard counts while a worker of the core may own it.
+/// How well the shards were served while the faults lasted. A shard counts while a worker of the
+/// core may own it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Availability {

@@ -23,7 +23,8 @@ pub(super) const RESTART_DELAY_MAX: Duration = Duration::from_secs(1);
 const SHARDS_PER_TOPIC: i32 = 8;
 
 impl<W: ShardWorkload> LivenessPhase<'_, W> {
-    /// Replaces all workers, so that the controller holds nothing against the core, and creates topics and marks.
+    /// Replaces all workers, so that the controller holds nothing against the core, and creates
+    /// topics and marks.
     pub(super) fn set_up(&mut self) -> CheckResult {
         self.sim.faults.lock().is_liveness_phase = true;
         self.sim.has_default_concurrency = self.plan.disk_time.is_some();

@@ -20,7 +20,8 @@ pub(super) const REPORT_DELAY_MAX: Duration = Duration::from_secs(10);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl<W: ShardWorkload> LivenessPhase<'_, W> {
-    /// Checks that `health` names each shard that has not been open for long, and that its reason is true.
+    /// Checks that `health` names each shard that has not been open for long, and that its reason
+    /// is true.
     pub(super) fn check_health(&mut self) -> CheckResult {
         let limit = self.session + REPORT_DELAY_MAX;
         let asked_at = self.sim.nodes.now;
@@ -40,7 +41,8 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
                 continue;
             }
 
-            // A shard on a read-only storage can open and be released between two samples, and the report of that takes time.
+            // A shard on a read-only storage can open and be released between two samples, and the
+            // report of that takes time.
             let has_just_opened =
                 history.is_some_and(|it| asked_at.since(it.last_closed_in_log) < self.session);
             if shard.phase.serving_owner().is_some() && has_just_opened {
@@ -95,7 +97,8 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         }
     }
 
-    /// Stops a worker. If `health --without` has allowed that, the shards that were served must be served again.
+    /// Stops a worker. If `health --without` has allowed that, the shards that were served must be
+    /// served again.
     pub(super) fn check_health_without(&mut self) -> CheckResult {
         let Some(index) = self.choose_worker_to_stop() else {
             return Ok(());
@@ -164,7 +167,8 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         indexes.iter().copied().find(is_needed).or(indexes.first().copied())
     }
 
-    /// The problems that the active controller reports for the metadata; `None` if it has no current answer.
+    /// The problems that the active controller reports for the metadata; `None` if it has no
+    /// current answer.
     fn request_health(
         &mut self,
         without: Option<NodeId>,

@@ -1,17 +1,19 @@
 //! The liveness phase: faults last, no operator helps, and the shards must be served all the same.
 //!
-//! A check after all faults have ended cannot see an outage that lasts as long as its fault does. So this phase picks a
-//! healthy *core*: a majority of the controllers, and one to three workers. Up to four other workers misbehave until the
-//! run ends. The idea is that of TigerBeetle's liveness mode.
+//! A check after all faults have ended cannot see an outage that lasts as long as its fault does.
+//! So this phase picks a healthy *core*: a majority of the controllers, and one to three workers.
+//! Up to four other workers misbehave until the run ends. The idea is that of TigerBeetle's
+//! liveness mode.
 //!
-//! 1. New workers replace the old ones, and the operator creates topics and sets marks ([`events`]).
-//! 2. The faults of the [`plan`] begin. After the last loss of a healthy worker, the controller has [`SETTLE_TIME`] to
-//!    learn which workers are bad.
+//! 1. New workers replace the old ones, and the operator creates topics and sets marks
+//!    ([`events`]).
+//! 2. The faults of the [`plan`] begin. After the last loss of a healthy worker, the controller has
+//!    [`SETTLE_TIME`] to learn which workers are bad.
 //! 3. For [`CONVERGED_TIME`] only trials may move shards.
 //! 4. A worker of the core stops, after `health --without` was asked about it.
 //!
-//! The gaps of all shards and the answers of [`health`] are checked from step 2 on. A violation does not end the phase,
-//! so that the report has all figures.
+//! The gaps of all shards and the answers of [`health`] are checked from step 2 on. A violation
+//! does not end the phase, so that the report has all figures.
 
 mod availability;
 mod events;
@@ -44,8 +46,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(60);
 /// Time for a session to end, and for a worker to pass its trial and get its share.
 const REBALANCE_TIME: Duration = Duration::from_secs(20);
 
-/// The longest that a worker needs to clear one suspect: the five seconds after an `open` in which a death counts against a
-/// shard, the controller's margin, and a heartbeat.
+/// The longest that a worker needs to clear one suspect: the five seconds after an `open` in which
+/// a death counts against a shard, the controller's margin, and a heartbeat.
 const PROBATION_TIME: Duration = Duration::from_secs(7);
 
 /// The longest that a suspect waits for a worker that is stable and opens nothing else.
@@ -55,10 +57,12 @@ const QUIET_WORKER_WAIT: Duration = Duration::from_secs(30);
 const CONVERGED_TIME: Duration = Duration::from_secs(65);
 const TRIALS_PER_WORKER_MAX: u32 = 2;
 
-/// A failed trial moves a shard to the ejected worker and on to a healthy one. A third move can restore the balance.
+/// A failed trial moves a shard to the ejected worker and on to a healthy one. A third move can
+/// restore the balance.
 const MOVES_PER_TRIAL_MAX: u64 = 3;
 
-/// Crashes can coincide with each attempt to open an innocent shard. Further crashes end its quarantine within this time.
+/// Crashes can coincide with each attempt to open an innocent shard. Further crashes end its
+/// quarantine within this time.
 const FALSE_QUARANTINE_MAX: Duration = Duration::from_secs(90);
 
 /// A worker with this many shards can spare one for an empty worker, whatever their loads are.
@@ -71,7 +75,8 @@ struct Worker {
     machine: NodeId,
     /// Whether it has not joined yet, or was stopped for good.
     is_gone: bool,
-    /// Its calls of `prepare` and `open` before the active controller could see its fault; `None` until that begins.
+    /// Its calls of `prepare` and `open` before the active controller could see its fault; `None`
+    /// until that begins.
     attempts_before: Option<u64>,
     /// Whether it was fenced at the last sample.
     is_fenced: bool,
@@ -156,7 +161,8 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         }
         self.run_for(SETTLE_TIME)?;
 
-        // A healthy worker that was killed twice is ejected for a minute, and gets its share again afterwards.
+        // A healthy worker that was killed twice is ejected for a minute, and gets its share again
+        // afterwards.
         while self.violations.is_empty()
             && self.sim.nodes.now
                 < (self.last_loss + SETTLE_TIME).max(self.last_suspect) + REBALANCE_TIME
@@ -238,12 +244,14 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         Ok(())
     }
 
-    /// Checks the quarantine of an innocent shard. Returns whether the controller could not know better.
+    /// Checks the quarantine of an innocent shard. Returns whether the controller could not know
+    /// better.
     fn check_false_quarantine(&mut self, shard: &Shard<'_>, has_core_worker: bool) -> bool {
         let now = self.sim.nodes.now;
         let since = *self.false_quarantines.entry(shard.id).or_insert(now);
 
-        // If there is a healthy worker, suspects are tried on it. It dies only of poison, and then not for long.
+        // If there is a healthy worker, suspects are tried on it. It dies only of poison, and then
+        // not for long.
         let may_be_dead = self.plan.poison.is_some() && now.since(since) <= FALSE_QUARANTINE_MAX;
         let is_excused = self.plan.has_crash_loop() && (may_be_dead || !has_core_worker);
         if !is_excused {
@@ -298,13 +306,14 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         })
     }
 
-    /// The longest that one bad worker can hold a shard back: a call that hangs, and then the end of its session.
+    /// The longest that one bad worker can hold a shard back: a call that hangs, and then the end
+    /// of its session.
     fn attempt_time_max(&self) -> Duration {
         self.sim.options.call_timeout * 2 + self.session
     }
 
-    /// The longest time for which a shard may be without service. Each faulty worker may fail it once, and so may a
-    /// failover of the controllers, before a healthy worker opens it.
+    /// The longest time for which a shard may be without service. Each faulty worker may fail it
+    /// once, and so may a failover of the controllers, before a healthy worker opens it.
     fn gap_max(&self) -> Duration {
         let faulty_count = self.workers.iter().filter(|worker| !worker.is_core()).count();
 
@@ -347,8 +356,8 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
         let lost_sessions_before = self.lost_session_count;
         self.run_for(CONVERGED_TIME)?;
 
-        // A manager may move shards all the time, or keep them where they are. A worker that is barely fast enough passes
-        // some of its trials, and gets its share each time.
+        // A manager may move shards all the time, or keep them where they are. A worker that is
+        // barely fast enough passes some of its trials, and gets its share each time.
         if self.sim.has_manager() || self.plan.has_marginal_worker(self.sim.options.call_timeout) {
             return Ok(());
         }

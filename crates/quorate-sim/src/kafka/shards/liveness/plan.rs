@@ -1,4 +1,5 @@
-//! What happens in the liveness phase of a seed: the core, the faulty workers and their faults, rules and marks.
+//! What happens in the liveness phase of a seed: the core, the faulty workers and their faults,
+//! rules and marks.
 
 use std::fmt;
 use std::time::Duration;
@@ -115,7 +116,8 @@ impl Plan {
             delay: rng.one_in(3).then(|| rng.duration(Duration::ZERO, Duration::from_secs(1))),
         });
 
-        // More than four concurrent calls all exceed their timeout. They come when a worker is killed.
+        // More than four concurrent calls all exceed their timeout. They come when a worker is
+        // killed.
         let disk_time = rng.one_in(6).then(|| call_timeout / 4);
         let loss = match rng.below(4) {
             _ if disk_time.is_some() && core_count > 1 => Some(Event::Kill(0)),
@@ -133,8 +135,9 @@ impl Plan {
 
     /// The number of healthy workers that a poison shard may kill before it is quarantined.
     ///
-    /// A trial has to be repeated if other shards arrive during it. They have more time for that if the shard kills after its
-    /// `open`, and they keep arriving if a storage fails them or a second such shard kills their workers.
+    /// A trial has to be repeated if other shards arrive during it. They have more time for that if
+    /// the shard kills after its `open`, and they keep arriving if a storage fails them or a second
+    /// such shard kills their workers.
     pub(super) fn poison_deaths_max(&self) -> u32 {
         let has_storage_fault =
             self.workers.iter().any(|it| matches!(it.fault, Some(LastingFault::Storage(_))));
@@ -154,7 +157,8 @@ impl Plan {
         without_restarts + 2
     }
 
-    /// Whether the calls of a worker take so close to their timeout that some succeed and some fail.
+    /// Whether the calls of a worker take so close to their timeout that some succeed and some
+    /// fail.
     pub(super) fn has_marginal_worker(&self, call_timeout: Duration) -> bool {
         self.workers.iter().any(|worker| match worker.fault {
             Some(LastingFault::Storage(StorageFault::Slow(_, time))) => {

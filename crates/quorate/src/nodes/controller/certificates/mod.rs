@@ -1,14 +1,16 @@
-//! Reloads certificates and private keys when their files change, and on request, which for the binary is SIGHUP.
+//! Reloads certificates and private keys when their files change, and on request, which for the
+//! binary is SIGHUP.
 //!
-//! 1. A thread reads the stores once a second. It compares their contents, because times and notifications miss the
-//!    replacement of a symbolic link, by which Kubernetes updates a secret.
-//! 2. A change is loaded when two reads in a row agree. A file that is being written can be valid, and lack
-//!    certificates.
+//! 1. A thread reads the stores once a second. It compares their contents, because times and
+//!    notifications miss the replacement of a symbolic link, by which Kubernetes updates a secret.
+//! 2. A change is loaded when two reads in a row agree. A file that is being written can be valid,
+//!    and lack certificates.
 //! 3. The new stores are checked, which includes a TLS handshake of the controller with itself.
-//! 4. All stores are replaced, or none. After an error the previous ones stay in use, and there is one warning. The
-//!    load is repeated, because a certificate can become valid later.
-//! 5. While the stores are rejected, the node's health and metrics say so, because a restart would read them. If
-//!    SIGHUP has found them, that lasts until one succeeds: the thread watches only the stores of the previous settings.
+//! 4. All stores are replaced, or none. After an error the previous ones stay in use, and there is
+//!    one warning. The load is repeated, because a certificate can become valid later.
+//! 5. While the stores are rejected, the node's health and metrics say so, because a restart would
+//!    read them. If SIGHUP has found them, that lasts until one succeeds: the thread watches only
+//!    the stores of the previous settings.
 //!
 //! Open connections are not affected.
 
@@ -116,7 +118,8 @@ pub(crate) struct StoreWatcher {
 }
 
 impl StoreWatcher {
-    /// `loaded` is the fingerprint from before the load of `in_use`, so that a change during the load is noticed later.
+    /// `loaded` is the fingerprint from before the load of `in_use`, so that a change during the
+    /// load is noticed later.
     fn new(source: Arc<dyn StoreSource>, loaded: u64, in_use: TlsConfigs) -> StoreWatcher {
         StoreWatcher {
             source,
@@ -146,7 +149,8 @@ impl StoreWatcher {
         Ok(WatchedStores { watcher })
     }
 
-    /// Reloads the stores if they have changed. Then it returns a description of the node's own certificates.
+    /// Reloads the stores if they have changed. Then it returns a description of the node's own
+    /// certificates.
     ///
     /// # Errors
     /// Once for each content of the stores that cannot be used.
@@ -231,8 +235,8 @@ impl TlsConfigs {
         }
     }
 
-    /// Copies what only a restart changes. New mapping rules with the old `super.users` could lock out the other
-    /// controllers, or make a client a super user.
+    /// Copies what only a restart changes. New mapping rules with the old `super.users` could lock
+    /// out the other controllers, or make a client a super user.
     fn keep_static_settings(&mut self, in_use: &TlsConfigs) {
         self.host.clone_from(&in_use.host);
         for (name, tls) in &mut self.listeners {
@@ -251,7 +255,8 @@ impl TlsConfigs {
     }
 
     fn replace_with(&self, new: &TlsConfigs) -> Result<(), CertificateError> {
-        // Every check precedes the first reload, so that an error leaves all certificates unchanged.
+        // Every check precedes the first reload, so that an error leaves all certificates
+        // unchanged.
         let mut replacements = Vec::new();
         let is_new = |name: &String| !self.listeners.iter().any(|(it, _)| it == name);
         if let Some((name, _)) = new.listeners.iter().find(|(name, _)| is_new(name)) {
@@ -285,8 +290,8 @@ impl TlsConfigs {
     }
 }
 
-/// Rejects certificates of a key store that peers would reject now. One that is in use already does not prevent the
-/// reload of the others.
+/// Rejects certificates of a key store that peers would reject now. One that is in use already does
+/// not prevent the reload of the others.
 fn check_validity(
     new: &[LoadedCertificate],
     in_use: &[LoadedCertificate],
@@ -310,7 +315,8 @@ fn check_validity(
     Ok(())
 }
 
-/// Rejects a change of a listener's identity. Connections to other nodes use the key store of the first listener.
+/// Rejects a change of a listener's identity. Connections to other nodes use the key store of the
+/// first listener.
 fn check_names(
     new: &[LoadedCertificate],
     in_use: &[LoadedCertificate],
@@ -326,7 +332,8 @@ fn check_names(
 
 /// Rejects stores that would break the connections between controllers.
 ///
-/// The new certificate is tried against the new trust store only, so every step of a change of the authority passes.
+/// The new certificate is tried against the new trust store only, so every step of a change of the
+/// authority passes.
 fn check_handshake(new: &TlsConfigs, in_use: &TlsConfigs) -> Result<(), CertificateError> {
     let Err(error) = new.try_handshake() else {
         return Ok(());

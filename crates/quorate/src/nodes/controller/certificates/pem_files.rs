@@ -14,15 +14,18 @@ use super::{CertificateError, HANDSHAKE_FAILS, StoreSource, StoreWatcher, TlsCon
 use crate::ControllerSpec;
 
 impl ControllerSpec {
-    /// Uses mutual TLS on the listeners that the controller has now, and on its connections to the others. `key` is a
-    /// PEM file with a private key and its certificates, which must be valid for the controller's host name. `authority`
-    /// is one with the certificates that have signed those of all peers and clients. It needs the feature `tls`.
+    /// Uses mutual TLS on the listeners that the controller has now, and on its connections to the
+    /// others. `key` is a PEM file with a private key and its certificates, which must be valid for
+    /// the controller's host name. `authority` is one with the certificates that have signed those
+    /// of all peers and clients. It needs the feature `tls`.
     ///
-    /// The controller reloads the files when they change. It keeps the previous ones if the new certificate is not
-    /// valid now, has another subject, lacks a name, or fails a handshake of the controller with itself.
+    /// The controller reloads the files when they change. It keeps the previous ones if the new
+    /// certificate is not valid now, has another subject, lacks a name, or fails a handshake of the
+    /// controller with itself.
     ///
     /// # Errors
-    /// If a file cannot be read, the key does not belong to the certificate, or a listener cannot present the certificate.
+    /// If a file cannot be read, the key does not belong to the certificate, or a listener cannot
+    /// present the certificate.
     pub fn with_tls_files(
         mut self,
         key: impl Into<PathBuf>,
@@ -89,7 +92,8 @@ impl StoreSource for PemFiles {
         })
     }
 
-    /// Peers would reject another identity only at their next connection, which is often the next election (KIP-978).
+    /// Peers would reject another identity only at their next connection, which is often the next
+    /// election (KIP-978).
     fn check_change(
         &self,
         old: &LoadedCertificate,

@@ -14,13 +14,14 @@ use crate::settings::{
 };
 
 impl RunningController {
-    /// Reads the settings again with `load_settings`, and reloads all certificates that they name. Returns how many
-    /// listeners use TLS. It needs the features `properties` and `tls`.
+    /// Reads the settings again with `load_settings`, and reloads all certificates that they name.
+    /// Returns how many listeners use TLS. It needs the features `properties` and `tls`.
     ///
     /// The `quorate` binary calls it after SIGHUP. New contents of the same stores need no call.
     ///
     /// # Errors
-    /// If the settings or a store are invalid, or the controller has no stores in files. Then none is replaced.
+    /// If the settings or a store are invalid, or the controller has no stores in files. Then none
+    /// is replaced.
     pub async fn reload_certificates(
         &self,
         load_settings: impl FnOnce() -> Result<Settings, SettingsError> + Send + 'static,
@@ -112,7 +113,8 @@ impl StoreWatcher {
             self.reject_configuration("the configuration is invalid, see the log")
         })?;
 
-        // A restart would read all security settings, so the health has to report an error in any of them.
+        // A restart would read all security settings, so the health has to report an error in any
+        // of them.
         ControllerSettings::new(&settings)
             .and_then(|controller| SecuritySettings::new(&settings, &controller))
             .inspect_err(|error| self.reject_configuration(&error.to_string()))?;

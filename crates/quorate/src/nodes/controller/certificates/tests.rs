@@ -252,7 +252,8 @@ fn another_subject_or_a_removed_alternative_name_needs_its_setting() {
     }
 }
 
-/// Controllers at `localhost` that trust these files: one from settings, and one from `with_tls_files`.
+/// Controllers at `localhost` that trust these files: one from settings, and one from
+/// `with_tls_files`.
 fn controllers_at_localhost(trusted: &[&str]) -> [WatchedStores; 2] {
     let [mut configured, mut embedded] = [(); 2].map(|()| {
         let fixture = WatchedStores::new();
