@@ -120,6 +120,7 @@ async fn main() -> anyhow::Result<()> {
     tracing_subscriber::registry().with(output).with(levels).init();
 
     // The HTTP clients of the router and the object store use this for TLS.
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but is easy to build")]
     let _ = rustls::crypto::ring::default_provider().install_default();
 
     match Command::parse() {

@@ -389,6 +389,7 @@ impl TlsOptions {
             return Err(TlsError::Protocols(self.protocols.join(",")));
         }
 
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange, but is easy to build")]
         let mut provider = rustls::crypto::ring::default_provider();
         if !self.cipher_suites.is_empty() {
             let all = std::mem::take(&mut provider.cipher_suites);

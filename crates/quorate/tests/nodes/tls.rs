@@ -234,6 +234,7 @@ fn a_certificate_without_a_subject_is_accepted_only_with_sasl() {
 
 /// The first message of a TLS handshake.
 fn client_hello() -> Vec<u8> {
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but is easy to build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -100,6 +100,7 @@ impl Drop for Process {
 }
 
 fn http_client(timeout: Duration) -> reqwest::Client {
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, but is easy to build")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     reqwest::Client::builder().tls_certs_only([]).no_proxy().timeout(timeout).build().unwrap()
 }
