@@ -110,7 +110,7 @@ impl ShardCounts {
     }
 }
 
-/// The calls of one method of a [`ShardOwner`] since the worker's start.
+/// The calls of one method of a [`ShardOwner`](super::ShardOwner) since the worker's start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct CallStats {
