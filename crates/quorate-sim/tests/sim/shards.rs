@@ -81,14 +81,15 @@ fn only_liveness_phase() -> RunOptions {
 #[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_shards_are_served_while_workers_stay_broken() {
-    // In the plan of seed 1, the healthy workers may own almost no shard, so it would check little.
-    for seed in 2..=4 {
-        let report = run(seed, only_liveness_phase(), Counters::default());
-        assert!(report.violation.is_none(), "{report}");
+    let reports = (1..=10).map(|seed| run(seed, only_liveness_phase(), Counters::default()));
 
-        let availability = report.stats.availability.unwrap();
-        assert!(availability.total_time > Duration::from_secs(60), "{report}");
-    }
+    // In some plans the healthy workers may own almost no shard. Those runs must pass too, but they
+    // check little, and any change of timing moves them to other seeds.
+    let meaningful = reports.filter(|report| {
+        assert!(report.violation.is_none(), "{report}");
+        report.stats.availability.unwrap().total_time > Duration::from_secs(60)
+    });
+    assert_eq!(meaningful.take(3).count(), 3);
 }
 
 #[test]
