@@ -92,14 +92,13 @@ pub(super) fn confirm_failures<C: ControllerContext>(
 /// Forgets the failures that have no control, when a worker joins a cluster in which none is
 /// trusted. They would give all shards to that worker, although it is only too new to have failed.
 pub(super) fn forget_common_failures<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
-    let now = proposal.now();
     let ShardLeaderState { shards, workers, .. } = &mut proposal.managers_mut().shards;
     if workers.values().any(|it| it.crash.is_none() && it.health.rank() == WorkerRank::Trusted) {
         return;
     }
 
     shards.values_mut().for_each(|shard| shard.forget_workers());
-    workers.values_mut().for_each(|worker| worker.health.end_unconfirmed_suspension(now));
+    workers.values_mut().for_each(|worker| worker.health.end_unconfirmed_suspension());
 }
 
 /// Notes that a worker has opened a shard.

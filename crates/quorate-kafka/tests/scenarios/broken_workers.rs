@@ -39,6 +39,20 @@ fn a_broken_worker_gets_only_trials_and_its_share_after_the_repair() {
 }
 
 #[test]
+fn a_failover_around_the_ejection_allows_no_third_trial_in_two_minutes() {
+    for seconds in [20, 33, 36, 40] {
+        let mut site = ScriptedWorkers::new(8, 2);
+        site.add(Behaviour::HangsInOpen);
+        site.run(seconds * SECOND);
+        site.cluster.0.node.fail_over();
+        site.run((120 - seconds) * SECOND);
+
+        let two_trials = 2 * (CALL_TIMEOUT + SECOND);
+        assert!(site.unserved <= two_trials, "after {seconds} s: {:?}", site.unserved);
+    }
+}
+
+#[test]
 fn the_shards_of_a_worker_that_dies_or_leaves_go_to_trusted_workers_at_once() {
     for leaves in [false, true] {
         let mut site = ScriptedWorkers::new(40, 2);

@@ -86,8 +86,10 @@ fn the_breaker_follows_its_table() {
         (&[FailTrial, Wait(29)], Suspended),
         (&[FailTrial, Fail, Wait(29)], Probing),
         (&[FailTrial, Settle], Trusted),
-        (&[FailTrial, Confirm, Wait(30), Fail, Wait(59)], Suspended),
-        (&[FailTrial, Confirm, Wait(30), Fail, Wait(60)], Probing),
+        (&[FailTrial, Confirm, Wait(58)], Suspended),
+        (&[FailTrial, Confirm, Wait(59)], Probing),
+        (&[FailTrial, Confirm, Wait(59), Fail, Wait(59)], Suspended),
+        (&[FailTrial, Confirm, Wait(59), Fail, Wait(60)], Probing),
     ];
     for (steps, rank) in table {
         assert_eq!(worker_after(steps).rank(), *rank, "{steps:?}");

@@ -47,7 +47,7 @@ pub enum WorkerRank {
 enum Breaker {
     Probing { opening: usize, opened: usize },
     Trusted,
-    Suspended { until: MonoTime },
+    Suspended { since: MonoTime },
 }
 
 /// A call that hangs fails only after its timeout, so the controller watches the progress too.
@@ -160,9 +160,8 @@ impl WorkerHealth {
         self.has_failed_last = true;
 
         // The shards that it has kept do not extend a suspension, or it might never get a trial.
-        if self.failure_count >= FAILURES_MAX && !matches!(self.breaker, Breaker::Suspended { .. })
-        {
-            self.breaker = Breaker::Suspended { until: now + self.doubled_if_ejected(SUSPENSION) };
+        if self.was_suspended() && !matches!(self.breaker, Breaker::Suspended { .. }) {
+            self.breaker = Breaker::Suspended { since: now };
         }
     }
 
@@ -178,15 +177,15 @@ impl WorkerHealth {
 
     /// Another worker serves a shard that has failed here.
     pub(crate) fn on_failure_confirmed(&mut self, reason: String) {
-        if self.failure_count >= FAILURES_MAX {
+        if self.was_suspended() {
             assert_ne!(self.breaker, Breaker::Trusted, "a trusted worker has few failures");
             self.confirmed_failure.get_or_insert(reason);
         }
     }
 
-    pub(crate) fn end_unconfirmed_suspension(&mut self, now: MonoTime) {
-        if let (Breaker::Suspended { until }, None) = (&mut self.breaker, &self.confirmed_failure) {
-            *until = now;
+    pub(crate) fn end_unconfirmed_suspension(&mut self) {
+        if matches!(self.breaker, Breaker::Suspended { .. }) && self.confirmed_failure.is_none() {
+            self.breaker = Breaker::Probing { opening: 0, opened: 0 };
         }
     }
 
@@ -219,7 +218,8 @@ impl WorkerHealth {
 
     /// Lets time pass. `is_busy` takes a pass over the worker's shards, so it is called rarely.
     pub(crate) fn on_tick(&mut self, now: MonoTime, is_busy: impl FnOnce() -> bool) {
-        if matches!(self.breaker, Breaker::Suspended { until } if now >= until) {
+        let suspension = self.doubled_if_ejected(SUSPENSION);
+        if matches!(self.breaker, Breaker::Suspended { since } if now.since(since) >= suspension) {
             self.breaker = Breaker::Probing { opening: 0, opened: 0 };
         }
 
