@@ -206,3 +206,28 @@ fn a_rollback_ends_a_quarantine_that_the_bad_rollout_has_repeated() {
     site.run(RECOVERY_TIME);
     assert_eq!(site.unserved_shards(), [0; 0]);
 }
+
+#[test]
+fn a_shard_that_kills_is_separated_from_its_group_while_its_worker_is_demoted() {
+    let mut site = ScriptedWorkers::new(2, 2);
+    deploy(&mut site, 2, SECOND);
+    site.run(90 * SECOND);
+
+    // The next release repairs only shard 1.
+    deploy(&mut site, 1, SECOND);
+    for _ in 0..200 {
+        if !site.unserved_shards().contains(&1) {
+            break;
+        }
+        site.run(SECOND / 2);
+    }
+
+    for id in Vec::from_iter(site.workers.keys().copied()) {
+        if site.shards_of(id) > 0 {
+            site.set_config(&id.to_string(), "quorate.mark", "demote");
+        }
+    }
+    site.run(2 * MINUTE);
+    assert_eq!(site.quarantined(), [0]);
+    assert_eq!(site.unserved_shards(), [0]);
+}
