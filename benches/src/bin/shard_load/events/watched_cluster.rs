@@ -352,8 +352,13 @@ impl WatchedCluster {
                     *longest = (now - since).max(*longest);
                     self.totals.unserved_shard_seconds += (now - self.last_sample).as_secs_f64();
                 }
-                let last_owner = || image.last_owner(PartitionId::new(topic.id(), index));
-                let routed = phase.serving_owner().or_else(|| Some(last_owner()?.worker));
+
+                // A last owner has no lease, so it serves only if it can confirm with its storage.
+                let mut routed = phase.serving_owner();
+                if routed.is_none() && self.layout.setup.has_shared_directory {
+                    let last_owner = image.last_owner(PartitionId::new(topic.id(), index));
+                    routed = last_owner.map(|it| it.worker);
+                }
                 let is_served = routed.is_some_and(|id| !self.dead_ids.contains(&id))
                     && !self.traffic.as_ref().is_some_and(|it| it.is_failing(at));
                 shard.unserved_since = (!is_served).then(|| shard.unserved_since.unwrap_or(now));
