@@ -104,6 +104,8 @@ fn middle_segment(data: &DataDir) -> PathBuf {
 fn only_the_end_of_a_log_is_repaired() {
     let mut used = UsedDirectory::new();
     used.assert_starts(&[], |_| {});
+
+    // A crash during an append can leave a partial, garbled or zero-filled tail.
     used.assert_starts(&["are a torn write (", "shows that the log ended at"], |data| {
         let length = fs::metadata(last_segment(data)).unwrap().len() as usize;
         truncate_file(&last_segment(data), length - 10);
@@ -115,12 +117,15 @@ fn only_the_end_of_a_log_is_repaired() {
         let bytes = fs::read(last_segment(data)).unwrap();
         replace_file(&last_segment(data), &[bytes, vec![0; 3000]].concat());
     });
+
     used.assert_starts(&["shows that the log ended at", "but not on the other voters"], |data| {
         replace_file(&last_segment(data), b"");
     });
     used.assert_starts(&["shows that the log ended at", "but not on the other voters"], |data| {
         fs::remove_file(last_segment(data)).unwrap();
     });
+
+    // Damage that is followed by valid data is not a torn write.
     for segment in [last_segment, middle_segment] {
         used.assert_start_fails(
             &["is corrupt at position", "a valid batch follows at", REJOIN_HINT],
@@ -129,6 +134,7 @@ fn only_the_end_of_a_log_is_repaired() {
             },
         );
     }
+
     for damage in
         [|path: &Path| replace_file(path, b""), |path: &Path| fs::remove_file(path).unwrap()]
     {
@@ -143,10 +149,12 @@ fn only_the_end_of_a_log_is_repaired() {
             },
         );
     }
+
     used.assert_start_fails(&["is corrupt at position", REJOIN_HINT], |data| {
         let length = fs::metadata(middle_segment(data)).unwrap().len() as usize;
         truncate_file(&middle_segment(data), length / 2 + 3);
     });
+
     // The checksum does not cover the epoch, but `quorum-state` has a lower one.
     used.assert_start_fails(
         &["quorum-state: the file's epoch is", "which is lower than that of the log"],
@@ -154,6 +162,7 @@ fn only_the_end_of_a_log_is_repaired() {
             flip_bit(&last_segment(data), batch_positions(&last_segment(data)).pop().unwrap() + 12);
         },
     );
+
     // Damage that a snapshot covers is repaired.
     used.assert_starts(&["the log is damaged (", "covers the damage"], |data| {
         flip_bit(&data.segments()[0], batch_positions(&data.segments()[0])[2] + 65);
@@ -224,6 +233,8 @@ fn a_controller_with_a_lost_vote_does_not_start() {
     let mut used = UsedDirectory::new();
     let lost = ["the vote of this controller is lost", "it must not vote again", REJOIN_HINT];
     let complete = r#"{"leaderId":1,"leaderEpoch":1,"votedId":-1,"votedDirectoryId":"AAAAAAAAAAAAAAAAAAAAAA","data_version":1}"#;
+
+    // Without its recorded vote, a controller could vote twice in one epoch.
     for (bytes, reason) in [
         (String::new(), "quorum-state: the file is empty"),
         ("\0".repeat(complete.len()), "quorum-state: the file is not a valid JSON object"),
@@ -240,9 +251,11 @@ fn a_controller_with_a_lost_vote_does_not_start() {
             replace_file(&data.metadata_log_file("quorum-state"), bytes.as_bytes());
         });
     }
+
     used.assert_start_fails(&[lost[0], "quorum-state: the file is missing", REJOIN_HINT], |data| {
         fs::remove_file(data.metadata_log_file("quorum-state")).unwrap();
     });
+
     used.assert_start_fails(
         &["quorum-state: version 9 is not supported", "use that software"],
         |data| {
@@ -252,6 +265,7 @@ fn a_controller_with_a_lost_vote_does_not_start() {
             );
         },
     );
+
     used.assert_start_fails(
         &["data: epoch 2147483647 cannot have been reached", REJOIN_HINT],
         |data| {
@@ -259,6 +273,7 @@ fn a_controller_with_a_lost_vote_does_not_start() {
             replace_file(&data.metadata_log_file("quorum-state"), state.as_bytes());
         },
     );
+
     used.assert_start_fails(
         &["contains quorum-state but neither a log nor a snapshot", REJOIN_HINT],
         |data| {
@@ -268,6 +283,7 @@ fn a_controller_with_a_lost_vote_does_not_start() {
             replace_file(&data.metadata_log_file("quorum-state"), &state);
         },
     );
+
     // A cleared directory is not treated like a new one.
     used.assert_start_fails(
         &[lost[0], "and so were the log and all snapshots", REJOIN_HINT],

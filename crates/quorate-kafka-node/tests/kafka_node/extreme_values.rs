@@ -54,6 +54,7 @@ impl Target {
 fn topic_requests(n: i64, m: i64) -> Vec<Request> {
     let small = n as i32;
     let other = m as i32;
+
     let create = {
         use messages::create_topics::{
             CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
@@ -96,6 +97,7 @@ fn topic_requests(n: i64, m: i64) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     let grow = {
         use messages::create_partitions::{CreatePartitionsAssignment, CreatePartitionsTopic};
         messages::CreatePartitionsRequest {
@@ -114,6 +116,7 @@ fn topic_requests(n: i64, m: i64) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     let elect = {
         use messages::elect_leaders::TopicPartitions;
         messages::ElectLeadersRequest {
@@ -129,6 +132,7 @@ fn topic_requests(n: i64, m: i64) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     let reassign = {
         use messages::alter_partition_reassignments::{ReassignablePartition, ReassignableTopic};
         let partition = |partition_index, replicas| ReassignablePartition {
@@ -150,6 +154,7 @@ fn topic_requests(n: i64, m: i64) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     let configure = {
         use messages::incremental_alter_configs::{AlterConfigsResource, AlterableConfig};
         let resource = |resource_type, resource_name: &str| AlterConfigsResource {
@@ -165,6 +170,7 @@ fn topic_requests(n: i64, m: i64) -> Vec<Request> {
         };
         messages::IncrementalAlterConfigsRequest {
             resources: vec![
+                // Resource type 2 is a topic, and 4 is a broker.
                 resource(2, TOPIC),
                 resource(4, "11"),
                 resource(4, &m.to_string()),
@@ -173,6 +179,7 @@ fn topic_requests(n: i64, m: i64) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     vec![create.into(), grow.into(), elect.into(), reassign.into(), configure.into()]
 }
 
@@ -180,6 +187,7 @@ fn topic_requests(n: i64, m: i64) -> Vec<Request> {
 fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
     let small = n as i32;
     let other = m as i32;
+
     let alter = {
         use messages::alter_partition::{BrokerState, RequestPartitionData, RequestTopicData};
         let partition = |partition_index, leader_epoch, partition_epoch| RequestPartitionData {
@@ -210,6 +218,7 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     let register = {
         use messages::broker_registration::{Feature, Listener};
         messages::BrokerRegistrationRequest {
@@ -234,6 +243,8 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
             ..Default::default()
         }
     };
+
+    // With supported features, the extreme values get past the feature check.
     let valid_registration = {
         use messages::broker_registration::{Feature, Listener};
         let feature = |(name, range): &(String, VersionRange)| Feature {
@@ -255,6 +266,7 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
             ..register.clone()
         }
     };
+
     let beat = |broker_epoch, offset| messages::BrokerHeartbeatRequest {
         broker_id: target.broker,
         broker_epoch,
@@ -263,6 +275,7 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
         offline_log_dirs: vec![Uuid::from_bytes([m as u8; 16])],
         ..Default::default()
     };
+
     let control = {
         use messages::controller_registration::{Feature, Listener};
         messages::ControllerRegistrationRequest {
@@ -284,11 +297,13 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     let allocate = |broker_epoch| messages::AllocateProducerIdsRequest {
         broker_id: target.broker,
         broker_epoch,
         ..Default::default()
     };
+
     let assign = {
         use messages::assign_replicas_to_dirs::{
             RequestDirectoryData, RequestPartitionData, RequestTopicData,
@@ -315,6 +330,7 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     vec![
         alter.into(),
         register.into(),
@@ -326,6 +342,7 @@ fn broker_requests(target: &Target, n: i64, m: i64) -> Vec<Request> {
         allocate(target.broker_epoch).into(),
         assign.into(),
         messages::UnregisterBrokerRequest {
+            // The target stays registered, because later requests use its broker epoch.
             broker_id: if small == target.broker { -1 } else { small },
             ..Default::default()
         }

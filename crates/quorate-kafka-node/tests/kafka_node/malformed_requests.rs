@@ -77,6 +77,7 @@ fn quorum_requests(numbers: [i64; 4]) -> Vec<Request> {
     let id = a as i32;
     let epoch = b as i32;
     let other = d as i32;
+
     let vote = {
         use messages::vote::{RequestPartitionData, RequestTopicData};
         messages::VoteRequest {
@@ -97,6 +98,7 @@ fn quorum_requests(numbers: [i64; 4]) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     let begin = {
         use messages::begin_quorum_epoch::{RequestPartitionData, RequestTopicData};
         messages::BeginQuorumEpochRequest {
@@ -114,6 +116,7 @@ fn quorum_requests(numbers: [i64; 4]) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     let end = {
         use messages::end_quorum_epoch::{RequestPartitionData, RequestTopicData};
         messages::EndQuorumEpochRequest {
@@ -131,6 +134,7 @@ fn quorum_requests(numbers: [i64; 4]) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     let fetch = {
         use messages::fetch::{FetchPartition, FetchTopic};
         let mut fetch = messages::FetchRequest {
@@ -153,6 +157,7 @@ fn quorum_requests(numbers: [i64; 4]) -> Vec<Request> {
         fetch.replica_state.replica_id = id;
         fetch
     };
+
     let snapshot = {
         use messages::fetch_snapshot::{RequestPartitionSnapshot, RequestTopicSnapshot};
         let mut partition = RequestPartitionSnapshot {
@@ -174,6 +179,7 @@ fn quorum_requests(numbers: [i64; 4]) -> Vec<Request> {
             ..Default::default()
         }
     };
+
     let mut update = messages::UpdateRaftVoterRequest {
         cluster_id: cluster_id(),
         current_leader_epoch: epoch,
@@ -182,6 +188,7 @@ fn quorum_requests(numbers: [i64; 4]) -> Vec<Request> {
     };
     update.kraft_version_feature.min_supported_version = a as i16;
     update.kraft_version_feature.max_supported_version = d as i16;
+
     vec![
         vote.into(),
         begin.into(),

@@ -61,26 +61,33 @@ fn compare_step_sizes(name: &str, act: impl Fn(&mut TestController)) {
 #[test]
 fn operations_in_steps_have_the_same_result_as_at_once() {
     compare_step_sizes("fencing", |cluster| cluster.fence_broker(1));
+
     compare_step_sizes("unfencing", |cluster| {
         cluster.fence_broker(1);
         cluster.unfence_broker(1);
     });
+
     compare_step_sizes("a controlled shutdown", |cluster| {
         assert!(!cluster.shut_down_broker(2));
     });
+
     compare_step_sizes("unregistering", |cluster| {
         assert_eq!(cluster.unregister_broker(3), ErrorCode::None);
     });
+
     compare_step_sizes("a new process", |cluster| {
         cluster.fence_broker(1);
+        // The old session must expire before a new process can register.
         cluster.advance_time(20_000);
         cluster.register_broker(1);
     });
+
     compare_step_sizes("sessions that run out together", |cluster| {
         cluster.advance_time(5_000);
         (3..=4).for_each(|id| cluster.unfence_broker(id));
         cluster.advance_time(5_000);
     });
+
     compare_step_sizes("preferred elections", |cluster| {
         cluster.fence_broker(1);
         cluster.unfence_broker(1);
@@ -89,12 +96,16 @@ fn operations_in_steps_have_the_same_result_as_at_once() {
         }
         cluster.elect_leaders(0, None);
     });
+
     compare_step_sizes("a failed directory", |cluster| {
         let registration = registration_with_two_directories(cluster, 5);
         cluster.send_registration(&registration);
         cluster.unfence_broker(5);
+
         let created = cluster.create_topic(placed_topic("more", 20, 2));
         assert_eq!(created.error_code, ErrorCode::None);
+
+        // Put all replicas of broker 5 in the directory that will fail.
         let topic = cluster.image().topics().by_name("more").expect("created");
         let held = topic.partitions().filter(|(_, it)| it.has_replica(NodeId(5)));
         let partitions = held.map(|(partition_index, _)| dirs::RequestPartitionData {
@@ -115,11 +126,13 @@ fn operations_in_steps_have_the_same_result_as_at_once() {
             }],
             ..Default::default()
         };
+
         let requested = request.directories[0].topics[0].partitions.len();
         let response: AssignReplicasToDirsResponse = cluster.send_request(request);
         let assigned = &response.directories[0].topics[0].partitions;
         assert_eq!(assigned.len(), requested);
         assert!(assigned.iter().all(|it| it.error_code.is_none()));
+
         let failed = BrokerHeartbeatRequest {
             offline_log_dirs: vec![registration.log_dirs[0]],
             ..cluster.heartbeat_request(5)

@@ -174,21 +174,25 @@ pub fn apply_event(cluster: &mut TestController, event: ClusterEvent) {
 /// Starts an event that takes several steps, without waiting for its end. Other events complete.
 fn start_event(cluster: &mut TestController, event: ClusterEvent) {
     cluster.refresh_broker_epochs();
+
     match event {
         ClusterEvent::Register { broker, clean, without } => {
             let request = registration_request(cluster, broker, clean, without);
             cluster.submit_request(request);
         }
+
         ClusterEvent::Heartbeat { broker, fence, stop, behind, failed } => {
             let beat = heartbeat_request(cluster, broker, (fence, stop), behind, failed);
             cluster.submit_request(beat);
         }
+
         ClusterEvent::Unregister { broker } => {
             cluster.submit_request(UnregisterBrokerRequest {
                 broker_id: broker,
                 ..Default::default()
             });
         }
+
         ClusterEvent::Create { topic, replicas, min_isr, unclean } => {
             let min_isr = min_isr.to_string();
             let unclean = unclean.to_string();
@@ -198,11 +202,13 @@ fn start_event(cluster: &mut TestController, event: ClusterEvent) {
             ];
             cluster.create_topic(assigned_topic(TOPIC_NAMES[topic], &[&replicas], &configs));
         }
+
         ClusterEvent::Delete { topic } => {
             if cluster.image().topics().by_name(TOPIC_NAMES[topic]).is_some() {
                 crate::topics::delete_topic(cluster, TOPIC_NAMES[topic]);
             }
         }
+
         ClusterEvent::AlterIsr { topic, isr, recovered } => {
             let name = TOPIC_NAMES[topic];
             let Some(id) = cluster.image().topics().by_name(name).map(|topic| topic.id()) else {
@@ -211,12 +217,14 @@ fn start_event(cluster: &mut TestController, event: ClusterEvent) {
             let Some(leader) = cluster.partition(name, 0).leader else {
                 return;
             };
+
             let mut wanted = isr_proposal(cluster, name, &isr);
             if recovered {
                 wanted.leader_recovery_state = 0;
             }
             propose_if_registered(cluster, leader, id, wanted);
         }
+
         ClusterEvent::Reassign { topic, replicas } => {
             let partition = ReassignablePartition { replicas, ..Default::default() };
             let topic = ReassignableTopic {
@@ -230,14 +238,17 @@ fn start_event(cluster: &mut TestController, event: ClusterEvent) {
                     ..Default::default()
                 });
         }
+
         ClusterEvent::Elect { topic, election_type } => {
             cluster.elect_leaders(election_type, Some((TOPIC_NAMES[topic], 0)));
         }
+
         ClusterEvent::Configure { topic, min_isr } => {
             let value = min_isr.to_string();
             let change = (0, "min.insync.replicas", Some(value.as_str()));
             cluster.alter_configs((2, TOPIC_NAMES[topic]), &[change]);
         }
+
         ClusterEvent::Assign { topic, broker, second: other } => {
             let topic =
                 cluster.image().topics().by_name(TOPIC_NAMES[topic]).map(|topic| topic.id());
@@ -247,6 +258,7 @@ fn start_event(cluster: &mut TestController, event: ClusterEvent) {
                 assign_directory(cluster, broker, target, topic, 0);
             }
         }
+
         ClusterEvent::Sleep { ms } => cluster.advance_time(ms),
         ClusterEvent::FailOver => cluster.node.fail_over(),
     }

@@ -123,6 +123,7 @@ impl Translation {
                 self.broker_epochs.insert(theirs, ours);
                 recorded.broker_epoch = ours;
             }
+
             (Response::CreateTopics(recorded), Response::CreateTopics(ours)) => {
                 for (recorded, ours) in recorded.topics.iter_mut().zip(&ours.topics) {
                     kafka_4_4::update_created_topic(recorded);
@@ -132,7 +133,9 @@ impl Translation {
                     }
                 }
             }
+
             (Response::CreateDelegationToken(recorded), Response::CreateDelegationToken(ours)) => {
+                // Shifting all timestamps equally keeps the token's lifetimes comparable.
                 let later = ours.issue_timestamp_ms - recorded.issue_timestamp_ms;
                 recorded.issue_timestamp_ms += later;
                 recorded.expiry_timestamp_ms += later;
@@ -140,34 +143,41 @@ impl Translation {
                 recorded.token_id.clone_from(&ours.token_id);
                 recorded.hmac.clone_from(&ours.hmac);
             }
+
             (Response::DeleteTopics(recorded), _) => {
                 for topic in &mut recorded.responses {
                     self.translate_topic_id(&mut topic.topic_id);
                 }
             }
+
             (Response::AlterPartition(recorded), _) => {
                 for topic in &mut recorded.topics {
                     self.translate_topic_id(&mut topic.topic_id);
                 }
             }
+
             (Response::AssignReplicasToDirs(recorded), _) => {
                 for topic in recorded.directories.iter_mut().flat_map(|d| &mut d.topics) {
                     self.translate_topic_id(&mut topic.topic_id);
                 }
             }
+
             (Response::ApiVersions(recorded), Response::ApiVersions(ours)) => {
                 let epoch = &mut recorded.finalized_features_epoch;
                 replace_if_known(epoch, ours.finalized_features_epoch);
                 kafka_4_4::update_api_versions(recorded);
             }
+
             (Response::ElectLeaders(recorded), _) => {
                 for topic in &mut recorded.replica_election_results {
                     topic.partition_result.sort_by_key(|partition| partition.partition_id);
                 }
             }
+
             (Response::DescribeQuorum(recorded), Response::DescribeQuorum(ours)) => {
                 self.translate_describe_quorum(recorded, ours);
             }
+
             (Response::Fetch(recorded), Response::Fetch(ours)) => {
                 let theirs = recorded.responses.iter_mut().flat_map(|t| &mut t.partitions);
                 let ours = ours.responses.iter().flat_map(|t| &t.partitions);
@@ -178,6 +188,7 @@ impl Translation {
                     theirs.records.clone_from(&ours.records);
                 }
             }
+
             _ => {}
         }
     }
