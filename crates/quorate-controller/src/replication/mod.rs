@@ -94,7 +94,8 @@ pub use leader_and_isr::IsrRemovalCursor;
 pub(crate) use leader_and_isr::IsrRemovalReason;
 pub(crate) use log_directories::FailedDirectoriesCursor;
 pub use reassign::list_reassignments;
-pub use topics::{TopicPlan, check_new_topic_name, new_topic_configs};
+pub(crate) use topics::new_topic_configs;
+pub use topics::{TopicPlan, check_new_topic_name};
 
 use crate::context::ControllerContext;
 pub use crate::partitions::isr_removals::IsrRemovals;

@@ -262,7 +262,9 @@ fn check_name_is_available(image: &MetadataImage, name: &str) -> Result<(), ApiE
 ///
 /// # Errors
 /// If a key has no value.
-pub fn new_topic_configs(topic: &CreatableTopic) -> Result<BTreeMap<String, String>, ApiError> {
+pub(crate) fn new_topic_configs(
+    topic: &CreatableTopic,
+) -> Result<BTreeMap<String, String>, ApiError> {
     let mut configs = BTreeMap::new();
     for entry in &topic.configs {
         let Some(value) = &entry.value else {

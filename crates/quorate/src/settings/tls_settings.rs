@@ -79,7 +79,7 @@ impl Settings {
     ///
     /// # Errors
     /// If a provider cannot read its file.
-    pub fn with_current_tls_references(&self) -> Result<Settings, SettingsError> {
+    pub(crate) fn with_current_tls_references(&self) -> Result<Settings, SettingsError> {
         let providers = ConfigProviders::new(self)?;
         let mut settings = self.clone();
         for (name, reference) in self.references.iter().filter(|(name, _)| is_tls_key(name)) {
@@ -94,7 +94,7 @@ impl Settings {
     }
 
     /// A hash of the TLS settings and of the current contents of their key and trust stores.
-    pub fn tls_fingerprint(&self) -> u64 {
+    pub(crate) fn tls_fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         for (name, entry) in self.entries.iter().filter(|(name, _)| is_tls_key(name)) {
             (name, &entry.value).hash(&mut hasher);
