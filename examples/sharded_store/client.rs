@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use quorate::client::Client;
-use quorate::protocol::messages::ApiVersionsRequest;
 use quorate::shards::{Route, Routes};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -24,8 +23,9 @@ pub(super) async fn follow(controllers: &str) -> anyhow::Result<Routes> {
         }
 
         let client = Client::connect(controllers).await.context("no controller has responded")?;
-        let response = client.send_to_controller(&ApiVersionsRequest::default()).await;
-        response.context("no active controller has responded")?;
+        let cluster_id = client.cluster_id().context("the controllers have formed no cluster")?;
+        let end = client.committed_metadata_end(cluster_id, Duration::ZERO).await;
+        end.context("no active controller has responded")?;
         tracing::info!("the routes are still loading");
     }
 }

@@ -135,14 +135,7 @@ where
         let key = self.encode_key(key)?;
         let refuse = |reason: String| self.unwritable(&key, reason);
         let value = serde_json::to_vec(value).map_err(|error| refuse(error.to_string()))?;
-
-        for (part, size, limit) in
-            [("key", key.len(), MAX_KEY_BYTES), ("value", value.len(), MAX_VALUE_BYTES)]
-        {
-            if size > limit {
-                return Err(refuse(format!("its {part} has {size} bytes; the limit is {limit}")));
-            }
-        }
+        check_entry_size(&key, &value).map_err(refuse)?;
 
         // Some values encode and do not decode, such as NaN. Every reader would fail on them.
         let unreadable = |error| refuse(format!("it could not be read again: {error}"));
@@ -192,6 +185,17 @@ where
     fn unwritable(self, key: &[u8], reason: String) -> TableError {
         TableError::Unwritable { table: self.name, key: shown_key(key), reason }
     }
+}
+
+fn check_entry_size(key: &[u8], value: &[u8]) -> Result<(), String> {
+    for (part, size, limit) in
+        [("key", key.len(), MAX_KEY_BYTES), ("value", value.len(), MAX_VALUE_BYTES)]
+    {
+        if size > limit {
+            return Err(format!("its {part} has {size} bytes; the limit is {limit}"));
+        }
+    }
+    Ok(())
 }
 
 impl Delta {

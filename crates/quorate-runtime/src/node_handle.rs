@@ -376,7 +376,7 @@ impl<M> NodeHandle<M> {
         // A blocked thread cannot be ended; it is left behind.
         let disk = self.disk_thread.take().filter(|_| !disk_timeout).map(JoinHandle::join);
 
-        self.await_listeners_closed();
+        self.socket_server.await_listeners_closed();
         let aborted = self.shutdown.abort_token.clone();
         self.tokio.spawn(async move {
             tokio::time::sleep(LAST_RESPONSES_TIMEOUT).await;
@@ -405,15 +405,7 @@ impl<M> NodeHandle<M> {
         let _ = self.event_loop.take().map(JoinHandle::join);
         let _ = self.disk_thread.take().map(JoinHandle::join);
         let _ = self.background_thread.take().map(JoinHandle::join);
-        self.await_listeners_closed();
-    }
-
-    /// Waits until the ports can be bound again.
-    fn await_listeners_closed(&self) {
-        for closed in self.socket_server.listener_close_receivers.lock().drain(..) {
-            // Nothing is ever sent: the channel is disconnected, or the timeout ends.
-            let _ = closed.recv_timeout(LISTENER_CLOSE_TIMEOUT);
-        }
+        self.socket_server.await_listeners_closed();
     }
 }
 
@@ -466,6 +458,14 @@ impl SocketServer {
             drop(open);
         });
         Ok(())
+    }
+
+    /// Waits until the ports can be bound again.
+    fn await_listeners_closed(&self) {
+        for closed in self.listener_close_receivers.lock().drain(..) {
+            // Nothing is ever sent: the channel is disconnected, or the timeout ends.
+            let _ = closed.recv_timeout(LISTENER_CLOSE_TIMEOUT);
+        }
     }
 }
 

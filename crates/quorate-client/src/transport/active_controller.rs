@@ -22,11 +22,15 @@ use quorate_protocol::messages::{
 use quorate_types::{Address, ErrorCode};
 use tokio::time::{Instant, timeout};
 
+use super::box_future::BoxFuture;
 use super::client::ClientInner;
 use super::connection::connect_timeout_error;
 use super::probe::{PROBE_INTERVAL, PROBE_TIMEOUT, unless_frozen};
 use super::server_search::ServerSearch;
 use super::{ClientError, Connection};
+
+/// A connection to a live server, and the active controller if the server was asked for it.
+type Candidate = (Arc<Connection>, Option<Address>);
 
 /// What a client knows about the controllers.
 #[derive(Debug, Default)]
@@ -113,19 +117,20 @@ impl ClientInner {
         all.filter(|server| seen.insert(*server)).cloned().collect()
     }
 
-    /// Steps 1 and 2: a connection to a live server, and the active controller if the server was
-    /// asked for it.
-    async fn check_candidate(
+    /// Steps 1 and 2.
+    fn check_candidate(
         &self,
         is_presumed_active: bool,
         address: Address,
-    ) -> Result<(Arc<Connection>, Option<Address>), ClientError> {
-        let server = self.connect_to_live_server(&address).await?;
-        if is_presumed_active {
-            return Ok((server, None));
-        }
-        let active = self.describe_active_controller(&server).await?;
-        Ok((server, active))
+    ) -> BoxFuture<'_, Result<Candidate, ClientError>> {
+        Box::pin(async move {
+            let server = self.connect_to_live_server(&address).await?;
+            if is_presumed_active {
+                return Ok((server, None));
+            }
+            let active = self.describe_active_controller(&server).await?;
+            Ok((server, active))
+        })
     }
 
     /// Whether any request has reached an active controller directly.

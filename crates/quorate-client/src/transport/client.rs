@@ -466,23 +466,25 @@ impl ClientInner {
     }
 
     /// A connection to any broker, or to a bootstrap server if no broker can be reached.
-    async fn connect_to_any(&self) -> Result<Arc<Connection>, ClientError> {
-        let known = self.metadata().servers();
-        match self.connect_to_first_reachable(&known).await {
-            Ok(server) => Ok(server),
-            Err(error) => {
-                let bootstrap = {
-                    let mut metadata = self.metadata();
-                    metadata.on_no_usable_node(self.now());
-                    metadata.servers()
-                };
-                if bootstrap == known {
-                    Err(error)
-                } else {
-                    self.connect_to_first_reachable(&bootstrap).await
+    fn connect_to_any(&self) -> BoxFuture<'_, Result<Arc<Connection>, ClientError>> {
+        Box::pin(async move {
+            let known = self.metadata().servers();
+            match self.connect_to_first_reachable(&known).await {
+                Ok(server) => Ok(server),
+                Err(error) => {
+                    let bootstrap = {
+                        let mut metadata = self.metadata();
+                        metadata.on_no_usable_node(self.now());
+                        metadata.servers()
+                    };
+                    if bootstrap == known {
+                        Err(error)
+                    } else {
+                        self.connect_to_first_reachable(&bootstrap).await
+                    }
                 }
             }
-        }
+        })
     }
 
     /// A connection to one of the servers, if possible an open one.

@@ -224,13 +224,9 @@ impl Routes {
                         |image: &MetadataImage| choose_shard(image, topic, &choose_index).is_ok();
                     let _ = later_images.wait_for(has_shard).await;
                 };
-                let committed = async {
-                    sleep(UNKNOWN_SHARD_DELAY).await;
-                    self.committed.read().await.ok_or(RouteError::Stopped)
-                };
                 tokio::select! {
                     () = appears => {}
-                    image = committed => {
+                    image = self.read_committed_image() => {
                         choose_shard(&image?, topic, &choose_index)?;
                     }
                 }
@@ -239,6 +235,14 @@ impl Routes {
             // The next round notices a closed channel.
             let _ = images.changed().await;
         }
+    }
+
+    /// Asks the controllers for the committed metadata, after [`UNKNOWN_SHARD_DELAY`].
+    fn read_committed_image(&self) -> BoxFuture<'_, Result<MetadataImage, RouteError>> {
+        Box::pin(async move {
+            sleep(UNKNOWN_SHARD_DELAY).await;
+            self.committed.read().await.ok_or(RouteError::Stopped)
+        })
     }
 
     /// Waits after a request on `route` has failed: until the route changes, but at most a tenth of
