@@ -215,7 +215,8 @@ impl ConnectionPool {
         self.credentials = Some((credentials, nonces));
     }
 
-    /// Sends a request that ends within `timeout`, unless a response is arriving by then.
+    /// Sends a request. It waits up to `timeout` for a connection, and then up to `timeout` for its
+    /// response, unless that is arriving by then.
     pub fn send_request(
         &mut self,
         now: MonoTime,
@@ -543,10 +544,12 @@ impl ConnectionPool {
                 self.continue_handshake(now, address, login);
             }
             ConnectionState::Ready { conn } if !is_renewal_due => {
-                while let Some(QueuedRequest { id, request, timer }) = connection.queued.pop_front()
+                while let Some(QueuedRequest { id, request, mut timer }) =
+                    connection.queued.pop_front()
                 {
                     match connection.protocol.send(&request) {
                         Ok(frame) => {
+                            timer.on_sent(now);
                             connection.sent.push_back(SentRequest { id: Some(id), timer });
                             self.metrics.record_request(&frame);
                             self.outputs.push(NodeOutput::Send { conn, frame });

@@ -20,12 +20,18 @@ impl ResponseTimer {
         ResponseTimer { deadline: now + timeout, timeout }
     }
 
+    /// Starts the timeout again when the request is written. If a slow handshake counted, the
+    /// timeout would close each new connection before its first response could arrive.
+    pub(crate) fn on_sent(&mut self, now: MonoTime) {
+        self.deadline = self.deadline.max(now + self.timeout);
+    }
+
     pub(crate) fn on_received(&mut self, now: MonoTime, bytes: usize) {
         let earned = Duration::from_secs(bytes as u64) / MIN_BYTES_PER_SECOND;
         self.deadline = (self.deadline + earned).min(now + self.timeout).max(self.deadline);
     }
 
-    /// Sets a limit that received bytes do not move.
+    /// Sets a limit that neither sending nor received bytes move.
     pub(crate) fn end_by(&mut self, latest: MonoTime) {
         self.deadline = self.deadline.min(latest);
         self.timeout = Duration::ZERO;

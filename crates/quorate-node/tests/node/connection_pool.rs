@@ -146,6 +146,24 @@ fn a_connection_starts_with_api_versions_before_requests_are_sent() {
 }
 
 #[test]
+fn a_slow_handshake_leaves_the_first_request_its_whole_timeout() {
+    let round_trip = REQUEST_TIMEOUT * 3 / 4;
+    let mut test = PoolTest::new();
+    test.send(1, vote_request());
+    let conn = test.requested_connection();
+    test.pool.handle(test.now, NodeInput::Connected { conn });
+
+    let api_versions = test.sent_headers();
+    test.advance_time(round_trip);
+    test.respond(conn, &api_versions[0], &api_versions_response(&VERSIONS));
+
+    let vote = test.sent_headers();
+    test.advance_time(round_trip);
+    test.respond(conn, &vote[0], &VoteResponse::default().into());
+    assert_eq!(test.events(), ["1 succeeded"]);
+}
+
+#[test]
 fn a_request_uses_the_newest_common_version() {
     let newest = ApiKey::CreateTopics.versions().unwrap().max;
     for (offered, expected) in [((0, 5), 5), ((5, 99), newest), ((5, 5), 5)] {
