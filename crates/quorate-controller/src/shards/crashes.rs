@@ -155,9 +155,14 @@ pub(super) fn record_crash<C: ControllerContext>(
         return push_failure(proposal, id, failure, history);
     };
 
+    // A new controller does not know how long a shard was open before the failover. The shard may
+    // have outlasted its probation, so this crash must not count as its test on a control.
+    let observed = worker.activity.last_heartbeat().since(state.active_since);
+    let is_timing_known = survived.is_none_or(|time| time < observed);
+
     let process = if state.is_flaky(proposal.image(), owner, now) {
         Process::Flaky
-    } else if worker.activity.has_settled_shard() {
+    } else if worker.activity.has_settled_shard() && is_timing_known {
         Process::Control
     } else {
         Process::New

@@ -250,6 +250,32 @@ fn a_worker_that_fails_each_move_of_a_single_shard_is_ejected() {
 }
 
 #[test]
+fn a_failover_does_not_turn_an_unrelated_crash_into_a_failed_test() {
+    let mut site = ScriptedWorkers::new(6, 6);
+    site.has_supervisor = false;
+
+    // Shard 0 becomes a suspect, and then opens on a control.
+    site.killers.insert(0, SECOND);
+    site.workers.remove(&site.owner_of(0));
+    let is_on_test = (0..200).any(|_| {
+        site.run(ROUND);
+        let is_suspect = site.cluster.failure(0).is_some_and(|it| it.is_suspect);
+        is_suspect && !site.unserved_shards().contains(&0)
+    });
+    assert!(is_on_test);
+
+    // It outlasts its probation, but has not settled when its worker is killed.
+    site.killers.clear();
+    site.run(4 * SECOND);
+    site.cluster.0.node.fail_over();
+    site.run(ROUND);
+    site.workers.remove(&site.owner_of(0));
+
+    site.run(MINUTE);
+    assert_eq!(site.unserved_shards(), [0; 0]);
+}
+
+#[test]
 fn a_quarantine_ends_by_itself_and_doubles_also_across_a_failover() {
     let mut site = ScriptedWorkers::new(4, 4);
     site.killers.insert(0, Duration::ZERO);
