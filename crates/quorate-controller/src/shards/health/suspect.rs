@@ -178,6 +178,11 @@ impl CrashHistory {
         let is_opening = evidence.survived.is_none();
         let is_small_group = evidence.among <= ISOLATED_GROUP_MAX;
 
+        // After a crash in `open`, a test takes only as long as an `open`.
+        let test_time = evidence.survived.map(|it| self.probation.max(it + PROBATION_MARGIN));
+        let are_tests_quick =
+            test_time.is_none_or(|time| is_small_group && time * evidence.among as u32 <= WAIT_MAX);
+
         match (self.suspicion, evidence.others) {
             // A third crash would leave no worker.
             (Suspicion::Clear, OtherWorkers::Last(1..=2))
@@ -189,8 +194,8 @@ impl CrashHistory {
             _ if !self.is_suspect() || !is_control => Suspicion::Suspect,
             _ if self.is_test(evidence) => Suspicion::FailedOnControl,
 
-            // Each test takes only as long as an `open`.
-            _ if is_opening => Suspicion::Isolated,
+            // The tests end before the group could open again.
+            _ if are_tests_quick => Suspicion::Isolated,
             // One shard cannot crash two workers, but an overload can.
             (_, OtherWorkers::Crashed) => Suspicion::Suspect,
             (_, OtherWorkers::Running(2..)) if !is_small_group => Suspicion::Suspect,

@@ -245,7 +245,7 @@ fn a_crash_that_comes_later_than_the_earlier_ones_is_no_failed_test() {
 }
 
 #[test]
-fn only_a_group_that_crashes_a_single_control_is_isolated() {
+fn a_group_is_isolated_if_it_crashes_a_single_control_or_is_quick_to_test() {
     use Suspicion::{Isolated, Suspect};
 
     let late = Some(SECOND);
@@ -255,6 +255,8 @@ fn only_a_group_that_crashes_a_single_control_is_isolated() {
         (late, 1, New, Running(3), Suspect),
         (late, 9, Flaky, Running(3), Suspect),
         (late, 9, Control, Crashed, Suspect),
+        (late, 5, Control, Crashed, Suspect),
+        (late, 4, Control, Crashed, Isolated),
         (late, 99, Control, Running(3), Suspect),
         (late, 99, Control, Running(1), Isolated),
         (None, 99, Control, Crashed, Isolated),
