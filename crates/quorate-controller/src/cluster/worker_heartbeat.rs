@@ -67,6 +67,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             && has_applied_registration(worker, request);
 
         let now = proposal.now();
+        proposal.managers_mut().shards.on_heartbeat_received(id, now);
+
         let managers = proposal.managers();
         let is_caught_up = is_eligible && managers.sessions.has_applied_last_renewal(id, applied);
 

@@ -3,7 +3,7 @@
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::PartitionId;
-use quorate_metadata::shards::{EjectionCause, ShardPhase};
+use quorate_metadata::shards::ShardPhase;
 use quorate_types::{MonoTime, NodeId, WallTime};
 
 use super::failures::{add_attempt, current_failure, push_failure};
@@ -32,8 +32,9 @@ pub(super) fn record_session_loss<C: ControllerContext>(
         return Ok(());
     }
 
-    // A worker that has forfeited its session for a missing lease is still running.
-    let has_crashed = image.worker_ejection(id).is_none_or(|it| it.cause != EjectionCause::NoLease);
+    // A worker that lags or lacks a lease loses its session although it is running. Its heartbeats
+    // then arrive for most of the time in which that session runs out.
+    let has_crashed = worker.last_contact.since(died_at) <= now.since(worker.last_contact);
     let opening = ShardPhase::Opening { owner: id };
     let owned = image.topics().leaders_on(id).map(|(id, it)| (id, ShardPhase::of(&it) == opening));
     let crash = worker.activity.to_crash(owned.filter(|_| has_crashed), |shard| {

@@ -146,6 +146,10 @@ impl ShardLeaderState {
         self.workers.remove(&id);
     }
 
+    pub(crate) fn on_heartbeat_received(&mut self, id: NodeId, now: MonoTime) {
+        self.worker_mut(id).last_contact = now;
+    }
+
     pub(crate) fn on_session_extended(&mut self, id: NodeId, now: MonoTime) {
         self.overdue_workers.remove(&id);
         self.worker_mut(id).activity.on_heartbeat(now);

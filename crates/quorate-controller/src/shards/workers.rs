@@ -38,6 +38,8 @@ impl WorkerLocation {
 pub(super) struct WorkerState {
     pub(super) health: WorkerHealth,
     pub(super) activity: Activity,
+    /// Its last heartbeat, even if that has not extended its session.
+    pub(super) last_contact: MonoTime,
     /// What it was doing when its session last ended.
     pub(super) crash: Option<Crash>,
     /// Since when it has been leaving or marked.

@@ -313,6 +313,7 @@ fn a_worker_that_does_not_follow_the_log_gets_no_renewal_and_loses_its_shards() 
     }
     assert_eq!(renewals, [false], "there is one renewal, because nothing was revoked");
     assert_eq!(cluster.phase(0), opening(2));
+    assert_eq!(cluster.failure(0), None, "the worker still runs, so no shard has crashed it");
 }
 
 /// Sends a heartbeat of worker 1, which is catching up from `applied_end`. Returns whether the
