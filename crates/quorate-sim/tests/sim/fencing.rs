@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_engine::EngineConfig;
 use quorate_sim::__private::{ClusterSpec, CpuCosts, KafkaCluster, RunHistory, Simulation, Timing};
-use quorate_types::{Epoch, NodeId, Rng};
+use quorate_types::{DirectoryId, Epoch, NodeId, Rng};
 
 /// The CPU time of a record.
 const RECORD_CPU_TIME: Duration = Duration::from_millis(50);
@@ -29,6 +29,11 @@ fn large_cluster(seed: u64, max_step_records: usize) -> Simulation<KafkaCluster>
     config.max_round_records = RECORDS_PER_STEP;
     config.max_step_records = max_step_records;
     let spec = ClusterSpec {
+        // It takes two followers to elect another leader. The quorum is static, because the clients
+        // would remove voters from a dynamic one.
+        controllers: (1..=3).map(|id| (NodeId(id), DirectoryId(rng.uuid()))).collect(),
+        initial_voter_count: 3,
+        dynamic: false,
         clients: (101..109).map(NodeId).collect(),
         timing: Timing {
             network_latency: (ms(1), ms(2)),
@@ -129,8 +134,10 @@ fn slow_fencing_a_whole_rack_does_not_depose_the_leader() {
 #[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_fencing_in_a_single_step_deposes_the_leader() {
-    let mut simulation = large_cluster(1, usize::MAX);
-    let broker = simulation.cluster.spec.brokers[0].0;
-    let (before, after, _) = kill_until_fenced(&mut simulation, &[broker]);
-    assert!(after > before, "CPU time is not simulated");
+    for seed in 1..=2 {
+        let mut simulation = large_cluster(seed, usize::MAX);
+        let broker = simulation.cluster.spec.brokers[0].0;
+        let (before, after, _) = kill_until_fenced(&mut simulation, &[broker]);
+        assert!(after > before, "seed {seed} kept its leader, so the other tests cannot fail");
+    }
 }
