@@ -209,6 +209,14 @@ class TestContext:
             for line in tail:
                 print(f"        {line[:180]}", flush=True)
 
+    def panics(self):
+        """The place and the message of the first panic in each log."""
+        found = []
+        for log in sorted(self.directory("logs").glob("*.log")):
+            if panic := re.search(r"panicked at .*\n.*", log.read_text(errors="replace")):
+                found.append(f"{log.stem} {panic[0]}")
+        return found
+
     def stop_all(self):
         for server in self._servers:
             server.kill()

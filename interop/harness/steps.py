@@ -162,3 +162,7 @@ def run_suite(suite_class, context, selection, report):
     finally:
         suite.stop()
         context.stop_all()
+
+    # The steps can miss a panic: clients retry, and a quorum survives the loss of a voter.
+    for panic in context.panics():
+        report.fail(f"{suite_class.NAME}.panics", "no process panics", panic, 0.0)

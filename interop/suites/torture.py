@@ -150,16 +150,11 @@ class TortureSuite:
 
     def all_problems(self):
         """All problems so far."""
-        panics = [
-            f"{node.server.name} panicked; see {node.server.log}"
-            for node in self.quorum.nodes.values()
-            if b"panicked at" in node.server.log.read_bytes()
-        ]
         return [
             *self.problems,
             *self.leader_monitor.problems,
             *(line for load in self.loads for line in load.problems),
-            *panics,
+            *self.context.panics(),
         ]
 
     def print(self, line):
