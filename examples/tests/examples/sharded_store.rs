@@ -231,7 +231,9 @@ impl StoreDeployment {
 
     fn run(&self, args: &[&str]) -> String {
         let output = self.command(args).output().unwrap();
-        assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{args:?}: {log}");
+        assert!(!log.contains("no longer follow"), "{args:?} has reported its own end: {log}");
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 

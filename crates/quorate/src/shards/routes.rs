@@ -312,19 +312,24 @@ impl fmt::Debug for Routes {
 }
 
 async fn publish_updates(mut observer: RunningObserver, sender: watch::Sender<MetadataImage>) {
-    let result = loop {
+    loop {
         tokio::select! {
+            biased;
+            () = sender.closed() => break,
             update = observer.next() => match update {
                 Some(Ok(update)) => drop(sender.send_replace(update.image().clone())),
-                Some(Err(error)) => break Err(error),
-                None => break Ok(()),
+                Some(Err(error)) => {
+                    tracing::error!("the routes no longer follow the controllers: {error}");
+                    break;
+                }
+                None => break,
             },
-            () = sender.closed() => break Ok(()),
         }
-    };
+    }
 
-    if let Err(error) = result.and(observer.shutdown().await) {
-        tracing::error!("the routes no longer follow the controllers: {error}");
+    // A program that drops its routes is usually about to end, and its runtime can cancel this.
+    if let Err(error) = observer.shutdown().await {
+        tracing::debug!("the observer of the routes has not stopped cleanly: {error}");
     }
 }
 
