@@ -19,6 +19,7 @@ from harness.steps import check, step
 
 NAMED_WITHIN_S = 30
 TIMEOUT_S = 60  # for everything else
+ESTABLISHED_AFTER_S = 20  # the session of a worker without shards; see "Ejection" in docs/design/availability.md
 BROKERS = [4, 5, 6]
 TENANT_SERVICE = ROOT / "examples" / "tenant_service" / "target" / "debug" / "tenant-service"
 METRIC_NAME = re.compile(r"\b(?:quorate|kafka|process)_\w+")
@@ -113,7 +114,7 @@ class MonitoringSuite:
         check(max(took.values()) <= NAMED_WITHIN_S, result)
         return result
 
-    def start_program(self, role, address, *options):
+    def start_program(self, role, address, *options, name=None):
         """Starts a worker or a router of the tenant service."""
         check(TENANT_SERVICE.exists(), f"no {TENANT_SERVICE}: examples/tenant_service/check build")
         words = [
@@ -125,7 +126,8 @@ class MonitoringSuite:
             address,
             *options,
         ]
-        server = self.context.server(Server(role, words, self.context.log(role)))
+        name = name or role
+        server = self.context.server(Server(name, words, self.context.log(name)))
         server.start().wait_for(f"{role} at ", TIMEOUT_S)
         return server
 
@@ -238,8 +240,15 @@ class MonitoringSuite:
             check(not self.page_problems(node_id), self.page_problems(node_id))
 
     # -- faults -------------------------------------------------------------------------------
-    @step("a worker that has lost two sessions is ejected, and named within 30 s", needs=["healthy"])
+    @step(
+        "a worker that has lost two sessions beside a healthy one is ejected, and named within 30 s", needs=["healthy"]
+    )
     def crash_loop(self):
+        # Without a worker that survives, the crashes could have a common cause, which ejects nobody.
+        address = f"127.0.0.1:{free_ports(1)}"
+        self.start_program("worker", address, "--storage", self.context.directory("shards"), name="healthy-worker")
+        time.sleep(ESTABLISHED_AFTER_S)
+
         for _ in range(2):
             self.worker.kill()
             self.worker.start().wait_for("worker at ", TIMEOUT_S)
