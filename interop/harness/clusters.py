@@ -213,7 +213,7 @@ class TestContext:
         """The place and the message of the first panic in each log."""
         found = []
         for log in sorted(self.directory("logs").glob("*.log")):
-            if panic := re.search(r"panicked at .*\n.*", log.read_text(errors="replace")):
+            if panic := re.search(r"panicked at.*\n?.*", log.read_text(errors="replace")):
                 found.append(f"{log.stem} {panic[0]}")
         return found
 
