@@ -18,6 +18,7 @@ use quorate::protocol::messages::ApiVersionsRequest;
 use quorate::sasl::{Credentials, Mechanism};
 use quorate::storage::vfs::MemVfs;
 use quorate::{ObserverSpec, RunningController};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::common::*;
@@ -162,11 +163,25 @@ fn an_observer_starts_without_waiting_for_silent_controllers() {
     let (cluster, node) = start_controller();
     let (_silent, servers) = behind_silent_servers(node.address());
 
-    // Less than the timeout of one fetch.
-    assert!(eventually(|| {
-        succeeds_within(&cluster, Duration::from_millis(1900), async {
-            let mut observer = ObserverSpec::new(&servers).unwrap().start().await.unwrap();
-            observer.next().await.expect("the observer runs")
-        })
-    }));
+    // The timers that leave a silent server take one second in each step. Each limit is below the
+    // timeout that the step would otherwise wait for: that of a connection, and that of a fetch.
+    let is_prompt = |spec: ObserverSpec| async {
+        let Ok(started) = timeout(Duration::from_millis(4900), spec.start()).await else {
+            return false;
+        };
+        let mut observer = started.unwrap();
+        let update = timeout(Duration::from_millis(1900), observer.next()).await;
+        observer.shutdown().await.unwrap();
+        matches!(update, Ok(Some(Ok(_))))
+    };
+
+    // The first fetch goes to a random server, so one observer in three would pass by chance.
+    let are_all_prompt = async || {
+        let observers: JoinSet<bool> =
+            (0..8).map(|_| is_prompt(ObserverSpec::new(&servers).unwrap())).collect();
+        !observers.join_all().await.contains(&false)
+    };
+
+    // Only an overloaded machine needs a second attempt.
+    assert!(eventually(|| cluster.runtime.block_on(are_all_prompt())));
 }
