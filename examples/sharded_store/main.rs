@@ -398,7 +398,9 @@ struct Args {
 enum Command {
     /// Runs the controller with this id
     Controller {
+        /// The position of this controller in --controllers, from 1
         id: i32,
+        /// The directory for the metadata log of this controller
         directory: PathBuf,
         /// Listens here instead of at its address in --controllers, for example behind a proxy
         #[arg(long)]
@@ -416,7 +418,9 @@ enum Command {
     },
     /// Runs a worker, which leaves on SIGTERM
     Worker {
+        /// The HOST:PORT at which this worker listens and clients reach it
         address: String,
+        /// The directory for the data of the shards, which must be the same for all workers
         shared_directory: PathBuf,
         /// The most shards that this worker opens
         #[arg(long, default_value = "256")]
