@@ -163,14 +163,15 @@ fn an_observer_starts_without_waiting_for_silent_controllers() {
     let (cluster, node) = start_controller();
     let (_silent, servers) = behind_silent_servers(node.address());
 
-    // The timers that leave a silent server take one second in each step. Each limit is below the
-    // timeout that the step would otherwise wait for: that of a connection, and that of a fetch.
+    // The timers that leave a silent server take one second in each step. The limit is less than
+    // the timeout of one connection or fetch, which a step would otherwise wait for.
+    const STEP_LIMIT: Duration = Duration::from_millis(1900);
     let is_prompt = |spec: ObserverSpec| async {
-        let Ok(started) = timeout(Duration::from_millis(4900), spec.start()).await else {
+        let Ok(started) = timeout(STEP_LIMIT, spec.start()).await else {
             return false;
         };
         let mut observer = started.unwrap();
-        let update = timeout(Duration::from_millis(1900), observer.next()).await;
+        let update = timeout(STEP_LIMIT, observer.next()).await;
         observer.shutdown().await.unwrap();
         matches!(update, Ok(Some(Ok(_))))
     };
