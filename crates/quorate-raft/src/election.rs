@@ -21,6 +21,7 @@ use crate::request_manager::{Peer, RequestKind};
 use crate::responses::is_valid_epoch;
 use crate::role::{Role, RoleState};
 use crate::rpc::{Request, Response, VoteRequest, VoteResponse};
+use crate::timer::{RoleTimer, Timer};
 use crate::{Raft, RequestId};
 
 /// The reason why a candidate does not get a vote or a pre-vote.
@@ -110,7 +111,7 @@ impl<P> Raft<P> {
 
         self.yielded_epoch = epoch;
         self.abandon_pre_vote(format_args!("node {rival} campaigns too, and has the smaller id"));
-        self.role_deadline = self.now + self.config.election_timeout / 2;
+        self.timer.schedule_campaign(self.now + self.config.election_timeout / 2);
     }
 
     /// Adopts the epoch of the request if it is larger, and saves the vote if it is granted.
@@ -251,7 +252,7 @@ impl<P> Raft<P> {
             return;
         }
 
-        self.role_deadline = self.random_election_deadline();
+        self.restart_timer(Timer::Election);
         self.election.voted = Some(candidate);
         self.save_election();
     }
@@ -448,26 +449,26 @@ impl<P> Raft<P> {
     /// Restarts the timer of a node that cannot campaign, such as an observer. If it becomes a
     /// voter, a timeout that has passed long ago must not start a campaign.
     fn restart_role_timer(&mut self) {
-        let election_deadline = self.random_election_deadline();
-        self.role_deadline = match self.role {
-            RoleState::Follower(_) => self.now + self.config.fetch_timeout,
-            _ => election_deadline,
+        let election = self.new_timer(Timer::Election);
+        self.timer = match self.timer.kind() {
+            Timer::Fetch => self.new_timer(Timer::Fetch),
+            kind => RoleTimer::new(kind, election.deadline()),
         };
     }
 
     /// When the timeout of the current role passes, if it has one.
     pub(crate) fn role_timeout(&self) -> Option<MonoTime> {
         match &self.role {
-            RoleState::Leader(leader_state) => self.resignation_timeout(leader_state.grace_end),
+            RoleState::Leader(_) => self.resignation_timeout(),
             _ if self.is_suspended() => None,
             // During a shutdown it sends EndQuorumEpoch until there is a new epoch or it stops.
             RoleState::Resigned(_) if self.shutdown_deadline.is_some() => None,
-            _ => Some(self.role_deadline + self.time_for_slow_disks()),
+            _ => Some(self.timer.deadline() + self.time_for_slow_disks()),
         }
     }
 
     /// When the leader resigns, unless a majority fetches and its disk works until then.
-    fn resignation_timeout(&self, grace_end: MonoTime) -> Option<MonoTime> {
+    fn resignation_timeout(&self) -> Option<MonoTime> {
         if self.shutdown_deadline.is_some() {
             return Some(self.now);
         }
@@ -481,7 +482,7 @@ impl<P> Raft<P> {
         // clients waiting (Ongaro's thesis, 6.2), and its remaining followers would deny their
         // votes to a successor. The same holds if its disk hangs, because commits wait for that
         // disk.
-        let mut resign_at = self.role_deadline.max(grace_end);
+        let mut resign_at = self.timer.deadline();
         if let Some(pending_since) = self.disk.oldest_pending_since() {
             resign_at = resign_at.min(pending_since + self.config.check_quorum_timeout());
         }
@@ -492,7 +493,7 @@ impl<P> Raft<P> {
     fn resignation_reason(&self) -> &'static str {
         if self.shutdown_deadline.is_some() {
             "this node shuts down"
-        } else if self.now >= self.role_deadline + self.time_for_slow_disks() {
+        } else if self.now >= self.timer.deadline() + self.time_for_slow_disks() {
             "no majority has fetched within the check-quorum timeout"
         } else {
             "a disk operation has not finished within the check-quorum timeout"
@@ -522,7 +523,7 @@ impl<P> Raft<P> {
         let campaign_at = self.now + stagger * rank + jitter;
 
         if matches!(self.role, RoleState::Follower(_)) {
-            self.role_deadline = self.role_deadline.min(campaign_at);
+            self.timer.schedule_campaign(self.timer.deadline().min(campaign_at));
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::rpc::{
     AddVoterRequest, FetchRequest, FetchResult, PeerFetchResponse, RemoveVoterRequest, Request,
     UpdateVoterRequest,
 };
+use crate::timer::Timer;
 use crate::{DiskOp, FatalError, Raft, RaftBatch};
 
 /// Fetched records stay in memory until they are written, so a broker whose disk hangs must stop
@@ -218,7 +219,7 @@ impl<P> Raft<P> {
 
     /// The leader has responded, which renews its lease.
     pub(crate) fn on_leader_contact(&mut self) {
-        self.restart_fetch_timer();
+        self.restart_timer(Timer::Fetch);
         self.postpone_leader_search();
         self.gone_leader_epoch = None;
         if let RoleState::Follower(follower) = &mut self.role {
@@ -249,12 +250,6 @@ impl<P> Raft<P> {
             follower.leader_hw = follower.leader_hw.max(leader_hw);
         }
         self.advance_high_watermark();
-    }
-
-    pub(crate) fn restart_fetch_timer(&mut self) {
-        if matches!(self.role, RoleState::Follower(_)) {
-            self.role_deadline = self.now + self.config.fetch_timeout;
-        }
     }
 
     /// Truncates the records that the leader's log does not have. They are not committed, because a
@@ -458,7 +453,7 @@ impl<P> Raft<P> {
     /// The leader has applied the update or does not support it.
     pub(crate) fn on_update_voter_response(&mut self, settled: bool) {
         if settled {
-            self.restart_fetch_timer();
+            self.restart_timer(Timer::Fetch);
         }
         if let RoleState::Follower(follower) = &mut self.role {
             follower.is_voter_updated |= settled;

@@ -4,6 +4,7 @@
 //! These rules hold whatever peers send and disks contain. Rules that span nodes, such as one
 //! leader for each epoch, can be broken by a forged request, and only the simulator checks them.
 
+use crate::timer::Timer;
 use crate::{ElectionState, Raft, Role};
 
 impl<P> Raft<P> {
@@ -15,6 +16,7 @@ impl<P> Raft<P> {
 
         let role = self.role();
         debug_assert!(self.is_role_consistent(), "{role} contradicts {:?}", self.election);
+        debug_assert_eq!(self.timer.kind(), Timer::of_role(role), "the timer of {role}");
         debug_assert!(role != Role::Leader || !self.is_failed(), "a failed node still leads");
         debug_assert!(
             role == Role::Leader || self.pending_fetches.len() == 0,

@@ -16,6 +16,7 @@ use crate::leader_state::LeaderState;
 use crate::pending_fetches::{CompletedFetches, FetchWait};
 use crate::role::RoleState;
 use crate::rpc::{FetchRequest, FetchResponse, FetchResult, Request, Response};
+use crate::timer::Timer;
 use crate::{Raft, RaftAppendError, RaftBatch, RequestId};
 
 /// No client sends its next request sooner, so a shorter delay would only cost a timer.
@@ -247,7 +248,7 @@ impl<P> Raft<P> {
         let due = self.now + self.config.begin_quorum_epoch_interval();
         leader_state.postpone_begin_quorum_epoch(voter.id, due);
         if leader_state.record_contact(voter.id, self.config.local.id, voters) {
-            self.role_deadline = self.now + self.config.check_quorum_timeout();
+            self.restart_timer(Timer::CheckQuorum);
         }
     }
 

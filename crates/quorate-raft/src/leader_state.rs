@@ -38,10 +38,8 @@ pub(crate) struct LeaderState {
     progress: BTreeMap<ReplicaKey, ReplicaProgress>,
     /// The voters that have been in contact since the check-quorum timer was restarted.
     voters_in_contact: BTreeSet<NodeId>,
-    /// When each voter has last accepted BeginQuorumEpoch, and until when that postpones the
-    /// resignation; see `slow_links.rs`.
+    /// When each voter has last accepted BeginQuorumEpoch; see `slow_links.rs`.
     pub(crate) accepted_at: BTreeMap<NodeId, MonoTime>,
-    pub(crate) grace_end: MonoTime,
     /// When records were last appended.
     pub(crate) appended_at: MonoTime,
     /// When the voters are told of the last commit, if that news waits for further records.
@@ -67,7 +65,6 @@ impl LeaderState {
             progress: BTreeMap::new(),
             voters_in_contact: BTreeSet::new(),
             accepted_at: BTreeMap::new(),
-            grace_end: MonoTime::ZERO,
             appended_at: MonoTime::ZERO,
             announce_commit_at: None,
             observers_pruned_at: MonoTime::ZERO,

@@ -37,6 +37,7 @@
 //! | Rules | File |
 //! |---|---|
 //! | votes, timeouts, the leader's lease | `election.rs` |
+//! | the timer of each role | `timer.rs` |
 //! | roles and restarts | `role.rs` |
 //! | epochs and leaders that peers report | `responses.rs`, `quorum_epoch.rs` |
 //! | commits | `high_watermark.rs` |
@@ -249,6 +250,7 @@ pub mod rpc;
 mod slow_disks;
 mod slow_links;
 mod snapshot;
+mod timer;
 mod voter_change_errors;
 mod voter_set_history;
 mod votes;

@@ -207,7 +207,7 @@ impl<P> Raft<P> {
         let position = successors.iter().position(|key| key.matches(self.config.local));
         let delay = campaign_delay(position, successors.len(), self.config.max_election_backoff);
         explain!(self, "waiting {delay:?} to campaign, by the leader's order of successors");
-        self.role_deadline = self.now + delay;
+        self.timer.schedule_campaign(self.now + delay);
     }
 }
 

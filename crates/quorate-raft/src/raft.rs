@@ -22,6 +22,7 @@ use crate::pending_fetches::PendingFetches;
 use crate::request_manager::{Peer, PeerReadiness, RequestKind, RequestManager};
 use crate::role::{PartialSnapshot, Role, RoleState};
 use crate::rpc::{LeaderAndEpoch, Request, Response};
+use crate::timer::{RoleTimer, Timer};
 use crate::voter_set_history::VoterSetHistory;
 use crate::{
     Config, Destination, DiskOp, DiskReplacement, DiskSeq, ElectionState, FatalError, OutboundId,
@@ -45,9 +46,7 @@ pub struct Raft<P> {
     /// used.
     pub(crate) leader_endpoints: Vec<Endpoint>,
     pub(crate) role: RoleState,
-    /// The end of the election timeout or, for a follower, of the fetch timeout or, for a leader,
-    /// of the check-quorum timeout.
-    pub(crate) role_deadline: MonoTime,
+    pub(crate) timer: RoleTimer,
     pub(crate) log: Log,
     pub(crate) voter_set_history: VoterSetHistory,
     pub(crate) identity: IdentityState,
@@ -116,7 +115,7 @@ impl<P> Raft<P> {
             election: ElectionState::default(),
             leader_endpoints: Vec::new(),
             role: RoleState::Unattached,
-            role_deadline: now,
+            timer: RoleTimer::new(Timer::Election, now),
             log: Log::from_summary(&state.log),
             voter_set_history: VoterSetHistory::new(fallback, &state.log.control_records),
             identity: IdentityState::default(),

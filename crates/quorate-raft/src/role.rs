@@ -56,6 +56,7 @@ use quorate_types::{
 use crate::explain::{explain, format_voters};
 use crate::leader_state::LeaderState;
 use crate::responses::is_valid_epoch;
+use crate::timer::{RoleTimer, Timer};
 use crate::votes::Votes;
 use crate::{DiskOp, DiskSeq, ElectionState, PersistentStateError, Raft, RaftBatch};
 
@@ -178,13 +179,10 @@ impl<P> Raft<P> {
             self.log.end_offset_and_epoch()
         );
 
-        self.role_deadline = match self.role {
-            RoleState::Follower(_) => self.now + self.config.fetch_timeout,
-            _ => self.random_election_deadline(),
-        };
+        self.timer = self.new_timer(Timer::of_role(self.role()));
         // A single voter has no other leader to wait for.
         if self.is_voter() && self.voters().len() == 1 {
-            self.role_deadline = self.now;
+            self.timer.schedule_campaign(self.now);
         }
 
         self.save_election();
@@ -236,17 +234,17 @@ impl<P> Raft<P> {
         // A running election timeout continues. Otherwise a candidate that cannot win could keep
         // this node from campaigning, by starting one epoch after another (Raft, figure 2). After a
         // lost pre-vote it starts anew, which leaves time to find the leader.
-        let deadline = match &self.role {
-            RoleState::Leader(_) | RoleState::Follower(_) => self.random_election_deadline(),
+        let timer = match &self.role {
+            RoleState::Leader(_) | RoleState::Follower(_) => self.new_timer(Timer::Election),
             RoleState::Prospective(votes) if votes.is_lost(self.voters()) => {
-                self.random_election_deadline()
+                self.new_timer(Timer::Election)
             }
-            _ => self.role_deadline,
+            _ => RoleTimer::new(Timer::Election, self.timer.deadline()),
         };
 
         self.leader_endpoints.clear();
         self.enter_epoch(epoch, leader);
-        self.set_role(RoleState::Unattached, deadline, reason);
+        self.set_role(RoleState::Unattached, timer, reason);
         self.fail_pending_fetches();
     }
 
@@ -271,7 +269,11 @@ impl<P> Raft<P> {
 
         self.leader_endpoints = endpoints;
         self.enter_epoch(epoch, Some(leader));
-        self.set_role(self.new_follower(), self.now + timeout, reason);
+        self.set_role(
+            self.new_follower(),
+            RoleTimer::new(Timer::Fetch, self.now + timeout),
+            reason,
+        );
         self.fail_pending_fetches();
     }
 
@@ -301,8 +303,9 @@ impl<P> Raft<P> {
     }
 
     fn start_campaign(&mut self, role: fn(Votes) -> RoleState, reason: impl Display) {
-        let deadline = self.random_election_deadline();
-        self.set_role(role(Votes::new(self.config.local.id)), deadline, reason);
+        let role = role(Votes::new(self.config.local.id));
+        let timer = self.new_timer(Timer::of_role(role.role()));
+        self.set_role(role, timer, reason);
 
         // The own vote of a single voter is a majority.
         self.check_election_result();
@@ -323,8 +326,8 @@ impl<P> Raft<P> {
         self.save_election();
 
         let role = RoleState::Leader(Box::new(LeaderState::new(self.log.end())));
-        let deadline = self.now + self.config.check_quorum_timeout();
-        self.set_role(role, deadline, "a majority has granted the vote");
+        let timer = self.new_timer(Timer::CheckQuorum);
+        self.set_role(role, timer, "a majority has granted the vote");
 
         // Earlier records are committed only together with a record of this epoch. The leader
         // appends one at once, so that they do not wait for the next write (Raft, 5.4.2 and 8).
@@ -339,8 +342,8 @@ impl<P> Raft<P> {
         // Nothing is saved: the state of a leader already restarts as Resigned.
         let successors = self.preferred_successors();
         let resigned = ResignedState { successors, ..ResignedState::default() };
-        let deadline = self.random_election_deadline();
-        self.set_role(RoleState::Resigned(resigned), deadline, reason);
+        let timer = self.new_timer(Timer::Successor);
+        self.set_role(RoleState::Resigned(resigned), timer, reason);
         self.fail_pending_fetches();
     }
 
@@ -357,7 +360,7 @@ impl<P> Raft<P> {
         let has_voters = records.iter().any(|record| matches!(record, ControlRecord::Voters(_)));
         if has_voters && let RoleState::Leader(leader_state) = &mut self.role {
             leader_state.clear_contacts();
-            self.role_deadline = self.now + self.config.check_quorum_timeout();
+            self.restart_timer(Timer::CheckQuorum);
         }
 
         let seq = self.submit_disk_op(DiskOp::AppendControl { base, epoch, records });
@@ -442,10 +445,10 @@ impl<P> Raft<P> {
     }
 
     /// Replaces the role. Its pending requests, voter change and transfer end.
-    fn set_role(&mut self, role: RoleState, deadline: MonoTime, reason: impl Display) {
+    fn set_role(&mut self, role: RoleState, timer: RoleTimer, reason: impl Display) {
         explain!(self, "{} -> {}: {reason}", self.role(), role.role());
         self.requests.on_role_change();
-        self.role_deadline = deadline;
+        self.timer = timer;
 
         let previous = std::mem::replace(&mut self.role, role);
         self.resume_or_drop_paused_snapshot();
@@ -474,12 +477,5 @@ impl<P> Raft<P> {
             is_voter_updated: false,
             partial_snapshot: None,
         })
-    }
-
-    /// The timeout is random, so that voters rarely campaign together and split the vote (Raft,
-    /// 5.2).
-    pub(crate) fn random_election_deadline(&mut self) -> MonoTime {
-        let timeout = self.config.election_timeout;
-        self.now + self.rng.duration(timeout, timeout * 2)
     }
 }

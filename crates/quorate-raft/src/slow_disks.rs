@@ -11,7 +11,8 @@
 
 use std::time::Duration;
 
-use crate::{Raft, Role};
+use crate::Raft;
+use crate::timer::Timer;
 
 /// An append can wait behind a running sync, and behind a change of the election state.
 const FETCH_SYNCS: u32 = 3;
@@ -30,10 +31,10 @@ impl<P> Raft<P> {
         // A disk that is slower still is as good as dead.
         let sync = self.slow_sync_time.min(self.config.fetch_timeout);
 
-        match self.role() {
-            Role::Follower => sync * FETCH_SYNCS,
-            Role::Candidate => (sync * ELECTION_SYNCS).max(self.campaign_backoff()),
-            _ => sync * ELECTION_SYNCS,
+        match self.timer.kind() {
+            Timer::Fetch => sync * FETCH_SYNCS,
+            Timer::Votes => (sync * ELECTION_SYNCS).max(self.campaign_backoff()),
+            Timer::Election | Timer::CheckQuorum | Timer::Successor => sync * ELECTION_SYNCS,
         }
     }
 

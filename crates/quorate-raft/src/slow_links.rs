@@ -42,7 +42,7 @@ impl<P> Raft<P> {
             && !self.is_leader_gone()
         {
             let both_at = follower.received_bytes_at.min(follower.announced_at);
-            self.role_deadline = self.role_deadline.max(both_at + self.config.fetch_timeout);
+            self.timer.postpone(both_at, &self.config);
         }
     }
 
@@ -64,13 +64,8 @@ impl<P> Raft<P> {
             let accepted_at = leader_state.accepted_at.get(&voter.id).filter(|_| is_behind);
             progress.last_fetch.max(accepted_at.copied()).unwrap_or(MonoTime::ZERO)
         });
-        let Some(contact) = reached_by_majority(contacts.collect()) else {
-            return;
-        };
-
-        let until = contact.min(self.role_deadline) + self.config.fetch_timeout;
-        if until > self.role_deadline {
-            leader_state.grace_end = until;
+        if let Some(contact) = reached_by_majority(contacts.collect()) {
+            self.timer.postpone(contact, &self.config);
         }
     }
 }
