@@ -8,6 +8,7 @@
 //!   batches and commits.
 //! - A batch is applied completely or not at all.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use quorate_types::{Epoch, Offset, OffsetAndEpoch, WallTime};
@@ -111,6 +112,29 @@ impl<M: ReplicatedState> AppliedState<M> {
         Ok(())
     }
 
+    /// Replaces the state by that of a snapshot. Ignores a late snapshot, which would undo applied
+    /// records. Returns whether the state was replaced.
+    ///
+    /// # Errors
+    /// [`ApplyError::InvalidOffsets`] or [`ApplyError::DivergedLog`]. Nothing is changed then.
+    pub fn install_snapshot(
+        &mut self,
+        state: M::State,
+        end: OffsetAndEpoch,
+        last_append_time: WallTime,
+    ) -> Result<bool, ApplyError<M::Error>> {
+        self.validate_position(Offset::ZERO, end)?;
+
+        // The next batches continue the open transaction, which a snapshot cannot hold.
+        let drops_transaction = end.offset == self.end() && self.transaction.is_some();
+        if end.offset < self.end() || drops_transaction {
+            return Ok(false);
+        }
+
+        *self = AppliedState::from_snapshot(state, end, last_append_time);
+        Ok(true)
+    }
+
     /// The state without the open transaction, and the end of what it holds.
     pub fn stable_state(&self) -> (&M::State, Offset) {
         match &self.transaction {
@@ -147,6 +171,11 @@ impl<M: ReplicatedState> AppliedState<M> {
             end: self.end,
             last_append_time: self.last_append_time,
         })
+    }
+
+    /// The epoch of the last applied batch.
+    pub(crate) fn epoch(&self) -> Epoch {
+        self.end.epoch
     }
 
     /// The state with the records of the open transaction.
@@ -193,6 +222,43 @@ impl<M: ReplicatedState> AppliedState<M> {
         self.last_append_time = time;
     }
 
+    /// Checks that the records from `base` to `end` can be in the same log as the applied ones.
+    pub(crate) fn validate_position(
+        &self,
+        base: Offset,
+        end: OffsetAndEpoch,
+    ) -> Result<(), ApplyError<M::Error>> {
+        if base < Offset::ZERO || end.offset < base {
+            return Err(ApplyError::InvalidOffsets { base, end: end.offset });
+        }
+
+        let applied = self.end;
+        let is_same_log = match end.offset.cmp(&applied.offset) {
+            // Without a record on both sides there are no epochs to compare.
+            _ if base == end.offset || applied.offset == Offset::ZERO => true,
+            Ordering::Less => end.epoch <= applied.epoch,
+            Ordering::Equal => end.epoch == applied.epoch,
+            Ordering::Greater => end.epoch >= applied.epoch,
+        };
+        if is_same_log { Ok(()) } else { Err(ApplyError::DivergedLog { applied, end }) }
+    }
+
+    /// Checks what must hold for every committed batch, whether it is new or repeated.
+    pub(crate) fn validate_batch(
+        &self,
+        batch: &DecodedBatch<M::Record>,
+    ) -> Result<(), ApplyError<M::Error>> {
+        let DecodedBatch { base, end, epoch, .. } = *batch;
+        self.validate_position(base, OffsetAndEpoch { offset: end, epoch })?;
+
+        // A control batch has offsets but no records.
+        let records = batch.records.len();
+        if records > 0 && end - base != records as i64 {
+            return Err(ApplyError::RecordCountMismatch { base, end, records });
+        }
+        Ok(())
+    }
+
     fn try_apply_batch(
         &mut self,
         batch: &DecodedBatch<M::Record>,
@@ -200,6 +266,7 @@ impl<M: ReplicatedState> AppliedState<M> {
         let DecodedBatch { base, end, .. } = *batch;
         let expected = self.end.offset;
 
+        self.validate_batch(batch)?;
         if end <= expected {
             return Ok(());
         }
@@ -207,12 +274,6 @@ impl<M: ReplicatedState> AppliedState<M> {
         // A node that skips a record, or applies one twice, differs from the others from then on.
         if base != expected {
             return Err(ApplyError::OffsetGap { expected, base, end });
-        }
-
-        // A control batch has offsets but no records.
-        let records = batch.records.len();
-        if records > 0 && end - base != records as i64 {
-            return Err(ApplyError::RecordCountMismatch { base, end, records });
         }
 
         for record in &batch.records {

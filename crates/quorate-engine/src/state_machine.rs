@@ -3,7 +3,7 @@
 //! Only applying a record changes the state, on every node and in the same order. So a leader, a
 //! standby and a reader end up with the same state.
 
-use quorate_types::{Epoch, Offset, WallTime};
+use quorate_types::{Epoch, Offset, OffsetAndEpoch, WallTime};
 
 /// A deterministic state machine whose input is a log of records.
 ///
@@ -80,7 +80,7 @@ impl<R> DecodedBatch<R> {
         appended_at: WallTime,
         records: Vec<R>,
     ) -> DecodedBatch<R> {
-        let end = base + records.len() as i64;
+        let end = Offset(base.0.saturating_add(records.len() as i64));
         DecodedBatch { base, end, epoch, appended_at, records }
     }
 
@@ -95,7 +95,7 @@ impl<R> DecodedBatch<R> {
     }
 }
 
-/// The reason why a batch or a record could not be applied.
+/// The reason why a batch, a record or a snapshot could not be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ApplyError<E> {
@@ -138,5 +138,22 @@ pub enum ApplyError<E> {
         end: Offset,
         /// The number of its records.
         records: usize,
+    },
+    /// The batch or snapshot has a negative offset, or ends before its start.
+    #[error("{base}..{end} is not a valid range of offsets")]
+    InvalidOffsets {
+        /// The start of the batch; zero for a snapshot.
+        base: Offset,
+        /// The end of the batch or snapshot.
+        end: Offset,
+    },
+    /// The epoch of the batch or snapshot contradicts the applied records. In one log, each offset
+    /// has one epoch, and epochs never decrease.
+    #[error("the records up to {end} and the applied ones up to {applied} are of different logs")]
+    DivergedLog {
+        /// The end of the applied records.
+        applied: OffsetAndEpoch,
+        /// The end of the batch or snapshot.
+        end: OffsetAndEpoch,
     },
 }

@@ -211,7 +211,9 @@ impl ObserverNode {
             if let Some(warning) = snapshot.warning() {
                 self.push_event(NodeEvent::Warning(warning));
             }
-            self.loader.load_snapshot(snapshot);
+            self.loader
+                .load_snapshot(snapshot)
+                .map_err(|error| CodecError::in_snapshot(id, error))?;
         }
         Ok(())
     }

@@ -139,7 +139,9 @@ impl ImageReader<'_> {
                     if *id != OffsetAndEpoch::default() {
                         self.found.snapshot_id = Some(*id);
                         self.found.end = *id;
-                        self.loader.load_snapshot(loaded);
+                        if let Err(error) = self.loader.load_snapshot(loaded) {
+                            self.found.problems.push(error_text(error));
+                        }
                     }
                     return;
                 }

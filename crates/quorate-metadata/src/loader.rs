@@ -94,8 +94,8 @@ impl Loader {
     /// afterwards.
     ///
     /// # Errors
-    /// If the batches do not continue the log, or a transaction marker is invalid. None of the
-    /// records is applied in that case.
+    /// If the offsets or epochs of the batches do not continue the log, or a transaction marker is
+    /// invalid. None of the records is applied in that case. A repeated batch is skipped.
     pub fn apply_committed(
         &mut self,
         batches: &[DecodedBatch<VersionedRecord>],
@@ -115,18 +115,30 @@ impl Loader {
         Ok(())
     }
 
-    /// Replaces the image with that of a snapshot. Continue with the batches after the snapshot.
-    pub fn load_snapshot(&mut self, snapshot: LoadedSnapshot) {
-        self.has_metadata_record = snapshot.image != MetadataImage::default();
+    /// Replaces the image with that of a snapshot. Continue reading at [`end`](Self::end).
+    /// A snapshot that ends before the applied records is ignored.
+    ///
+    /// # Errors
+    /// If the snapshot's offset is negative, or its epoch contradicts the applied records. Nothing
+    /// is changed in that case.
+    pub fn load_snapshot(
+        &mut self,
+        snapshot: LoadedSnapshot,
+    ) -> Result<(), ApplyError<Infallible>> {
+        let has_metadata_record = snapshot.image != MetadataImage::default();
         let state = LoaderState { image: snapshot.image, ..LoaderState::default() };
         let last_append_time = snapshot.header.last_contained_log_timestamp;
-        self.applied = AppliedState::from_snapshot(state, snapshot.id, last_append_time);
+        if self.applied.install_snapshot(state, snapshot.id, last_append_time)? {
+            self.has_metadata_record = has_metadata_record;
+        }
+        Ok(())
     }
 
     /// Reports the end of the committed log. The loader publishes its first image only after it has
     /// applied the log up to this offset, so that a starting node does not act on old metadata.
+    /// A lower offset than an earlier one is ignored.
     pub fn update_high_watermark(&mut self, end: Offset) {
-        self.high_watermark = Some(end);
+        self.high_watermark = self.high_watermark.max(Some(end));
     }
 
     /// Passes the newest image to `publisher`, with the changes since the previous image.

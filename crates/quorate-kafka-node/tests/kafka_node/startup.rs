@@ -61,7 +61,7 @@ fn image_of(disk: &MemVfs) -> (MetadataImage, Offset) {
     let mut file = SnapshotLoader::new(snapshot);
     let bytes = reader.open_snapshot(snapshot).unwrap().read_chunk(0, u64::MAX).unwrap();
     file.feed(bytes).unwrap();
-    loader.load_snapshot(file.finish().unwrap());
+    loader.load_snapshot(file.finish().unwrap()).unwrap();
     let mut from = snapshot.offset;
     while from < reader.end() {
         let batches = reader.read(from, usize::MAX).unwrap();

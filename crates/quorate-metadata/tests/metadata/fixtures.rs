@@ -107,7 +107,7 @@ fn a_log_can_be_loaded_from_each_of_its_snapshots() {
         let whole = image_at(&batches, end);
         for (id, bytes) in snapshots(cluster) {
             let mut loader = Loader::new();
-            loader.load_snapshot(load_snapshot(id, &bytes));
+            loader.load_snapshot(load_snapshot(id, &bytes)).unwrap();
             loader.apply_committed(&batches).unwrap();
             loader.update_high_watermark(end);
             let mut published = None;

@@ -94,9 +94,9 @@ fn a_snapshot_is_published_unless_it_is_empty() {
     };
     let mut loader = Loader::new();
     loader.update_high_watermark(Offset(10));
-    loader.load_snapshot(loaded(MetadataImage::default()));
+    loader.load_snapshot(loaded(MetadataImage::default())).unwrap();
     assert!(publish(&mut loader).is_none());
-    loader.load_snapshot(loaded(image([topic("a", 1)])));
+    loader.load_snapshot(loaded(image([topic("a", 1)]))).unwrap();
     assert_eq!(poll_topics(&mut loader), Some((vec!["a".into()], 10)));
     let next = loader.snapshot().unwrap();
     assert_eq!((next.end, next.last_append_time), (OffsetAndEpoch::new(10, 2), WallTime(77)));
@@ -270,4 +270,32 @@ fn each_delta_starts_at_the_previously_published_image() {
     loader.apply_committed(&[batch(2, vec![topic("c", 3)])]).unwrap();
     assert_eq!(created(&mut loader), ["b", "c"]);
     assert!(publish(&mut loader).is_none());
+}
+
+#[test]
+fn a_late_high_watermark_does_not_publish_old_metadata() {
+    let mut loader = Loader::new();
+    loader.update_high_watermark(Offset(2));
+    loader.update_high_watermark(Offset(1));
+    loader.apply_committed(&[batch(0, vec![topic("a", 1)])]).unwrap();
+    assert_eq!(poll_topics(&mut loader), None);
+}
+
+#[test]
+fn a_late_or_contradictory_snapshot_changes_nothing() {
+    for (end, epoch, is_valid) in [(1, 1, true), (1, 2, false), (3, 0, false), (-1, 1, false)] {
+        let mut loader = Loader::new();
+        loader.update_high_watermark(Offset(2));
+        loader.apply_committed(&[batch(0, vec![topic("a", 1), topic("b", 2)])]).unwrap();
+
+        let loaded = loader.load_snapshot(LoadedSnapshot {
+            image: MetadataImage::default(),
+            id: OffsetAndEpoch::new(end, epoch),
+            size_bytes: 100,
+            header: SnapshotHeader::default(),
+            orphaned_topic_configs: Vec::new(),
+        });
+        assert_eq!(loaded.is_ok(), is_valid);
+        assert_eq!(poll_topics(&mut loader), Some((vec!["a".into(), "b".into()], 2)));
+    }
 }
