@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 /// The limits of an engine. The defaults are Kafka's where Kafka has them.
+///
+/// A limit of zero counts as one, because the engine could make no progress. The exception is
+/// `max_queued_commands`, where zero rejects every command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EngineConfig {
@@ -36,6 +39,23 @@ pub struct EngineConfig {
     pub log_full_backoff: Duration,
     /// The time after which a failed task runs again. The default is five minutes.
     pub task_retry_backoff: Duration,
+}
+
+impl EngineConfig {
+    pub(crate) fn with_nonzero_limits(mut self) -> EngineConfig {
+        for limit in [
+            &mut self.max_batch_records,
+            &mut self.max_round_commands,
+            &mut self.max_round_records,
+            &mut self.max_round_bytes,
+            &mut self.max_step_records,
+            &mut self.max_uncommitted_steps,
+            &mut self.max_pending_responses,
+        ] {
+            *limit = (*limit).max(1);
+        }
+        self
+    }
 }
 
 impl Default for EngineConfig {

@@ -8,10 +8,11 @@
 //! | leader | leader | this node also leads the very next epoch |
 //! | leader | elected | this node leads a later epoch |
 //! | leader | standby | this node does not lead any more, the log rejected an append, or the controller failed |
-//! | any | failed | a committed batch cannot be applied; final |
+//! | any | failed | a committed batch cannot be applied, or a report contradicts the log; final |
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::ops::Range;
 
 use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime, catch_panic};
 
@@ -35,6 +36,9 @@ use crate::stats::EngineStats;
 /// [`apply_committed`](Self::apply_committed), [`install_snapshot`](Self::install_snapshot)) and
 /// [`submit`](Self::submit) commands. Call [`process`](Self::process) at the
 /// [`deadline`](Self::deadline), and execute the outputs of [`poll`](Self::poll) in their order.
+///
+/// The engine ignores a report that is late or repeated. For a report that contradicts what it
+/// knows, it outputs an [`EngineError`] and stops leading.
 #[doc(alias = "KafkaEventQueue", alias = "DeferredEventQueue")]
 pub struct Engine<C: CommandHandler> {
     controller: C,
@@ -43,6 +47,13 @@ pub struct Engine<C: CommandHandler> {
     /// The committed state. While this node leads it advances along the leader's checkpoints.
     committed: AppliedState<C>,
     role: EngineRole<C>,
+    /// The latest epoch in which this node was elected.
+    last_elected_epoch: Option<Epoch>,
+    /// An epoch that the log may lead although the engine does not. The next round resigns it,
+    /// because a leader that handles no command blocks the whole cluster.
+    epoch_to_resign: Option<Epoch>,
+    /// The time of the latest round.
+    now: MonoTime,
     high_watermark: Offset,
     queue: CommandQueue<C::Command>,
     pending_responses: PendingResponses<C::Response>,
@@ -56,7 +67,7 @@ enum EngineRole<C: CommandHandler> {
     Standby,
     Elected { epoch: Epoch, start: Offset },
     Leader(Box<LeaderState<C>>),
-    Failed { resign: Option<Epoch> },
+    Failed,
 }
 
 impl<C: CommandHandler> Engine<C> {
@@ -70,13 +81,16 @@ impl<C: CommandHandler> Engine<C> {
             rng,
             committed: AppliedState::new(),
             role: EngineRole::Standby,
+            last_elected_epoch: None,
+            epoch_to_resign: None,
+            now: MonoTime::ZERO,
             high_watermark: Offset::ZERO,
             queue: CommandQueue::new(config.max_queued_commands),
             pending_responses: PendingResponses::new(),
             outputs: VecDeque::new(),
             reported_stable_end: Offset::ZERO,
             stats: EngineStats::default(),
-            config,
+            config: config.with_nonzero_limits(),
         }
     }
 
@@ -104,7 +118,7 @@ impl<C: CommandHandler> Engine<C> {
             EngineRole::Standby | EngineRole::Elected { .. } => {
                 self.respond_with_error(id, CommandError::NotActive)
             }
-            EngineRole::Failed { .. } => self.respond_with_error(id, CommandError::Failed),
+            EngineRole::Failed => self.respond_with_error(id, CommandError::Failed),
         }
     }
 
@@ -121,10 +135,23 @@ impl<C: CommandHandler> Engine<C> {
     ///
     /// A leader of the previous epoch stays active, because nobody else can have appended in
     /// between. Otherwise the engine steps down first.
+    ///
+    /// The engine leads an epoch only once, and not after a later one. If `start` contradicts the
+    /// applied records or the log, the next round resigns with [`EngineError::InvalidEpochStart`]
+    /// or [`EngineError::LogEndMismatch`].
     pub fn become_leader(&mut self, epoch: Epoch, start: Offset) {
+        if Some(epoch) <= self.last_elected_epoch {
+            // An engine that has stepped down has dropped its uncommitted records of the epoch. If
+            // it led again, it would take them for control records.
+            if self.leader_epoch().is_none() {
+                self.epoch_to_resign = self.last_elected_epoch;
+            }
+            return;
+        }
+        self.last_elected_epoch = Some(epoch);
+
         match &mut self.role {
-            EngineRole::Failed { resign } => *resign = Some(epoch),
-            EngineRole::Leader(leader) if epoch <= leader.epoch => {}
+            EngineRole::Failed => self.epoch_to_resign = Some(epoch),
 
             // An epoch has at most one leader (Raft, section 5.2), and no epoch lies between these
             // two. So no other leader has written to the log, and the speculative state is still
@@ -153,10 +180,11 @@ impl<C: CommandHandler> Engine<C> {
     /// with [`CommandError::OutcomeUnknown`]. Committed commands still succeed, at the latest when
     /// their records are passed to [`apply_committed`](Self::apply_committed).
     pub fn step_down(&mut self) {
+        self.epoch_to_resign = None;
         match std::mem::replace(&mut self.role, EngineRole::Standby) {
             EngineRole::Leader(leader) => self.end_leadership(*leader),
             EngineRole::Standby | EngineRole::Elected { .. } => {}
-            EngineRole::Failed { .. } => self.role = EngineRole::Failed { resign: None },
+            EngineRole::Failed => self.role = EngineRole::Failed,
         }
     }
 
@@ -165,8 +193,21 @@ impl<C: CommandHandler> Engine<C> {
     /// A leader assumes that these are the records which it has appended, and releases their
     /// responses. So call [`step_down`](Self::step_down) before you report a commit of another
     /// leader.
+    ///
+    /// A leader accepts a high watermark beyond the records that it knows only in the next
+    /// [round](Self::process). If the log ends earlier, the engine fails with
+    /// [`ErrorCause::CommitBeyondLog`].
     pub fn update_high_watermark(&mut self, high_watermark: Offset) {
         if high_watermark <= self.high_watermark {
+            return;
+        }
+
+        // Only the log knows whether it has appended control records since the last round.
+        if let EngineRole::Leader(leader) = &mut self.role
+            && high_watermark > leader.known_log_end()
+        {
+            let unvalidated = &mut leader.unvalidated_high_watermark;
+            *unvalidated = Some(high_watermark).max(*unvalidated);
             return;
         }
         self.high_watermark = high_watermark;
@@ -181,8 +222,21 @@ impl<C: CommandHandler> Engine<C> {
     }
 
     /// Applies committed batches from [`next_apply_offset`](Self::next_apply_offset) on. Batches
-    /// that are already applied, or that come while this node leads, are skipped.
+    /// that are already applied are skipped, and so are a leader's own. A batch of a later epoch
+    /// makes a leader step down.
+    ///
+    /// The engine fails with [`EngineError::Committed`] for any [`ApplyError`](crate::ApplyError),
+    /// and if it leads but [has not appended](ErrorCause::ForeignBatch) one of the batches.
     pub fn apply_committed(&mut self, batches: &[DecodedBatch<C::Record>]) {
+        for batch in batches {
+            if self.leader_state().is_none() {
+                break;
+            }
+            if let Err(error) = self.committed.validate_batch(batch) {
+                return self.fail_permanently(ErrorCause::ApplyFailed(error));
+            }
+            self.validate_leadership(batch.base..batch.end, batch.epoch, batch.records.is_empty());
+        }
         if self.next_apply_offset().is_none() {
             return;
         }
@@ -200,19 +254,26 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    /// Replaces the state by that of a snapshot. A leader never needs one, so it steps down first.
+    /// Replaces the state by that of a snapshot. Ignores a snapshot that ends before the applied
+    /// records. A leader never needs a snapshot, so it resigns if the snapshot has newer records.
+    ///
+    /// If `end` contradicts the applied records, the engine fails with [`EngineError::Committed`].
     pub fn install_snapshot(
         &mut self,
         state: C::State,
         end: OffsetAndEpoch,
         last_append_time: WallTime,
     ) {
-        if matches!(self.role, EngineRole::Leader(_)) {
-            self.step_down();
+        if let Err(error) = self.committed.validate_position(Offset::ZERO, end) {
+            return self.fail_permanently(ErrorCause::ApplyFailed(error));
+        }
+        if self.leader_state().is_some() && end.offset > self.committed.end() {
+            self.resign();
         }
 
-        if !matches!(self.role, EngineRole::Failed { .. }) {
-            self.committed = AppliedState::from_snapshot(state, end, last_append_time);
+        if self.next_apply_offset().is_some()
+            && let Ok(true) = self.committed.install_snapshot(state, end, last_append_time)
+        {
             self.report_stable_state();
         }
     }
@@ -222,20 +283,22 @@ impl<C: CommandHandler> Engine<C> {
     /// A round is limited by the [`EngineConfig`], so check the [`deadline`](Self::deadline) again
     /// afterwards. A newly elected node becomes active here, and a standby does nothing. `now`
     /// drives all timeouts. `wall_time` is used for timestamps, and commands can read it.
+    /// If `now` goes backwards, the engine's time stands still.
     pub fn process(&mut self, now: MonoTime, wall_time: WallTime, log: &mut dyn Log<C::Record>) {
-        match self.role {
-            EngineRole::Failed { ref mut resign } => {
-                // A failed node handles no command. As leader it would block the whole cluster.
-                if let Some(epoch) = resign.take() {
-                    log.resign(epoch);
-                }
-            }
-            // The log before `start` holds everything that earlier leaders have acknowledged
-            // (Raft, section 5.4). A command that does not see all of it could contradict it.
-            EngineRole::Elected { epoch, start } if self.committed.end() >= start => {
-                self.start_leadership(epoch, start, now, log);
-            }
-            _ => {}
+        self.now = self.now.max(now);
+        let now = self.now;
+
+        // The log before `start` holds everything that earlier leaders have acknowledged (Raft,
+        // section 5.4). A command that does not see all of it could contradict it.
+        if let EngineRole::Elected { epoch, start } = self.role
+            && self.committed.end() >= start
+        {
+            self.start_leadership(epoch, start, now);
+        }
+
+        self.validate_log(log);
+        if let Some(epoch) = self.epoch_to_resign.take() {
+            log.resign(epoch);
         }
 
         if self.deadline().is_some_and(|due| due <= now) {
@@ -277,11 +340,11 @@ impl<C: CommandHandler> Engine<C> {
         const AT_ONCE: Option<MonoTime> = Some(MonoTime::ZERO);
 
         match &self.role {
-            EngineRole::Standby => None,
-            EngineRole::Failed { resign: Some(_) } => AT_ONCE,
-            EngineRole::Failed { resign: None } => None,
+            _ if self.epoch_to_resign.is_some() => AT_ONCE,
+            EngineRole::Standby | EngineRole::Failed => None,
             EngineRole::Elected { start, .. } if self.committed.end() >= *start => AT_ONCE,
             EngineRole::Elected { .. } => None,
+            EngineRole::Leader(leader) if leader.unvalidated_high_watermark.is_some() => AT_ONCE,
             EngineRole::Leader(leader) => {
                 // A blocked leader handles no command, but queued commands still expire.
                 if let Some(until) = leader.blocked_until {
@@ -305,7 +368,7 @@ impl<C: CommandHandler> Engine<C> {
     pub fn next_apply_offset(&self) -> Option<Offset> {
         match self.role {
             EngineRole::Standby | EngineRole::Elected { .. } => Some(self.committed.end()),
-            EngineRole::Leader(_) | EngineRole::Failed { .. } => None,
+            EngineRole::Leader(_) | EngineRole::Failed => None,
         }
     }
 
@@ -387,16 +450,100 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
+    /// The epoch in which this node is elected or leads.
+    pub(crate) fn leader_epoch(&self) -> Option<Epoch> {
+        match self.role {
+            EngineRole::Elected { epoch, .. } => Some(epoch),
+            _ => self.leader_state().map(|leader| leader.epoch),
+        }
+    }
+
+    /// The latest high watermark that the engine has accepted.
+    #[cfg(feature = "raft")]
+    pub(crate) fn high_watermark(&self) -> Offset {
+        self.high_watermark
+    }
+
+    /// Steps down, and lets the next round tell the log.
+    fn resign(&mut self) {
+        if let Some(epoch) = self.leader_epoch() {
+            self.step_down();
+            self.epoch_to_resign = Some(epoch);
+        }
+    }
+
+    fn resign_with_error(&mut self, error: EngineError<C::Error>) {
+        self.outputs.push_back(EngineOutput::Error(error));
+        self.resign();
+    }
+
+    /// Compares the end of a leader's log with the driver's reports and the leader's appends.
+    fn validate_log(&mut self, log: &dyn Log<C::Record>) {
+        let (epoch, expected, unvalidated) = match &mut self.role {
+            EngineRole::Standby | EngineRole::Failed => return,
+            EngineRole::Elected { epoch, start } => (*epoch, *start, None),
+            EngineRole::Leader(leader) => {
+                let expected = leader.known_log_end();
+                leader.log_end = log.end();
+                (leader.epoch, expected, leader.unvalidated_high_watermark.take())
+            }
+        };
+
+        let log_end = log.end();
+        let high_watermark = unvalidated.unwrap_or_default().max(self.high_watermark);
+        if log_end < expected {
+            self.resign_with_error(EngineError::LogEndMismatch { epoch, expected, log_end });
+        } else if log_end < high_watermark {
+            // The next records would count as committed as soon as they are appended.
+            self.fail_permanently(ErrorCause::CommitBeyondLog { high_watermark, log_end });
+        } else {
+            self.update_high_watermark(high_watermark);
+        }
+    }
+
+    /// Ends the leadership if the log has a batch that the leader's state would lack.
+    pub(crate) fn validate_leadership(
+        &mut self,
+        batch: Range<Offset>,
+        epoch: Epoch,
+        is_control: bool,
+    ) {
+        let is_expected = match &self.role {
+            EngineRole::Standby | EngineRole::Failed => true,
+            EngineRole::Elected { epoch: own, .. } => is_control || epoch != *own,
+
+            // The driver is late with `step_down`. That is harmless as long as the leader has not
+            // taken the commit of this batch for the commit of its own records.
+            EngineRole::Leader(leader)
+                if epoch > leader.epoch && batch.start >= self.high_watermark =>
+            {
+                return self.resign();
+            }
+            EngineRole::Leader(leader) => leader.is_expected_batch(&batch, epoch, is_control),
+        };
+
+        if !is_expected {
+            let Range { start: base, end } = batch;
+            self.fail_permanently(ErrorCause::ForeignBatch { base, end, epoch });
+        }
+    }
+
     /// Creates the leader's state. If the controller panics, this node resigns so that another can
     /// lead.
-    fn start_leadership(
-        &mut self,
-        epoch: Epoch,
-        start: Offset,
-        now: MonoTime,
-        log: &mut dyn Log<C::Record>,
-    ) {
+    fn start_leadership(&mut self, epoch: Epoch, start: Offset, now: MonoTime) {
         debug_assert!(self.queue.is_empty(), "commands of an earlier leadership are queued");
+
+        // The report of the election was late: a successor has committed records already.
+        if self.committed.epoch() > epoch {
+            return self.resign();
+        }
+
+        // With a start that is too early, the leader may skip further records of earlier epochs.
+        let applied_end = self.committed.end();
+        if applied_end > start && self.committed.epoch() < epoch {
+            let error = EngineError::InvalidEpochStart { epoch, start, applied_end };
+            return self.resign_with_error(error);
+        }
 
         // Nodes can have the same seed, and a restarted node starts its sequence again. No two
         // leaders have the same epoch, so this keeps a leader from repeating its predecessors' ids.
@@ -407,10 +554,7 @@ impl<C: CommandHandler> Engine<C> {
             Ok(leader) => self.role = EngineRole::Leader(Box::new(leader)),
             Err(panic) => {
                 let cause = ErrorCause::Panicked(panic);
-                self.outputs
-                    .push_back(EngineOutput::Error(EngineError::Bootstrap { epoch, cause }));
-                log.resign(epoch);
-                self.role = EngineRole::Standby;
+                self.resign_with_error(EngineError::Bootstrap { epoch, cause });
             }
         }
     }
@@ -490,14 +634,12 @@ impl<C: CommandHandler> Engine<C> {
     }
 
     /// Stops applying: a committed batch cannot be applied, so every later state would be wrong.
-    fn fail_permanently(&mut self, cause: ErrorCause<C::Error>) {
-        debug_assert!(self.leader_state().is_none(), "a leader has applied its records twice");
-
-        let resign = match self.role {
-            EngineRole::Elected { epoch, .. } => Some(epoch),
-            _ => None,
-        };
-        self.role = EngineRole::Failed { resign };
+    pub(crate) fn fail_permanently(&mut self, cause: ErrorCause<C::Error>) {
+        if matches!(self.role, EngineRole::Failed) {
+            return;
+        }
+        self.resign();
+        self.role = EngineRole::Failed;
 
         // The stable state never advances again, so no pending response would become ready.
         for id in self.pending_responses.take_uncommitted(Offset::ZERO) {
@@ -522,7 +664,7 @@ impl<C: CommandHandler> fmt::Debug for Engine<C> {
                 format!("elected in epoch {epoch} from {start}")
             }
             EngineRole::Leader(leader) => format!("leader of epoch {}", leader.epoch),
-            EngineRole::Failed { .. } => "failed".to_string(),
+            EngineRole::Failed => "failed".to_string(),
         };
 
         f.debug_struct("Engine")

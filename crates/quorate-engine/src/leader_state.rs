@@ -7,6 +7,7 @@
 //!   committed.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_types::{Epoch, MonoTime, Offset, WallTime};
@@ -32,6 +33,14 @@ pub(crate) struct LeaderState<C: CommandHandler> {
     pub is_active: bool,
     /// The log was full; try again at this time, or when something was committed.
     pub blocked_until: Option<MonoTime>,
+    /// The end of the log when the latest round began, or the start of the epoch if that is later.
+    pub log_end: Offset,
+    /// A high watermark beyond the known end of the log, which the next round has to validate.
+    pub unvalidated_high_watermark: Option<Offset>,
+    /// The end of the committed state with which this leadership began.
+    inherited_end: Offset,
+    /// The offsets of this leader's records, in order. The log's own records lie in the gaps.
+    appended: Vec<Range<Offset>>,
     checkpoints: VecDeque<RoundCheckpoint<C>>,
     /// The start of each epoch that this node has led without interruption.
     epoch_starts: Vec<(Offset, Epoch)>,
@@ -73,6 +82,10 @@ impl<C: CommandHandler> LeaderState<C> {
             soft: controller.new_soft_state(committed.latest_state(), now),
             is_active: false,
             blocked_until: None,
+            log_end: start,
+            unvalidated_high_watermark: None,
+            inherited_end: committed.end(),
+            appended: Vec::new(),
             checkpoints: VecDeque::new(),
             epoch_starts: vec![(start, epoch)],
             task_schedule,
@@ -85,6 +98,7 @@ impl<C: CommandHandler> LeaderState<C> {
     /// The same node also leads the next epoch.
     pub fn advance_epoch(&mut self, epoch: Epoch, start: Offset) {
         self.epoch = epoch;
+        self.log_end = start;
         self.epoch_starts.push((start, epoch));
     }
 
@@ -96,8 +110,32 @@ impl<C: CommandHandler> LeaderState<C> {
             "the round at {base} overlaps the previous round"
         );
 
+        match self.appended.last_mut() {
+            Some(last) if last.end == base => last.end = self.speculative.end(),
+            _ => self.appended.push(base..self.speculative.end()),
+        }
+
         self.speculative.set_last_append(self.epoch, wall_time);
         self.checkpoints.push_back(RoundCheckpoint { base, state_after: self.speculative.clone() });
+    }
+
+    /// The offset that the log is known to reach.
+    pub fn known_log_end(&self) -> Offset {
+        self.log_end.max(self.speculative.end())
+    }
+
+    /// Whether a batch of the log agrees with what this leader has appended at its offsets.
+    pub fn is_expected_batch(&self, batch: &Range<Offset>, epoch: Epoch, is_control: bool) -> bool {
+        if batch.is_empty() || batch.end <= self.inherited_end {
+            return true;
+        }
+
+        let next = self.appended.get(self.appended.partition_point(|own| own.end <= batch.start));
+        if is_control {
+            return epoch <= self.epoch && next.is_none_or(|own| batch.end <= own.start);
+        }
+        epoch == self.epoch_before(batch.end)
+            && next.is_some_and(|own| own.start <= batch.start && batch.end <= own.end)
     }
 
     /// The records of a step are appended and end before `end`.
@@ -115,7 +153,7 @@ impl<C: CommandHandler> LeaderState<C> {
         let are_slow = steps.front().zip(steps.back()).is_some_and(|(oldest, newest)| {
             newest.started_at.since(oldest.started_at) >= UNCOMMITTED_STEPS_SPAN_MAX
         });
-        !self.paused_jobs.is_empty() && steps.len() < max_uncommitted_steps.max(1) && !are_slow
+        !self.paused_jobs.is_empty() && steps.len() < max_uncommitted_steps && !are_slow
     }
 
     /// Advances `committed` to the latest checkpoint before `high_watermark`.

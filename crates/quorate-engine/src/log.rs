@@ -10,7 +10,10 @@ use quorate_types::{Epoch, Offset};
 /// Only the engine appends during [`Engine::process`](crate::Engine::process). The log's own
 /// records, such as changes of the voters, are appended between two calls.
 pub trait Log<R> {
-    /// The offset of the next record.
+    /// The offset of the next record, after all appends, whether they are flushed or not.
+    ///
+    /// If it contradicts the appends, the leader resigns with
+    /// [`LogEndMismatch`](crate::EngineError::LogEndMismatch).
     fn end(&self) -> Offset;
 
     /// Whether too many records wait for the disk or the followers. While this returns `true`,

@@ -68,6 +68,9 @@ pub enum CommandError {
     /// appended.
     #[error("the command failed")]
     Failed,
+    /// Another command with this id is still pending, and is not affected. Nothing was appended.
+    #[error("another command with this id is pending")]
+    DuplicateId,
 }
 
 /// An error that should never happen.
@@ -121,7 +124,53 @@ pub enum EngineError<E> {
         /// The first offset that the engine lacks.
         offset: Offset,
     },
-    /// A committed batch cannot be applied. This is final: the engine applies nothing more.
+    /// Raft has had a higher high watermark than the `RaftEngine` for several seconds.
+    #[error(
+        "the high watermark has passed {offset}, but the engine was not told; pass all outputs of \
+         Raft to RaftEngine::on_raft_output"
+    )]
+    UnreportedCommit {
+        /// The high watermark that the engine knows.
+        offset: Offset,
+    },
+    /// Raft has led for several seconds, but the `RaftEngine` has not. The leader resigned.
+    #[error(
+        "Raft leads epoch {epoch}, but the engine does not; pass all outputs of Raft to \
+         RaftEngine::on_raft_output, in their order"
+    )]
+    UnreportedLeadership {
+        /// The epoch.
+        epoch: Epoch,
+    },
+    /// Raft has confirmed a read that the `RaftEngine` has not started. The report was ignored.
+    #[error("read {read} is confirmed, but the engine has not started it")]
+    UnknownRead {
+        /// The number of the read.
+        read: u64,
+    },
+    /// The reported start of an epoch lies within earlier epochs. The leader resigned.
+    #[error("epoch {epoch} cannot start at {start}: earlier epochs reach to {applied_end}")]
+    InvalidEpochStart {
+        /// The epoch.
+        epoch: Epoch,
+        /// Its reported start.
+        start: Offset,
+        /// The end of the applied records of earlier epochs.
+        applied_end: Offset,
+    },
+    /// [`Log::end`](crate::Log::end) contradicts the start of the epoch, or the records that the
+    /// leader has applied or appended. The leader resigned.
+    #[error("cannot lead epoch {epoch}: the log ends at {log_end} instead of {expected}")]
+    LogEndMismatch {
+        /// The epoch.
+        epoch: Epoch,
+        /// The end according to the engine.
+        expected: Offset,
+        /// The end according to the log.
+        log_end: Offset,
+    },
+    /// A committed batch cannot be applied, or a batch, snapshot or high watermark contradicts what
+    /// the engine knows. This is final: the engine applies nothing more.
     #[error("cannot apply a committed batch: {cause}")]
     Committed {
         /// The cause.
@@ -145,4 +194,23 @@ pub enum ErrorCause<E> {
     /// The controller [gave up](crate::Proposal::abandon), for this reason.
     #[error("{0}")]
     Abandoned(String),
+    /// The driver has reported the commit of records that the leader's log does not have.
+    #[error("the high watermark {high_watermark} is beyond the end of the log at {log_end}")]
+    CommitBeyondLog {
+        /// The reported high watermark.
+        high_watermark: Offset,
+        /// The end of the log.
+        log_end: Offset,
+    },
+    /// The log has a batch that the leader's state lacks. Either the batch has bypassed the engine,
+    /// or the driver has reported a wrong start of the epoch, or has not reported its end.
+    #[error("the engine leads, but has not appended the batch {base}..{end} of epoch {epoch}")]
+    ForeignBatch {
+        /// The start of the batch.
+        base: Offset,
+        /// The end of the batch.
+        end: Offset,
+        /// The epoch of the batch.
+        epoch: Epoch,
+    },
 }

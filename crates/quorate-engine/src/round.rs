@@ -31,6 +31,9 @@ use crate::proposal::{EarlyReturnReason, Progress, Proposal, ProposalContext, Pr
 use crate::state_machine::{ReplicatedState, TransactionMarker};
 use crate::stats::EngineStats;
 
+/// The largest initial capacity for the records of a step, whose limit may be `usize::MAX`.
+const MAX_RESERVED_RECORDS: usize = 10_000;
+
 /// The parts of the engine that a leader needs in a round.
 pub(crate) struct RoundContext<'a, C: CommandHandler> {
     pub controller: &'a C,
@@ -149,7 +152,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             has_sized_records: false,
             is_over: false,
         };
-        let result = self.run_jobs_of_round(&mut round);
+        let result = self.run_jobs_of_round(&mut round).and_then(|()| self.validate_log_end());
 
         if round.records == 0 {
             return result;
@@ -160,6 +163,19 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         self.leader.push_checkpoint(base, self.wall_time);
         let flushed = self.log.flush(self.leader.epoch);
         result.and(flushed.map_err(|_| LeadershipLost))
+    }
+
+    /// If the log has dropped or added records in this round, the followers apply other records
+    /// than the leader, or at other offsets.
+    fn validate_log_end(&mut self) -> Result<(), LeadershipLost> {
+        let expected = self.leader.speculative.end();
+        let log_end = self.log.end();
+        if log_end != expected {
+            let epoch = self.leader.epoch;
+            self.report_error(EngineError::LogEndMismatch { epoch, expected, log_end });
+            return Err(LeadershipLost);
+        }
+        Ok(())
     }
 
     /// Whether too many responses are pending or the log is full.
@@ -336,7 +352,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         };
         let mut result = ProposalResult::default();
         if job.progress.is_some() {
-            result.records.reserve(self.config.max_step_records.min(self.config.max_batch_records));
+            let limit = self.config.max_step_records.min(self.config.max_batch_records);
+            result.records.reserve(limit.min(MAX_RESERVED_RECORDS));
         }
         let mut proposal = Proposal::new(context, &mut result);
 
@@ -388,7 +405,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
         let mut batch_len = records.len();
         if proposal.allow_split {
-            batch_len = batch_len.min(self.config.max_batch_records.max(1));
+            batch_len = batch_len.min(self.config.max_batch_records);
         }
 
         // Only the log knows the encoded size of a batch. A rejected append changes nothing, so it

@@ -14,6 +14,7 @@ struct UnconfirmedResponse<R> {
     /// The end of the log when the command arrived.
     log_end: Offset,
     read: u64,
+    is_read_confirmed: bool,
     waits_since: MonoTime,
 }
 
@@ -41,7 +42,6 @@ pub struct UnconfirmedResponses<R> {
     /// The end of the log when each command arrived, until the engine responds.
     log_ends: BTreeMap<CommandId, Offset>,
     responses: VecDeque<UnconfirmedResponse<R>>,
-    last_confirmed_read: u64,
     response_size: fn(&R) -> usize,
     /// The total size of the responses.
     bytes: usize,
@@ -53,7 +53,6 @@ impl<R> UnconfirmedResponses<R> {
         UnconfirmedResponses {
             log_ends: BTreeMap::new(),
             responses: VecDeque::new(),
-            last_confirmed_read: 0,
             response_size,
             bytes: 0,
         }
@@ -61,8 +60,16 @@ impl<R> UnconfirmedResponses<R> {
 
     /// Registers a command whose response needs a confirmation. `log_end` is the current end of the
     /// log, including uncommitted records.
-    pub fn on_command(&mut self, id: CommandId, log_end: Offset) {
+    ///
+    /// # Errors
+    /// [`CommandError::DuplicateId`] if `id` is registered and has no result yet. Do not submit a
+    /// second command with that id: only one of the two responses would wait.
+    pub fn on_command(&mut self, id: CommandId, log_end: Offset) -> Result<(), CommandError> {
+        if self.log_ends.contains_key(&id) {
+            return Err(CommandError::DuplicateId);
+        }
         self.log_ends.insert(id, log_end);
+        Ok(())
     }
 
     /// Returns the engine's result for a command if it can be sent now, and otherwise keeps it.
@@ -83,7 +90,14 @@ impl<R> UnconfirmedResponses<R> {
                     return Some(Err(CommandError::NotActive));
                 };
                 self.bytes += (self.response_size)(&response);
-                let waiting = UnconfirmedResponse { id, response, log_end, read, waits_since: now };
+                let waiting = UnconfirmedResponse {
+                    id,
+                    response,
+                    log_end,
+                    read,
+                    is_read_confirmed: false,
+                    waits_since: now,
+                };
                 self.responses.push_back(waiting);
                 None
             }
@@ -92,17 +106,19 @@ impl<R> UnconfirmedResponses<R> {
     }
 
     /// Records that a majority has confirmed all reads up to and including `upto`.
+    /// This has no effect on reads that begin later, or that are confirmed already.
     pub fn on_read_confirmed(&mut self, upto: u64) {
-        self.last_confirmed_read = upto;
+        for waiting in self.responses.iter_mut().take_while(|waiting| waiting.read <= upto) {
+            waiting.is_read_confirmed = true;
+        }
     }
 
     /// Removes and returns the oldest response, if it is confirmed. Call this until it returns
     /// `None`.
     pub fn pop_confirmed(&mut self, committed_end: Offset) -> Option<(CommandId, R)> {
         let oldest = self.responses.front()?;
-        let is_confirmed_by_read = oldest.read <= self.last_confirmed_read;
         let is_confirmed_by_commit = committed_end > oldest.log_end;
-        if !is_confirmed_by_read && !is_confirmed_by_commit {
+        if !oldest.is_read_confirmed && !is_confirmed_by_commit {
             return None;
         }
 
@@ -148,7 +164,7 @@ mod tests {
         for (id, response) in [(1, "a"), (2, "bb"), (3, "cccc")] {
             let now = MonoTime::ZERO + second * id;
             let read = u64::from(id);
-            responses.on_command(CommandId(read), end);
+            responses.on_command(CommandId(read), end).unwrap();
             responses.on_result(now, CommandId(read), Ok(response.into()), end, || Some(read));
         }
         assert_eq!(responses.bytes(), 7);

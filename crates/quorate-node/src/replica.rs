@@ -273,7 +273,8 @@ impl<C: Codec> Replica<C> {
     /// Lets the response to a command of any priority wait until a majority has confirmed that this
     /// replica still leads. Call it before the command is submitted.
     pub fn require_confirmation(&mut self, id: CommandId) {
-        self.unconfirmed_responses.on_command(id, self.quorum.raft().log_end());
+        // The caller and `submit` may both register the same command.
+        let _ = self.unconfirmed_responses.on_command(id, self.quorum.raft().log_end());
     }
 
     /// Handles the result of a disk job, or an input of a connection to a peer. Others are ignored.

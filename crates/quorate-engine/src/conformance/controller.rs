@@ -309,15 +309,22 @@ fn check_errors<C: CommandHandler>(node: &SingleNode<C>, checked: &mut usize) ->
     let property = match error {
         EngineError::Bootstrap { .. } => HandlerProperty::Bootstrap,
         // It is an error of a driver, and says nothing about the handler.
-        EngineError::Unapplied { .. } => return Ok(()),
+        EngineError::Unapplied { .. }
+        | EngineError::UnreportedCommit { .. }
+        | EngineError::UnreportedLeadership { .. }
+        | EngineError::UnknownRead { .. }
+        | EngineError::InvalidEpochStart { .. }
+        | EngineError::LogEndMismatch { .. } => return Ok(()),
         EngineError::SoftState { .. } => HandlerProperty::SoftState,
         EngineError::Command { cause, .. }
         | EngineError::Task { cause, .. }
         | EngineError::Committed { cause } => match cause {
             ErrorCause::Panicked(_) => HandlerProperty::NoPanic,
-            ErrorCause::ApplyFailed(_) | ErrorCause::TooLarge | ErrorCause::Abandoned(_) => {
-                HandlerProperty::ValidRecords
-            }
+            ErrorCause::ApplyFailed(_)
+            | ErrorCause::CommitBeyondLog { .. }
+            | ErrorCause::ForeignBatch { .. }
+            | ErrorCause::TooLarge
+            | ErrorCause::Abandoned(_) => HandlerProperty::ValidRecords,
         },
     };
     Err((property, error.to_string()))

@@ -2,6 +2,7 @@
 
 mod applied_state;
 mod conformance;
+mod driver_inputs;
 mod leadership;
 mod lease;
 mod limits;

@@ -96,8 +96,11 @@ impl Node {
     }
 
     pub fn submit(&mut self, id: CommandId, command: ControllerCommand) {
-        if command.priority() == Priority::Admin {
-            self.unconfirmed.on_command(id, self.log.end());
+        if command.priority() == Priority::Admin
+            && let Err(error) = self.unconfirmed.on_command(id, self.log.end())
+        {
+            self.responses.push((id, Err(error)));
+            return;
         }
         let expires_at = command.expires_at();
         self.engine.submit(id, command.priority(), command, expires_at);
