@@ -2,18 +2,18 @@
 
 mod raft_log;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_raft::{Raft, RaftBatch, RaftInput, RaftOutput, ReadId};
-use quorate_types::{MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
+use quorate_raft::{DiskOp, Raft, RaftBatch, RaftInput, RaftOutput, ReadId, Role};
+use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
 
 use self::raft_log::RaftLog;
 use crate::{
-    CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig, EngineError,
-    EngineOutput, Priority, UnconfirmedResponses,
+    ApplyError, CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig,
+    EngineError, EngineOutput, ErrorCause, Log, Priority, UnconfirmedResponses,
 };
 
 /// A leader that receives fetches but cannot connect to the voters confirms no read, and does not
@@ -21,9 +21,8 @@ use crate::{
 /// because every command is promised a response.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Committed batches that the driver has not passed on for this long are reported, at this
-/// interval.
-const UNAPPLIED_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// An [`Omission`] that lasts this long is reported, at this interval.
+const OMISSION_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// No command is handled while unconfirmed responses take this much memory.
 const MAX_UNCONFIRMED_BYTES: usize = 16 << 20;
@@ -92,8 +91,12 @@ pub struct RaftEngine<C: CommandHandler> {
     /// The last high watermark that this node reached as the leader. The commits of a successor
     /// confirm none of this node's responses.
     own_high_watermark: Offset,
-    /// The first unapplied offset, and since when it has been that or was last reported.
-    unapplied_since: Option<(Offset, MonoTime)>,
+    /// The latest epoch that Raft has reported.
+    epoch: Epoch,
+    /// What the driver has yet to pass on, and since when, or when that was last reported.
+    omission: Option<(Omission, MonoTime)>,
+    /// The commands to which the engine has not responded yet.
+    pending_commands: BTreeSet<CommandId>,
     unconfirmed: UnconfirmedResponses<C::Response>,
     last_read: u64,
     /// Whether a response waits for a read that the next round has to start.
@@ -101,6 +104,14 @@ pub struct RaftEngine<C: CommandHandler> {
     /// Whether the latest round has called Raft, whose outputs the driver has yet to take.
     has_called_raft: bool,
     outputs: VecDeque<EngineOutput<C::Response, C::Error>>,
+}
+
+/// Something that the driver has not passed on to the engine. For a moment that is normal.
+#[derive(Clone, Copy, PartialEq)]
+enum Omission {
+    Leadership(Epoch),
+    BatchesFrom(Offset),
+    HighWatermarkAfter(Offset),
 }
 
 impl<C: CommandHandler> RaftEngine<C> {
@@ -112,7 +123,9 @@ impl<C: CommandHandler> RaftEngine<C> {
             now: MonoTime::ZERO,
             high_watermark: Offset::ZERO,
             own_high_watermark: Offset::ZERO,
-            unapplied_since: None,
+            epoch: Epoch(0),
+            omission: None,
+            pending_commands: BTreeSet::new(),
             unconfirmed: UnconfirmedResponses::new(|response| {
                 C::response_size(response).saturating_add(RESPONSE_OVERHEAD_BYTES)
             }),
@@ -124,7 +137,7 @@ impl<C: CommandHandler> RaftEngine<C> {
     }
 
     /// Queues a command. Exactly one [`EngineOutput::Response`] with this id follows, so the id
-    /// must differ from those of all pending commands.
+    /// must differ from those of all pending commands ([`CommandError::DuplicateId`]).
     ///
     /// The command fails with [`CommandError::NotActive`] if this node does not lead, or if no
     /// majority confirms a response without records within 5 s. It fails with
@@ -137,9 +150,18 @@ impl<C: CommandHandler> RaftEngine<C> {
         command: C::Command,
         expires_at: Option<MonoTime>,
     ) {
-        if priority == Priority::Admin {
-            self.unconfirmed.on_command(id, raft.log_end());
+        let registered = if !self.pending_commands.insert(id) {
+            Err(CommandError::DuplicateId)
+        } else if priority == Priority::Admin {
+            self.unconfirmed.on_command(id, raft.log_end())
+        } else {
+            Ok(())
+        };
+        if let Err(error) = registered {
+            self.outputs.push_back(EngineOutput::Response { id, result: Err(error) });
+            return;
         }
+
         self.engine.submit(id, priority, command, expires_at);
         self.collect_outputs();
     }
@@ -148,24 +170,31 @@ impl<C: CommandHandler> RaftEngine<C> {
     ///
     /// You still execute the outputs that need I/O. For [`RaftOutput::LoadSnapshot`], read the
     /// snapshot and call [`install_snapshot`](Self::install_snapshot).
+    ///
+    /// Repeated outputs and those of earlier epochs are ignored. Omitted ones lead to
+    /// [`EngineError::UnreportedLeadership`] or [`EngineError::UnreportedCommit`]. If you use the
+    /// `Raft` yourself, a read leads to [`EngineError::UnknownRead`], and an append to
+    /// [`ErrorCause::ForeignBatch`].
     pub fn on_raft_output<P>(&mut self, output: &RaftOutput<P>) {
         match *output {
             RaftOutput::HighWatermark(end) => {
-                self.high_watermark = end;
-                if self.engine.active_epoch().is_some() {
-                    self.own_high_watermark = end;
-                }
+                self.high_watermark = self.high_watermark.max(end);
                 self.engine.update_high_watermark(end);
+                if self.engine.active_epoch().is_some() {
+                    self.own_high_watermark = self.engine.high_watermark();
+                }
             }
-            RaftOutput::Leader { epoch, epoch_start: Some(start), .. } => {
-                // The engine waits until the first record of the epoch is committed, as in Kafka.
-                // Readers of a stored log take any data record as proof of that commit.
-                self.engine.become_leader(epoch, start + 1);
-                self.fail_unconfirmed();
+            RaftOutput::Leader { epoch, .. } if epoch < self.epoch => return,
+            RaftOutput::Leader { epoch, epoch_start, .. } => self.on_leader(epoch, epoch_start),
+            RaftOutput::Fatal { .. } | RaftOutput::Stopped => self.step_down(),
+            RaftOutput::Disk { op: DiskOp::Append(ref batches), .. } => {
+                for batch in batches.iter().filter(|batch| batch.epoch >= self.epoch) {
+                    let is_control = !batch.control_records.is_empty();
+                    self.engine.validate_leadership(batch.base..batch.end, batch.epoch, is_control);
+                }
             }
-            RaftOutput::Leader { .. } | RaftOutput::Fatal { .. } | RaftOutput::Stopped => {
-                self.engine.step_down();
-                self.fail_unconfirmed();
+            RaftOutput::ReadConfirmed { upto: ReadId(read), .. } if read > self.last_read => {
+                self.outputs.push_back(EngineOutput::Error(EngineError::UnknownRead { read }));
             }
             RaftOutput::ReadConfirmed { upto, .. } => self.unconfirmed.on_read_confirmed(upto.0),
             _ => return,
@@ -187,14 +216,27 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// Applies the batches at the start of [`unapplied_offsets`](Self::unapplied_offsets), with
     /// their payloads decoded. Include the control batches, with empty payloads. Batches that are
     /// already applied or not yet committed are ignored.
-    pub fn apply_committed(&mut self, batches: Vec<RaftBatch<Vec<C::Record>>>) {
-        let committed = batches.into_iter().filter(|batch| batch.end <= self.high_watermark);
-        let decoded: Vec<_> = committed.map(DecodedBatch::from).collect();
+    ///
+    /// The errors are those of [`Engine::apply_committed`]. Keep the `control_records` of each
+    /// batch: without them, an empty payload is an [`ApplyError::RecordCountMismatch`].
+    pub fn apply_committed(&mut self, mut batches: Vec<RaftBatch<Vec<C::Record>>>) {
+        batches.retain(|batch| batch.end <= self.high_watermark);
+
+        // The engine would skip a data batch without its payload as a control batch.
+        for &RaftBatch { base, end, ref control_records, ref payload, .. } in &batches {
+            if control_records.is_empty() == payload.is_empty() {
+                let error = ApplyError::RecordCountMismatch { base, end, records: payload.len() };
+                self.engine.fail_permanently(ErrorCause::ApplyFailed(error));
+            }
+        }
+
+        let decoded: Vec<_> = batches.into_iter().map(DecodedBatch::from).collect();
         self.engine.apply_committed(&decoded);
         self.collect_outputs();
     }
 
-    /// Replaces the state by that of the snapshot with the id `end`.
+    /// Replaces the state by that of the snapshot with the id `end`. See
+    /// [`Engine::install_snapshot`] for a snapshot that is late or contradicts the state.
     pub fn install_snapshot(&mut self, state: C::State, end: OffsetAndEpoch) {
         self.engine.install_snapshot(state, end, WallTime(0));
         self.collect_outputs();
@@ -213,12 +255,31 @@ impl<C: CommandHandler> RaftEngine<C> {
         raft: &mut Raft<P>,
         encode: impl FnMut(&[C::Record]) -> Option<P>,
     ) {
-        self.now = now;
-        self.report_unapplied_offsets();
+        self.now = self.now.max(now);
+
+        // The driver may not have reported the end of the leadership, or may have restarted Raft.
+        let led_epoch = (raft.role() == Role::Leader).then(|| raft.epoch());
+        if self.engine.leader_epoch().is_some_and(|epoch| Some(epoch) != led_epoch) {
+            self.step_down();
+        }
+        let omission = self.report_omission(led_epoch, raft.high_watermark());
 
         let mut log = RaftLog::new(raft, now, encode);
         log.is_backlog_full = self.unconfirmed.bytes() >= MAX_UNCONFIRMED_BYTES;
+
+        // The round may accept a high watermark, and lose the leadership afterwards.
+        let was_active = self.engine.active_epoch().is_some();
         self.engine.process(now, wall_time, &mut log);
+        if was_active {
+            self.own_high_watermark = self.engine.high_watermark();
+        }
+
+        // A leader that handles no command blocks the whole cluster.
+        if let Some(Omission::Leadership(epoch)) = omission
+            && !log.has_called_raft
+        {
+            log.resign(epoch);
+        }
         self.has_called_raft = log.has_called_raft;
         self.collect_outputs();
 
@@ -256,18 +317,53 @@ impl<C: CommandHandler> RaftEngine<C> {
         &self.engine
     }
 
-    /// A driver that omits `apply_committed` would otherwise fail silently, and only at a failover.
-    fn report_unapplied_offsets(&mut self) {
-        let first = self.unapplied_offsets().map(|offsets| offsets.start);
-        if let Some((offset, since)) = self.unapplied_since
-            && first == Some(offset)
-        {
-            if self.now.since(since) < UNAPPLIED_REPORT_INTERVAL {
-                return;
-            }
-            self.outputs.push_back(EngineOutput::Error(EngineError::Unapplied { offset }));
+    fn on_leader(&mut self, epoch: Epoch, epoch_start: Option<Offset>) {
+        let is_repeated = epoch_start.is_some() && self.engine.leader_epoch() == Some(epoch);
+        if is_repeated {
+            return;
         }
-        self.unapplied_since = first.map(|offset| (offset, self.now));
+        self.epoch = epoch;
+        self.step_down();
+
+        // The engine waits until the first record of the epoch is committed, as in Kafka. Readers
+        // of a stored log take any data record as proof of that commit.
+        if let Some(Offset(start)) = epoch_start {
+            self.engine.become_leader(epoch, Offset(start.saturating_add(1)));
+        }
+    }
+
+    /// Reports and returns an omission that has lasted too long. The driver would otherwise fail
+    /// silently, and perhaps only at a failover. The arguments are the current state of Raft.
+    fn report_omission(
+        &mut self,
+        led_epoch: Option<Epoch>,
+        high_watermark: Option<Offset>,
+    ) -> Option<Omission> {
+        let current = if let Some(offsets) = self.unapplied_offsets() {
+            Some(Omission::BatchesFrom(offsets.start))
+        } else if led_epoch != self.engine.leader_epoch() {
+            led_epoch.map(Omission::Leadership)
+        } else if high_watermark > Some(self.high_watermark) {
+            Some(Omission::HighWatermarkAfter(self.high_watermark))
+        } else {
+            None
+        };
+        if current != self.omission.map(|(omission, _)| omission) {
+            self.omission = current.map(|omission| (omission, self.now));
+        }
+
+        let (omission, since) = self.omission?;
+        if self.now.since(since) < OMISSION_REPORT_INTERVAL {
+            return None;
+        }
+
+        self.omission = Some((omission, self.now));
+        self.outputs.push_back(EngineOutput::Error(match omission {
+            Omission::Leadership(epoch) => EngineError::UnreportedLeadership { epoch },
+            Omission::BatchesFrom(offset) => EngineError::Unapplied { offset },
+            Omission::HighWatermarkAfter(offset) => EngineError::UnreportedCommit { offset },
+        }));
+        Some(omission)
     }
 
     /// Takes the outputs of the engine, and holds back the responses that need a confirmation.
@@ -278,6 +374,7 @@ impl<C: CommandHandler> RaftEngine<C> {
                 self.outputs.push_back(output);
                 continue;
             };
+            self.pending_commands.remove(&id);
 
             let begin_read = || {
                 self.engine.active_epoch()?;
@@ -293,8 +390,9 @@ impl<C: CommandHandler> RaftEngine<C> {
         }
     }
 
-    /// Fails the responses whose reads have ended with their epoch.
-    fn fail_unconfirmed(&mut self) {
+    /// Steps down, and fails the responses whose reads have ended with their epoch.
+    fn step_down(&mut self) {
+        self.engine.step_down();
         self.outputs.extend(self.unconfirmed.drain().map(not_active));
     }
 }

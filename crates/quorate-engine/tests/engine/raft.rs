@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_engine::*;
-use quorate_raft::{InMemoryCluster, RaftBatch, RaftOutput};
+use quorate_raft::{DiskOp, DiskSeq, InMemoryCluster, RaftBatch, RaftOutput, ReadId};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime};
 
 /// Draws random ids, and remembers the last one.
@@ -266,4 +266,116 @@ fn a_driver_that_passes_no_committed_batches_gets_an_error() {
         matches!(output, Some(EngineOutput::Error(EngineError::Unapplied { offset: Offset(0) })))
     });
     assert_eq!(reports, [false, false, true, false, true]);
+}
+
+fn errors(engine: &mut RaftEngine<Ids>) -> String {
+    let texts = std::iter::from_fn(|| engine.poll()).map(|output| match output {
+        EngineOutput::Error(error) => error.to_string(),
+        EngineOutput::Inactive { .. } => String::new(),
+        other => panic!("the input had an effect: {other:?}"),
+    });
+    texts.collect()
+}
+
+#[test]
+fn late_and_repeated_leader_reports_are_ignored() {
+    let mut cluster = Cluster::new();
+    cluster.submit(Command::Read);
+
+    let engine = cluster.leader_engine();
+    let current = engine.engine().active_epoch().unwrap();
+    for (epoch, epoch_start) in [(Epoch(0), None), (current, Some(Offset(0)))] {
+        engine.on_raft_output::<()>(&RaftOutput::Leader { epoch, leader: None, epoch_start });
+    }
+    cluster.run();
+    assert_eq!(cluster.results, [Ok(0)]);
+}
+
+#[test]
+fn a_late_high_watermark_is_ignored() {
+    let mut engine = new_engine();
+    engine.on_raft_output::<()>(&RaftOutput::HighWatermark(Offset(5)));
+    engine.on_raft_output::<()>(&RaftOutput::HighWatermark(Offset(2)));
+    assert_eq!(engine.unapplied_offsets(), Some(Offset(0)..Offset(5)));
+}
+
+#[test]
+fn a_read_that_the_engine_has_not_started_confirms_nothing() {
+    let mut cluster = Cluster::new();
+    cluster.submit(Command::Read);
+
+    let engine = cluster.leader_engine();
+    engine.on_raft_output::<()>(&RaftOutput::ReadConfirmed { upto: ReadId(9), end: Offset(1) });
+    assert!(errors(engine).contains("read 9"));
+}
+
+#[test]
+fn a_repeated_command_id_does_not_bypass_the_confirmation() {
+    let mut cluster = Cluster::new();
+    let leader = cluster.quorum.leader().unwrap();
+    let raft = cluster.quorum.raft(leader).unwrap();
+    for priority in [Priority::Admin, Priority::Admin, Priority::Heartbeat] {
+        let engine = cluster.engines.get_mut(&leader).unwrap();
+        engine.submit(raft, CommandId(1), priority, Command::Read, None);
+    }
+    cluster.drive_engines();
+    assert_eq!(cluster.results, [Err(CommandError::DuplicateId); 2]);
+
+    cluster.run();
+    cluster.submit(Command::Read);
+    cluster.run();
+    assert_eq!(cluster.results[2..], [Ok(0); 2], "the id is free after its response");
+}
+
+#[test]
+fn a_data_batch_without_its_payload_is_rejected() {
+    let mut engine = new_engine();
+    engine.on_raft_output::<()>(&RaftOutput::HighWatermark(Offset(2)));
+    engine.apply_committed(vec![RaftBatch::data(Offset(0), 2, Epoch(1), Vec::new())]);
+    assert!(errors(&mut engine).contains("0..2 has 0 records"));
+}
+
+#[test]
+fn records_that_bypass_the_engine_are_rejected() {
+    let mut cluster = Cluster::new();
+    let engine = cluster.leader_engine();
+    let epoch = engine.engine().active_epoch().unwrap();
+    let op = DiskOp::Append(vec![RaftBatch::data(engine.engine().stable_end(), 1, epoch, ())]);
+    engine.on_raft_output(&RaftOutput::Disk { seq: DiskSeq(9), op });
+    assert!(errors(engine).contains("has not appended"));
+}
+
+#[test]
+fn an_engine_outlives_its_raft_even_if_it_misses_the_restart() {
+    let mut cluster = Cluster::new();
+    let leader = cluster.quorum.leader().unwrap();
+    cluster.submit(Command::Draw);
+    cluster.quorum.crash(leader);
+    cluster.quorum.restart(leader).unwrap();
+    while cluster.quorum.poll(leader).is_some() {}
+    cluster.drive_engines();
+    assert_eq!(cluster.results, [Err(CommandError::OutcomeUnknown)]);
+
+    cluster.run();
+    cluster.submit(Command::Draw);
+    cluster.run();
+    assert_eq!(Ok(*cluster.engines[&leader].engine().state()), cluster.results[1]);
+}
+
+#[test]
+fn a_driver_that_omits_outputs_of_raft_gets_an_error() {
+    let mut cluster = Cluster::new();
+    let leader = cluster.quorum.leader().unwrap();
+    let now = cluster.quorum.now();
+    for node in (1..=3).map(NodeId) {
+        let raft = cluster.quorum.raft_mut(node).unwrap();
+        let mut engine = new_engine();
+        engine.process(now, WallTime(0), raft, |_| None);
+        assert_eq!(errors(&mut engine), "");
+
+        engine.process(now + Duration::from_secs(5), WallTime(0), raft, |_| None);
+        let missing = if node == leader { "leads epoch" } else { "high watermark" };
+        assert!(errors(&mut engine).contains(missing));
+    }
+    assert_eq!(cluster.quorum.leader(), None);
 }
