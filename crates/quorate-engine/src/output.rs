@@ -124,6 +124,12 @@ pub enum EngineError<E> {
         /// The first offset that the engine lacks.
         offset: Offset,
     },
+    /// The Raft of a `RaftEngine` has failed, or has found that the leader lacks committed records.
+    #[error("Raft cannot continue: {reason}")]
+    Raft {
+        /// What Raft has reported.
+        reason: String,
+    },
     /// Raft has had a higher high watermark than the `RaftEngine` for several seconds.
     #[error(
         "the high watermark has passed {offset}, but the engine was not told; pass all outputs of \

@@ -121,6 +121,8 @@ pub(crate) struct SnapshotScheduler {
     failure: Option<SnapshotFailure>,
     /// The error of the last cleanup.
     pub(crate) clean_error: Option<DiskJobError>,
+    /// Where the log starts after a cleanup that Raft does not know of yet.
+    pub(crate) unreported_log_start: Option<OffsetAndEpoch>,
 }
 
 /// The storage has failed the last snapshots.
@@ -153,6 +155,7 @@ impl SnapshotScheduler {
             next_clean_at: now + first,
             failure: None,
             clean_error: None,
+            unreported_log_start: None,
             config,
         }
     }

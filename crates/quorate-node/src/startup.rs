@@ -33,11 +33,15 @@ pub fn initial_raft_state(
     static_voters: Option<VoterSet>,
     votes: bool,
 ) -> Result<PersistentState, VoteLost> {
+    // Connections and disk threads end with the node, so no incarnation has to be stored.
     let election = match &recovered.vote {
         RecoveredVote::NeverVoted => None,
-        RecoveredVote::Known(state) => {
-            Some(ElectionState { epoch: state.epoch, leader: state.leader, voted: state.voted })
-        }
+        RecoveredVote::Known(state) => Some(ElectionState {
+            epoch: state.epoch,
+            leader: state.leader,
+            voted: state.voted,
+            incarnation: 0,
+        }),
         // A second vote in one epoch could elect a second leader (Raft, section 5.2).
         RecoveredVote::Lost { path, problem, min_epoch } if votes => {
             return Err(VoteLost {
@@ -47,7 +51,7 @@ pub fn initial_raft_state(
             });
         }
         RecoveredVote::Lost { min_epoch, .. } => {
-            Some(ElectionState { epoch: *min_epoch, leader: None, voted: None })
+            Some(ElectionState { epoch: *min_epoch, ..ElectionState::default() })
         }
     };
 

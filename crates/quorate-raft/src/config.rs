@@ -6,7 +6,13 @@ use quorate_types::{Endpoint, KRaftVersion, ReplicaKey, VersionRange};
 
 use crate::DiskReplacement;
 
+/// As good as forever, and small enough to be multiplied.
+const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
 /// The identity and the timeouts of a node. [`Config::new`] uses Kafka's defaults.
+///
+/// Raft keeps the election, fetch and request timeouts between a millisecond and ten years. For the
+/// unflushed appends and the bytes of a chunk, a limit of zero counts as one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(alias = "QuorumConfig")]
@@ -41,6 +47,9 @@ pub struct Config {
     pub fetch_timeout: Duration,
     /// The timeout of a request.
     pub request_timeout: Duration,
+    /// Whether Raft itself fails a request after its timeout, which is the default. Turn this off
+    /// if your transport has its own timeouts, and reports the end of every request.
+    pub times_out_requests: bool,
     /// The delay before a peer that has failed is tried again.
     pub retry_backoff: Duration,
     /// The longest delay before a successor of a resigned leader campaigns.
@@ -73,8 +82,7 @@ pub struct Config {
     /// The number of appends that may wait for the disk before
     /// [`RaftAppendError::Full`](crate::RaftAppendError::Full).
     pub max_unflushed_appends: usize,
-    /// The limit in bytes for the records in a fetch response, which the driver applies. A larger
-    /// batch is sent alone.
+    /// The limit in bytes for the records in a fetch response. A larger batch is sent alone.
     pub max_fetch_bytes: u32,
     /// The limit in bytes for a chunk of a snapshot.
     pub max_snapshot_fetch_bytes: u32,
@@ -97,6 +105,7 @@ impl Config {
             election_timeout: Duration::from_millis(1000),
             fetch_timeout: Duration::from_millis(2000),
             request_timeout: Duration::from_millis(2000),
+            times_out_requests: true,
             retry_backoff: Duration::from_millis(20),
             max_election_backoff: Duration::from_millis(1000),
             fetch_max_wait: Duration::from_millis(500),
@@ -111,6 +120,19 @@ impl Config {
             max_fetch_bytes: 1024 * 1024,
             max_snapshot_fetch_bytes: 1024 * 1024,
         }
+    }
+
+    /// Replaces the values with which a node would spin, stall or overflow.
+    pub(crate) fn clamped(mut self) -> Config {
+        for timeout in
+            [&mut self.election_timeout, &mut self.fetch_timeout, &mut self.request_timeout]
+        {
+            *timeout = (*timeout).clamp(Duration::from_millis(1), MAX_DURATION);
+        }
+        self.failover_election_delay = self.failover_election_delay.min(MAX_DURATION);
+        self.max_unflushed_appends = self.max_unflushed_appends.max(1);
+        self.max_snapshot_fetch_bytes = self.max_snapshot_fetch_bytes.max(1);
+        self
     }
 
     /// How long a leader continues without fetches from a majority.

@@ -18,6 +18,8 @@ use crate::{DiskSeq, RequestId};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DiskQueue {
     issued: DiskSeq,
+    /// The last operation that the driver has taken from the outputs.
+    polled: DiskSeq,
     durable: DiskSeq,
     /// The pending operations with their start times.
     pending: VecDeque<(DiskSeq, MonoTime)>,
@@ -27,6 +29,19 @@ pub(crate) struct DiskQueue {
 }
 
 impl DiskQueue {
+    /// A queue whose first operation follows `last`.
+    pub(crate) fn after(last: DiskSeq) -> DiskQueue {
+        DiskQueue { issued: last, polled: last, durable: last, ..DiskQueue::default() }
+    }
+
+    pub(crate) fn on_polled(&mut self, seq: DiskSeq) {
+        self.polled = seq;
+    }
+
+    pub(crate) fn last_polled(&self) -> DiskSeq {
+        self.polled
+    }
+
     pub(crate) fn push(&mut self, now: MonoTime, saves_election: bool) -> DiskSeq {
         self.issued = DiskSeq(self.issued.0 + 1);
         self.pending.push_back((self.issued, now));
@@ -47,7 +62,7 @@ impl DiskQueue {
 
     /// Marks operations as durable. Returns the responses that have waited for them, in order.
     pub(crate) fn mark_durable(&mut self, upto: DiskSeq) -> Vec<(RequestId, Response)> {
-        self.durable = self.durable.max(upto.min(self.issued));
+        self.durable = self.durable.max(upto);
         while self.pending.front().is_some_and(|(seq, _)| *seq <= self.durable) {
             self.pending.pop_front();
         }

@@ -9,14 +9,13 @@ use quorate_types::{Epoch, KRaftVersion, MonoTime, Offset, OffsetAndEpoch, Repli
 
 use crate::explain::{explain, format_voters};
 use crate::request_manager::{Peer, PeerReadiness, RequestKind};
-use crate::responses::is_valid_offset;
 use crate::role::{PartialSnapshot, RoleState};
 use crate::rpc::{
     AddVoterRequest, FetchRequest, FetchResult, PeerFetchResponse, RemoveVoterRequest, Request,
     UpdateVoterRequest,
 };
 use crate::timer::Timer;
-use crate::{DiskOp, FatalError, Raft, RaftBatch};
+use crate::{DiskOp, Raft, RaftBatch, RaftOutput};
 
 /// Fetched records stay in memory until they are written, so a broker whose disk hangs must stop
 /// fetching.
@@ -165,6 +164,7 @@ impl<P> Raft<P> {
             || (response.high_watermark > Some(self.log.end()) && !may_be_waiting_for_turn);
         let has_appended = self.append_batches(batches);
         if leader_has_more && !has_appended {
+            explain!(self, "the leader has sent no batch that continues the log at {offset}");
             return self.back_off(peer);
         }
 
@@ -203,10 +203,7 @@ impl<P> Raft<P> {
     }
 
     fn continues_log(&self, batch: &RaftBatch<P>) -> bool {
-        let has_next_offsets = batch.base == self.log.end()
-            && batch.end > batch.base
-            && is_valid_offset(batch.end)
-            && (batch.control_records.len() as i64) <= batch.end - batch.base;
+        let has_next_offsets = batch.base == self.log.end() && batch.has_valid_bounds();
 
         // Votes and fetches describe a log by its last epoch, so epochs must not decrease. A batch
         // of a later epoch than the current one is not from the log that this leader has compared:
@@ -268,10 +265,17 @@ impl<P> Raft<P> {
         // Every leader has all committed records (Leader Completeness; Raft, 5.4.3). One that lacks
         // them is forged, or was elected by voters that have lost their disks. The state machine
         // may have applied these records and cannot undo them, and this log may be their last copy.
-        // So the node keeps them and stops.
         let committed = self.high_watermark.unwrap_or_default().max(self.log.start());
         if to < committed {
-            return self.fail_permanently(FatalError::TruncatesCommitted { to, committed });
+            explain!(self, "not truncating to {to}: the records before {committed} are committed");
+            self.push_output(RaftOutput::TruncationRefused { to, committed });
+            return self.back_off(peer);
+        }
+
+        // Epochs end between batches. A disk would drop the whole batch, and leave a gap.
+        if self.log.splits_batch(to) {
+            explain!(self, "not truncating: {to} is within a batch");
+            return self.back_off(peer);
         }
 
         // The next fetch would get the same response, so it is not sent at once.

@@ -187,10 +187,8 @@ impl<R: Clone> InMemoryCluster<R> {
         node.events.clear();
         self.messages.retain(|message| message.to != id);
 
-        // After a restart the node numbers its requests anew, so it must not get old responses.
+        // The connections of the node close.
         self.pending_requests.retain(|_, pending| pending.caller != id);
-
-        // Raft relies on the driver to end each request.
         for (request, pending) in std::mem::take(&mut self.pending_requests) {
             if pending.to == id {
                 self.queue_response(pending.caller, pending.call, Err(RpcError::Disconnected));
@@ -216,7 +214,7 @@ impl<R: Clone> InMemoryCluster<R> {
         let config = Config::new(ReplicaKey::new(id, None));
         let state = PersistentState {
             election: node.election,
-            log: LogSummary::of_batches(&node.log),
+            log: LogSummary::of_batches(&node.log)?,
             static_voters: Some(self.voters.clone()),
         };
         node.raft = Some(Raft::new(config, state, self.rng.fork(), self.now)?);
@@ -340,7 +338,9 @@ impl<R: Clone> InMemoryCluster<R> {
         // Raft names a range of the log, and the driver adds its batches. There are no snapshots.
         let log = self.nodes.get(&id).map_or(&[][..], |node| &node.log);
         let read_log = |range: Range<Offset>| {
-            log.iter().filter(|batch| range.contains(&batch.base)).cloned().collect()
+            // Messages in memory have no size limit.
+            let first = log.partition_point(|batch| batch.base < range.start);
+            log[first..].iter().map(|batch| (0, batch.clone()))
         };
         let read_snapshot = |_: &_| (0, Vec::new());
 

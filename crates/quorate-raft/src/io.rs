@@ -1,8 +1,6 @@
 //! The inputs and outputs of the state machine.
 //!
-//! The driver has to keep three orders: disk operations are executed in the order of their
-//! [`DiskSeq`], all outputs are taken before the next input, and messages to a peer are sent in the
-//! order of the outputs.
+//! The crate's documentation lists the duties of the driver.
 
 use std::time::Duration;
 
@@ -11,22 +9,27 @@ use quorate_types::{
     VoterSet,
 };
 
+use crate::responses::is_valid_offset;
 use crate::{ElectionState, rpc};
 
-/// The id of a received request, which the driver chooses.
+/// The id of a received request, which the driver chooses. If the driver uses the id of a request
+/// that has no response yet, that request is [cancelled](RaftInput::RequestCancelled).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// The id of a request that this node sends. An id is never used twice.
+/// The id of a request that this node sends. An id is never used twice, also not after a
+/// restart; see [`ElectionState::incarnation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct OutboundId(pub u64);
 
-/// The id of a linearizable read. The driver numbers its reads in ascending order from 1.
+/// The id of a linearizable read. The driver numbers its reads in ascending order. An id that
+/// does not ascend is safe, but the confirmation of all pending reads starts again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct ReadId(pub u64);
 
-/// The number of a disk operation. The first is 1.
+/// The number of a disk operation. The numbers ascend from 1, with a gap at each restart; see
+/// [`ElectionState::incarnation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct DiskSeq(pub u64);
 
@@ -70,6 +73,13 @@ impl<P> RaftBatch<P> {
     pub fn data(base: Offset, count: i64, epoch: Epoch, payload: P) -> RaftBatch<P> {
         RaftBatch { base, end: base + count, epoch, control_records: Vec::new(), payload }
     }
+
+    /// Whether the batch has at least one offset, and one for each control record.
+    pub(crate) fn has_valid_bounds(&self) -> bool {
+        is_valid_offset(self.base)
+            && is_valid_offset(self.end)
+            && self.end - self.base >= self.control_records.len().max(1) as i64
+    }
 }
 
 /// The events that the driver reports.
@@ -90,8 +100,8 @@ pub enum RaftInput<P> {
         /// The request.
         from: RequestId,
     },
-    /// A request of this node has ended. Each request ends exactly once, at the latest after its
-    /// timeout.
+    /// A request of this node has ended. Raft ignores the result if the request has ended before,
+    /// or was sent before a restart.
     Response {
         /// The id of the request.
         call: OutboundId,
@@ -99,7 +109,7 @@ pub enum RaftInput<P> {
         result: Result<rpc::PeerResponse<P>, RpcError>,
     },
     /// A part of a peer's response has arrived. This input is optional: report it at intervals if a
-    /// response can take longer than the fetch timeout, and extend that request's timeout too.
+    /// response can take longer than the fetch timeout. It restarts the request's timeout.
     Receiving {
         /// The peer.
         node: NodeId,
@@ -115,7 +125,8 @@ pub enum RaftInput<P> {
         /// The peer.
         node: NodeId,
     },
-    /// All disk operations up to this one are executed and synced.
+    /// All disk operations up to this one are executed and synced. A report for an operation that
+    /// the driver has not received is a [`FatalError`].
     Durable {
         /// The last operation.
         upto: DiskSeq,
@@ -130,25 +141,26 @@ pub enum RaftInput<P> {
     SnapshotInstalled {
         /// The snapshot.
         id: OffsetAndEpoch,
-        /// Its size in bytes.
-        size: u64,
-        /// The voter set in the snapshot, if there is one.
+        /// The voter set in the snapshot. Only a static quorum may have none.
         voters: Option<VoterSet>,
         /// The `kraft.version` in the snapshot.
         version: KRaftVersion,
     },
-    /// This node has written a snapshot of its own state.
+    /// This node has written and synced a snapshot of its state. A snapshot before the start
+    /// of the log is ignored. Any other [invalid id](crate::Raft::is_valid_snapshot_id) is a
+    /// [`FatalError`].
     SnapshotAdded {
         /// The snapshot. Its end is not above the high watermark.
         id: OffsetAndEpoch,
         /// Its size in bytes.
         size: u64,
     },
-    /// Old records and snapshots have been deleted.
+    /// Old records or snapshots have been deleted. It is a [`FatalError`] unless the
+    /// [latest snapshot](crate::Raft::latest_snapshot) remains, and covers the deleted records.
     LogStartMoved {
         /// The new start of the log.
         log_start: Offset,
-        /// The earliest remaining snapshot.
+        /// The earliest remaining snapshot. Raft does not use snapshots that end before the log.
         earliest: OffsetAndEpoch,
     },
     /// Asks the leader to confirm that it still leads, for a linearizable read. Success is reported
@@ -188,8 +200,8 @@ pub enum RaftOutput<P> {
         /// The answer.
         body: rpc::Response,
     },
-    /// Send a request now, and report its outcome with exactly one [`RaftInput::Response`]. Raft
-    /// has already waited for the disk writes that the request depends on.
+    /// Send a request now, and report its outcome with [`RaftInput::Response`]. Raft has
+    /// already waited for the disk writes that the request depends on.
     SendRequest {
         /// The id for the response.
         call: OutboundId,
@@ -197,7 +209,8 @@ pub enum RaftOutput<P> {
         to: Destination,
         /// The request.
         body: rpc::Request,
-        /// After this time the driver reports [`RpcError::TimedOut`].
+        /// After this time the driver can forget the request; see
+        /// [`Config::times_out_requests`](crate::Config::times_out_requests).
         timeout: Duration,
     },
     /// All records before this offset are committed, and durable on this node. It never decreases.
@@ -231,6 +244,17 @@ pub enum RaftOutput<P> {
         version: KRaftVersion,
         /// The voter set.
         voters: VoterSet,
+    },
+    /// The leader has demanded the truncation of committed records, and this node has refused.
+    ///
+    /// Either the response is forged, or voters have lost their disks and elected a leader without
+    /// these records. In the second case this output repeats with each fetch, and this log may be
+    /// the last copy of the records. Stop the node to preserve it, as quorate's own nodes do.
+    TruncationRefused {
+        /// The demanded end of the log.
+        to: Offset,
+        /// The high watermark of this node.
+        committed: Offset,
     },
     /// The node has failed and stopped for good.
     Fatal {
@@ -341,7 +365,8 @@ pub enum RaftAppendError {
     Invalid,
 }
 
-/// The reason why a node has stopped for good.
+/// The reason why a node has stopped for good: its disk has failed, or the driver has reported
+/// something about the disk that cannot be true. Raft has not acted on that report.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FatalError {
@@ -351,12 +376,79 @@ pub enum FatalError {
         /// The operation.
         seq: DiskSeq,
     },
-    /// The leader requests to truncate committed records.
-    #[error("the leader asks to truncate to {to}, below the committed {committed}")]
-    TruncatesCommitted {
-        /// The requested end of the log.
-        to: Offset,
+    /// [`RaftInput::Durable`] names an operation that the driver has not received.
+    #[error(
+        "disk operation {} is reported as durable, but the last issued operation is {}",
+        .reported.0, .issued.0
+    )]
+    UnissuedOperation {
+        /// The reported operation.
+        reported: DiskSeq,
+        /// The last operation that the driver has received.
+        issued: DiskSeq,
+    },
+    /// [`RaftInput::Durable`] covers an installation that has not been reported.
+    #[error("the installation of snapshot {id} is reported as durable before SnapshotInstalled")]
+    UnreportedInstallation {
+        /// The snapshot.
+        id: OffsetAndEpoch,
+    },
+    /// [`RaftInput::SnapshotInstalled`] names a snapshot that Raft has not asked to install.
+    #[error(
+        "snapshot {id} is reported as installed, but Raft has not requested that; report this \
+         node's own snapshots with SnapshotAdded"
+    )]
+    UnrequestedInstallation {
+        /// The snapshot.
+        id: OffsetAndEpoch,
+    },
+    /// An installed snapshot of a dynamic quorum lacks the voter set or the `kraft.version`.
+    #[error(
+        "the voters of this quorum can change, but the installed snapshot {id} lacks the voter set \
+         or the kraft.version; each snapshot must contain both"
+    )]
+    SnapshotWithoutVoters {
+        /// The snapshot.
+        id: OffsetAndEpoch,
+    },
+    /// A snapshot contains records that are not known to be committed.
+    #[error("snapshot {id} ends beyond the high watermark {committed}")]
+    UncommittedSnapshot {
+        /// The snapshot.
+        id: OffsetAndEpoch,
         /// The high watermark of this node.
         committed: Offset,
+    },
+    /// The log has another epoch at the end of a snapshot.
+    #[error(
+        "snapshot {id} does not match the log; its id must be the end and the epoch of its last \
+         batch"
+    )]
+    SnapshotOfOtherLog {
+        /// The snapshot.
+        id: OffsetAndEpoch,
+    },
+    /// A snapshot ends within a batch. Raft notices this only for recent batches.
+    #[error("a snapshot ends at {at}, within a batch; it must contain whole batches")]
+    SplitBatch {
+        /// The end of the snapshot.
+        at: Offset,
+    },
+    /// [`RaftInput::LogStartMoved`] names records that no snapshot covers.
+    #[error(
+        "the log is reported to start at {log_start}, but snapshots cover only the records before \
+         {covered}; report a snapshot with SnapshotAdded before deleting its records"
+    )]
+    UncoveredDeletion {
+        /// The reported start of the log.
+        log_start: Offset,
+        /// The end of the latest snapshot, or zero.
+        covered: Offset,
+    },
+    /// [`RaftInput::LogStartMoved`] names an earliest snapshot that is after the latest snapshot.
+    #[error("the earliest remaining snapshot {id} has not been reported with SnapshotAdded")]
+    UnknownSnapshot {
+        /// The snapshot.
+        id: OffsetAndEpoch,
     },
 }

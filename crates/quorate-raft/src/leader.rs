@@ -43,7 +43,7 @@ impl<P> Raft<P> {
         base: Offset,
         batches: Vec<RaftBatch<P>>,
     ) -> Result<(), RaftAppendError> {
-        self.now = self.now.max(now);
+        self.advance_time(now);
 
         // The state machine has decided on these records with the log as it knew it. If that was in
         // another epoch or at another end, there may be records that it has not seen.
@@ -281,6 +281,7 @@ impl<P> Raft<P> {
             leadership: self.leadership(),
             high_watermark: leader_state.high_watermark,
             log_start: self.log.start(),
+            max_bytes: self.config.max_fetch_bytes,
             body: self.log.validate_offset_and_epoch(fetch.offset, fetch.last_epoch),
         }
     }
@@ -429,7 +430,7 @@ fn has_valid_numbers(fetch: &FetchRequest) -> bool {
 fn are_valid_appends<P>(batches: &[RaftBatch<P>], base: Offset, epoch: Epoch) -> bool {
     let mut end = base;
     for batch in batches {
-        let is_next = batch.base == end && batch.end > batch.base && batch.epoch == epoch;
+        let is_next = batch.base == end && batch.has_valid_bounds() && batch.epoch == epoch;
         if !is_next || !batch.control_records.is_empty() {
             return false;
         }

@@ -20,7 +20,8 @@ use crate::{Raft, RequestId};
 
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderTransfer {
-    request: RequestId,
+    /// `None` if the request was cancelled.
+    request: Option<RequestId>,
     /// When the current step fails.
     deadline: MonoTime,
     stage: TransferStage,
@@ -52,7 +53,7 @@ impl<P> Raft<P> {
         let stage = TransferStage::Probing { target, end: self.log.end() };
         let deadline = self.now + self.config.election_timeout;
         if let RoleState::Leader(leader_state) = &mut self.role {
-            leader_state.transfer = Some(LeaderTransfer { request: from, deadline, stage });
+            leader_state.transfer = Some(LeaderTransfer { request: Some(from), deadline, stage });
         }
     }
 
@@ -160,17 +161,27 @@ impl<P> Raft<P> {
 
     fn finish_leader_transfer(&mut self, response: TransferLeaderResponse) {
         if let RoleState::Leader(leader_state) = &mut self.role
-            && let Some(transfer) = leader_state.transfer.take()
+            && let Some(LeaderTransfer { request: Some(request), .. }) =
+                leader_state.transfer.take()
         {
-            self.respond(transfer.request, Response::TransferLeader(response));
+            self.respond(request, Response::TransferLeader(response));
+        }
+    }
+
+    /// The transfer continues, but that request gets no response.
+    pub(crate) fn cancel_transfer_response(&mut self, cancelled: RequestId) {
+        if let RoleState::Leader(leader_state) = &mut self.role
+            && let Some(transfer) = &mut leader_state.transfer
+        {
+            transfer.request.take_if(|request| *request == cancelled);
         }
     }
 
     /// The leadership has ended for another reason.
     pub(crate) fn fail_leader_transfer(&mut self, transfer: Option<LeaderTransfer>) {
-        if let Some(transfer) = transfer {
+        if let Some(LeaderTransfer { request: Some(request), .. }) = transfer {
             let response = TransferLeaderResponse::from_error(ErrorCode::NotLeaderOrFollower);
-            self.respond(transfer.request, Response::TransferLeader(response));
+            self.respond(request, Response::TransferLeader(response));
         }
     }
 }

@@ -45,14 +45,16 @@
 //! | voter changes | `membership.rs` |
 //! | two processes with one id | `identity.rs` |
 //! | snapshots | `snapshot.rs` |
+//! | the driver's reports about its disk | `disk_reports.rs` |
 //! | reads | `linearizable_reads.rs` |
 //!
 //! # How to drive it
-//! The *driver* is your code that performs the I/O. After each call to [`Raft::handle`] or
-//! [`Raft::append`], drain the outputs with [`Raft::poll`] and execute them in order. Report
-//! completed disk operations with [`RaftInput::Durable`]. Some outputs are only safe after a disk
-//! write. Raft withholds those outputs until the write is durable, so the driver does not need to
-//! track these dependencies:
+//! The *driver* is your code that performs the I/O. It has these duties:
+//!
+#![doc = include_str!("driver_duties.md")]
+//!
+//! Some outputs are only safe after a disk write. Raft withholds those outputs until the write is
+//! durable, so the driver does not need to track these dependencies:
 //!
 //! | Output | What must be durable first |
 //! |---|---|
@@ -71,13 +73,14 @@
 //!   epoch, even after a restart. This invariant requires disks that keep their data. A dynamic
 //!   quorum (KIP-853) detects a wiped disk by its new directory id, but a static quorum cannot.
 //! - Records below the high watermark are never truncated. A fetch response that demands such a
-//!   truncation is a [`FatalError`]. A snapshot that ends below the high watermark is refused.
+//!   truncation is refused, and so is a snapshot that ends below the high watermark.
 //! - After a failed disk operation, the node stops voting and stops acknowledging records.
 //! - A node has at most one fetch in flight, across all peers. Fetches that the node sent before
 //!   its last change of role do not count.
 //!
-//! Assertions only check conditions that a bug in this crate would break. Bad input from a peer or
-//! a disk is refused, ignored, or reported as an error.
+//! Assertions only check conditions that a bug in this crate would break. A bad message of a peer
+//! is refused or dropped, and a late or repeated report of the driver is ignored. Only a failed
+//! disk, or a report about the disk that cannot be true, stops the node with a [`FatalError`].
 //!
 //! # Logging
 //! Each decision about a vote, an epoch, a truncation or the voter set is logged with its reason,
@@ -179,7 +182,8 @@
 //!                 RaftOutput::SendResponse { to, body } => {
 //!                     let (caller, call) = callers[&to];
 //!                     let read_log = |range: std::ops::Range<Offset>| {
-//!                         log.iter().filter(|it| range.contains(&it.base)).cloned().collect()
+//!                         let batches = log.iter().filter(move |batch| range.contains(&batch.base));
+//!                         batches.map(|batch| (batch.payload.len() as u64, batch.clone()))
 //!                     };
 //!                     let response = body.into_peer_response(read_log, |_| (0, "")).unwrap();
 //!                     let input = RaftInput::Response { call, result: Ok(response) };
@@ -223,6 +227,7 @@ mod config;
 mod describe_quorum;
 mod disk_queue;
 mod disk_replacement;
+mod disk_reports;
 mod election;
 mod explain;
 mod follower;
@@ -239,6 +244,7 @@ mod leader_transfer;
 mod linearizable_reads;
 mod log;
 mod membership;
+mod peer_response;
 mod pending_fetches;
 mod persistent_state;
 mod quorum_epoch;

@@ -24,15 +24,15 @@ use crate::{Raft, RaftOutput, ReadId};
 /// The reads of a leader.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PendingReads {
-    last_requested: ReadId,
-    confirmed: ReadId,
+    last_requested: Option<ReadId>,
+    confirmed: Option<ReadId>,
     /// The last read before the latest BeginQuorumEpoch that each voter has accepted.
-    accepted: BTreeMap<NodeId, ReadId>,
+    accepted: BTreeMap<NodeId, Option<ReadId>>,
 }
 
 impl PendingReads {
     /// The last read that a new BeginQuorumEpoch confirms.
-    pub(crate) fn last_requested(&self) -> ReadId {
+    pub(crate) fn last_requested(&self) -> Option<ReadId> {
         self.last_requested
     }
 
@@ -66,7 +66,7 @@ impl PendingReads {
         }
 
         self.confirmed = reached;
-        Some(reached)
+        reached
     }
 }
 
@@ -74,7 +74,16 @@ impl<P> Raft<P> {
     /// Adds a read. Ignored unless this node leads.
     pub(crate) fn on_read(&mut self, id: ReadId) {
         if let RoleState::Leader(leader_state) = &mut self.role {
-            leader_state.reads.last_requested = leader_state.reads.last_requested.max(id);
+            let reads = &mut leader_state.reads;
+            if Some(id) > reads.last_requested {
+                reads.last_requested = Some(id);
+            } else {
+                // Confirming a larger id would confirm this read too, with requests that were sent
+                // before this read began.
+                reads.confirmed = None;
+                reads.accepted.clear();
+                self.requests.forget_reads();
+            }
 
             if let Some(at) = &mut leader_state.announce_commit_at
                 && self.config.has_follower_reads
@@ -85,7 +94,7 @@ impl<P> Raft<P> {
     }
 
     /// A voter has accepted a BeginQuorumEpoch that was sent after `read` had begun.
-    pub(crate) fn on_begin_quorum_epoch_response(&mut self, voter: NodeId, read: ReadId) {
+    pub(crate) fn on_begin_quorum_epoch_response(&mut self, voter: NodeId, read: Option<ReadId>) {
         if let RoleState::Leader(leader_state) = &mut self.role {
             leader_state.reads.accepted.insert(voter, read);
         }

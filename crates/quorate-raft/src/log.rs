@@ -8,6 +8,7 @@
 //! Invariants:
 //! - `start <= end`. Every epoch in `epochs` starts before `end`, and both columns ascend.
 //! - `durable_end <= end`. A crash does not remove the records before `durable_end`.
+//! - Every snapshot ends within `start..=end`. There is a snapshot unless `start` is zero.
 //! - Operations that are not durable yet are in `pending`, in order.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,6 +18,9 @@ use quorate_types::{Epoch, Offset, OffsetAndEpoch};
 
 use crate::rpc::FetchResult;
 use crate::{DiskSeq, LogSummary, RaftBatch};
+
+/// The bounds of so many batches are kept, so that the memory does not grow with the log.
+const MAX_RECENT_BATCHES: usize = 1024;
 
 /// The effect of a pending disk operation on the durable end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +37,8 @@ pub(crate) struct Log {
     end: Offset,
     durable_end: Offset,
     epochs: Vec<(Epoch, Offset)>,
+    /// The latest data batches that have several records.
+    recent_batches: VecDeque<Range<Offset>>,
     pending: VecDeque<PendingOp>,
     snapshots: BTreeMap<OffsetAndEpoch, u64>,
 }
@@ -40,18 +46,16 @@ pub(crate) struct Log {
 impl Log {
     /// The log after log recovery.
     pub(crate) fn from_summary(summary: &LogSummary) -> Log {
-        // The checkpoint `0-0` comes from formatting. It stands for no records and is never served.
-        let mut snapshots = summary.snapshots.clone();
-        snapshots.remove(&OffsetAndEpoch::default());
-
-        Log {
+        let mut log = Log {
             start: summary.start,
             end: summary.end,
             durable_end: summary.end,
             epochs: summary.epochs.clone(),
-            pending: VecDeque::new(),
-            snapshots,
-        }
+            snapshots: summary.usable_snapshots(),
+            ..Log::default()
+        };
+        log.trim_to_start();
+        log
     }
 
     /// Checks the invariants of the module, once every appended batch has its disk operation.
@@ -66,6 +70,10 @@ impl Log {
         debug_assert!(
             self.epochs.last().is_none_or(|(_, from)| *from < end),
             "the last epoch has no record before {end}"
+        );
+        debug_assert!(
+            (start..=end).contains(&self.earliest_snapshot().unwrap_or_default().offset),
+            "the earliest snapshot is outside the log {start}..{end}"
         );
     }
 
@@ -82,6 +90,13 @@ impl Log {
             self.epochs.push((batch.epoch, batch.base));
         }
         self.end = batch.end;
+
+        if batch.end - batch.base > 1 && batch.control_records.is_empty() {
+            if self.recent_batches.len() == MAX_RECENT_BATCHES {
+                self.recent_batches.pop_front();
+            }
+            self.recent_batches.push_back(batch.base..batch.end);
+        }
     }
 
     /// Records the disk operation of the batches that were added.
@@ -101,6 +116,7 @@ impl Log {
         self.end = end;
         self.durable_end = self.durable_end.min(end);
         self.epochs.retain(|(_, start)| *start < end);
+        self.recent_batches.retain(|batch| batch.end <= end);
 
         // Earlier appends may still be syncing. When they finish, they must not vouch for the new
         // records that will have taken these offsets.
@@ -121,6 +137,7 @@ impl Log {
         self.end = id.offset;
         self.durable_end = id.offset;
         self.epochs.clear();
+        self.recent_batches.clear();
 
         // As in a truncation, pending appends were for records that are gone.
         for op in &mut self.pending {
@@ -143,20 +160,24 @@ impl Log {
 
     /// Adds a snapshot that this node has written.
     pub(crate) fn add_snapshot(&mut self, id: OffsetAndEpoch, size: u64) {
-        if id != OffsetAndEpoch::default() {
-            self.snapshots.insert(id, size);
-        }
+        self.snapshots.insert(id, size);
     }
 
     /// The records before `start` and the snapshots before `earliest` have been deleted.
     pub(crate) fn advance_start(&mut self, start: Offset, earliest: OffsetAndEpoch) {
         self.snapshots.retain(|id, _| *id >= earliest);
+        self.start = self.start.max(start);
+        self.trim_to_start();
+    }
 
-        let start = start.min(self.end);
-        if start <= self.start {
-            return;
-        }
-        self.start = start;
+    /// Forgets the snapshots and epochs before the start of the log.
+    fn trim_to_start(&mut self) {
+        let start = self.start;
+
+        // The earliest snapshot stands for the deleted records when logs are compared. If that
+        // snapshot ended before the start, later epochs could lie in between, and a log that has
+        // diverged there would pass as a prefix.
+        self.snapshots.retain(|id, _| id.offset >= start);
 
         // The epoch of the first remaining record now begins at the start. An empty log has none.
         let first_epoch = self.epoch_at(start);
@@ -173,6 +194,19 @@ impl Log {
             return None;
         }
         Some(self.epoch_at(end - 1))
+    }
+
+    /// Whether `id` can be the end of records that are no longer in the log.
+    pub(crate) fn is_compacted(&self, id: OffsetAndEpoch) -> bool {
+        let earliest = self.earliest_snapshot().unwrap_or_default();
+        let is_earlier = id.offset < earliest.offset && id.epoch <= earliest.epoch;
+        (Offset::ZERO..=self.start).contains(&id.offset) && (is_earlier || id == earliest)
+    }
+
+    /// Whether `offset` is known to lie between two records of one batch.
+    pub(crate) fn splits_batch(&self, offset: Offset) -> bool {
+        let index = self.recent_batches.partition_point(|batch| batch.end <= offset);
+        self.recent_batches.get(index).is_some_and(|batch| batch.start < offset)
     }
 
     pub(crate) fn start(&self) -> Offset {

@@ -428,7 +428,9 @@ impl<P> Raft<P> {
         let Some(change) = self.pending_voter_change() else {
             return;
         };
-        if change.pending_request.is_none() {
+        if change.pending_request.is_none()
+            && matches!(change.stage, VoterChangeStage::Appended { .. })
+        {
             return;
         }
         let expires = change.expires;
@@ -477,6 +479,13 @@ impl<P> Raft<P> {
             && let Some(change) = leader_state.voter_change.take()
         {
             self.respond_to_voter_change(change.pending_request, response);
+        }
+    }
+
+    /// The change continues, but that request gets no response.
+    pub(crate) fn cancel_voter_change_response(&mut self, cancelled: RequestId) {
+        if let Some(change) = self.pending_voter_change() {
+            change.pending_request.take_if(|(request, _)| *request == cancelled);
         }
     }
 
@@ -614,7 +623,7 @@ impl<P> Raft<P> {
         to: KRaftVersion,
         validate_only: bool,
     ) -> Result<(), UpgradeError> {
-        self.now = self.now.max(now);
+        self.advance_time(now);
         let RoleState::Leader(leader_state) = &self.role else {
             return Err(UpgradeError::NotLeader);
         };

@@ -5,7 +5,7 @@
 //! change the state and respond. A request that has failed is sent again, because the state still
 //! needs it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_types::{
@@ -21,13 +21,16 @@ use crate::log::Log;
 use crate::pending_fetches::PendingFetches;
 use crate::request_manager::{Peer, PeerReadiness, RequestKind, RequestManager};
 use crate::role::{PartialSnapshot, Role, RoleState};
-use crate::rpc::{LeaderAndEpoch, Request, Response};
+use crate::rpc::{ApiVersionsResponse, LeaderAndEpoch, Request, Response};
 use crate::timer::{RoleTimer, Timer};
 use crate::voter_set_history::VoterSetHistory;
 use crate::{
     Config, Destination, DiskOp, DiskReplacement, DiskSeq, ElectionState, FatalError, OutboundId,
     PersistentState, PersistentStateError, RaftInput, RaftOutput, RequestId,
 };
+
+/// A timer that started at the very end of time would expire again and again.
+const MAX_TIME: MonoTime = MonoTime(u64::MAX / 4 * 3);
 
 /// The Raft state machine of a node. The [crate](crate) documentation describes how it is driven.
 ///
@@ -65,11 +68,13 @@ pub struct Raft<P> {
     /// How long a sync takes while the disk is slow, and otherwise zero.
     pub(crate) slow_sync_time: Duration,
     /// The snapshot that is about to replace the log.
-    pub(crate) installing: Option<OffsetAndEpoch>,
+    pub(crate) installing: Option<PartialSnapshot>,
     /// The snapshot that a Prospective voter was fetching, and from which leader.
     pub(crate) paused_snapshot: Option<(ElectionState, PartialSnapshot)>,
     /// The deadline of the shutdown.
     pub(crate) shutdown_deadline: Option<MonoTime>,
+    /// The received requests whose responses the driver has not taken yet.
+    open_requests: BTreeSet<RequestId>,
     stopped: bool,
     failed: bool,
     last_reported: LastReportedState,
@@ -104,6 +109,9 @@ impl<P> Raft<P> {
     ) -> Result<Raft<P>, PersistentStateError> {
         state.log.check_consistency()?;
 
+        let config = config.clamped();
+        let now = now.min(MAX_TIME);
+        let last_id = state.election.unwrap_or_default().last_used_id();
         let fallback = state.static_voters.unwrap_or_default();
         let mut raft = Raft {
             disk_replacement: config.disk_replacement,
@@ -119,8 +127,8 @@ impl<P> Raft<P> {
             log: Log::from_summary(&state.log),
             voter_set_history: VoterSetHistory::new(fallback, &state.log.control_records),
             identity: IdentityState::default(),
-            disk: DiskQueue::default(),
-            requests: RequestManager::default(),
+            disk: DiskQueue::after(DiskSeq(last_id)),
+            requests: RequestManager::after(OutboundId(last_id)),
             pending_fetches: PendingFetches::default(),
             high_watermark: None,
             gone_leader_epoch: None,
@@ -129,6 +137,7 @@ impl<P> Raft<P> {
             installing: None,
             paused_snapshot: None,
             shutdown_deadline: None,
+            open_requests: BTreeSet::new(),
             stopped: false,
             failed: false,
             last_reported: LastReportedState::default(),
@@ -151,37 +160,27 @@ impl<P> Raft<P> {
     /// Processes one input, and any timeouts that have expired by `now`. Afterwards, call
     /// [`poll`](Self::poll) until it returns `None`.
     pub fn handle(&mut self, now: MonoTime, input: RaftInput<P>) {
-        self.now = self.now.max(now);
+        self.advance_time(now);
 
         match input {
             RaftInput::Request { from, body } => self.on_request(from, body),
-            RaftInput::RequestCancelled { from } => {
-                self.pending_fetches.remove(from);
-                self.disk.drop_deferred_response(from);
-            }
-            RaftInput::Response { call, result } if self.failed => {
-                self.on_response_after_failure(call, result.is_ok());
-            }
+            RaftInput::RequestCancelled { from } => self.cancel_request(from),
+            RaftInput::Response { call, result } => self.on_response(call, result),
             // This includes `Durable`: after a failed sync the kernel may drop the unwritten pages,
             // so a later sync that succeeds proves nothing.
             _ if self.failed => {}
             RaftInput::Tick => {}
-            RaftInput::Response { call, result } => self.on_response(call, result),
             RaftInput::Receiving { node } => self.on_receiving(node),
             RaftInput::SlowDisk { sync_time } => self.slow_sync_time = sync_time,
             RaftInput::PeerDown { node } => self.on_peer_down(node),
             RaftInput::Durable { upto } => self.on_durable(upto),
             RaftInput::DiskFailed { seq } => self.fail_permanently(FatalError::Disk { seq }),
-            RaftInput::SnapshotInstalled { id, size, voters, version } => {
-                self.on_snapshot_installed(id, size, voters, version)
+            RaftInput::SnapshotInstalled { id, voters, version } => {
+                self.on_snapshot_installed(id, voters, version)
             }
-            RaftInput::SnapshotAdded { id, size } => {
-                if self.is_valid_snapshot_id(id) {
-                    self.log.add_snapshot(id, size);
-                }
-            }
+            RaftInput::SnapshotAdded { id, size } => self.on_snapshot_added(id, size),
             RaftInput::LogStartMoved { log_start, earliest } => {
-                self.log.advance_start(log_start, earliest)
+                self.on_log_start_moved(log_start, earliest)
             }
             RaftInput::Read { id } => self.on_read(id),
             RaftInput::Resign { epoch } => self.on_resign(epoch),
@@ -193,6 +192,13 @@ impl<P> Raft<P> {
 
     /// Removes and returns the next output. Execute the outputs in this order.
     pub fn poll(&mut self) -> Option<RaftOutput<P>> {
+        match self.outputs.front()? {
+            RaftOutput::Disk { seq, .. } => self.disk.on_polled(*seq),
+            RaftOutput::SendResponse { to, .. } => {
+                self.open_requests.remove(to);
+            }
+            _ => {}
+        }
         self.outputs.pop_front()
     }
 
@@ -317,10 +323,9 @@ impl<P> Raft<P> {
         self.voter_set_history.members_before(end)
     }
 
-    /// Whether Raft would accept `id` in [`RaftInput::SnapshotAdded`]. The record before
-    /// `id.offset` must be in the log, must be committed, and must have the epoch `id.epoch`.
-    pub fn is_valid_snapshot_id(&self, id: OffsetAndEpoch) -> bool {
-        Some(id.offset) <= self.high_watermark && self.log.epoch_before(id.offset) == Some(id.epoch)
+    /// The snapshot that this node offers to followers. You may delete the records before its end.
+    pub fn latest_snapshot(&self) -> Option<OffsetAndEpoch> {
+        self.log.latest_snapshot()
     }
 
     /// The sequence number of the latest [`RaftOutput::Disk`], which may not be durable yet.
@@ -334,6 +339,10 @@ impl<P> Raft<P> {
     }
 
     fn on_request(&mut self, from: RequestId, body: Request) {
+        // The driver would send the response to an earlier request with this id to the new caller.
+        self.cancel_request(from);
+        self.open_requests.insert(from);
+
         if self.failed {
             return self.respond_with_error(from, &body, ErrorCode::BrokerNotAvailable);
         }
@@ -357,24 +366,31 @@ impl<P> Raft<P> {
             Request::UpdateVoter(update) => self.on_update_voter(from, update),
             Request::TransferLeader(target) => self.on_transfer_leader(from, target),
             Request::ApiVersions => {
-                self.respond(from, Response::ApiVersions(ErrorCode::UnknownServerError));
+                let kraft_versions = Some(self.config.kraft_versions);
+                let response = ApiVersionsResponse { error: ErrorCode::None, kraft_versions };
+                self.respond(from, Response::ApiVersions(response));
             }
         }
     }
 
-    fn on_durable(&mut self, upto: DiskSeq) {
-        for (to, body) in self.disk.mark_durable(upto) {
-            self.push_output(RaftOutput::SendResponse { to, body });
+    fn cancel_request(&mut self, from: RequestId) {
+        if !self.open_requests.remove(&from) {
+            return;
         }
 
-        self.log.mark_durable(upto);
-        self.advance_high_watermark();
+        self.pending_fetches.remove(from);
+        self.cancel_voter_change_response(from);
+        self.cancel_transfer_response(from);
+        self.disk.drop_deferred_response(from);
+        self.outputs
+            .retain(|output| !matches!(output, RaftOutput::SendResponse { to, .. } if *to == from));
     }
 
     /// Handles timeouts, sends requests, reports changes, and determines the next deadline.
     pub(crate) fn run_due_actions(&mut self) {
         // Each step below schedules a tick for whatever it still waits for.
         self.deadline = None;
+        self.expire_requests();
 
         if !self.failed {
             self.update_foreign_entry();
@@ -397,6 +413,9 @@ impl<P> Raft<P> {
         // them back, this node could vote again in that epoch (Ongaro's thesis, 3.8).
         if self.disk.is_election_durable() {
             self.send_requests();
+        }
+        if let Some((expires_at, _)) = self.requests.next_expiry() {
+            self.schedule_tick(expires_at);
         }
 
         self.confirm_reads();
@@ -510,26 +529,13 @@ impl<P> Raft<P> {
         self.disk.drop_deferred_responses();
         self.push_output(RaftOutput::Fatal { reason });
     }
-
-    /// After a failure, a response only decides whether EndQuorumEpoch is sent again. Its epoch is
-    /// not adopted, because it could not be saved.
-    fn on_response_after_failure(&mut self, call: OutboundId, has_response: bool) {
-        let Some(pending) = self.requests.remove_request(call) else {
-            return;
-        };
-        if !matches!((pending.peer, &self.role), (Peer::Node(_), RoleState::Resigned(_))) {
-            return;
-        }
-
-        if !has_response {
-            self.back_off(pending.peer);
-        } else if pending.kind == RequestKind::EndQuorumEpoch {
-            self.on_end_quorum_epoch_response(pending.peer);
-        }
-    }
 }
 
 impl<P> Raft<P> {
+    pub(crate) fn advance_time(&mut self, now: MonoTime) {
+        self.now = now.clamp(self.now, MAX_TIME);
+    }
+
     pub(crate) fn push_output(&mut self, output: RaftOutput<P>) {
         self.outputs.push_back(output);
     }
@@ -613,17 +619,14 @@ impl<P> Raft<P> {
             "a failed node sends {kind:?}"
         );
 
-        let call = self.requests.add_pending_request(peer, kind);
+        let timeout = self.config.request_timeout;
+        let expires_at = self.config.times_out_requests.then(|| self.now + timeout);
+        let call = self.requests.add_pending_request(peer, kind, expires_at);
         let to = match peer {
             Peer::Bootstrap(index) => Destination::Bootstrap(index),
             Peer::Node(id) => Destination::Node { id, endpoints },
         };
-        self.push_output(RaftOutput::SendRequest {
-            call,
-            to,
-            body,
-            timeout: self.config.request_timeout,
-        });
+        self.push_output(RaftOutput::SendRequest { call, to, body, timeout });
     }
 
     fn peer_endpoints(&self, id: NodeId) -> Vec<Endpoint> {

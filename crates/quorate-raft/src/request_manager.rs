@@ -33,7 +33,7 @@ pub(crate) enum RequestKind {
     Vote,
     /// With the last read that had begun.
     BeginQuorumEpoch {
-        read: ReadId,
+        read: Option<ReadId>,
     },
     EndQuorumEpoch,
     Fetch {
@@ -74,6 +74,8 @@ pub(crate) struct PendingRequest {
     pub(crate) kind: RequestKind,
     /// Whether the role has not changed since the request.
     pub(crate) is_from_current_role: bool,
+    /// `None` if the driver reports timeouts.
+    expires_at: Option<MonoTime>,
 }
 
 /// Whether a request can be sent to a peer.
@@ -93,18 +95,50 @@ pub(crate) struct RequestManager {
 }
 
 impl RequestManager {
-    pub(crate) fn add_pending_request(&mut self, peer: Peer, kind: RequestKind) -> OutboundId {
+    /// A manager whose first id follows `last`.
+    pub(crate) fn after(last: OutboundId) -> RequestManager {
+        RequestManager { last, ..RequestManager::default() }
+    }
+
+    pub(crate) fn add_pending_request(
+        &mut self,
+        peer: Peer,
+        kind: RequestKind,
+        expires_at: Option<MonoTime>,
+    ) -> OutboundId {
         assert!(!(kind.is_fetch() && self.is_fetching()), "a second fetch, to {peer}");
 
         self.last = OutboundId(self.last.0 + 1);
         let id = self.last;
-        self.pending.insert(id, PendingRequest { peer, kind, is_from_current_role: true });
+        self.pending
+            .insert(id, PendingRequest { peer, kind, is_from_current_role: true, expires_at });
         id
     }
 
     /// Removes a request. Returns `None` if it is unknown or was removed before.
     pub(crate) fn remove_request(&mut self, call: OutboundId) -> Option<PendingRequest> {
         self.pending.remove(&call)
+    }
+
+    /// The request that times out first.
+    pub(crate) fn next_expiry(&self) -> Option<(MonoTime, OutboundId)> {
+        self.pending.iter().filter_map(|(call, pending)| Some((pending.expires_at?, *call))).min()
+    }
+
+    /// Postpones the timeouts of the requests to a peer.
+    pub(crate) fn postpone_expiry(&mut self, peer: Peer, until: MonoTime) {
+        for pending in self.pending.values_mut().filter(|pending| pending.peer == peer) {
+            pending.expires_at = pending.expires_at.and(Some(until));
+        }
+    }
+
+    /// Keeps the responses to all pending requests from confirming a read.
+    pub(crate) fn forget_reads(&mut self) {
+        for pending in self.pending.values_mut() {
+            if let RequestKind::BeginQuorumEpoch { read } = &mut pending.kind {
+                *read = None;
+            }
+        }
     }
 
     /// Sends no requests to a peer until then.
@@ -158,6 +192,7 @@ mod tests {
         let call = calls.add_pending_request(
             peer,
             RequestKind::Fetch { offset: Offset(3), sent_at: MonoTime::ZERO },
+            None,
         );
         assert_eq!(calls.readiness(peer, MonoTime(0)), PeerReadiness::InFlight);
         assert!(calls.is_fetching());

@@ -22,6 +22,16 @@ use crate::rpc::{LeaderAndEpoch, PeerResponse};
 use crate::{OutboundId, Raft, RpcError};
 
 impl<P> Raft<P> {
+    /// Fails the requests whose timeouts have passed. Otherwise a lost message would block all
+    /// further requests to its peer.
+    pub(crate) fn expire_requests(&mut self) {
+        while let Some((expires_at, call)) = self.requests.next_expiry()
+            && expires_at <= self.now
+        {
+            self.on_response(call, Err(RpcError::TimedOut));
+        }
+    }
+
     pub(crate) fn on_response(
         &mut self,
         call: OutboundId,
@@ -30,6 +40,10 @@ impl<P> Raft<P> {
         let Some(pending) = self.requests.remove_request(call) else {
             return;
         };
+
+        if self.is_failed() {
+            return self.on_response_after_failure(pending, result.is_ok());
+        }
 
         // A probe belongs to no role.
         if let RequestKind::IdentityProbe { revision } = pending.kind {
@@ -58,6 +72,20 @@ impl<P> Raft<P> {
         match result {
             Ok(response) => self.on_current_response(pending, response),
             Err(error) => self.on_request_failed(pending, error),
+        }
+    }
+
+    /// After a failure, a response only decides whether EndQuorumEpoch is sent again. Its epoch is
+    /// not adopted, because it could not be saved.
+    fn on_response_after_failure(&mut self, pending: PendingRequest, has_response: bool) {
+        if !matches!((pending.peer, &self.role), (Peer::Node(_), RoleState::Resigned(_))) {
+            return;
+        }
+
+        if !has_response {
+            self.back_off(pending.peer);
+        } else if pending.kind == RequestKind::EndQuorumEpoch {
+            self.on_end_quorum_epoch_response(pending.peer);
         }
     }
 

@@ -126,14 +126,16 @@ pub(crate) struct PartialSnapshot {
     pub(crate) id: OffsetAndEpoch,
     /// The number of bytes received.
     pub(crate) position: u64,
-    /// The disk operation of the last chunk.
-    pub(crate) last_chunk_seq: DiskSeq,
+    /// The size of the whole snapshot, once a chunk has arrived.
+    pub(crate) size: u64,
+    /// The disk operation of the last chunk or, after all chunks, of the installation.
+    pub(crate) last_seq: DiskSeq,
 }
 
 impl PartialSnapshot {
     /// A snapshot without any chunks.
     pub(crate) fn new(id: OffsetAndEpoch) -> PartialSnapshot {
-        PartialSnapshot { id, position: 0, last_chunk_seq: DiskSeq(0) }
+        PartialSnapshot { id, position: 0, size: 0, last_seq: DiskSeq(0) }
     }
 }
 
@@ -185,6 +187,8 @@ impl<P> Raft<P> {
             self.timer.schedule_campaign(self.now);
         }
 
+        // No request leaves before this is durable, so the next start uses other ids.
+        self.election.incarnation = self.election.incarnation.wrapping_add(1);
         self.save_election();
         self.check_election_result();
         Ok(())
@@ -197,7 +201,8 @@ impl<P> Raft<P> {
         // A record proves that its epoch has begun. The saved leader and vote are of an earlier
         // one.
         if self.election.epoch < log_epoch {
-            self.election = ElectionState { epoch: log_epoch, ..ElectionState::default() };
+            self.election =
+                ElectionState { epoch: log_epoch, leader: None, voted: None, ..self.election };
             return (RoleState::Unattached, "the log has a larger epoch than quorum-state");
         }
 
@@ -295,6 +300,7 @@ impl<P> Raft<P> {
             epoch: self.election.epoch.next(),
             leader: None,
             voted: Some(self.config.local),
+            ..self.election
         };
         self.leader_endpoints.clear();
         self.save_election();
@@ -437,7 +443,7 @@ impl<P> Raft<P> {
         // winner clears it: as Leader or Resigned it denies all votes of that epoch.
         let voted = if epoch == current { self.election.voted } else { None };
 
-        let next = ElectionState { epoch, leader, voted };
+        let next = ElectionState { epoch, leader, voted, ..self.election };
         if next != self.election {
             self.election = next;
             self.save_election();

@@ -38,7 +38,7 @@ pub enum Request {
     /// TransferLeader, which Kafka does not have: resign in favour of that voter, or of any other;
     /// only received.
     TransferLeader(Option<NodeId>),
-    /// ApiVersions (18), which a leader sends to a new voter; only sent.
+    /// ApiVersions (18), which a leader sends to a new voter.
     ApiVersions,
 }
 
@@ -67,8 +67,8 @@ pub enum Response {
     UpdateVoter(QuorumEpochResponse),
     /// To [`Request::TransferLeader`].
     TransferLeader(TransferLeaderResponse),
-    /// To [`Request::ApiVersions`], which only the driver can answer.
-    ApiVersions(ErrorCode),
+    /// To [`Request::ApiVersions`].
+    ApiVersions(ApiVersionsResponse),
 }
 
 /// The response of a peer to a request of this node. `P` is the payload of batches and chunks.
@@ -195,9 +195,7 @@ pub struct FetchRequest {
     pub high_watermark: Offset,
 }
 
-/// The response to a fetch. The driver adds the bytes of the records: whole batches from the start
-/// of the range on, at least one, at most [`max_fetch_bytes`](crate::Config::max_fetch_bytes), and
-/// none with an epoch above that of `leadership`.
+/// The response to a fetch. [`Response::into_peer_response`] adds the records.
 #[derive(Debug, Clone, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct FetchResponse {
@@ -209,6 +207,8 @@ pub struct FetchResponse {
     pub high_watermark: Option<Offset>,
     /// The start of the leader's log.
     pub log_start: Offset,
+    /// The limit in bytes for the records. A larger batch is sent alone.
+    pub max_bytes: u32,
     /// The result.
     pub body: FetchResult<Range<Offset>>,
 }
@@ -420,6 +420,7 @@ impl Request {
                 leadership,
                 high_watermark: None,
                 log_start: Offset(-1),
+                max_bytes: 0,
                 body: FetchResult::Nothing,
             }),
             Request::FetchSnapshot(fetch) => Response::FetchSnapshot(FetchSnapshotResponse {
@@ -442,77 +443,10 @@ impl Request {
             Request::TransferLeader(_) => {
                 Response::TransferLeader(TransferLeaderResponse::from_error(error))
             }
-            Request::ApiVersions => Response::ApiVersions(error),
+            Request::ApiVersions => {
+                Response::ApiVersions(ApiVersionsResponse { error, kraft_versions: None })
+            }
         }
-    }
-}
-
-impl Response {
-    /// Adds the records or the snapshot chunk, and returns the message to send to the peer. Returns
-    /// `None` for DescribeQuorum and TransferLeader, whose responses go to clients.
-    ///
-    /// `read_log` must return the batches at the start of the given range: at least one batch, and
-    /// as many as you want to send in a message.
-    ///
-    /// `read_snapshot` must return the length and the bytes of the chunk that starts at `position`
-    /// and has at most `max_bytes`. It is also called for error responses, whose snapshot may not
-    /// exist. Return an empty chunk in that case.
-    ///
-    /// Call this method before you pass the next input to Raft. If you read the log later, send no
-    /// records if the node has lost its leadership in the meantime, because another leader may have
-    /// replaced them.
-    pub fn into_peer_response<P>(
-        self,
-        read_log: impl FnOnce(Range<Offset>) -> Vec<RaftBatch<P>>,
-        read_snapshot: impl FnOnce(&FetchSnapshotResponse) -> (u64, P),
-    ) -> Option<PeerResponse<P>> {
-        Some(match self {
-            Response::Vote(response) => PeerResponse::Vote(response),
-            Response::BeginQuorumEpoch(response) => PeerResponse::BeginQuorumEpoch(response),
-            Response::EndQuorumEpoch(response) => PeerResponse::EndQuorumEpoch(response),
-            Response::UpdateVoter(response) => PeerResponse::UpdateVoter(response),
-            Response::AddVoter(response) => PeerResponse::AddVoter(response),
-            Response::RemoveVoter(response) => PeerResponse::RemoveVoter(response),
-            Response::ApiVersions(error) => {
-                PeerResponse::ApiVersions(ApiVersionsResponse { error, kraft_versions: None })
-            }
-            Response::DescribeQuorum(_) | Response::TransferLeader(_) => return None,
-
-            Response::Fetch(response) => {
-                let epoch = response.leadership.epoch;
-                let body = match response.body {
-                    FetchResult::Records(range) => {
-                        // The log is read after Raft has decided, and may have a new leader by now.
-                        let mut batches = read_log(range);
-                        batches.retain(|batch| batch.epoch <= epoch);
-                        FetchResult::Records(batches)
-                    }
-                    FetchResult::Nothing => FetchResult::Nothing,
-                    FetchResult::Diverging(end) => FetchResult::Diverging(end),
-                    FetchResult::Snapshot(id) => FetchResult::Snapshot(id),
-                };
-                PeerResponse::Fetch(PeerFetchResponse {
-                    error: response.error,
-                    leadership: response.leadership,
-                    high_watermark: response.high_watermark,
-                    body,
-                    has_damaged_batch: false,
-                })
-            }
-
-            Response::FetchSnapshot(response) => {
-                let (len, payload) = read_snapshot(&response);
-                PeerResponse::FetchSnapshot(PeerFetchSnapshotResponse {
-                    error: response.error,
-                    leadership: response.leadership,
-                    id: response.id,
-                    size: response.size as i64,
-                    position: response.position as i64,
-                    len,
-                    payload,
-                })
-            }
-        })
     }
 }
 

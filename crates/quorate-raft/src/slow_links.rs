@@ -16,11 +16,14 @@ use quorate_types::{MonoTime, NodeId};
 
 use crate::Raft;
 use crate::high_watermark::reached_by_majority;
+use crate::request_manager::Peer;
 use crate::role::RoleState;
 
 impl<P> Raft<P> {
     /// A part of a response has arrived from `node`.
     pub(crate) fn on_receiving(&mut self, node: NodeId) {
+        self.requests.postpone_expiry(Peer::Node(node), self.now + self.config.request_timeout);
+
         if let RoleState::Follower(follower) = &mut self.role
             && self.election.leader == Some(node)
         {

@@ -56,7 +56,8 @@ impl<P> Raft<P> {
 
         let size = self.log.snapshot_size(fetch.id).ok_or(ErrorCode::SnapshotNotFound)?;
         match u64::try_from(fetch.position) {
-            Ok(position) if position < size => Ok((size, position)),
+            // An empty snapshot has one empty chunk.
+            Ok(position) if position < size.max(1) => Ok((size, position)),
             _ => Err(ErrorCode::PositionOutOfRange),
         }
     }
@@ -100,7 +101,7 @@ impl<P> Raft<P> {
 
     pub(crate) fn send_fetch_snapshot(&mut self, leader: Peer, partial: PartialSnapshot) {
         // Otherwise a network that is faster than the disk would fill the memory with chunks.
-        if !self.disk.is_durable(partial.last_chunk_seq) {
+        if !self.disk.is_durable(partial.last_seq) {
             return;
         }
 
@@ -126,15 +127,16 @@ impl<P> Raft<P> {
         let RoleState::Follower(follower) = &mut self.role else {
             return;
         };
-        let is_next_chunk = follower
+        let requested = follower
             .partial_snapshot
-            .is_some_and(|partial| partial.id == id && partial.position == position);
-        if !is_next_chunk {
+            .filter(|partial| partial.id == id && partial.position == position);
+        let Some(requested) = requested else {
             return;
-        }
+        };
 
         // The leader deletes old snapshots at any time. The next fetch names a newer one.
-        if response.error == ErrorCode::SnapshotNotFound || response.id != id {
+        let is_rewritten = position > 0 && u64::try_from(response.size) != Ok(requested.size);
+        if response.error == ErrorCode::SnapshotNotFound || response.id != id || is_rewritten {
             let partial = follower.partial_snapshot.take();
             explain!(self, "dropping the snapshot {id}: the leader no longer serves it");
             self.drop_partial_snapshot(partial);
@@ -145,37 +147,32 @@ impl<P> Raft<P> {
         let Some(end) = chunk_end(position, &response) else {
             return self.back_off(peer);
         };
-        let is_last = u64::try_from(response.size) == Ok(end);
+        let size = response.size.unsigned_abs();
+        let is_last = end == size;
         self.on_leader_contact();
 
         let chunk = DiskOp::SnapshotChunk { id, position, payload: response.payload };
-        let last_chunk_seq = self.submit_disk_op(chunk);
+        let received =
+            PartialSnapshot { id, position: end, size, last_seq: self.submit_disk_op(chunk) };
         if let RoleState::Follower(follower) = &mut self.role {
-            follower.partial_snapshot = if is_last {
-                None
-            } else {
-                Some(PartialSnapshot { id, position: end, last_chunk_seq })
-            };
+            follower.partial_snapshot = if is_last { None } else { Some(received) };
         }
 
         if is_last {
-            let seq = self.submit_disk_op(DiskOp::InstallSnapshot { id });
-            self.log.add_install_op(seq);
-            self.installing = Some(id);
+            let last_seq = self.submit_disk_op(DiskOp::InstallSnapshot { id });
+            self.log.add_install_op(last_seq);
+            self.installing = Some(PartialSnapshot { last_seq, ..received });
         }
     }
 
     /// The snapshot has replaced the log on disk. Resets the log in memory.
-    pub(crate) fn on_snapshot_installed(
+    pub(crate) fn reset_to_snapshot(
         &mut self,
         id: OffsetAndEpoch,
         size: u64,
         voters: Option<VoterSet>,
         version: KRaftVersion,
     ) {
-        if self.installing != Some(id) {
-            return;
-        }
         self.installing = None;
 
         // Raft keeps matching records after a snapshot (Raft, 7). None that count are lost here:
@@ -215,10 +212,11 @@ impl<P> Raft<P> {
     }
 }
 
-/// The end of the chunk in a response. `None` unless the chunk starts at `position`, has bytes, and
-/// lies within the snapshot.
+/// The end of the chunk in a response. `None` unless the chunk starts at `position`, makes
+/// progress, and lies within the snapshot.
 fn chunk_end<P>(position: u64, response: &PeerFetchSnapshotResponse<P>) -> Option<u64> {
-    if u64::try_from(response.position) != Ok(position) || response.len == 0 {
+    if u64::try_from(response.position) != Ok(position) || (response.len == 0 && response.size > 0)
+    {
         return None;
     }
 

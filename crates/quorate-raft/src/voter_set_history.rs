@@ -27,6 +27,10 @@ impl VoterSetHistory {
         for (at, record) in records {
             history.add_record(*at, record);
         }
+
+        // A log can begin before its snapshot, whose records the driver may list first.
+        history.voters.sort_by_key(|(at, _)| *at);
+        history.kraft_versions.sort_by_key(|(at, _)| *at);
         history
     }
 

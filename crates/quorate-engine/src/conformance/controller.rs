@@ -310,6 +310,7 @@ fn check_errors<C: CommandHandler>(node: &SingleNode<C>, checked: &mut usize) ->
         EngineError::Bootstrap { .. } => HandlerProperty::Bootstrap,
         // It is an error of a driver, and says nothing about the handler.
         EngineError::Unapplied { .. }
+        | EngineError::Raft { .. }
         | EngineError::UnreportedCommit { .. }
         | EngineError::UnreportedLeadership { .. }
         | EngineError::UnknownRead { .. }

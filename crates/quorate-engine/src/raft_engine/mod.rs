@@ -186,7 +186,16 @@ impl<C: CommandHandler> RaftEngine<C> {
             }
             RaftOutput::Leader { epoch, .. } if epoch < self.epoch => return,
             RaftOutput::Leader { epoch, epoch_start, .. } => self.on_leader(epoch, epoch_start),
-            RaftOutput::Fatal { .. } | RaftOutput::Stopped => self.step_down(),
+            RaftOutput::Fatal { ref reason } => {
+                let reason = reason.to_string();
+                self.outputs.push_back(EngineOutput::Error(EngineError::Raft { reason }));
+                self.step_down();
+            }
+            RaftOutput::TruncationRefused { to, committed } => {
+                let reason = format!("the leader lacks the committed records {to}..{committed}");
+                self.outputs.push_back(EngineOutput::Error(EngineError::Raft { reason }));
+            }
+            RaftOutput::Stopped => self.step_down(),
             RaftOutput::Disk { op: DiskOp::Append(ref batches), .. } => {
                 for batch in batches.iter().filter(|batch| batch.epoch >= self.epoch) {
                     let is_control = !batch.control_records.is_empty();

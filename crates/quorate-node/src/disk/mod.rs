@@ -202,8 +202,6 @@ pub enum DiskDone {
         upto: DiskSeq,
         /// The snapshot.
         id: OffsetAndEpoch,
-        /// Its size in bytes.
-        size: u64,
         /// The voters in the snapshot, if there are any.
         voters: Option<VoterSet>,
         /// The `kraft.version` in the snapshot.
@@ -456,7 +454,7 @@ impl DiskWorker {
     ) -> Result<Option<DiskDone>, StorageError> {
         match op {
             DiskWrite::SaveElection { state, version, voters } => {
-                let ElectionState { epoch, leader, voted } = state;
+                let ElectionState { epoch, leader, voted, .. } = state;
                 self.log.save_election(&QuorumState { epoch, leader, voted, voters }, version)?;
             }
             DiskWrite::SaveBootstrap { bootstrap, owner, at } => {
@@ -516,7 +514,7 @@ impl DiskWorker {
 
         // The snapshot that this node may be writing is of the log that is replaced.
         self.background_worker.snapshot_writer().discard_snapshot();
-        let (info, header) = self.log.install_snapshot(partial)?;
+        let (_, header) = self.log.install_snapshot(partial)?;
 
         let (version, voters) = match header.quorum {
             Some((version, voters)) if !voters.is_empty() => (version, Some(voters)),
@@ -526,7 +524,6 @@ impl DiskWorker {
         Ok(Some(DiskDone::Installed {
             upto,
             id,
-            size: info.size,
             voters,
             version,
             epochs: header.epochs,

@@ -217,6 +217,9 @@ impl Quorum {
         conn_ids: ConnIdAllocator,
     ) -> Result<Quorum, PersistentStateError> {
         config.raft.bootstrap_server_count = config.bootstrap_servers.len();
+        // The connection pool knows when a request was written, and whether its response arrives.
+        config.raft.times_out_requests = false;
+
         let end = boot.log.end;
         let epoch_history = boot.log.history.clone();
         let client_id = raft_client_id(config.raft.local.id);
@@ -432,7 +435,7 @@ impl Quorum {
                 self.step_raft(now, RaftInput::DiskFailed { seq });
             }
 
-            DiskDone::Installed { upto, id, size, voters, version, epochs, recoveries } => {
+            DiskDone::Installed { upto, id, voters, version, epochs, recoveries } => {
                 // The snapshots of Kafka's controllers list no recoveries.
                 let recoveries =
                     if recoveries.is_empty() { self.recoveries() } else { &recoveries };
@@ -441,7 +444,7 @@ impl Quorum {
                 self.snapshot_scheduler.on_log_reset();
                 self.counts.record_truncation(Offset::ZERO);
 
-                self.step_raft(now, RaftInput::SnapshotInstalled { id, size, voters, version });
+                self.step_raft(now, RaftInput::SnapshotInstalled { id, voters, version });
                 self.step_raft(now, RaftInput::Durable { upto });
             }
 
@@ -539,6 +542,13 @@ impl Quorum {
                 Raft::Fatal { reason } => {
                     self.events
                         .push_back(QuorumEvent::Fatal(NodeFailure::Other(reason.to_string())));
+                }
+                // This log may be the last copy of the records, which a snapshot would replace.
+                Raft::TruncationRefused { to, committed } => {
+                    let reason = format!(
+                        "the leader asks to truncate to {to}, below the committed {committed}"
+                    );
+                    self.events.push_back(QuorumEvent::Fatal(NodeFailure::Other(reason)));
                 }
                 Raft::Stopped => self.events.push_back(QuorumEvent::Stopped),
             }

@@ -98,6 +98,7 @@ impl Quorum {
         if let Ok(SnapshotProgress::Published { size }) = result {
             self.counts.last_snapshot = (size, now.mono);
             self.step_raft(now, RaftInput::SnapshotAdded { id, size });
+            self.report_log_start(now);
             self.events.push_back(QuorumEvent::SnapshotWritten(id));
         }
 
@@ -191,15 +192,24 @@ impl Quorum {
         match result {
             Ok(None) => {}
             Ok(Some(earliest)) => {
-                self.step_raft(
-                    now,
-                    RaftInput::LogStartMoved { log_start: earliest.offset, earliest },
-                );
+                self.snapshot_scheduler.unreported_log_start = Some(earliest);
+                self.report_log_start(now);
             }
             Err(error) => {
                 let text = format!("cannot delete old snapshots: {error}");
                 self.events.push_back(QuorumEvent::Warning(text));
             }
+        }
+    }
+
+    /// Reports a cleanup to Raft, once Raft knows the snapshot that covers the deleted records.
+    /// Another thread publishes that snapshot, so the cleanup's result can arrive first.
+    fn report_log_start(&mut self, now: Now) {
+        let latest = self.raft.latest_snapshot().unwrap_or_default();
+        let unreported = &mut self.snapshot_scheduler.unreported_log_start;
+        if let Some(earliest) = unreported.take_if(|id| *id <= latest && id.offset <= latest.offset)
+        {
+            self.step_raft(now, RaftInput::LogStartMoved { log_start: earliest.offset, earliest });
         }
     }
 

@@ -8,6 +8,7 @@ use quorate_raft::{Config, OutboundId, RaftAppendError, ReadId, RequestId, Role,
 use quorate_types::{Epoch, KRaftVersion, MonoTime, NodeId, Offset, Rng};
 
 use crate::disk::{CompletedJobs, Disk, DiskHealth, Files};
+use crate::driver_choices::DriverChoices;
 use crate::node::{Batch, Input, Node, Payload, Raft, endpoint, replica_key, voters};
 use crate::trace;
 
@@ -44,6 +45,7 @@ pub enum Message {
     Request { from: Caller, to: NodeId, body: rpc::Request },
     Response { to: Caller, result: Result<rpc::PeerResponse<Payload>, RpcError> },
     PeerDown { to: NodeId, node: NodeId },
+    Input { to: NodeId, input: Input },
 }
 
 /// A request of a node, and the start of the node that sent it.
@@ -59,6 +61,9 @@ pub struct SimulatedQuorum {
     pub rng: Rng,
     pub nodes: BTreeMap<NodeId, Node>,
     pub network: NetworkConditions,
+    pub driver: DriverChoices,
+    /// Whether the current input is a false report, which has to stop its node.
+    pub is_reporting_falsely: bool,
     /// Pairs of nodes that cannot reach each other.
     pub partitioned_pairs: BTreeSet<(NodeId, NodeId)>,
     /// The bootstrap servers of every node.
@@ -110,6 +115,8 @@ impl SimulatedQuorum {
             rng: Rng::new(seed),
             nodes: BTreeMap::new(),
             network,
+            driver: DriverChoices::default(),
+            is_reporting_falsely: false,
             partitioned_pairs: BTreeSet::new(),
             bootstrap_servers: voters.iter().map(|id| NodeId(*id)).collect(),
             trace: None,
@@ -145,7 +152,7 @@ impl SimulatedQuorum {
     }
 
     pub fn start(&mut self, id: NodeId) {
-        let rng = self.rng.fork();
+        let rng = if self.driver.reuses_seed { Rng::new(id.0 as u64) } else { self.rng.fork() };
         let node = self.nodes.get_mut(&id).expect("a known node");
         assert!(node.raft.is_none(), "node {id} is running");
         let state = node.disk.durable.recover(node.static_voters.clone());
@@ -155,6 +162,7 @@ impl SimulatedQuorum {
         node.fatal = None;
         self.highest_epoch = self.highest_epoch.max(node.raft().epoch());
         self.trace_event(format!("{id} starts"));
+        self.deliver_kept_responses(id);
         self.process_outputs(id);
     }
 
@@ -165,7 +173,9 @@ impl SimulatedQuorum {
         node.clear_memory();
         node.disk.crash(keeps_some.then_some(&mut rng));
         self.trace_event(format!("{id} crashes"));
-        self.pending_requests.retain(|_, caller| caller.node != id);
+        if !self.driver.passes_old_responses {
+            self.pending_requests.retain(|_, caller| caller.node != id);
+        }
         if self.network.reports_crashes {
             let others: Vec<NodeId> = self.nodes.keys().copied().filter(|to| *to != id).collect();
             for to in others {
@@ -342,7 +352,7 @@ impl SimulatedQuorum {
                 continue;
             }
             if node.disk.next_completion().is_some_and(|at| at <= now) {
-                let completed = node.disk.complete_jobs(now);
+                let completed = node.disk.complete_jobs(now, self.driver.reports_each_operation);
                 return self.report_completed_jobs(id, completed);
             }
             if node.raft().deadline().is_some_and(|at| at <= now) {
@@ -355,14 +365,13 @@ impl SimulatedQuorum {
         if let Some((at, snapshot)) = completed.installed {
             let installed = Input::SnapshotInstalled {
                 id: at,
-                size: snapshot.size(),
                 voters: snapshot.voters.clone(),
                 version: snapshot.version,
             };
-            self.handle_input(id, installed);
+            self.report(id, installed);
         }
         if let Some(upto) = completed.upto {
-            self.handle_input(id, Input::Durable { upto });
+            self.report(id, Input::Durable { upto });
         }
         if let Some(seq) = completed.failed {
             self.handle_input(id, Input::DiskFailed { seq });
@@ -371,6 +380,7 @@ impl SimulatedQuorum {
 
     fn deliver(&mut self, message: Message) {
         match message {
+            Message::Input { to, input } => self.handle_input(to, input),
             Message::PeerDown { to, node } => {
                 if self.nodes[&node].raft.is_none() {
                     self.trace_event(format!("{to} sees {node} gone"));
@@ -385,13 +395,6 @@ impl SimulatedQuorum {
                 if self.is_partitioned(from.node, to) {
                     return;
                 }
-                if let rpc::Request::ApiVersions = body {
-                    let kraft_versions = Some(self.nodes[&to].config.kraft_versions);
-                    let error = quorate_types::ErrorCode::None;
-                    let versions = rpc::ApiVersionsResponse { error, kraft_versions };
-                    let result = Ok(rpc::PeerResponse::ApiVersions(versions));
-                    return self.send(Message::Response { to: from, result });
-                }
                 self.trace_event(format!("{}→{to} {}", from.node, trace::describe_request(&body)));
                 let request = RequestId(self.next_id());
                 self.pending_requests.insert(request, from);
@@ -400,7 +403,8 @@ impl SimulatedQuorum {
             Message::Response { to, result } => {
                 let node = self.nodes.get_mut(&to.node).expect("a known node");
                 let is_running = node.raft.is_some() && node.incarnation == to.incarnation;
-                if !is_running || node.pending_requests.remove(&to.call).is_none() {
+                let is_awaited = is_running && node.pending_requests.remove(&to.call).is_some();
+                if !is_awaited && !self.driver.passes_old_responses {
                     return;
                 }
                 let call = to.call;
@@ -409,7 +413,11 @@ impl SimulatedQuorum {
                 {
                     self.trace_event(format!("{}← {line}", to.node));
                 }
-                self.handle_input(to.node, Input::Response { call, result });
+                let response = Input::Response { call, result };
+                if is_awaited {
+                    self.keep_response(to.node, &response);
+                }
+                self.handle_input(to.node, response);
             }
         }
     }

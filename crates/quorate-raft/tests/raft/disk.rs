@@ -191,8 +191,8 @@ impl Disk {
         (self.health != DiskHealth::Hanging).then_some(*at)
     }
 
-    /// Completes the jobs that are due.
-    pub fn complete_jobs(&mut self, now: MonoTime) -> CompletedJobs {
+    /// Completes the jobs that are due, or only the first of them.
+    pub fn complete_jobs(&mut self, now: MonoTime, only_first: bool) -> CompletedJobs {
         let mut completed = CompletedJobs::default();
         while let Some((seq, at, job)) = self.queue.front()
             && *at <= now
@@ -209,6 +209,9 @@ impl Disk {
             }
             completed.upto = Some(*seq);
             self.queue.pop_front();
+            if only_first {
+                break;
+            }
         }
         completed
     }

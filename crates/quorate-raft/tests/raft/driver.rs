@@ -1,9 +1,7 @@
 //! Executes the outputs of the Raft state machine, as a driver does.
 
-use std::collections::BTreeMap;
-
-use quorate_raft::{Destination, RpcError};
-use quorate_types::{ControlRecord, NodeId, OffsetAndEpoch};
+use quorate_raft::{Destination, FatalError, RpcError};
+use quorate_types::{ControlRecord, KRaftVersion, NodeId, Offset, OffsetAndEpoch};
 
 use crate::cluster::{Caller, Message, SimulatedQuorum};
 use crate::disk::{DiskJob, Snapshot};
@@ -29,6 +27,9 @@ impl SimulatedQuorum {
         }
         match output {
             Output::Disk { seq, op } => {
+                if let DiskOp::Truncate { end } = op {
+                    self.check_truncation(id, end);
+                }
                 let job = self.disk_job(id, op);
                 let completes_at = self.now + self.random_duration(self.network.disk_latency);
                 let node = self.nodes.get_mut(&id).expect("a known node");
@@ -57,6 +58,9 @@ impl SimulatedQuorum {
                 let incarnation = node.incarnation;
                 let from = Caller { node: id, incarnation, call };
                 self.send(Message::Request { from, to, body });
+                if self.driver.omits_timeouts {
+                    return;
+                }
                 let result = Err(RpcError::TimedOut);
                 let key = (self.now + timeout, self.next_id());
                 self.messages.insert(key, Message::Response { to: from, result });
@@ -72,7 +76,13 @@ impl SimulatedQuorum {
             Output::ReadConfirmed { upto, end } => self.on_read_confirmed(id, upto, end),
             Output::LoadSnapshot { .. } | Output::VotersChanged { .. } => {}
             Output::Fatal { reason } => {
+                let is_expected =
+                    self.is_reporting_falsely || matches!(reason, FatalError::Disk { .. });
+                assert!(is_expected, "{id} has rejected a true report: {reason}");
                 self.nodes.get_mut(&id).expect("a known node").fatal = Some(reason);
+            }
+            Output::TruncationRefused { to, .. } => {
+                panic!("{id} is to cut committed records at {to}")
             }
             Output::Stopped => self.nodes.get_mut(&id).expect("a known node").stopped = true,
         }
@@ -120,32 +130,45 @@ impl SimulatedQuorum {
 
     /// Writes a snapshot of the committed records of a node, and deletes the log before it.
     pub fn compact(&mut self, id: NodeId) {
-        let node = self.nodes.get_mut(&id).expect("a known node");
-        let Some(end) = node.high_watermark else {
-            return;
-        };
-        let all = node.disk.current.all_batches();
-        let batches: Vec<Batch> = all.into_iter().filter(|batch| batch.end <= end).collect();
-        let Some(last) = batches.last() else { return };
-        let at = OffsetAndEpoch { offset: last.end, epoch: last.epoch };
-        let mut members = node.disk.durable.recover(None).log.control_records;
-        members.retain(|(offset, _)| *offset < at.offset);
-        let mut snapshot = Snapshot { batches, ..Snapshot::default() };
-        for (_, record) in members {
+        let end = self.nodes[&id].high_watermark.unwrap_or_default();
+        if let Some(snapshot) = self.write_snapshot(id, end) {
+            let report = self.delete_prefix(id, snapshot.offset, &[snapshot]);
+            self.report(id, report);
+        }
+    }
+
+    /// Writes and reports a snapshot of the batches before `end`, if there are any.
+    pub fn write_snapshot(&mut self, id: NodeId, end: Offset) -> Option<OffsetAndEpoch> {
+        let disk = &mut self.nodes.get_mut(&id).expect("a known node").disk;
+        let mut batches = disk.current.all_batches();
+        batches.retain(|batch| batch.end <= end);
+        let at =
+            batches.last().map(|last| OffsetAndEpoch { offset: last.end, epoch: last.epoch })?;
+
+        let mut snapshot = Snapshot { batches, voters: None, version: KRaftVersion::STATIC };
+        for record in snapshot.batches.iter().flat_map(|batch| &batch.control_records) {
             match record {
-                ControlRecord::Voters(set) => snapshot.voters = Some(set),
-                ControlRecord::KRaftVersion(version) => snapshot.version = version,
+                ControlRecord::Voters(set) => snapshot.voters = Some(set.clone()),
+                ControlRecord::KRaftVersion(version) => snapshot.version = *version,
                 _ => {}
             }
         }
-        let size = snapshot.size();
-        for files in [&mut node.disk.current, &mut node.disk.durable] {
-            files.snapshots = BTreeMap::from([(at, snapshot.clone())]);
-            files.log.retain(|batch| batch.end > at.offset);
-            files.start = files.start.max(at.offset);
+
+        for files in [&mut disk.current, &mut disk.durable] {
+            files.snapshots.insert(at, snapshot.clone());
         }
-        self.handle_input(id, Input::SnapshotAdded { id: at, size });
-        let cleaned = Input::LogStartMoved { log_start: at.offset, earliest: at };
-        self.handle_input(id, cleaned);
+        self.report(id, Input::SnapshotAdded { id: at, size: snapshot.size() });
+        Some(at)
+    }
+
+    /// Deletes the log before `start`, and all snapshots except `kept`. Returns the report for Raft.
+    pub fn delete_prefix(&mut self, id: NodeId, start: Offset, kept: &[OffsetAndEpoch]) -> Input {
+        let disk = &mut self.nodes.get_mut(&id).expect("a known node").disk;
+        for files in [&mut disk.current, &mut disk.durable] {
+            files.snapshots.retain(|snapshot, _| kept.contains(snapshot));
+            files.log.retain(|batch| batch.end > start);
+            files.start = files.start.max(start);
+        }
+        Input::LogStartMoved { log_start: start, earliest: kept[0] }
     }
 }

@@ -93,7 +93,11 @@ fn a_broker_fetches_before_its_append_is_durable_but_not_before_a_truncation_is(
     node.announce_leader(1, 2);
     let (call, _) = node.take_fetch();
     node.is_disk_working = false;
-    node.respond_to_fetch(call, records(0, 3, 1), Some(2));
+    node.respond_to_fetch(
+        call,
+        rpc::FetchResult::Records(vec![batch(0, 2, 1), batch(2, 1, 1)]),
+        Some(2),
+    );
     let (call, fetch) = node.take_fetch();
     assert_eq!(fetch.offset, Offset(3));
     assert_eq!(node.high_watermark(), None, "the records are not durable");

@@ -17,7 +17,12 @@ fn ms(n: u64) -> Duration {
 }
 
 pub fn election_state(epoch: i32, leader: Option<i32>, voted: Option<i32>) -> ElectionState {
-    ElectionState { epoch: Epoch(epoch), leader: leader.map(NodeId), voted: voted.map(replica_key) }
+    ElectionState {
+        epoch: Epoch(epoch),
+        leader: leader.map(NodeId),
+        voted: voted.map(replica_key),
+        incarnation: 0,
+    }
 }
 
 /// A disk with these batches: (first offset, number of records, epoch).
@@ -147,7 +152,8 @@ fn a_vote_is_granted_only_after_it_is_durable() {
     };
     assert_eq!(node.send_request(rpc::Request::Vote(vote)), None);
     let request = node.last_request_id();
-    let saved = DiskOp::SaveElection(election_state(1, None, Some(2)));
+    let saved =
+        DiskOp::SaveElection(ElectionState { incarnation: 1, ..election_state(1, None, Some(2)) });
     assert_eq!(node.disk_ops.last(), Some(&saved));
     node.sync_disk();
     let response = node.take_response(request);

@@ -30,6 +30,17 @@ impl SimulatedQuorum {
         }
     }
 
+    /// A truncation removes no committed record. Only a leader from before the commit can lack such
+    /// a record (Raft, figure 8).
+    pub fn check_truncation(&self, id: NodeId, end: Offset) {
+        if self.committed.last().is_some_and(|last| last.epoch > self.raft(id).epoch()) {
+            return;
+        }
+        for batch in self.files(id).log.iter().filter(|batch| batch.end > end) {
+            assert!(!self.committed.contains(batch), "{id} truncates the committed {batch:?}");
+        }
+    }
+
     /// A confirmed read includes everything that was committed when it began.
     pub fn on_read_confirmed(&mut self, id: NodeId, upto: ReadId, end: Offset) {
         let pending = self.pending_reads.len();

@@ -5,6 +5,8 @@ mod cluster;
 mod disk;
 mod disk_replacement;
 mod driver;
+mod driver_choices;
+mod driver_inputs;
 mod durability;
 mod elections_and_commits;
 mod invariants;

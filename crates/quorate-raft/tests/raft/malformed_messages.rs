@@ -244,13 +244,14 @@ impl Driver {
                 _ => {}
             }
         }
+        assert!(!self.raft.is_failed(), "a peer has stopped the node");
         assert!(self.raft.epoch() >= epoch, "the epoch decreased");
         assert!(self.raft.durable_end() <= self.raft.log_end());
         assert!(self.raft.deadline().is_none_or(|at| at > self.now), "the deadline is in the past");
         if let Some(id) = installed {
-            let voters = None;
-            let version = KRaftVersion::STATIC;
-            self.step(Input::SnapshotInstalled { id, size: 50, voters, version });
+            let version = self.raft.kraft_version();
+            let voters = Some(voters(&[1, 2, 3], version > KRaftVersion::STATIC));
+            self.step(Input::SnapshotInstalled { id, voters, version });
         }
         if last > DiskSeq(0) {
             self.step(Input::Durable { upto: last });

@@ -17,6 +17,9 @@ pub type Input = quorate_raft::RaftInput<Payload>;
 pub type Output = quorate_raft::RaftOutput<Payload>;
 pub type DiskOp = quorate_raft::DiskOp<Payload>;
 
+/// The size of each batch in a message.
+pub const BATCH_BYTES: u64 = 1000;
+
 /// The payload of batches and snapshot chunks.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub enum Payload {
@@ -43,6 +46,8 @@ pub struct Node {
     pub incarnation: u32,
     /// The requests without a response.
     pub pending_requests: BTreeMap<OutboundId, ()>,
+    /// The responses that the next process will receive.
+    pub kept_responses: Vec<Input>,
     /// The partial snapshot.
     pub partial_snapshot: Option<(OffsetAndEpoch, Snapshot)>,
     /// The last reported high watermark.
@@ -60,6 +65,7 @@ impl Node {
             disk: Disk::new(files),
             incarnation: 0,
             pending_requests: BTreeMap::new(),
+            kept_responses: Vec::new(),
             partial_snapshot: None,
             high_watermark: None,
             fatal: None,
@@ -95,13 +101,18 @@ impl Node {
         max_batches: usize,
     ) -> rpc::PeerResponse<Payload> {
         let files = &self.disk.current;
-        let read_log = |range: Range<Offset>| files.read(range.start, range.end, max_batches);
+        let read_log = |range: Range<Offset>| {
+            files
+                .read(range.start, range.end, max_batches)
+                .into_iter()
+                .map(|batch| (BATCH_BYTES, batch))
+        };
         let read_snapshot = |reply: &rpc::FetchSnapshotResponse| {
             let snapshot = files.snapshots.get(&reply.id).cloned();
             // Small chunks, so that a snapshot has several.
             let rest = (reply.size - reply.position).min(25);
             let len = rest.min(u64::from(reply.max_bytes));
-            (len, snapshot.map_or(Payload::Nothing, Payload::Snapshot))
+            snapshot.map_or((0, Payload::Nothing), |snapshot| (len, Payload::Snapshot(snapshot)))
         };
         response
             .into_peer_response(read_log, read_snapshot)

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_raft::{Config, Destination, FatalError, Role, RpcError, rpc};
+use quorate_raft::{Config, Destination, Role, RpcError, rpc};
 use quorate_types::{ErrorCode, NodeId, Offset, OffsetAndEpoch};
 
-use crate::node::{Input, Output, Payload, batch, endpoint, replica_key};
+use crate::node::{Output, Payload, batch, endpoint, replica_key};
 use crate::test_node::{TestNode, config, disk_with_log, empty_disk, three_voters};
 
 fn fetch_response(error: ErrorCode, leadership: rpc::LeaderAndEpoch) -> rpc::PeerResponse<Payload> {
@@ -170,7 +170,7 @@ fn one_fetch_is_pending_at_a_time_and_another_peer_is_asked_during_backoff() {
 }
 
 #[test]
-fn truncating_committed_records_is_fatal() {
+fn truncating_committed_records_is_refused_and_reported() {
     let mut node = TestNode::with_state(config(), disk_with_log(Default::default(), &[], 0));
     node.announce_leader(1, 2);
     let (call, _) = node.take_fetch();
@@ -179,10 +179,10 @@ fn truncating_committed_records_is_fatal() {
     assert_eq!(node.high_watermark(), Some(9));
     let (call, _) = node.take_fetch();
     node.respond_to_fetch(call, rpc::FetchResult::Diverging(OffsetAndEpoch::new(4, 1)), Some(9));
-    let reason = FatalError::TruncatesCommitted { to: Offset(4), committed: Offset(9) };
-    assert!(node.outputs.contains(&Output::Fatal { reason }));
-    node.handle_input(Input::Tick);
-    assert!(node.take_requests().is_empty() && node.raft.is_failed());
+    let refusal = Output::TruncationRefused { to: Offset(4), committed: Offset(9) };
+    assert!(node.outputs.contains(&refusal));
+    assert_eq!(node.raft.log_end(), Offset(9));
+    assert!(!node.raft.is_failed());
 }
 
 #[test]

@@ -32,7 +32,12 @@ fn messages_and_votes_round_trip_as_text_and_as_bytes() {
     let epoch = Epoch(3);
     let candidate = replica_key(2);
     let last = OffsetAndEpoch::new(i64::MAX, 2);
-    assert_round_trips(ElectionState { epoch, leader: None, voted: Some(candidate) });
+    assert_round_trips(ElectionState {
+        epoch,
+        leader: None,
+        voted: Some(candidate),
+        incarnation: 7,
+    });
     assert_round_trips(Request::Vote(VoteRequest {
         voter: None,
         candidate,
@@ -69,7 +74,13 @@ fn a_node_restarts_from_a_snapshot_and_the_batches_after_it() {
     let start = |batches: &[RaftBatch<()>]| {
         let state = PersistentState {
             election: Some(ElectionState { epoch: Epoch(3), ..ElectionState::default() }),
-            log: LogSummary::after_snapshot(snapshot, 100, batches),
+            log: LogSummary::after_snapshot(
+                snapshot,
+                100,
+                None,
+                quorate_types::KRaftVersion::STATIC,
+                batches,
+            )?,
             static_voters: Some(VoterSet::of_ids([1, 2, 3])),
         };
         Raft::<()>::new(Config::new(replica_key(1)), state, Rng::new(1), MonoTime::ZERO)

@@ -3,6 +3,9 @@
 //! up. Forged requests are sent the whole time; without other faults, forged vote requests have no
 //! effect.
 //!
+//! Each seed also draws the choices of the driver (`driver_choices.rs`). In one of four seeds the
+//! driver also makes false reports about its disk.
+//!
 //! A failure prints its seed.
 //! `QUORATE_SEED=n cargo test -p quorate-raft replay -- --ignored --nocapture` repeats it and
 //! prints all events. To run n seeds, use
@@ -16,6 +19,7 @@ use quorate_types::{Epoch, KRaftVersion, NodeId, OffsetAndEpoch, Rng};
 
 use crate::cluster::{NetworkConditions, SimulatedQuorum};
 use crate::disk::DiskHealth;
+use crate::driver_choices::DriverChoices;
 use crate::node::{Input, endpoint, replica_key};
 
 fn ms(n: u64) -> Duration {
@@ -47,6 +51,8 @@ fn random_cluster(seed: u64, rng: &mut Rng) -> SimulatedQuorum {
         cluster.add(voters + 1, rng.one_in(2));
     }
 
+    cluster.driver = DriverChoices::random(rng);
+
     // Every other cluster treats its few observers as if they were many.
     if seed % 2 == 1 {
         cluster.nodes.values_mut().for_each(|node| node.config.max_unpaced_replicas = 0);
@@ -61,7 +67,14 @@ fn inject_fault(cluster: &mut SimulatedQuorum, rng: &mut Rng) {
     let other = ids[rng.index(ids.len())];
     let runs = cluster.nodes[&id].raft.is_some();
 
-    match rng.below(20) {
+    if runs && cluster.driver.makes_false_reports && rng.one_in(4) {
+        cluster.report_falsely(id);
+        cluster.run(ms(rng.below(100)));
+        cluster.crash(id, true);
+        return cluster.start(id);
+    }
+
+    match rng.below(25) {
         0 | 1 if runs => cluster.crash(id, rng.one_in(2)),
         0..=3 if !runs => cluster.start(id),
         2 if id != other => {
@@ -102,6 +115,8 @@ fn inject_fault(cluster: &mut SimulatedQuorum, rng: &mut Rng) {
                 cluster.run(ms(rng.below(4)));
             }
         }
+        19 | 20 => compact_all_logs(cluster, rng),
+        21 | 22 => depose_leader(cluster, rng),
         _ => {
             for id in ids {
                 if cluster.nodes[&id].has_role(Role::Leader) {
@@ -113,6 +128,43 @@ fn inject_fault(cluster: &mut SimulatedQuorum, rng: &mut Rng) {
                 }
             }
         }
+    }
+}
+
+/// Each running node writes some snapshots, and deletes some of what they cover.
+fn compact_all_logs(cluster: &mut SimulatedQuorum, rng: &mut Rng) {
+    let running = cluster.nodes.values().filter(|node| node.raft.is_some());
+    for id in Vec::from_iter(running.map(|node| node.id())) {
+        for _ in 0..rng.below(4) {
+            cluster.write_random_snapshot(id);
+        }
+        cluster.delete_random_prefix(id);
+    }
+}
+
+/// The leader is cut off with uncommitted records. It returns after its successor has committed
+/// others, and restarts a few times while it catches up.
+fn depose_leader(cluster: &mut SimulatedQuorum, rng: &mut Rng) {
+    let Some(old) = cluster.leader() else {
+        return;
+    };
+    cluster.isolate(old);
+    cluster.append(old, 1 + rng.below(2) as i64).ok();
+    cluster.run(ms(4000));
+
+    if let Some(successor) = cluster.leader() {
+        cluster.append(successor, 1).ok();
+        cluster.run(ms(200));
+    }
+    if rng.one_in(2) {
+        compact_all_logs(cluster, rng);
+    }
+
+    cluster.partitioned_pairs.clear();
+    for _ in 0..rng.below(4) {
+        cluster.crash(old, true);
+        cluster.start(old);
+        cluster.run(ms(rng.below(300)));
     }
 }
 

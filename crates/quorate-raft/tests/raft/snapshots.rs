@@ -5,7 +5,7 @@ use quorate_raft::rpc::{FetchResult, Request};
 use quorate_types::{Offset, OffsetAndEpoch};
 
 use crate::elections_and_commits::election_state;
-use crate::node::{Input, voters};
+use crate::node::{Input, Output, voters};
 use crate::test_node::{TestNode, config, disk_with_log};
 
 /// A single voter whose log has 42 records, the last in epoch 3, and its LeaderChange in epoch 4.
@@ -37,7 +37,6 @@ fn a_snapshot_id_is_its_end_and_the_epoch_of_its_last_record() {
     for (offset, epoch) in [(42, 2), (42, 4), (43, 3), (20, 3), (44, 4), (0, 0), (0, 1)] {
         assert!(!named(offset, epoch), "({offset}, {epoch})");
     }
-    add_snapshot(&mut node, 42, 4);
     assert!(matches!(fetch_as_new_observer(&mut node), FetchResult::Records(_)));
     let id = add_snapshot(&mut node, 42, 3);
     assert_eq!(fetch_as_new_observer(&mut node), FetchResult::Snapshot(id));
@@ -52,8 +51,8 @@ fn an_empty_observer_is_sent_to_the_snapshot_even_if_the_log_is_complete() {
 }
 
 #[test]
-fn a_truncation_below_the_log_start_is_an_error_whatever_snapshots_the_disk_has() {
-    // A stray snapshot has the largest epoch, so the high watermark begins below the log start.
+fn a_truncation_below_the_log_start_is_refused_whatever_snapshots_the_disk_has() {
+    // A stray snapshot has the largest epoch.
     let mut state = disk_with_log(election_state(3, Some(2), None), &[(1, 8)], 10);
     state.log.start = Offset(8);
     state.log.snapshots = [(OffsetAndEpoch::new(8, 1), 50), (OffsetAndEpoch::new(2, 3), 50)].into();
@@ -62,7 +61,9 @@ fn a_truncation_below_the_log_start_is_an_error_whatever_snapshots_the_disk_has(
     let (call, _) = node.take_fetch();
     node.respond_to_fetch(call, FetchResult::Diverging(OffsetAndEpoch::new(5, 1)), None);
 
-    assert!(node.raft.is_failed());
+    assert!(
+        node.outputs.contains(&Output::TruncationRefused { to: Offset(5), committed: Offset(8) })
+    );
     assert_eq!(node.raft.log_end(), Offset(10));
 }
 

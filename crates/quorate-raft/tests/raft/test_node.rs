@@ -78,9 +78,8 @@ impl TestNode {
             while let Some(output) = self.raft.poll() {
                 match output {
                     Output::Disk { seq, op } => {
-                        assert_eq!(
-                            seq.0,
-                            self.last_seq.0 + 1,
+                        assert!(
+                            self.disk_ops.is_empty() || seq.0 == self.last_seq.0 + 1,
                             "disk operations are numbered without gaps"
                         );
                         self.last_seq = seq;

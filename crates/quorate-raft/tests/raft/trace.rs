@@ -137,6 +137,7 @@ pub fn describe_output(output: &Output) -> Option<String> {
             format!("has voters [{}] at kraft.version {}", ids.join(" "), version.0)
         }
         Output::Fatal { reason } => format!("FAILS: {reason}"),
+        Output::TruncationRefused { to, .. } => format!("refuses to truncate to {to}"),
         Output::Stopped => "has stopped".into(),
     };
     Some(line)
@@ -169,7 +170,7 @@ pub fn describe_response(body: &rpc::Response) -> String {
             (reply.error, Some(&reply.leadership), String::new())
         }
         rpc::Response::TransferLeader(reply) => (reply.error, None, format_node(reply.successor)),
-        rpc::Response::ApiVersions(error) => (*error, None, String::new()),
+        rpc::Response::ApiVersions(response) => (response.error, None, String::new()),
     };
     let leadership =
         leadership.map(|known| format!(" (e{} led by {})", known.epoch, format_node(known.leader)));

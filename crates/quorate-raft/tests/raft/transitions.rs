@@ -65,7 +65,8 @@ fn leader() -> TestNode {
 }
 
 fn resigned() -> TestNode {
-    let leads = ElectionState { epoch: Epoch(1), leader: Some(NodeId(1)), voted: None };
+    let leads =
+        ElectionState { epoch: Epoch(1), leader: Some(NodeId(1)), voted: None, incarnation: 1 };
     TestNode::with_state(config(), disk_with_log(leads, &[(1, 0)], 1))
 }
 
@@ -181,6 +182,7 @@ fn the_first_role_follows_from_the_persistent_state() {
         epoch: Epoch(epoch),
         leader: leader.map(NodeId),
         voted: voted.map(replica_key),
+        incarnation: 0,
     };
     let cases = [
         (
@@ -213,6 +215,7 @@ fn the_first_role_follows_from_the_persistent_state() {
         ("nothing", state(4, None, None), Role::Unattached, state(4, None, None)),
     ];
     for (what, saved, role, after) in cases {
+        let after = ElectionState { incarnation: 1, ..after };
         let node = TestNode::with_state(config(), disk_with_log(saved, &[(1, 0), (3, 5)], 9));
         assert_eq!(node.role(), role, "{what}");
         assert_eq!(node.raft.election(), after, "{what}");

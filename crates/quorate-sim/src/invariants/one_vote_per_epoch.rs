@@ -82,7 +82,7 @@ mod tests {
 
     fn save(invariant: &mut OneVote, seq: u64, epoch: i32, voted: Option<i32>) -> CheckResult {
         let voted = voted.map(|id| ReplicaKey::new(NodeId(id), None));
-        let state = ElectionState { epoch: Epoch(epoch), leader: None, voted };
+        let state = ElectionState { epoch: Epoch(epoch), voted, ..ElectionState::default() };
         invariant.on_save(NodeId(1), DiskSeq(seq), &state);
         invariant.on_durable(NodeId(1), DiskSeq(seq))
     }
@@ -100,7 +100,7 @@ mod tests {
     fn a_vote_that_is_not_durable_does_not_count() {
         let mut invariant = OneVote::default();
         let voted = Some(ReplicaKey::new(NodeId(2), None));
-        let state = ElectionState { epoch: Epoch(4), leader: None, voted };
+        let state = ElectionState { epoch: Epoch(4), voted, ..ElectionState::default() };
         invariant.on_save(NodeId(1), DiskSeq(1), &state);
         invariant.on_start(NodeId(1));
         assert!(save(&mut invariant, 1, 4, Some(3)).is_ok());

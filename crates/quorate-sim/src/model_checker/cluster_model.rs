@@ -1,7 +1,6 @@
 //! The actions that are possible in a state of the cluster, and the states that they lead to.
 
-use quorate_raft::rpc;
-use quorate_types::{ErrorCode, NodeId, VersionRange};
+use quorate_types::NodeId;
 
 use super::SHORT_TIMER_MAX;
 use super::fingerprint::{NodeRenaming, REQUESTS_PER_CALLER, mix_hash};
@@ -20,6 +19,10 @@ use crate::violation::InvariantViolation;
 pub enum ModelAction {
     /// A request or response arrives.
     Deliver(u8),
+    /// The same, if it ends the call. The transport keeps a copy of the response.
+    DeliverAndKeep(u8),
+    /// That copy arrives.
+    DeliverOldResponse,
     /// A call fails, before or after its request was handled.
     Lose(u8),
     /// A request is duplicated.
@@ -36,8 +39,6 @@ pub struct ClusterModel {
     pub scope: SearchScope,
     pub transitions: Transitions,
     pub coverage: Coverage,
-    /// The response to ApiVersions, which the RPC layer sends.
-    api_versions_response: MessageId,
     /// The requests to add and to remove each node as a voter.
     voter_change_requests: Vec<[MessageId; 2]>,
 }
@@ -49,12 +50,6 @@ impl ClusterModel {
     /// A cluster and its first state.
     pub fn new(scope: SearchScope) -> Result<(ClusterModel, ClusterState), InvariantViolation> {
         let mut transitions = Transitions::new(scope.voters);
-        let versions = rpc::ApiVersionsResponse {
-            error: ErrorCode::None,
-            kraft_versions: Some(VersionRange { min: 0, max: 1 }),
-        };
-        let response = ModelMessage::Response(Ok(rpc::PeerResponse::ApiVersions(versions)));
-        let api_versions_response = transitions.intern_message(response);
         let voter_changes = (1..=scope.node_count())
             .map(|id| {
                 let id = NodeId(id.into());
@@ -77,11 +72,13 @@ impl ClusterModel {
             scope,
             transitions,
             coverage: Coverage::default(),
-            api_versions_response,
             voter_change_requests: voter_changes,
         };
-        if cluster.scope.settled {
-            state = cluster.settle(&state)?;
+        if cluster.scope.settled || cluster.scope.deposed {
+            state = cluster.settle(&state, None)?;
+        }
+        if cluster.scope.deposed {
+            state = cluster.depose_leader(&state)?;
         }
         Ok((cluster, state))
     }
@@ -139,6 +136,10 @@ impl ClusterModel {
             sum = sum.wrapping_add(known.hashes[renaming]);
         }
 
+        if let Some((to, response)) = state.old_response {
+            sum = sum.wrapping_add(mix_hash(hash_of(response), !names.new_id(to.into())));
+        }
+
         for (at, call) in state.calls.iter().enumerate() {
             let same = |other: &&OpenCall| (other.from, other.to) == (call.from, call.to);
             let older = if call.has_caller() {
@@ -168,6 +169,9 @@ impl ClusterModel {
             if !call.is_pending() {
                 into.push(ModelAction::Deliver(at));
             }
+            if !call.is_pending() && may(EventBudget::OldResponses) {
+                into.push(ModelAction::DeliverAndKeep(at));
+            }
             if call.has_caller() && may(EventBudget::Losses) {
                 into.push(ModelAction::Lose(at));
             }
@@ -177,6 +181,11 @@ impl ClusterModel {
             }
         }
 
+        if state.old_response.is_some() {
+            into.push(ModelAction::DeliverOldResponse);
+        }
+
+        let has_compactions = self.scope.budget(EventBudget::Compactions) > 0;
         for node in self.node_ids() {
             let view = self.view(state.node(node));
             let others = self.node_ids().filter(|other| *other != node);
@@ -184,18 +193,24 @@ impl ClusterModel {
                 view.time_until_timeout.is_some_and(|wait| wait < SHORT_TIMER_MAX);
             for (is_possible, event) in [
                 (view.has_unsynced_ops, ModelEvent::Sync),
+                (view.has_unsynced_ops, ModelEvent::SyncAll),
                 (has_short_timer, ModelEvent::NextTimeout),
                 (view.time_until_timeout.is_some(), ModelEvent::Timeout),
                 (true, ModelEvent::Crash),
                 (view.leads, ModelEvent::Append),
                 (view.leads, ModelEvent::Resign),
-                (true, ModelEvent::Snapshot),
+                (!has_compactions, ModelEvent::Snapshot),
             ] {
                 if is_possible && event.budget().is_none_or(&may) {
                     into.push(ModelAction::Event(node, event));
                 }
             }
 
+            if has_compactions {
+                let events =
+                    compaction_events(view).filter(|event| event.budget().is_none_or(&may));
+                into.extend(events.map(|event| ModelAction::Event(node, event)));
+            }
             if may(EventBudget::PeerDowns) {
                 into.extend(
                     others.map(|other| ModelAction::Event(node, ModelEvent::PeerDown(other))),
@@ -212,6 +227,8 @@ impl ClusterModel {
         let mut next = *state;
         match action {
             ModelAction::Deliver(call) => self.deliver(next, call.into()),
+            ModelAction::DeliverAndKeep(call) => self.deliver_and_keep(next, call.into()),
+            ModelAction::DeliverOldResponse => self.deliver_old_response(next),
             ModelAction::Lose(call) => self.lose_message(next, call.into()),
             ModelAction::Duplicate(call) => {
                 next.spend(EventBudget::Duplicates);
@@ -260,14 +277,6 @@ impl ClusterModel {
             CallPhase::Responded(response) => return self.end_call(next, at, response),
             CallPhase::Pending(_) => return Ok(None),
         };
-        if let ModelMessage::Request(rpc::Request::ApiVersions) = self.transitions.message(request)
-        {
-            if !next.calls[at].has_caller() {
-                next.calls.remove(at);
-                return Ok(Some(next));
-            }
-            return self.end_call(next, at, self.api_versions_response);
-        }
 
         let caller = if from == CRASHED_CALLER { NO_CALLER } else { from };
         let cause = ModelInput::Request { caller, request };
@@ -277,19 +286,63 @@ impl ClusterModel {
         }
 
         let before = next.node(to);
-        let Some(handled) = self.transitions.get_or_compute(before, cause)? else {
-            return Ok(None);
-        };
-        if !self.scope.slow_reads
-            && handled.next == before
-            && let [(_, response)] = *handled.responses
-        {
+        if let Some(response) = self.immediate_response(before, cause)? {
             return self.end_call(next, at, response);
         }
 
+        let Some(handled) = self.transitions.get_or_compute(before, cause)? else {
+            return Ok(None);
+        };
         let id = handled.received_request_id.expect("a node gives each request an id");
         next.calls[at].phase = CallPhase::Pending(id);
         self.handle_input(next, to, cause)
+    }
+
+    fn deliver_and_keep(&mut self, mut next: ClusterState, at: usize) -> ActionResult {
+        let OpenCall { from: caller, to, phase } = next.calls[at];
+        let response = match phase {
+            CallPhase::Responded(response) => Some(response),
+            CallPhase::Requested(request) if next.calls[at].has_caller() => {
+                self.immediate_response(next.node(to), ModelInput::Request { caller, request })?
+            }
+            _ => None,
+        };
+        let Some(response) = response else {
+            return Ok(None);
+        };
+
+        next.spend(EventBudget::OldResponses);
+        next.old_response = Some((caller, response));
+        self.deliver(next, at)
+    }
+
+    fn deliver_old_response(&mut self, mut next: ClusterState) -> ActionResult {
+        let Some((node, response)) = next.old_response.take() else {
+            return Ok(None);
+        };
+
+        let mut calls = (0..next.calls.len()).filter(|at| next.calls[*at].from == node);
+        let mistaken = self.view(next.node(node)).call_with_old_id;
+        match mistaken.and_then(|call| calls.nth(call.into())) {
+            Some(at) => self.end_call(next, at, response),
+            None => self.handle_input(next, node, ModelInput::OldResponse(response)),
+        }
+    }
+
+    /// The response that arrives in the same step as a request that does not change its receiver.
+    fn immediate_response(
+        &mut self,
+        receiver: NodeStateId,
+        request: ModelInput,
+    ) -> Result<Option<MessageId>, InvariantViolation> {
+        if !self.scope.slow_reads
+            && let Some(handled) = self.transitions.get_or_compute(receiver, request)?
+            && handled.next == receiver
+            && let [(_, response)] = *handled.responses
+        {
+            return Ok(Some(response));
+        }
+        Ok(None)
     }
 
     fn lose_message(&mut self, mut next: ClusterState, at: usize) -> ActionResult {
@@ -385,6 +438,14 @@ impl ClusterModel {
         self.check_node(state, node, before, cause)?;
         Ok(true)
     }
+}
+
+/// The snapshots and the deletions that a driver may choose among.
+fn compaction_events(view: &NodeView) -> impl Iterator<Item = ModelEvent> {
+    (view.start + 1..=view.high_watermark).flat_map(|offset| {
+        let compact = |keeps_snapshots| ModelEvent::Compact { start: offset, keeps_snapshots };
+        [ModelEvent::SnapshotAt(offset), compact(false), compact(true)]
+    })
 }
 
 /// Closes the connections of a node that crashes. Its requests that are in flight can still arrive.

@@ -1,6 +1,6 @@
 //! A node's disk: the files that survive a crash, and the operations that are not synced yet.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_raft::{DiskSeq, ElectionState, LogSummary, PersistentState};
 use quorate_types::{ControlRecord, KRaftVersion, Offset, OffsetAndEpoch, VoterSet};
@@ -22,7 +22,7 @@ pub struct NodeFiles {
     /// All batches since offset 0. Those before `start` are only in the snapshot.
     pub log: Vec<ModelBatch>,
     pub start: Offset,
-    pub snapshot: Option<OffsetAndEpoch>,
+    pub snapshots: BTreeSet<OffsetAndEpoch>,
     /// The voters of the `0-0` checkpoint of a dynamic quorum.
     pub formatted_voters: Option<VoterSet>,
 }
@@ -52,16 +52,10 @@ impl NodeFiles {
             FileChange::Install(id, batches) => {
                 self.log = batches.clone();
                 self.start = id.offset;
-                self.snapshot = Some(*id);
+                self.snapshots = BTreeSet::from([*id]);
             }
             FileChange::Other => {}
         }
-    }
-
-    /// Deletes the log before the end of a snapshot.
-    pub fn compact(&mut self, id: OffsetAndEpoch) {
-        self.snapshot = Some(id);
-        self.start = id.offset;
     }
 
     /// The voters and the `kraft.version` in the log before `end`.
@@ -90,9 +84,10 @@ impl NodeFiles {
         let mut control = vec![(at, ControlRecord::KRaftVersion(version))];
         control.extend(voters.map(|voters| (at, ControlRecord::Voters(voters))));
         let kept = self.log.iter().filter(|batch| batch.base >= self.start);
-        let log = LogSummary::of_batches(&kept.cloned().collect::<Vec<ModelBatch>>());
+        let log = LogSummary::of_batches(&kept.cloned().collect::<Vec<ModelBatch>>())
+            .expect("Raft writes a log without gaps");
         control.extend(log.control_records);
-        let snapshots = self.snapshot.map(|id| (id, SNAPSHOT_BYTES));
+        let snapshots = self.snapshots.iter().map(|id| (*id, SNAPSHOT_BYTES));
         PersistentState {
             election: self.election,
             log: LogSummary {

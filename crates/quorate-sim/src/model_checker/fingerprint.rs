@@ -239,8 +239,8 @@ impl DebugParser<'_> {
             let name = &self.text[start..self.at];
             self.skip(b": ");
             let value = self.hash_value();
-            // It counts the changes of the voters. Raft only checks whether it has changed.
-            if name != b"revision" {
+            // These count the changes of the voters and the starts. Only a change has an effect.
+            if name != b"revision" && name != b"incarnation" {
                 hash = mix_hash(hash, value);
             }
             self.skip(b", ");

@@ -204,16 +204,24 @@ fn format_action(state: &ClusterState, action: ModelAction) -> String {
             CallPhase::Responded(_) => of_call("response", at),
             _ => of_call("request", at),
         },
+        ModelAction::DeliverAndKeep(at) => of_call("keep", at),
+        ModelAction::DeliverOldResponse => "old-response".into(),
         ModelAction::Lose(at) => of_call("lose", at),
         ModelAction::Duplicate(at) => of_call("duplicate", at),
         ModelAction::Event(node, event) => match event {
             ModelEvent::Sync => format!("sync {node}"),
+            ModelEvent::SyncAll => format!("sync-all {node}"),
             ModelEvent::NextTimeout => format!("next-timeout {node}"),
             ModelEvent::Timeout => format!("timeout {node}"),
             ModelEvent::Crash => format!("crash {node}"),
             ModelEvent::Append => format!("append {node}"),
             ModelEvent::Resign => format!("resign {node}"),
             ModelEvent::Snapshot => format!("snapshot {node}"),
+            ModelEvent::SnapshotAt(end) => format!("snapshot {node} at {end}"),
+            ModelEvent::Compact { start, keeps_snapshots } => {
+                let suffix = if keeps_snapshots { ", keep snapshots" } else { "" };
+                format!("compact {node} to {start}{suffix}")
+            }
             ModelEvent::PeerDown(other) => format!("peer-down {node} {other}"),
         },
         ModelAction::ChangeVoter(leader, node) => format!("change-voter {leader} {node}"),
@@ -233,7 +241,14 @@ fn describe_action(
     state: &ClusterState,
     action: ModelAction,
 ) -> Option<String> {
-    let (ModelAction::Deliver(at) | ModelAction::Lose(at) | ModelAction::Duplicate(at)) = action
+    if action == ModelAction::DeliverOldResponse {
+        return state.old_response.map(|(_, response)| describe_message(cluster, response));
+    }
+
+    let (ModelAction::Deliver(at)
+    | ModelAction::DeliverAndKeep(at)
+    | ModelAction::Lose(at)
+    | ModelAction::Duplicate(at)) = action
     else {
         return None;
     };

@@ -37,7 +37,8 @@ impl ClusterModel {
         let restarts = cause == ModelInput::Event(ModelEvent::Crash);
         coverage.voter_changes += u64::from(new.voters != old.voters);
         coverage.truncations += u64::from(!restarts && !new.log.starts_with(old.log));
-        let compacts = cause == ModelInput::Event(ModelEvent::Snapshot);
+        let compacts =
+            matches!(cause, ModelInput::Event(ModelEvent::Snapshot | ModelEvent::Compact { .. }));
         coverage.loaded_snapshots += u64::from(!compacts && new.start > old.start);
 
         if new.leads && state.leader(new.epoch) != node {
@@ -59,6 +60,7 @@ impl ClusterModel {
                 ));
             }
         }
+
         let led = (old.leads, old.epoch);
         let leads = (new.leads, new.epoch);
         if new.leads && led == leads && new.voters != old.voters {
@@ -71,6 +73,14 @@ impl ClusterModel {
                 return Err(InvariantViolation::new("logs match", detail));
             }
         }
+
+        if old.synced_log.starts_with(state.committed)
+            && !new.synced_log.starts_with(state.committed)
+        {
+            let detail = format!("{node} has cut {} to {}", old.synced_log, new.synced_log);
+            return Err(InvariantViolation::new("committed records are never truncated", detail));
+        }
+
         let committed = new.log.prefix(new.high_watermark);
         let known = state.committed.prefix(new.high_watermark);
         if committed.len() < new.high_watermark || !committed.starts_with(known) {

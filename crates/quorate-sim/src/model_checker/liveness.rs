@@ -34,6 +34,8 @@ struct QuietNetwork {
     seen: HashSet<u64, KeyHashing>,
     /// The log that ends with the new record.
     expected: Option<EpochLog>,
+    /// A node that handles no event, and that no call reaches.
+    isolated: Option<u8>,
 }
 
 impl QuietNetwork {
@@ -56,6 +58,7 @@ impl ClusterModel {
         let mut state = *state;
         let mut quiet = QuietNetwork::default();
         state.used[EventBudget::LateMessages as usize] = u8::MAX;
+        state.old_response = None;
         let mut passed = Vec::new();
         let coverage = self.coverage;
 
@@ -104,15 +107,32 @@ impl ClusterModel {
     }
 
     /// The state after a leader has committed a record and no message is in flight.
-    pub fn settle(&mut self, first: &ClusterState) -> Result<ClusterState, InvariantViolation> {
+    pub fn settle(
+        &mut self,
+        first: &ClusterState,
+        isolated: Option<u8>,
+    ) -> Result<ClusterState, InvariantViolation> {
         let mut state = *first;
-        let mut quiet = QuietNetwork::default();
+        let mut quiet = QuietNetwork { isolated, ..QuietNetwork::default() };
         let is_idle = |state: &ClusterState| state.calls.iter().all(|call| call.is_pending());
         while !quiet.has_committed(&state) || !is_idle(&state) {
             (_, state) = self.quiet_step(&state, &mut quiet)?;
         }
         state.used = first.used;
         Ok(state)
+    }
+
+    /// The leader of a settled cluster appends a record and is cut off, until its successor has
+    /// committed a record.
+    pub fn depose_leader(
+        &mut self,
+        settled: &ClusterState,
+    ) -> Result<ClusterState, InvariantViolation> {
+        let leader = self.node_ids().find(|node| self.view(settled.node(*node)).leads);
+        let append = ModelAction::Event(leader.expect("a settled leader"), ModelEvent::Append);
+        let mut state = self.apply(settled, append)?.expect("a leader can append");
+        state.used = settled.used;
+        self.settle(&state, leader)
     }
 
     fn quiet_step(
@@ -132,11 +152,15 @@ impl ClusterModel {
     /// expire.
     fn quiet_action(&self, state: &ClusterState, quiet: &mut QuietNetwork) -> ModelAction {
         if let Some(call) = state.calls.iter().position(|call| !call.is_pending()) {
+            if Some(state.calls[call].to) == quiet.isolated {
+                return ModelAction::Lose(call as u8);
+            }
             return ModelAction::Deliver(call as u8);
         }
 
+        let nodes = self.node_ids().filter(|node| Some(*node) != quiet.isolated);
         let views: Vec<(u8, NodeView)> =
-            self.node_ids().map(|node| (node, *self.view(state.node(node)))).collect();
+            nodes.map(|node| (node, *self.view(state.node(node)))).collect();
         if let Some((node, _)) = views.iter().find(|(_, view)| view.has_unsynced_ops) {
             return ModelAction::Event(*node, ModelEvent::Sync);
         }

@@ -5,6 +5,10 @@
 //! A [`SearchScope`] limits how often. `search` checks every state that is reachable in a scope,
 //! and reports a shortest history that violates an invariant. [`replay`] repeats it.
 //!
+//! The search also covers the choices that Raft leaves to a driver: where snapshots end, which
+//! snapshots and records are deleted, whether syncs are reported together, and whether a response
+//! outlives the process that requested it.
+//!
 //! These invariants are checked in every state:
 //! - An epoch has one leader. Epochs and votes are durable before they are sent, and never taken
 //!   back.

@@ -52,6 +52,9 @@ pub struct ModelNode {
     now: MonoTime,
     last_durable_seq: DiskSeq,
     calls: Vec<(OutboundId, u8)>,
+    /// The id of the latest call, and the largest id before the last restart.
+    last_call: Option<OutboundId>,
+    last_old_call: Option<OutboundId>,
     /// The requests without a response, and for a vote its request.
     pending_requests: BTreeMap<RequestId, Option<rpc::VoteRequest>>,
     high_watermark: Option<Offset>,
@@ -74,6 +77,8 @@ impl ModelNode {
             now,
             last_durable_seq: DiskSeq(0),
             calls: Vec::new(),
+            last_call: None,
+            last_old_call: None,
             pending_requests: BTreeMap::new(),
             high_watermark: None,
             partial_snapshot: Payload::default(),
@@ -99,7 +104,20 @@ impl ModelNode {
     /// The complete state of the node.
     pub fn text(&self) -> String {
         let parts = (&self.raft, &self.disk, &self.pending_requests, self.high_watermark);
-        format!("{parts:?} ")
+        format!("{:?} ", (parts, self.call_with_old_id()))
+    }
+
+    /// The first open call whose id an earlier process has used too. Fingerprints ignore the ids,
+    /// so an old response is assumed to have that id.
+    pub fn call_with_old_id(&self) -> Option<u8> {
+        let index = self.calls.iter().position(|(call, _)| Some(*call) <= self.last_old_call)?;
+        Some(index as u8)
+    }
+
+    /// Handles an old response whose id is not that of an open call.
+    pub fn handle_old_response(&mut self, result: CallResult) -> Result<Option<SentMessages>> {
+        let call = self.last_old_call.unwrap_or_default();
+        self.handle_input(RaftInput::Response { call, result }).map(Some)
     }
 
     /// The hash of [`ModelNode::text`] after renaming the voters.
@@ -152,9 +170,15 @@ impl ModelNode {
                 if self.disk.queue.is_empty() {
                     return Ok(None);
                 }
-                self.sync_oldest();
+                self.sync(1);
                 return self.execute_outputs().map(Some);
             }
+            ModelEvent::SyncAll if self.disk.queue.len() < 2 => return Ok(None),
+            ModelEvent::SyncAll => {
+                self.sync(self.disk.queue.len());
+                return self.execute_outputs().map(Some);
+            }
+
             ModelEvent::NextTimeout | ModelEvent::Timeout => {
                 let Some(next) = self.raft.deadline() else {
                     return Ok(None);
@@ -168,9 +192,9 @@ impl ModelNode {
             ModelEvent::Crash => {
                 self.disk.queue.clear();
                 self.calls.clear();
+                self.last_old_call = self.last_old_call.max(self.last_call);
                 self.pending_requests.clear();
                 self.high_watermark = None;
-                self.last_durable_seq = DiskSeq(0);
                 self.raft = start_raft(&self.setup, &self.disk.synced, self.now)?;
                 return self.execute_outputs().map(Some);
             }
@@ -186,43 +210,71 @@ impl ModelNode {
             ModelEvent::Resign if self.raft.role() != Role::Leader => return Ok(None),
             ModelEvent::Resign => RaftInput::Resign { epoch: self.raft.epoch() },
             ModelEvent::PeerDown(node) => RaftInput::PeerDown { node: NodeId(node.into()) },
+
             ModelEvent::Snapshot => {
-                let Some(id) = self.next_snapshot_id() else {
-                    return Ok(None);
-                };
-                self.disk.synced.compact(id);
-                let size = SNAPSHOT_BYTES;
-                self.raft.handle(self.now, RaftInput::SnapshotAdded { id, size });
-                RaftInput::LogStartMoved { log_start: id.offset, earliest: id }
+                let end = self.high_watermark.unwrap_or_default();
+                let is_done = self.disk.queue.is_empty()
+                    && self.write_snapshot(end)
+                    && self.compact(end, false);
+                return is_done.then(|| self.execute_outputs()).transpose();
+            }
+            ModelEvent::SnapshotAt(end) => {
+                let is_done = self.write_snapshot(Offset(end.into()));
+                return is_done.then(|| self.execute_outputs()).transpose();
+            }
+            ModelEvent::Compact { start, keeps_snapshots } => {
+                let is_done = self.compact(Offset(start.into()), keeps_snapshots);
+                return is_done.then(|| self.execute_outputs()).transpose();
             }
         };
 
         self.handle_input(input).map(Some)
     }
 
-    /// The id of the snapshot that can be written now, if it is a new one.
-    fn next_snapshot_id(&self) -> Option<OffsetAndEpoch> {
-        let files = &self.disk.synced;
-        let end = self.high_watermark?;
-        let last = files.log.iter().rfind(|batch| batch.end <= end)?;
-        let id = OffsetAndEpoch { offset: last.end, epoch: last.epoch };
-        (self.disk.queue.is_empty() && id.offset > files.start).then_some(id)
+    /// Writes and reports a snapshot, if a batch ends at `end`. Returns whether it is a new one.
+    fn write_snapshot(&mut self, end: Offset) -> bool {
+        let files = &mut self.disk.synced;
+        let Some(last) = files.log.iter().find(|batch| batch.end == end) else {
+            return false;
+        };
+        let id = OffsetAndEpoch { offset: end, epoch: last.epoch };
+        if end <= files.start || !files.snapshots.insert(id) {
+            return false;
+        }
+
+        self.raft.handle(self.now, RaftInput::SnapshotAdded { id, size: SNAPSHOT_BYTES });
+        true
     }
 
-    /// Syncs the oldest operation, and reports it.
-    fn sync_oldest(&mut self) {
-        let Some((seq, job)) = self.disk.queue.pop_front() else {
-            return;
+    /// Deletes the batches before `start`, and reports that. Returns whether that is allowed.
+    fn compact(&mut self, start: Offset, keeps_snapshots: bool) -> bool {
+        let files = &mut self.disk.synced;
+        let Some(&latest) = files.snapshots.last() else {
+            return false;
         };
-        self.disk.synced.apply(&job);
-        self.last_durable_seq = seq;
-        if let FileChange::Install(id, _) = job {
-            let (voters, version) = self.disk.synced.voters_and_version_before(id.offset);
-            let installed =
-                RaftInput::SnapshotInstalled { id, size: SNAPSHOT_BYTES, voters, version };
-            self.raft.handle(self.now, installed);
+        if latest.offset < start || !files.log.iter().any(|batch| batch.end == start) {
+            return false;
         }
-        self.raft.handle(self.now, RaftInput::Durable { upto: seq });
+
+        files.start = start;
+        files.snapshots.retain(|id| keeps_snapshots || *id == latest);
+        let earliest = files.snapshots.first().copied().unwrap_or(latest);
+        self.raft.handle(self.now, RaftInput::LogStartMoved { log_start: start, earliest });
+        true
+    }
+
+    /// Syncs that many of the oldest operations, and reports them together.
+    fn sync(&mut self, count: usize) {
+        for (seq, job) in self.disk.queue.drain(..count) {
+            self.disk.synced.apply(&job);
+            self.last_durable_seq = seq;
+            if let FileChange::Install(id, _) = job {
+                let (voters, version) = self.disk.synced.voters_and_version_before(id.offset);
+                let installed = RaftInput::SnapshotInstalled { id, voters, version };
+                self.raft.handle(self.now, installed);
+            }
+        }
+        self.raft.handle(self.now, RaftInput::Durable { upto: self.last_durable_seq });
     }
 
     /// Executes all outputs, and their immediate consequences.
@@ -237,7 +289,7 @@ impl ModelNode {
                 let result = Err(RpcError::Disconnected);
                 self.raft.handle(self.now, RaftInput::Response { call, result });
             } else if !self.setup.slow_disk && !self.disk.queue.is_empty() {
-                self.sync_oldest();
+                self.sync(1);
             } else {
                 break;
             }
@@ -257,6 +309,11 @@ impl ModelNode {
                 if let DiskOp::SaveElection(state) = op {
                     self.check_election(state)?;
                 }
+
+                // The numbers have a gap after a restart.
+                if self.disk.queue.is_empty() {
+                    self.last_durable_seq = DiskSeq(seq.0 - 1);
+                }
                 let job = self.file_change(op);
                 self.disk.queue.push_back((seq, job));
             }
@@ -265,6 +322,7 @@ impl ModelNode {
                 Destination::Node { id, .. } => {
                     self.check_call(&body)?;
                     self.calls.push((call, id.0 as u8));
+                    self.last_call = Some(call);
                     sent.calls.push((id.0 as u8, body));
                 }
                 // No bootstrap server is running.
@@ -292,6 +350,10 @@ impl ModelNode {
 
             RaftOutput::Fatal { reason } => {
                 return self.violation("no node fails without a disk failure", reason.to_string());
+            }
+            RaftOutput::TruncationRefused { to, committed } => {
+                let detail = format!("it is to truncate to {to}, with {committed} committed");
+                return self.violation("every leader has all committed records", detail);
             }
             RaftOutput::Leader { .. }
             | RaftOutput::ReadConfirmed { .. }
@@ -339,7 +401,7 @@ impl ModelNode {
         let read_log = |range: Range<Offset>| {
             let mut batches = self.disk.current().log;
             batches.retain(|batch| range.contains(&batch.base));
-            batches
+            batches.into_iter().map(|batch| (1, batch))
         };
         let read_snapshot = |response: &rpc::FetchSnapshotResponse| {
             let files = &self.disk.synced;

@@ -33,8 +33,14 @@ pub enum EventBudget {
     PeerDowns,
     /// A leader gets a request to add or remove a voter.
     VoterChanges,
-    /// A node writes a snapshot and deletes the log before it.
+    /// A node writes a snapshot. In a scope without compactions, the snapshot covers all committed
+    /// records and replaces them at once.
     Snapshots,
+    /// A node deletes any prefix of its log that a snapshot covers, with or without its older
+    /// snapshots.
+    Compactions,
+    /// The transport keeps a copy of a response, and delivers the copy after the caller restarts.
+    OldResponses,
 }
 
 /// The names of the budgets in a scope.
@@ -49,11 +55,13 @@ const BUDGET_NAMES: [(EventBudget, &str); EventBudget::COUNT] = [
     (EventBudget::PeerDowns, "peer-downs"),
     (EventBudget::VoterChanges, "voter-changes"),
     (EventBudget::Snapshots, "snapshots"),
+    (EventBudget::Compactions, "compactions"),
+    (EventBudget::OldResponses, "old-responses"),
 ];
 
 impl EventBudget {
     /// The number of budgets.
-    pub const COUNT: usize = 10;
+    pub const COUNT: usize = 12;
 }
 
 /// A cluster and its budgets, such as `voters=3 settled epochs=2 timeouts=1 appends=1`.
@@ -87,6 +95,9 @@ pub struct SearchScope {
     /// Whether the search begins after a leader has committed a record and all messages have
     /// arrived.
     pub settled: bool,
+    /// Whether the search begins later still: that leader was cut off with an uncommitted record,
+    /// and its successor has committed other records. This needs three voters.
+    pub deposed: bool,
     /// The limit of each kind of event, in the order of [`EventBudget`].
     pub budgets: [u8; EventBudget::COUNT],
 }
@@ -98,7 +109,7 @@ pub enum ScopeError {
     /// An unknown word.
     #[error(
         "{word:?} is unknown; a scope can have voters=N, observers=N, epochs=N, dynamic, \
-         slow-disks, slow-reads, paced, settled, {}",
+         slow-disks, slow-reads, paced, settled, deposed, {}",
         budget_names()
     )]
     Unknown {
@@ -111,6 +122,9 @@ pub enum ScopeError {
         /// The word.
         word: String,
     },
+    /// The other voters of a deposed leader are no majority.
+    #[error("`deposed` needs at least three voters")]
+    NoSuccessor,
 }
 
 fn budget_names() -> String {
@@ -167,6 +181,9 @@ impl SearchScope {
         raft.failover_election_delay = short;
         raft.max_unpaced_replicas = if self.paced { 0 } else { usize::MAX };
 
+        // The budget `losses` limits how many calls fail.
+        raft.times_out_requests = false;
+
         // The one depends on the order of the ids, and the other on the length of a past time,
         // which fingerprints both ignore. Their effects are an early timeout and a late response,
         // and the search includes those anyway.
@@ -189,6 +206,7 @@ impl FromStr for SearchScope {
             slow_reads: false,
             paced: false,
             settled: false,
+            deposed: false,
             budgets: [0; EventBudget::COUNT],
         };
 
@@ -209,6 +227,7 @@ impl FromStr for SearchScope {
                 ("slow-reads", _) => scope.slow_reads = true,
                 ("paced", _) => scope.paced = true,
                 ("settled", _) => scope.settled = true,
+                ("deposed", _) => scope.deposed = true,
                 _ => return Err(ScopeError::Unknown { word: word.into() }),
             }
 
@@ -217,6 +236,10 @@ impl FromStr for SearchScope {
             if scope.voters == 0 || nodes > MAX_NODES || scope.epochs > 12 || !few {
                 return Err(out_of_range());
             }
+        }
+
+        if scope.deposed && scope.voters < 3 {
+            return Err(ScopeError::NoSuccessor);
         }
         Ok(scope)
     }
@@ -234,6 +257,7 @@ impl fmt::Display for SearchScope {
             (self.slow_reads, "slow-reads"),
             (self.paced, "paced"),
             (self.settled, "settled"),
+            (self.deposed, "deposed"),
         ] {
             if is_set {
                 write!(f, " {name}")?;

@@ -101,6 +101,8 @@ pub struct ClusterState {
     /// The states of nodes 1, 2, …
     nodes: [NodeStateId; MAX_NODES],
     pub calls: OpenCalls,
+    /// The response that the transport has kept, and its receiver.
+    pub old_response: Option<(u8, MessageId)>,
     /// All committed records.
     pub committed: EpochLog,
     /// The leader of each epoch, in four bits.

@@ -40,6 +40,8 @@ pub enum ModelMessage {
 pub enum ModelEvent {
     /// The oldest disk operation is synced.
     Sync,
+    /// Several disk operations are synced, and reported together.
+    SyncAll,
     /// Time passes until the next timer expires.
     NextTimeout,
     /// Time passes until all timers expire.
@@ -50,6 +52,13 @@ pub enum ModelEvent {
     Resign,
     /// A snapshot of all committed records is written, and the log before it is deleted.
     Snapshot,
+    /// A snapshot that ends at this offset is written, and nothing is deleted.
+    SnapshotAt(u8),
+    /// The log before `start` is deleted.
+    Compact {
+        start: u8,
+        keeps_snapshots: bool,
+    },
     /// The node is notified that the process of another one is gone.
     PeerDown(u8),
 }
@@ -58,12 +67,13 @@ impl ModelEvent {
     /// The budget that limits the event, if one does.
     pub fn budget(self) -> Option<EventBudget> {
         match self {
-            ModelEvent::Sync | ModelEvent::NextTimeout => None,
+            ModelEvent::Sync | ModelEvent::SyncAll | ModelEvent::NextTimeout => None,
             ModelEvent::Timeout => Some(EventBudget::Timeouts),
             ModelEvent::Crash => Some(EventBudget::Crashes),
             ModelEvent::Append => Some(EventBudget::Appends),
             ModelEvent::Resign => Some(EventBudget::Resignations),
-            ModelEvent::Snapshot => Some(EventBudget::Snapshots),
+            ModelEvent::Snapshot | ModelEvent::SnapshotAt(_) => Some(EventBudget::Snapshots),
+            ModelEvent::Compact { .. } => Some(EventBudget::Compactions),
             ModelEvent::PeerDown(_) => Some(EventBudget::PeerDowns),
         }
     }
@@ -81,6 +91,8 @@ pub enum ModelInput {
         call: u8,
         response: MessageId,
     },
+    /// A response to an earlier process arrives.
+    OldResponse(MessageId),
     /// The connection of a request is closed.
     RequestCancelled(u8),
     Event(ModelEvent),
@@ -114,6 +126,8 @@ pub struct NodeView {
     pub time_until_timeout: Option<Duration>,
     /// Whether there is an unsynced disk operation.
     pub has_unsynced_ops: bool,
+    /// The open call that has the id of a call before a restart, if there is one.
+    pub call_with_old_id: Option<u8>,
     /// The start of the log, after a snapshot.
     pub start: u8,
 }
@@ -209,6 +223,10 @@ impl Transitions {
             },
             ModelInput::Response { call, response } => match self.message(response) {
                 ModelMessage::Response(result) => next.end_call(call, result.clone()).map(Some),
+                ModelMessage::Request(_) => unreachable!("not a response"),
+            },
+            ModelInput::OldResponse(response) => match self.message(response) {
+                ModelMessage::Response(result) => next.handle_old_response(result.clone()),
                 ModelMessage::Request(_) => unreachable!("not a response"),
             },
         }));
@@ -324,6 +342,7 @@ fn node_view(node: &ModelNode) -> NodeView {
         committed_voters: bits(raft.version_and_voters_before(high_watermark).1),
         time_until_timeout: node.time_until_timeout(),
         has_unsynced_ops: !node.disk.queue.is_empty(),
+        call_with_old_id: node.call_with_old_id(),
         start: raft.log_start().0 as u8,
     }
 }
@@ -342,7 +361,11 @@ fn input_code(cause: ModelInput) -> u32 {
             ModelEvent::Resign => (8, 0, 0),
             ModelEvent::Snapshot => (9, 0, 0),
             ModelEvent::PeerDown(node) => (10, node, 0),
+            ModelEvent::SyncAll => (11, 0, 0),
+            ModelEvent::SnapshotAt(end) => (12, end, 0),
+            ModelEvent::Compact { start, keeps_snapshots } => (13, start, keeps_snapshots.into()),
         },
+        ModelInput::OldResponse(response) => (14, 0, response),
     };
     kind << 24 | u32::from(of) << 16 | u32::from(message)
 }

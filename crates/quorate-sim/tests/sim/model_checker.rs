@@ -71,3 +71,12 @@ fn slow_truncations_violate_no_invariant() {
     let coverage = check("voters=3 settled epochs=2 appends=1 peer-downs=2");
     assert!(coverage.truncations > 0);
 }
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_the_choices_of_a_driver_violate_no_invariant() {
+    assert!(check("voters=3 deposed epochs=2 crashes=1 old-responses=1").truncations > 0);
+
+    let coverage = check("voters=3 deposed epochs=2 crashes=1 snapshots=2 compactions=1");
+    assert!(coverage.truncations > 0 && coverage.loaded_snapshots > 0);
+}

@@ -349,7 +349,10 @@ impl Recovery<'_> {
         let end = self.end.unwrap_or_default().offset;
         let last = OffsetAndEpoch { offset: end, epoch: self.epochs.last().unwrap_or_default() };
         let is_at_snapshot = self.epochs.last().is_none() && end == snapshot.offset;
-        if is_at_snapshot || snapshot <= last {
+
+        // The replaced log can have the larger epoch, if a deposed leader has written its end.
+        let is_ahead = snapshot > last || (snapshot.offset >= end && snapshot != last);
+        if is_at_snapshot || !is_ahead {
             return;
         }
 

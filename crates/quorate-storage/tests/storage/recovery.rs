@@ -216,7 +216,7 @@ fn damage_before_a_snapshot_is_repaired() {
 
 #[test]
 fn a_snapshot_ahead_of_the_log_clears_it() {
-    for (end, epoch) in [(9, 3), (3, 4), (9, 9)] {
+    for (end, epoch) in [(9, 3), (3, 4), (9, 9), (9, 2), (5, 2)] {
         let disk = disk_with_log(5, 1);
         let voters = VoterSet::of_ids([1]);
         let id = OffsetAndEpoch::new(end, epoch);

@@ -9,8 +9,8 @@ use std::ops::Range;
 use std::path::Path;
 
 use quorate_raft::rpc::FetchSnapshotResponse;
-use quorate_raft::{ElectionState, LogSummary, RaftBatch};
-use quorate_types::{Offset, OffsetAndEpoch};
+use quorate_raft::{ElectionState, LogSummary, PersistentStateError, RaftBatch};
+use quorate_types::{KRaftVersion, Offset, OffsetAndEpoch};
 use serde::{Deserialize, Serialize};
 
 /// The bytes of a record, or of a chunk of a snapshot.
@@ -53,17 +53,21 @@ impl Disk {
         Ok(File::open(directory)?.sync_all()?)
     }
 
-    pub fn summary(&self) -> LogSummary {
+    pub fn summary(&self) -> Result<LogSummary, PersistentStateError> {
         match &self.snapshot {
-            Some(Snapshot { id, bytes }) => {
-                LogSummary::after_snapshot(*id, bytes.len() as u64, &self.log)
-            }
+            Some(Snapshot { id, bytes }) => LogSummary::after_snapshot(
+                *id,
+                bytes.len() as u64,
+                None,
+                KRaftVersion::STATIC,
+                &self.log,
+            ),
             None => LogSummary::of_batches(&self.log),
         }
     }
 
-    pub fn read_log(&self, range: Range<Offset>) -> Vec<RaftBatch<Payload>> {
-        self.log.iter().filter(|batch| range.contains(&batch.base)).cloned().collect()
+    pub fn read_log(&self, range: Range<Offset>) -> impl Iterator<Item = &RaftBatch<Payload>> {
+        self.log.iter().filter(move |batch| range.contains(&batch.base))
     }
 
     /// The length and the bytes of the chunk that Raft wants to send.

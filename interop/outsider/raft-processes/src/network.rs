@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::disk::Payload;
 
 /// Without a limit, a peer could make this node allocate any amount of memory.
-const MESSAGE_BYTES_MAX: u64 = 1024 * 1024;
+pub const MAX_MESSAGE_BYTES: u32 = 1024 * 1024;
 
 #[derive(Serialize, Deserialize)]
 pub enum Request {
@@ -113,5 +113,5 @@ fn write_message(mut stream: &TcpStream, message: &impl Serialize) -> io::Result
 }
 
 fn read_message<T: DeserializeOwned>(stream: &TcpStream) -> io::Result<T> {
-    Ok(serde_json::from_reader(BufReader::new(stream.take(MESSAGE_BYTES_MAX)))?)
+    Ok(serde_json::from_reader(BufReader::new(stream.take(MAX_MESSAGE_BYTES.into())))?)
 }

@@ -80,12 +80,13 @@ impl Node {
         let disk = Disk::load(&directory)?;
         let state = PersistentState {
             election: disk.election,
-            log: disk.summary(),
+            log: disk.summary()?,
             static_voters: Some(VoterSet::of_ids(VOTERS)),
         };
 
         let mut config = Config::new(ReplicaKey::new(NodeId(id), None));
         config.max_snapshot_fetch_bytes = CHUNK_BYTES;
+        config.max_fetch_bytes = network::MAX_MESSAGE_BYTES / 2;
 
         // Nodes with equal seeds would have equal election timeouts, and split the votes.
         let rng = Rng::new(std::process::id().into());
@@ -151,7 +152,9 @@ impl Node {
             RaftOutput::SendResponse { to, body } => {
                 let responder = self.pending_requests.remove(&to).context("an unknown request")?;
                 let response = body.into_peer_response(
-                    |range| self.disk.read_log(range),
+                    |range| {
+                        self.disk.read_log(range).map(|batch| (json_bytes(batch), batch.clone()))
+                    },
                     |chunk| self.disk.read_chunk(chunk),
                 );
                 if let Some(response) = response {
@@ -174,6 +177,9 @@ impl Node {
             // The outcome of pending inserts is unknown now, so their clients must retry.
             RaftOutput::Leader { .. } => self.pending_inserts.clear(),
             RaftOutput::Fatal { reason } => bail!(reason),
+            RaftOutput::TruncationRefused { to, .. } => {
+                bail!("the leader lacks the committed record {to}")
+            }
             RaftOutput::ReadConfirmed { .. }
             | RaftOutput::VotersChanged { .. }
             | RaftOutput::Stopped => {}
@@ -201,12 +207,10 @@ impl Node {
                 let bytes = std::mem::take(&mut self.partial_snapshot);
                 serde_json::from_slice::<BTreeSet<u64>>(&bytes)?;
 
-                let size = bytes.len() as u64;
                 self.disk.snapshot = Some(Snapshot { id, bytes });
                 self.disk.log.clear();
                 self.inputs.push_back(RaftInput::SnapshotInstalled {
                     id,
-                    size,
                     voters: None,
                     version: KRaftVersion::STATIC,
                 });
@@ -243,6 +247,10 @@ impl Node {
         self.inputs.push_back(RaftInput::LogStartMoved { log_start: id.offset, earliest: id });
         Ok(())
     }
+}
+
+fn json_bytes(batch: &RaftBatch<Payload>) -> u64 {
+    serde_json::to_vec(batch).expect("a batch can be encoded").len() as u64
 }
 
 fn respond(responder: &Sender<Response>, response: Response) {
