@@ -85,7 +85,8 @@ impl<P> Raft<P> {
 
     /// Whether a new snapshot can have this id; see
     /// [`SnapshotAdded`](crate::RaftInput::SnapshotAdded). A committed batch in the log must end at
-    /// `id.offset`, and must have the epoch `id.epoch`.
+    /// `id.offset`, and must have the epoch `id.epoch`. Raft knows the bounds only of the recent
+    /// batches since its start, so it accepts any offset within an older batch.
     pub fn is_valid_snapshot_id(&self, id: OffsetAndEpoch) -> bool {
         self.validate_snapshot_id(id).is_ok()
     }

@@ -112,8 +112,10 @@ impl<P> Raft<P> {
         };
         let high_watermark = self.high_watermark.max(leader_hw);
 
-        // At most half of the lease, so that the lease does not expire between two responses.
-        let max_wait = self.config.fetch_max_wait.min(self.config.election_timeout / 2);
+        // Neither the lease nor a timeout may expire between two responses of an idle leader.
+        let config = &self.config;
+        let timeout = config.election_timeout.min(config.fetch_timeout).min(config.request_timeout);
+        let max_wait = config.fetch_max_wait.min(timeout / 2);
 
         let last = self.log.end_offset_and_epoch();
         let fetch = FetchRequest {

@@ -131,7 +131,7 @@ pub enum RaftInput<P> {
         /// The last operation.
         upto: DiskSeq,
     },
-    /// A disk operation has failed. The node stops for good.
+    /// A disk operation has failed. The node stops for good, whichever operation it was.
     DiskFailed {
         /// The operation.
         seq: DiskSeq,

@@ -91,6 +91,15 @@ impl FetchResponse {
             }
             selected.push(batch);
         }
+
+        if selected.first().is_some_and(|first| first.base != range.start) {
+            tracing::warn!(
+                target: "quorate.quorum",
+                "a follower needs offset {}, where no batch starts: a deletion has not been \
+                 reported, or a snapshot ends within a batch",
+                range.start
+            );
+        }
         selected
     }
 }

@@ -81,11 +81,12 @@ pub struct PersistentState {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PersistentStateError {
-    /// The log of a controller has records, but its `quorum-state` is missing. The controller may
-    /// have voted in any epoch, so it must not vote again with this directory id.
+    /// The log of a controller has records, but its `quorum-state` is missing or older than those
+    /// records. The controller may have voted since, so it must not vote with this directory id.
     #[error(
-        "quorum-state is missing beside a log that ends in epoch {log_epoch}: this voter no longer \
-         knows its vote; restore the file or format the directory anew and join as a new replica"
+        "quorum-state is missing or outdated beside a log that ends in epoch {log_epoch}: this \
+         voter no longer knows its vote; restore the file or format the directory anew and join as \
+         a new replica"
     )]
     VoteLost {
         /// The last epoch of the log.
@@ -179,13 +180,12 @@ impl LogSummary {
             summary.end = id.offset;
         }
 
-        if version > KRaftVersion::STATIC {
-            let Some(voters) = voters.filter(|voters| !voters.is_empty()) else {
-                return inconsistent(id.offset, "the snapshot of a dynamic quorum has no voters");
-            };
+        if let Some(voters) = voters.filter(|voters| !voters.is_empty()) {
             let records = [ControlRecord::KRaftVersion(version), ControlRecord::Voters(voters)];
             summary.control_records.retain(|(at, _)| *at >= id.offset);
             summary.control_records.splice(..0, records.map(|record| (id.offset - 1, record)));
+        } else if version > KRaftVersion::STATIC {
+            return inconsistent(id.offset, "the snapshot of a dynamic quorum has no voters");
         }
         Ok(summary)
     }

@@ -160,12 +160,14 @@ impl<P> Raft<P> {
         saved: Option<ElectionState>,
     ) -> Result<(), PersistentStateError> {
         // A controller with records has been in the quorum, and may have voted. If it started
-        // without that vote, it could vote again in the same epoch (Ongaro's thesis, 3.8).
+        // without that vote, it could vote again in the same epoch (Ongaro's thesis, 3.8). An
+        // epoch is saved before its records, so a state of an earlier epoch is an outdated copy.
         let log_epoch = self.log.last_epoch();
-        if saved.is_none() && self.config.is_controller && log_epoch > Epoch(0) {
+        self.election = saved.unwrap_or_default();
+        if self.config.is_controller && self.election.epoch < log_epoch && is_valid_epoch(log_epoch)
+        {
             return Err(PersistentStateError::VoteLost { log_epoch });
         }
-        self.election = saved.unwrap_or_default();
 
         let epoch = self.election.epoch.max(log_epoch);
         if !is_valid_epoch(epoch) {

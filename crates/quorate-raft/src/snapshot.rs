@@ -93,6 +93,15 @@ impl<P> Raft<P> {
             return Err("it ends below the high watermark");
         }
 
+        // Epochs never decrease along a log, so such a snapshot lacks committed records.
+        let committed = self.high_watermark.unwrap_or_default();
+        if let Some(epoch) = self.epoch_before(committed)
+            && ((id.offset > committed && id.epoch < epoch)
+                || (id.offset == committed && id.epoch != epoch))
+        {
+            return Err("its epoch contradicts the committed records");
+        }
+
         if self.log.snapshot_size(id).is_some() {
             return Err("this node has it already");
         }

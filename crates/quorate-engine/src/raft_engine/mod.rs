@@ -91,6 +91,8 @@ pub struct RaftEngine<C: CommandHandler> {
     /// The last high watermark that this node reached as the leader. The commits of a successor
     /// confirm none of this node's responses.
     own_high_watermark: Offset,
+    /// The end of the latest snapshot that Raft has asked to load.
+    snapshot_end: Offset,
     /// The latest epoch that Raft has reported.
     epoch: Epoch,
     /// What the driver has yet to pass on, and since when, or when that was last reported.
@@ -123,6 +125,7 @@ impl<C: CommandHandler> RaftEngine<C> {
             now: MonoTime::ZERO,
             high_watermark: Offset::ZERO,
             own_high_watermark: Offset::ZERO,
+            snapshot_end: Offset::ZERO,
             epoch: Epoch(0),
             omission: None,
             pending_commands: BTreeSet::new(),
@@ -184,6 +187,9 @@ impl<C: CommandHandler> RaftEngine<C> {
                     self.own_high_watermark = self.engine.high_watermark();
                 }
             }
+            RaftOutput::LoadSnapshot { snapshot } => {
+                self.snapshot_end = self.snapshot_end.max(snapshot.offset);
+            }
             RaftOutput::Leader { epoch, .. } if epoch < self.epoch => return,
             RaftOutput::Leader { epoch, epoch_start, .. } => self.on_leader(epoch, epoch_start),
             RaftOutput::Fatal { ref reason } => {
@@ -224,11 +230,18 @@ impl<C: CommandHandler> RaftEngine<C> {
 
     /// Applies the batches at the start of [`unapplied_offsets`](Self::unapplied_offsets), with
     /// their payloads decoded. Include the control batches, with empty payloads. Batches that are
-    /// already applied or not yet committed are ignored.
+    /// already applied or not yet committed are ignored, and so are batches that follow a snapshot
+    /// which you have not installed yet.
     ///
     /// The errors are those of [`Engine::apply_committed`]. Keep the `control_records` of each
     /// batch: without them, an empty payload is an [`ApplyError::RecordCountMismatch`].
     pub fn apply_committed(&mut self, mut batches: Vec<RaftBatch<Vec<C::Record>>>) {
+        // The driver is still reading the snapshot that these batches follow.
+        if let (Some(next), Some(first)) = (self.engine.next_apply_offset(), batches.first())
+            && next < first.base.min(self.snapshot_end)
+        {
+            return;
+        }
         batches.retain(|batch| batch.end <= self.high_watermark);
 
         // The engine would skip a data batch without its payload as a control batch.

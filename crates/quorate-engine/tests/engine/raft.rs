@@ -379,3 +379,17 @@ fn a_driver_that_omits_outputs_of_raft_gets_an_error() {
     }
     assert_eq!(cluster.quorum.leader(), None);
 }
+
+#[test]
+fn batches_wait_for_a_snapshot_that_is_still_being_read() {
+    let snapshot = quorate_types::OffsetAndEpoch::new(10, 1);
+    let batches = vec![quorate_raft::RaftBatch::data(Offset(10), 1, snapshot.epoch, vec![7])];
+    let mut engine = new_engine();
+    engine.on_raft_output::<()>(&RaftOutput::LoadSnapshot { snapshot });
+    engine.on_raft_output::<()>(&RaftOutput::HighWatermark(Offset(11)));
+    engine.apply_committed(batches.clone());
+
+    engine.install_snapshot(3, snapshot);
+    engine.apply_committed(batches);
+    assert_eq!(engine.engine().next_apply_offset(), Some(Offset(11)));
+}

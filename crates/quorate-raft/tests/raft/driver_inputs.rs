@@ -347,3 +347,30 @@ fn the_guide_and_the_rustdoc_list_the_same_duties() {
     let guide = include_str!("../../../../docs/raft.md");
     assert!(guide.contains(include_str!("../../src/driver_duties.md")));
 }
+
+#[test]
+fn a_voter_does_not_start_with_an_election_state_that_is_older_than_its_log() {
+    let state = disk_with_log(election_state(2, None, None), &[(3, 0)], 5);
+    let result = Raft::new(config(), state, Rng::new(1), MonoTime::ZERO);
+    assert_eq!(result.err(), Some(PersistentStateError::VoteLost { log_epoch: Epoch(3) }));
+}
+
+#[test]
+fn a_snapshot_that_contradicts_the_committed_records_is_not_fetched() {
+    for offered in [id(20, 1), id(5, 3)] {
+        let state = disk_with_log(election_state(3, Some(2), None), &[(2, 0)], 5);
+        let mut node = TestNode::with_state(config(), state);
+        for result in [FetchResult::Nothing, FetchResult::Snapshot(offered)] {
+            let (call, _) = node.take_fetch();
+            node.respond_to_fetch(call, result, Some(5));
+        }
+        assert!(matches!(node.take_requests()[..], [(_, Request::Fetch(_))]));
+    }
+}
+
+#[test]
+fn an_idle_leader_is_asked_to_respond_before_the_request_times_out() {
+    let mut config = config();
+    config.request_timeout = Duration::from_millis(300);
+    assert!(TestNode::with_state(config, follower_state()).take_fetch().1.max_wait_ms < 300);
+}

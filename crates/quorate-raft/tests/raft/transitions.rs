@@ -216,7 +216,11 @@ fn the_first_role_follows_from_the_persistent_state() {
     ];
     for (what, saved, role, after) in cases {
         let after = ElectionState { incarnation: 1, ..after };
-        let node = TestNode::with_state(config(), disk_with_log(saved, &[(1, 0), (3, 5)], 9));
+
+        // Only a node that never votes can start with an outdated state.
+        let mut config = config();
+        config.is_controller = saved.epoch >= Epoch(3);
+        let node = TestNode::with_state(config, disk_with_log(saved, &[(1, 0), (3, 5)], 9));
         assert_eq!(node.role(), role, "{what}");
         assert_eq!(node.raft.election(), after, "{what}");
         assert_eq!(node.disk_ops.first(), Some(&DiskOp::SaveElection(after)), "{what}");
