@@ -21,7 +21,7 @@ use crate::request_manager::{Peer, RequestKind};
 use crate::responses::is_valid_epoch;
 use crate::role::{Role, RoleState};
 use crate::rpc::{Request, Response, VoteRequest, VoteResponse};
-use crate::timer::{RoleTimer, Timer};
+use crate::timer::Timer;
 use crate::{Raft, RequestId};
 
 /// The reason why a candidate does not get a vote or a pre-vote.
@@ -253,6 +253,7 @@ impl<P> Raft<P> {
         }
 
         self.restart_timer(Timer::Election);
+        self.votes_since_commit += 1;
         self.election.voted = Some(candidate);
         self.save_election();
     }
@@ -279,6 +280,33 @@ impl<P> Raft<P> {
 
 /// Requesting votes.
 impl<P> Raft<P> {
+    /// Whether this node was removed from the voters, and that is not known to be committed.
+    ///
+    /// A removed node must still campaign then. Voters that lack the last set may need its vote,
+    /// which it denies because their logs are behind. It leads until the removal is committed
+    /// (Ongaro's thesis, 4.2.2; in Kafka it waits as an observer). The removal need not be the last
+    /// voter set: a new leader appends its own endpoints before it has committed anything.
+    fn is_being_removed(&self) -> bool {
+        let removal = self.voter_set_history.last_removal_of(self.config.local);
+        removal.is_some_and(|at| Some(at) >= self.high_watermark)
+    }
+
+    pub(crate) fn can_campaign(&self) -> bool {
+        if self.is_outdated_copy() {
+            return false;
+        }
+
+        // A snapshot is about to replace the log, so vote requests would describe a log that is
+        // gone.
+        if self.installing.is_some() {
+            return false;
+        }
+        if self.shutdown_deadline.is_some() || self.is_failed() {
+            return false;
+        }
+        self.is_voter() || (self.config.is_controller && self.is_being_removed())
+    }
+
     /// Sends a vote request to every voter that has not responded yet.
     pub(crate) fn send_vote_requests(&mut self) {
         let pre_vote = matches!(self.role, RoleState::Prospective(_));
@@ -439,21 +467,12 @@ impl<P> Raft<P> {
             }
             Role::Leader => self.become_resigned(self.resignation_reason()),
             Role::Unattached | Role::Candidate | Role::Follower => {
-                self.restart_role_timer();
+                // If this node becomes a voter, a timeout of long ago must not start a campaign.
+                self.restart_timer(self.timer.kind());
                 return false;
             }
         }
         true
-    }
-
-    /// Restarts the timer of a node that cannot campaign, such as an observer. If it becomes a
-    /// voter, a timeout that has passed long ago must not start a campaign.
-    fn restart_role_timer(&mut self) {
-        let election = self.new_timer(Timer::Election);
-        self.timer = match self.timer.kind() {
-            Timer::Fetch => self.new_timer(Timer::Fetch),
-            kind => RoleTimer::new(kind, election.deadline()),
-        };
     }
 
     /// When the timeout of the current role passes, if it has one.
@@ -482,11 +501,12 @@ impl<P> Raft<P> {
         // clients waiting (Ongaro's thesis, 6.2), and its remaining followers would deny their
         // votes to a successor. The same holds if its disk hangs, because commits wait for that
         // disk.
-        let mut resign_at = self.timer.deadline();
+        let mut resign_at = self.timer.deadline() + self.time_for_slow_disks();
         if let Some(pending_since) = self.disk.oldest_pending_since() {
-            resign_at = resign_at.min(pending_since + self.config.check_quorum_timeout());
+            let timeout = self.config.check_quorum_timeout() + self.time_for_own_disk();
+            resign_at = resign_at.min(pending_since + timeout);
         }
-        Some(resign_at + self.time_for_slow_disks())
+        Some(resign_at)
     }
 
     /// The reason why [`resignation_timeout`](Self::resignation_timeout) has passed.

@@ -86,6 +86,7 @@ impl<P> Raft<P> {
         let durable_end = self.log.durable_end();
         assert!(to <= durable_end, "high watermark {to} is beyond the durable end {durable_end}");
         self.high_watermark = Some(to);
+        self.votes_since_commit = 0;
         self.push_output(RaftOutput::HighWatermark(to));
 
         tracing::debug!(

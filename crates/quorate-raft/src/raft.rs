@@ -67,6 +67,8 @@ pub struct Raft<P> {
     pub(crate) yielded_epoch: Option<Epoch>,
     /// How long a sync takes while the disk is slow, and otherwise zero.
     pub(crate) slow_sync_time: Duration,
+    /// In how many elections this node has voted since its high watermark last moved.
+    pub(crate) votes_since_commit: u32,
     /// The snapshot that is about to replace the log.
     pub(crate) installing: Option<PartialSnapshot>,
     /// The snapshot that a Prospective voter was fetching, and from which leader.
@@ -134,6 +136,7 @@ impl<P> Raft<P> {
             gone_leader_epoch: None,
             yielded_epoch: None,
             slow_sync_time: Duration::ZERO,
+            votes_since_commit: 0,
             installing: None,
             paused_snapshot: None,
             shutdown_deadline: None,
@@ -549,6 +552,14 @@ impl<P> Raft<P> {
 
     /// Saves epoch, leader and vote. Responses and requests wait until this is durable.
     pub(crate) fn save_election(&mut self) {
+        // Each save costs two syncs. A vote in a new epoch needs only the second of its two states.
+        if let Some(RaftOutput::Disk { op: DiskOp::SaveElection(state), .. }) =
+            self.outputs.back_mut()
+            && state.epoch == self.election.epoch
+        {
+            *state = self.election;
+            return;
+        }
         self.submit_disk_op(DiskOp::SaveElection(self.election));
     }
 
@@ -663,32 +674,5 @@ impl<P> Raft<P> {
     pub(crate) fn other_voters(&self) -> Vec<NodeId> {
         let own = self.is_voter().then_some(self.config.local.id);
         self.voters().ids().filter(|id| Some(*id) != own).collect()
-    }
-
-    /// Whether this node was removed from the voters, and that is not known to be committed.
-    ///
-    /// A removed node must still campaign then. Voters that lack the last set may need its vote,
-    /// which it denies because their logs are behind. It leads until the removal is committed
-    /// (Ongaro's thesis, 4.2.2; in Kafka it waits as an observer). The removal need not be the last
-    /// voter set: a new leader appends its own endpoints before it has committed anything.
-    fn is_being_removed(&self) -> bool {
-        let removal = self.voter_set_history.last_removal_of(self.config.local);
-        removal.is_some_and(|at| Some(at) >= self.high_watermark)
-    }
-
-    pub(crate) fn can_campaign(&self) -> bool {
-        if self.is_outdated_copy() {
-            return false;
-        }
-
-        // A snapshot is about to replace the log, so vote requests would describe a log that is
-        // gone.
-        if self.installing.is_some() {
-            return false;
-        }
-        if self.shutdown_deadline.is_some() || self.failed {
-            return false;
-        }
-        self.is_voter() || (self.config.is_controller && self.is_being_removed())
     }
 }

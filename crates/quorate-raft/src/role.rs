@@ -307,6 +307,7 @@ impl<P> Raft<P> {
         self.leader_endpoints.clear();
         self.save_election();
 
+        self.votes_since_commit += 1;
         self.start_campaign(RoleState::Candidate, reason);
     }
 

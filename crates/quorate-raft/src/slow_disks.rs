@@ -3,45 +3,66 @@
 //! A follower syncs before each fetch, and an election needs several syncs in a row. If those take
 //! longer than the timeouts, the followers depose a working leader, and no election ever completes.
 //!
-//! - A node whose own disk is slow adds some syncs to the timeout of its role. If the other disks
-//!   are fast, their nodes therefore campaign first.
-//! - A candidate cannot know the disks of its voters. It waits longer after repeated failures.
+//! - A node whose own disk is slow adds some syncs to its timers. If the other disks are fast,
+//!   their nodes therefore campaign first.
+//! - A node cannot know the disks of the others. After repeated failures, everybody who takes part
+//!   in an election waits longer for its first commit.
+//! - A node that may be unable to serve gets no more time, because brokers stay with that node
+//!   while their sessions expire at its successor. That is a resigned leader, and an established
+//!   leader unless a majority responds (`slow_links.rs`).
 //!
 //! Only timers change.
 
 use std::time::Duration;
 
 use crate::Raft;
+use crate::role::RoleState;
 use crate::timer::Timer;
 
 /// An append can wait behind a running sync, and behind a change of the election state.
 const FETCH_SYNCS: u32 = 3;
 
 /// The candidate and then its voter save their election states, each with a file and a directory.
-/// The voter may save the epoch and the vote separately, and both may wait behind a running sync.
+/// Both may wait behind an earlier election state.
 const ELECTION_SYNCS: u32 = 8;
 
-/// So many campaigns have the plain timeout, because a split vote is the more common failure.
-const PLAIN_CAMPAIGNS: i32 = 2;
-const MAX_EXTRA_ELECTION_TIMEOUTS: i32 = 4;
-
 impl<P> Raft<P> {
-    /// The time that is added to the timeout of the current role.
+    /// The time that is added to the running timer.
     pub(crate) fn time_for_slow_disks(&self) -> Duration {
-        // A disk that is slower still is as good as dead.
-        let sync = self.slow_sync_time.min(self.config.fetch_timeout);
-
         match self.timer.kind() {
-            Timer::Fetch => sync * FETCH_SYNCS,
-            Timer::Votes => (sync * ELECTION_SYNCS).max(self.campaign_backoff()),
-            Timer::Election | Timer::CheckQuorum | Timer::Successor => sync * ELECTION_SYNCS,
+            Timer::Fetch => self.sync_time() * FETCH_SYNCS,
+            Timer::Successor => Duration::ZERO,
+            Timer::CheckQuorum if self.leader_high_watermark().is_some() => Duration::ZERO,
+            Timer::Election | Timer::Votes | Timer::CheckQuorum => {
+                self.time_for_own_disk().max(self.election_backoff())
+            }
         }
     }
 
-    fn campaign_backoff(&self) -> Duration {
-        // Each leader appends a record, so the epochs after the last record have been in vain.
-        let campaigns = self.election.epoch.0.saturating_sub(self.log.last_epoch().0);
-        let extra = campaigns.saturating_sub(PLAIN_CAMPAIGNS).clamp(0, MAX_EXTRA_ELECTION_TIMEOUTS);
-        self.config.election_timeout * extra as u32
+    /// The time for the longest sequence of syncs, on disks as slow as that of this node.
+    pub(crate) fn time_for_own_disk(&self) -> Duration {
+        self.sync_time() * ELECTION_SYNCS
+    }
+
+    fn sync_time(&self) -> Duration {
+        // A disk that is slower still is as good as dead.
+        self.slow_sync_time.min(self.config.fetch_timeout)
+    }
+
+    fn election_backoff(&self) -> Duration {
+        let may_wait_for_disk = match &self.role {
+            RoleState::Unattached => self.election.voted.is_some(),
+            // A denial points to a split vote, which waiting does not resolve.
+            RoleState::Candidate(votes) => !votes.has_denial(),
+            RoleState::Leader(_) => true,
+            _ => false,
+        };
+
+        // The first elections have the plain timeout, because they usually fail for other reasons.
+        match self.votes_since_commit {
+            3 if may_wait_for_disk => self.config.election_timeout * 4,
+            4.. if may_wait_for_disk => self.config.election_timeout * 8,
+            _ => Duration::ZERO,
+        }
     }
 }

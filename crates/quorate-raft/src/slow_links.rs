@@ -8,7 +8,8 @@
 //!   alone could come from the socket buffer of a leader that has died.
 //! - The leader postpones its resignation while a majority accepts BeginQuorumEpoch, but by one
 //!   fetch timeout at most. Its own link may have collapsed, and then a successor does better. That
-//!   limit also ends the wait of the followers.
+//!   limit also ends the wait of the followers. A slow disk raises the limit, because the
+//!   followers' disks may be as slow.
 //!
 //! Only timers change. Received bytes acknowledge nothing, and do not renew the leader's lease.
 
@@ -45,7 +46,7 @@ impl<P> Raft<P> {
             && !self.is_leader_gone()
         {
             let both_at = follower.received_bytes_at.min(follower.announced_at);
-            self.timer.postpone(both_at, &self.config);
+            self.timer.postpone(both_at, self.time_for_own_disk(), &self.config);
         }
     }
 
@@ -68,7 +69,7 @@ impl<P> Raft<P> {
             progress.last_fetch.max(accepted_at.copied()).unwrap_or(MonoTime::ZERO)
         });
         if let Some(contact) = reached_by_majority(contacts.collect()) {
-            self.timer.postpone(contact, &self.config);
+            self.timer.postpone(contact, self.time_for_own_disk(), &self.config);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The timer that ends a role. Each role has one, so exactly one timer runs at a time.
 //!
 //! [`Timer`] lists what restarts and postpones each timer, and `election.rs` acts when a timer
-//! expires. Slow disks lengthen the timers (`slow_disks.rs`). Timers decide only how soon there is
+//! expires. Slow disks lengthen some timers (`slow_disks.rs`). Timers decide only how soon there is
 //! a leader and how long the leader stays. Safety does not depend on them.
 
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub(crate) enum Timer {
     /// A leader waits for fetches, and resigns after the check-quorum timeout.
     ///
     /// Fetches of a majority restart the timer, and so does a new voter set. A majority that may
-    /// still be receiving a response postpones it, by one fetch timeout at most (`slow_links.rs`).
+    /// still be receiving or syncing a response postpones it for a limited time (`slow_links.rs`).
     CheckQuorum,
     /// A resigned leader waits for a successor. Nothing restarts or postpones the timer.
     Successor,
@@ -86,11 +86,12 @@ impl RoleTimer {
     }
 
     /// Waits for a fetch timeout after `contact`, when a slow transfer was last seen to progress.
-    pub(crate) fn postpone(&mut self, contact: MonoTime, config: &Config) {
+    /// A leader counts contacts only until `disk_time` after its regular deadline.
+    pub(crate) fn postpone(&mut self, contact: MonoTime, disk_time: Duration, config: &Config) {
         let from = match self.kind {
             Timer::Fetch => contact,
             // The leader's own link may have collapsed, and then a successor does better.
-            Timer::CheckQuorum => contact.min(self.due),
+            Timer::CheckQuorum => contact.min(self.due + disk_time),
             Timer::Election | Timer::Votes | Timer::Successor => return,
         };
 

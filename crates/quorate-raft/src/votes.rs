@@ -31,6 +31,10 @@ impl Votes {
         }
     }
 
+    pub(crate) fn has_denial(&self) -> bool {
+        !self.rejected.is_empty()
+    }
+
     pub(crate) fn has_voted(&self, voter: NodeId) -> bool {
         self.granted.contains(&voter) || self.rejected.contains(&voter)
     }

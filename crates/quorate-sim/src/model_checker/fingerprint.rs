@@ -240,7 +240,8 @@ impl DebugParser<'_> {
             self.skip(b": ");
             let value = self.hash_value();
             // These count the changes of the voters and the starts. Only a change has an effect.
-            if name != b"revision" && name != b"incarnation" {
+            // The number of votes only lengthens timers that are long anyway.
+            if !matches!(name, b"revision" | b"incarnation" | b"votes_since_commit") {
                 hash = mix_hash(hash, value);
             }
             self.skip(b", ");

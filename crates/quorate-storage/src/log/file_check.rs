@@ -109,9 +109,15 @@ impl MetadataLog {
     /// If a write or sync fails. The log is [stopped](MetadataLog::is_stopped) only if it was its
     /// own.
     pub fn probe_disk(&mut self) -> Result<(), StorageError> {
-        self.has_unsynced_writes = true;
+        // The next append waits for this probe, so a log without new writes is synced only after
+        // a failure.
+        let probed = self.rewrite_lock_file();
+        self.has_unsynced_writes |= probed.is_err() || self.small_files.lock.is_none();
         self.sync()?;
+        probed
+    }
 
+    fn rewrite_lock_file(&self) -> Result<(), StorageError> {
         // The sync of an unchanged file may not reach the disk. No start depends on the content of
         // this one.
         let Some(lock) = &self.small_files.lock else {
