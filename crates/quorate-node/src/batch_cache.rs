@@ -43,6 +43,11 @@ impl BatchCache {
         self.batches.front().map_or(self.end_offset, |batch| batch.base)
     }
 
+    /// The end of the log.
+    pub fn end_offset(&self) -> Offset {
+        self.end_offset
+    }
+
     /// Adds a batch at the end of the log.
     ///
     /// # Panics

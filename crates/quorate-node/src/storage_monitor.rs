@@ -3,7 +3,7 @@
 //!
 //! Once a second it sends a job through each disk thread. A thread runs its jobs in order, so that
 //! job does not return while any earlier one hangs. A thread that completes earlier jobs is only
-//! slow.
+//! slow. The `SyncTimer` times the thread of the log.
 //!
 //! | Finding | The node |
 //! |---|---|
@@ -23,18 +23,14 @@ use crate::disk::{DiskDone, DiskJob, DiskJobError, FileCheck};
 use crate::io::{NodeInput, Now};
 use crate::metrics::{NodeMetrics, Readiness, StorageFault, StorageMetrics};
 use crate::quorum::Quorum;
+use crate::sync_timer::HANGING_TIME;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A thread hangs if it has completed no job for so many intervals. They are counted and not
-/// measured, so that a pause of the whole process is not blamed on the disk.
-const HANGING_INTERVALS: u32 = 5;
 
 /// Watches the storage of a node; see the [module](self).
 #[derive(Debug)]
 pub struct StorageMonitor {
     next_check_at: MonoTime,
-    log_thread: ThreadCheck,
     background_thread: ThreadCheck,
     last_file_check: Option<FileCheck>,
     /// Where the verification of the log continues. It stays at a damaged batch.
@@ -48,7 +44,7 @@ pub struct StorageMonitor {
     reported_sync_time: Duration,
 }
 
-/// The job that a disk thread has to return.
+/// The job that the background thread has to return.
 #[derive(Debug, Default)]
 struct ThreadCheck {
     /// For how many intervals it has been pending without progress of the thread; `None` if it has
@@ -70,7 +66,8 @@ impl ThreadCheck {
     }
 
     fn is_hanging(&self) -> bool {
-        self.pending_intervals >= Some(HANGING_INTERVALS)
+        // Intervals are counted, so that a pause of the whole process does not look like a hang.
+        CHECK_INTERVAL * self.pending_intervals.unwrap_or(0) >= HANGING_TIME
     }
 }
 
@@ -79,7 +76,6 @@ impl StorageMonitor {
     pub fn new(now: MonoTime) -> StorageMonitor {
         StorageMonitor {
             next_check_at: now + CHECK_INTERVAL,
-            log_thread: ThreadCheck::default(),
             background_thread: ThreadCheck::default(),
             last_file_check: None,
             verified_end: Offset::ZERO,
@@ -96,7 +92,6 @@ impl StorageMonitor {
     pub fn handle(&mut self, now: Now, input: NodeInput, quorum: &mut Quorum) {
         match input {
             NodeInput::Disk(DiskDone::FilesChecked(check)) => {
-                self.log_thread = ThreadCheck::default();
                 quorum.sync_timer.on_files_checked(now.mono, check.are_writes_suspended);
                 self.last_file_check = Some(check);
 
@@ -116,7 +111,6 @@ impl StorageMonitor {
                 match done {
                     DiskDone::Durable { upto } | DiskDone::Installed { upto, .. } => {
                         quorum.sync_timer.on_durable(now.mono, upto);
-                        self.log_thread.on_progress();
                     }
                     _ => self.background_thread.on_progress(),
                 }
@@ -140,7 +134,7 @@ impl StorageMonitor {
         }
         self.next_check_at = now.mono + CHECK_INTERVAL;
 
-        if self.log_thread.on_interval() {
+        if !quorum.sync_timer.has_pending_check() {
             quorum.submit_disk_job(DiskJob::CheckFiles);
             quorum.sync_timer.on_check_submitted(now.mono);
         }
@@ -154,7 +148,8 @@ impl StorageMonitor {
         // Its followers would keep it as their leader, while its unwritten batches fill the memory.
         // It cannot win again before its disk has stored a vote.
         let raft = quorum.raft();
-        if self.are_writes_blocked() && raft.role() == Role::Leader && raft.voters().len() > 1 {
+        if self.are_writes_blocked(quorum) && raft.role() == Role::Leader && raft.voters().len() > 1
+        {
             quorum.resign(now, raft.epoch());
         }
     }
@@ -168,7 +163,7 @@ impl StorageMonitor {
     /// not being ready, because it causes the others.
     pub fn add_to_metrics(&self, metrics: &mut NodeMetrics, quorum: &Quorum) {
         let check = self.last_file_check.as_ref();
-        let fault = self.fault();
+        let fault = self.fault(quorum);
         if let Some((fault, _)) = &fault {
             metrics.quorum.readiness = Readiness::Storage(*fault);
         }
@@ -181,9 +176,9 @@ impl StorageMonitor {
         };
     }
 
-    fn are_writes_blocked(&self) -> bool {
+    fn are_writes_blocked(&self, quorum: &Quorum) -> bool {
         let check = self.last_file_check.as_ref();
-        self.log_thread.is_hanging() || check.is_some_and(|check| check.are_writes_suspended)
+        quorum.sync_timer.is_hanging() || check.is_some_and(|check| check.are_writes_suspended)
     }
 
     fn directory(&self) -> Cow<'_, str> {
@@ -196,16 +191,16 @@ impl StorageMonitor {
     }
 
     /// The worst fault, and its description.
-    fn fault(&self) -> Option<(StorageFault, String)> {
+    fn fault(&self, quorum: &Quorum) -> Option<(StorageFault, String)> {
         let check = self.last_file_check.as_ref();
         let hanging = |operation| {
             let directory = self.directory();
-            let seconds = (CHECK_INTERVAL * HANGING_INTERVALS).as_secs();
+            let seconds = HANGING_TIME.as_secs();
             let text =
                 format!("{operation} in {directory} has not returned for more than {seconds} s");
             Some((StorageFault::Hanging, text))
         };
-        if self.log_thread.is_hanging() {
+        if quorum.sync_timer.is_hanging() {
             return hanging("a write or sync");
         }
         if self.background_thread.is_hanging() {
@@ -218,7 +213,7 @@ impl StorageMonitor {
             let text = format!("snapshots cannot be written or deleted, so the log grows: {error}");
             return Some((StorageFault::Damaged, text));
         };
-        let consequence = if self.are_writes_blocked() {
+        let consequence = if self.are_writes_blocked(quorum) {
             "; until then the node acknowledges nothing"
         } else {
             ""
@@ -228,8 +223,9 @@ impl StorageMonitor {
 
     fn report_changes(&mut self, quorum: &mut Quorum) {
         self.snapshot_error = quorum.snapshot_error().cloned();
-        let fault =
-            self.fault().map(|(fault, text)| format!("the storage of this node {fault}: {text}"));
+        let fault = self
+            .fault(quorum)
+            .map(|(fault, text)| format!("the storage of this node {fault}: {text}"));
         if fault != self.reported_fault {
             quorum.warn(fault.clone().unwrap_or("the storage of this node works again".into()));
             self.reported_fault = fault;

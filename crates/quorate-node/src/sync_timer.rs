@@ -1,4 +1,4 @@
-//! Times the writes of the log, and decides whether the disk is slow.
+//! Times the writes of the log, and decides whether the disk is slow or hangs.
 //!
 //! The thread of the log works in *rounds*: it executes all queued jobs and syncs once. A round
 //! begins when the idle thread receives a job, or when the previous round ends. The periodic checks
@@ -11,6 +11,8 @@
 //!    stall is therefore not reported, however long it lasts.
 //! 3. The disk is no longer slow after [`CLEAR_DELAY`] without a slow round, so that the report
 //!    does not flap.
+//! 4. The disk hangs while a round lasts for [`HANGING_TIME`]. A disk that is known to be slow gets
+//!    more time, because a round can have several syncs.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,6 +25,8 @@ use crate::metrics::Histogram;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SLOW_POLLS: u32 = 2;
 const SLOW_ROUNDS: usize = 4;
+
+pub(crate) const HANGING_TIME: Duration = Duration::from_secs(5);
 
 /// Longer than the time between two syncs of an idle node.
 const MAX_GAP: Duration = Duration::from_secs(3);
@@ -97,7 +101,7 @@ impl SyncTimer {
     }
 
     pub(crate) fn deadline(&self) -> Option<MonoTime> {
-        self.round.filter(|round| !round.is_slow()).map(|round| round.next_poll_at)
+        self.round.filter(|_| !self.is_hanging()).map(|round| round.next_poll_at)
     }
 
     pub(crate) fn write_durations(&self) -> Histogram {
@@ -112,6 +116,16 @@ impl SyncTimer {
 
     pub(crate) fn is_disk_slow(&self) -> bool {
         self.slow_rounds.len() == SLOW_ROUNDS
+    }
+
+    pub(crate) fn is_hanging(&self) -> bool {
+        // The election state takes two syncs, in addition to that of the log.
+        let extra = (2 * self.slow_sync_duration().unwrap_or_default()).min(HANGING_TIME);
+        self.round.is_some_and(|round| POLL_INTERVAL * round.poll_count >= HANGING_TIME + extra)
+    }
+
+    pub(crate) fn has_pending_check(&self) -> bool {
+        self.has_pending_check
     }
 
     fn finish_round(&mut self, now: MonoTime) {

@@ -465,6 +465,8 @@ impl<S: StateMachine> ServiceMember<S> {
             }
             !is_closed
         });
+        self.replica.quorum.on_connection_closed(now, conn);
+
         if self.pending_requests.len() < pending_count {
             let is_cancelled = |id| !self.pending_requests.contains_key(&id);
             self.replica.engine.cancel(|command| is_cancelled(command.0));

@@ -486,6 +486,7 @@ impl ControllerNode {
         for token in self.pending.cancel_quorum_requests(conn) {
             self.replica.quorum.cancel_request(now, token);
         }
+        self.replica.quorum.on_connection_closed(now, conn);
     }
 }
 

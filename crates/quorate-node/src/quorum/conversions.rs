@@ -1,6 +1,7 @@
 //! Conversions between Raft's types and Kafka's messages that several RPCs share.
 
 use bytes::{Bytes, BytesMut};
+use quorate_protocol::batch::BatchView;
 use quorate_protocol::control::VoterEndpoint;
 use quorate_types::{DirectoryId, Endpoint, ErrorCode, NodeId, ReplicaKey, Uuid};
 
@@ -33,6 +34,17 @@ pub(super) fn single_item<T>(items: Vec<T>) -> Option<T> {
 /// A port from a message that has it as an int32; `None` if it is out of range.
 pub(super) fn port_from_wire(port: i32) -> Option<u16> {
     u16::try_from(port).ok().filter(|port| *port > 0)
+}
+
+/// A batch that was read from the disk, if it is valid.
+pub(super) fn to_encoded_batch(bytes: Bytes) -> Option<EncodedBatch> {
+    let view = BatchView::new(bytes).ok()?;
+    Some(EncodedBatch {
+        base: view.base_offset(),
+        end: view.end_offset(),
+        epoch: view.epoch(),
+        bytes: view.into_bytes(),
+    })
 }
 
 /// Concatenates the bytes of batches.

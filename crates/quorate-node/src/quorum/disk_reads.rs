@@ -4,55 +4,18 @@
 //! node. The others are queued, and dropped if their request is cancelled.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use quorate_raft::{OutboundId, RequestId, rpc};
 use quorate_types::{Offset, OffsetAndEpoch};
 
-use crate::batch_cache::EncodedBatch;
+use super::local_replica::LocalReplica;
+use super::outbox::Outbox;
 use crate::disk::DiskJob;
+use crate::io::NodeOutput;
 
 /// The number of concurrent reads for peers. Each reads some megabytes at most.
 const PEER_READS_MAX: usize = 4;
-
-/// About how many bytes this node reads for itself at a time. It applies them in smaller portions.
-pub(super) const READ_AHEAD_BYTES: usize = 4 << 20;
-
-/// Batches that this node has read for itself and not applied yet.
-#[derive(Debug)]
-pub(super) struct ReadAhead {
-    /// The start of the next batch.
-    pub(super) from: Offset,
-    pub(super) batches: VecDeque<EncodedBatch>,
-}
-
-impl ReadAhead {
-    /// Takes batches up to the end `limit` and about `max_bytes`, at least one if there is one.
-    /// Batches beyond the limit are dropped, because they may be replaced before they are
-    /// committed.
-    pub(super) fn take_committed_batches(
-        &mut self,
-        limit: Offset,
-        max_bytes: usize,
-    ) -> Vec<EncodedBatch> {
-        let mut taken: Vec<EncodedBatch> = Vec::new();
-        let mut bytes = 0;
-
-        while let Some(batch) = self.batches.front() {
-            bytes += batch.bytes.len();
-            if batch.end > limit {
-                self.batches.clear();
-                break;
-            }
-            if bytes > max_bytes && !taken.is_empty() {
-                break;
-            }
-
-            self.from = batch.end;
-            taken.extend(self.batches.pop_front());
-        }
-        taken
-    }
-}
 
 /// A running or queued read.
 #[derive(Debug)]
@@ -110,6 +73,26 @@ impl DiskReads {
         Some(job)
     }
 
+    /// Reads the batches in `range` that are not cached.
+    pub(super) fn read_batches(
+        &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
+        range: Range<Offset>,
+        max_bytes: usize,
+        read: PendingRead,
+    ) {
+        // Cached batches may not be on disk yet.
+        let end = range.end.min(local.batch_cache.start_offset());
+        let job = self.start_read(read, |token| DiskJob::Read {
+            token,
+            from: range.start,
+            end,
+            max_bytes,
+        });
+        outbox.outputs.extend(job.map(NodeOutput::Disk));
+    }
+
     /// Removes a finished read.
     pub(super) fn finish_read(&mut self, token: u64) -> Option<PendingRead> {
         self.running_reads.remove(&token)
@@ -125,6 +108,13 @@ impl DiskReads {
         Some(job)
     }
 
+    /// Moves the read that was just queued for that request to the front.
+    pub(super) fn prioritize(&mut self, request: RequestId) {
+        if self.queued_reads.back().is_some_and(|(.., read)| read.peer_request() == Some(request)) {
+            self.queued_reads.rotate_right(1);
+        }
+    }
+
     /// Drops the queued reads of a cancelled request.
     pub(super) fn cancel_reads(&mut self, request: RequestId) {
         self.queued_reads.retain(|(_, _, read)| read.peer_request() != Some(request));
@@ -138,7 +128,7 @@ impl DiskReads {
     }
 
     /// Whether a read for a peer would run at once.
-    pub(super) fn can_start_peer_read(&self) -> bool {
+    fn can_start_peer_read(&self) -> bool {
         self.running_reads.values().filter(|read| read.peer_request().is_some()).count()
             < PEER_READS_MAX
     }
@@ -149,26 +139,6 @@ mod tests {
     use quorate_types::ErrorCode;
 
     use super::*;
-
-    #[test]
-    fn batches_read_ahead_are_taken_in_portions_and_only_if_committed() {
-        let batch = |base: i64| EncodedBatch {
-            base: Offset(base),
-            end: Offset(base + 2),
-            epoch: quorate_types::Epoch(1),
-            bytes: bytes::Bytes::from(vec![0; 100]),
-        };
-        let mut ahead =
-            ReadAhead { from: Offset(10), batches: (10..20).step_by(2).map(batch).collect() };
-        let mut take = |limit, max_bytes| {
-            let taken = ahead.take_committed_batches(Offset(limit), max_bytes);
-            (taken.iter().map(|it| it.base.0).collect(), ahead.from.0)
-        };
-        assert_eq!(take(20, 250), (vec![10, 12], 14));
-        assert_eq!(take(20, 1), (vec![14], 16));
-        assert_eq!(take(19, 1000), (vec![16], 18));
-        assert_eq!(take(20, 1000), (vec![], 18));
-    }
 
     fn start_snapshot_read(reads: &mut DiskReads, request: u64) -> Option<DiskJob> {
         let id = OffsetAndEpoch::new(1, 1);
@@ -204,6 +174,8 @@ mod tests {
         for request in (1..=100).filter(|request| ![50, 60].contains(request)) {
             reads.cancel_reads(RequestId(request));
         }
+        start_snapshot_read(&mut reads, 200);
+        reads.prioritize(RequestId(200));
         for token in 1..=4 {
             assert!(reads.finish_read(token).is_some());
         }
@@ -211,6 +183,7 @@ mod tests {
             Some(DiskJob::ReadSnapshot { token, .. }) => reads.finish_read(token)?.peer_request(),
             _ => None,
         };
+        assert_eq!(next(&mut reads), Some(RequestId(200)));
         assert_eq!(next(&mut reads), Some(RequestId(50)));
         assert_eq!(next(&mut reads), Some(RequestId(60)));
         assert_eq!(next(&mut reads), None);

@@ -1,16 +1,17 @@
 //! Stores the state of a [`DiskReplacement`] as an empty file, names the new disk to the leader,
-//! and warns if there is no voter to replace.
+//! and warns if there is no voter to replace, or if another process has the id of this node.
 
 use std::path::Path;
 
 use quorate_protocol::codec::UnknownTags;
 use quorate_protocol::extensions::{Extension, VoterReplacement};
-use quorate_raft::DiskReplacement;
+use quorate_raft::{DiskReplacement, IdentityConflict};
 use quorate_storage::vfs::Vfs;
 use quorate_types::{DirectoryId, Uuid, VersionRange, Voter};
 
 use super::conversions::{endpoints_from_wire, endpoints_to_wire};
-use super::{Quorum, QuorumEvent};
+use super::local_replica::LocalReplica;
+use super::outbox::Outbox;
 use crate::disk::DiskJob;
 use crate::io::NodeOutput;
 
@@ -26,32 +27,67 @@ pub fn read_disk_replacement(vfs: &dyn Vfs, log_dir: &Path) -> DiskReplacement {
     }
 }
 
-impl Quorum {
-    /// Stores a new state.
-    pub(super) fn save_disk_replacement(&mut self) {
-        let state = self.raft.disk_replacement();
-        if state == self.config.raft.disk_replacement {
+/// What has been stored and reported about this node's place among the voters.
+#[derive(Debug)]
+pub(super) struct MembershipReporter {
+    disk_replacement: DiskReplacement,
+    identity_conflict: Option<IdentityConflict>,
+    has_reported_missing_voter: bool,
+}
+
+impl MembershipReporter {
+    pub(super) fn new(disk_replacement: DiskReplacement) -> MembershipReporter {
+        MembershipReporter {
+            disk_replacement,
+            identity_conflict: None,
+            has_reported_missing_voter: false,
+        }
+    }
+
+    pub(super) fn update(&mut self, local: &LocalReplica, outbox: &mut Outbox) {
+        self.report_identity_conflict(local, outbox);
+        self.save_disk_replacement(local, outbox);
+        self.report_missing_voter(local, outbox);
+    }
+
+    /// Warns once when this node begins to wait for another process with its id.
+    fn report_identity_conflict(&mut self, local: &LocalReplica, outbox: &mut Outbox) {
+        let conflict = local.raft.identity_conflict();
+        if conflict == self.identity_conflict {
             return;
         }
-        self.config.raft.disk_replacement = state;
+
+        if let Some(conflict) = &conflict {
+            outbox.warn(conflict.to_string());
+        }
+        self.identity_conflict = conflict;
+    }
+
+    /// Stores a new state.
+    fn save_disk_replacement(&mut self, local: &LocalReplica, outbox: &mut Outbox) {
+        let state = local.raft.disk_replacement();
+        if state == self.disk_replacement {
+            return;
+        }
+        self.disk_replacement = state;
 
         let exists = state == DiskReplacement::InProgress;
-        self.outputs.push(NodeOutput::Disk(DiskJob::SetMarker { name: MARKER_FILE, exists }));
+        outbox.outputs.push(NodeOutput::Disk(DiskJob::SetMarker { name: MARKER_FILE, exists }));
         if exists {
-            let id = self.config.raft.local.id;
+            let id = local.config.raft.local.id;
             let text = format!(
                 "this directory is new, and takes the place of the previous one as voter {id} once there is a leader"
             );
-            self.events.push_back(QuorumEvent::Warning(text));
+            outbox.warn(text);
         }
     }
 
     /// Warns once when this node learns that it stays an observer. Its operator may expect it to
     /// join.
-    pub(super) fn report_missing_voter(&mut self) {
-        let config = &self.config.raft;
-        let voters = self.raft.voters();
-        if config.disk_replacement != DiskReplacement::Enabled || config.auto_join {
+    fn report_missing_voter(&mut self, local: &LocalReplica, outbox: &mut Outbox) {
+        let config = &local.config.raft;
+        let voters = local.raft.voters();
+        if self.disk_replacement != DiskReplacement::Enabled || config.auto_join {
             return;
         }
 
@@ -63,13 +99,13 @@ impl Quorum {
 
         // Until then the voter set may be outdated.
         let has_caught_up =
-            self.raft.leader_high_watermark().is_some_and(|end| self.raft.log_end() >= end);
+            local.raft.leader_high_watermark().is_some_and(|end| local.raft.log_end() >= end);
         if has_caught_up && !self.has_reported_missing_voter {
             self.has_reported_missing_voter = true;
-            self.events.push_back(QuorumEvent::Warning(format!(
+            outbox.warn(format!(
                 "controller {id} was removed from the voters or never added, and stays an observer; \
                  `quorate quorum add` makes it a voter"
-            )));
+            ));
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use quorate_types::{Epoch, EpochHistory, Offset};
 
-use super::Quorum;
+use super::local_replica::LocalReplica;
 
 /// A difference between two logs that crashes and network faults cannot cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,24 +35,12 @@ pub(super) struct LeaderHistory {
     pub(super) last_epoch: Epoch,
 }
 
-impl Quorum {
-    /// All records of this log before that offset are known to be committed.
-    pub(super) fn known_committed_end(&self) -> Offset {
-        let high_watermark = self.raft.high_watermark().unwrap_or_default();
-        high_watermark.max(self.epoch_history.committed_end())
-    }
-
-    /// The epoch of the record before `end`, also if the record is deleted.
-    pub(super) fn epoch_before(&self, end: Offset) -> Option<Epoch> {
-        let remembered = || Some(self.epoch_history.start_of_epoch_at(end - 1)?.epoch);
-        self.raft.epoch_before(end).or_else(remembered)
-    }
-
+impl LeaderHistory {
     /// Compares the epochs of both logs. The rules hold also for a leader that has been replaced.
-    pub(super) fn compare_epochs(&self, leader: &LeaderHistory) -> Result<(), Divergence> {
+    pub(super) fn compare_epochs(&self, local: &LocalReplica) -> Result<(), Divergence> {
         // An epoch has one leader, so it begins with the same batch in every log that has it.
-        for theirs in leader.epochs.starts_before(Offset(i64::MAX)) {
-            if let Some(own) = self.epoch_history.start_of_epoch(theirs.epoch)
+        for theirs in self.epochs.starts_before(Offset(i64::MAX)) {
+            if let Some(own) = local.epoch_history.start_of_epoch(theirs.epoch)
                 && own != *theirs
             {
                 let epoch = own.epoch;
@@ -64,19 +52,19 @@ impl Quorum {
         // Committed records are the same in every log (Raft, section 5.4.3). It is enough to
         // compare the last one that both know, because the start of its epoch determines all
         // earlier ones.
-        let end = self.known_committed_end().min(leader.committed_end);
-        let Some(own_epoch) = self.epoch_before(end) else {
+        let end = local.known_committed_end().min(self.committed_end);
+        let Some(own_epoch) = local.epoch_before(end) else {
             return Ok(());
         };
-        let their_epoch = if end == leader.committed_end {
-            Some(leader.last_epoch)
+        let their_epoch = if end == self.committed_end {
+            Some(self.last_epoch)
         } else {
-            leader.epochs.start_of_epoch_at(end - 1).map(|start| start.epoch)
+            self.epochs.start_of_epoch_at(end - 1).map(|start| start.epoch)
         };
         let differs = match their_epoch {
             Some(their_epoch) => their_epoch != own_epoch,
             // Epochs never decrease along a log.
-            None => leader.last_epoch < own_epoch,
+            None => self.last_epoch < own_epoch,
         };
         if differs {
             return Err(Divergence::MissingCommittedRecord { offset: end - 1 });

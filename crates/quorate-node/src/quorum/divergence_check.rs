@@ -33,15 +33,14 @@ use quorate_raft::rpc::{self, FetchResult, PeerResponse};
 use quorate_raft::{OutboundId, RaftInput, RequestId, Role, RpcError};
 use quorate_types::{Epoch, EpochHistory, EpochStart, ErrorCode, MonoTime, Offset, OffsetAndEpoch};
 
+use super::QuorumEvent;
 use super::conversions::pick_endpoint;
-use super::disk_reads::PendingRead;
+use super::disk_reads::{DiskReads, PendingRead};
 use super::divergence::{Divergence, LeaderHistory};
-use super::outbound_requests::PeerRequest;
-use super::{Quorum, QuorumEvent};
+use super::local_replica::LocalReplica;
+use super::outbound_requests::{PeerClient, PeerRequest};
+use super::outbox::Outbox;
 use crate::io::{Address, ConnId, NodeFailure, Now};
-
-/// The id of the first check. The requests of a check have its id, so it is above all ids of Raft.
-const FIRST_CHECK_ID: u64 = 1 << 63;
 
 /// The bytes of a snapshot that are requested at a time. They nearly always contain the whole
 /// header.
@@ -51,7 +50,6 @@ const HEADER_CHUNK_BYTES: i32 = 64 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct DivergenceChecks {
     running: BTreeMap<OutboundId, Check>,
-    started_count: u64,
     /// The connection and epoch of the last leader that has passed. The process behind another
     /// connection may have another log, also with the same id and epoch.
     verified_leader: Option<(ConnId, Epoch)>,
@@ -118,23 +116,12 @@ impl From<Result<(), Divergence>> for Outcome {
 }
 
 impl DivergenceChecks {
-    /// Whether the request with that id belongs to a check.
-    pub(super) fn is_check_request(id: OutboundId) -> bool {
-        id.0 >= FIRST_CHECK_ID
-    }
-
-    /// An id for requests that are not Raft's.
-    pub(super) fn next_id(&mut self) -> OutboundId {
-        self.started_count += 1;
-        OutboundId(FIRST_CHECK_ID + self.started_count - 1)
-    }
-
     /// This log gets records from elsewhere, which the verified leader was not compared with.
     pub(super) fn forget_verified_leader(&mut self) {
         self.verified_leader = None;
     }
 
-    /// When [`Quorum::continue_startup`] is due.
+    /// When [`DivergenceChecker::continue_startup`] is due.
     pub(super) fn deadline(&self) -> Option<MonoTime> {
         let startup = self.startup.as_ref().filter(|_| !self.has_found_conflict)?;
         if startup.unchecked_peers.is_empty() {
@@ -145,25 +132,34 @@ impl DivergenceChecks {
     }
 }
 
+/// The checks, together with what they use.
+pub(super) struct DivergenceChecker<'a> {
+    pub(super) checks: &'a mut DivergenceChecks,
+    pub(super) local: &'a LocalReplica,
+    pub(super) peers: &'a mut PeerClient,
+    pub(super) disk_reads: &'a mut DiskReads,
+    pub(super) outbox: &'a mut Outbox,
+}
+
 /// When checks begin and end.
-impl Quorum {
+impl DivergenceChecker<'_> {
     /// Lets elections wait until all known peers are checked, but for less than an election
     /// timeout.
     pub(super) fn plan_startup_checks(&mut self, now: Now) {
-        let listener = &self.config.listener;
-        let voters = self.raft.voters().iter();
+        let listener = &self.local.config.listener;
+        let voters = self.local.raft.voters().iter();
         let endpoints = voters.filter_map(|(_, voter)| pick_endpoint(&voter.endpoints, listener));
         let mut peers: BTreeSet<Address> = endpoints.map(Address::from).collect();
-        peers.extend(self.config.bootstrap_servers.iter().cloned());
-        for own in &self.config.raft.endpoints {
+        peers.extend(self.local.config.bootstrap_servers.iter().cloned());
+        for own in &self.local.config.raft.endpoints {
             peers.remove(&Address::from(own));
         }
-        if peers.is_empty() || self.raft.log_end() == Offset::ZERO {
+        if peers.is_empty() || self.local.raft.log_end() == Offset::ZERO {
             return;
         }
 
-        self.divergence_checks.startup = Some(Startup {
-            deadline: now.mono + self.config.raft.election_timeout / 2,
+        self.checks.startup = Some(Startup {
+            deadline: now.mono + self.local.config.raft.election_timeout / 2,
             unchecked_peers: peers,
             received: Vec::new(),
             outbound: Vec::new(),
@@ -173,7 +169,7 @@ impl Quorum {
     /// Begins the checks of a starting node, or ends the wait for them. They do not begin when the
     /// quorum is created, because its credentials are set afterwards.
     pub(super) fn continue_startup(&mut self, now: Now) {
-        let Some(startup) = &mut self.divergence_checks.startup else {
+        let Some(startup) = &mut self.checks.startup else {
             return;
         };
         for peer in std::mem::take(&mut startup.unchecked_peers) {
@@ -186,7 +182,7 @@ impl Quorum {
     }
 
     /// Passes the request of a peer to Raft, unless it has to wait for the checks of the start.
-    pub(super) fn handle_raft_request(&mut self, now: Now, from: RequestId, body: rpc::Request) {
+    pub(super) fn handle_raft_request(&mut self, from: RequestId, body: rpc::Request) {
         // Fetches never wait: peers that start at the same time would wait for each other.
         let is_election = matches!(
             body,
@@ -194,45 +190,45 @@ impl Quorum {
                 | rpc::Request::BeginQuorumEpoch(_)
                 | rpc::Request::EndQuorumEpoch(_)
         );
-        match &mut self.divergence_checks.startup {
+        match &mut self.checks.startup {
             Some(startup) if is_election => startup.received.push((from, body)),
-            _ => self.step_raft(now, RaftInput::Request { from, body }),
+            _ => self.outbox.send_to_raft(RaftInput::Request { from, body }),
         }
     }
 
     /// Sends a request of Raft as soon as the checks allow it.
     pub(super) fn send_after_checks(&mut self, now: Now, request: PeerRequest) {
-        if let Some(startup) = &mut self.divergence_checks.startup {
+        if let Some(startup) = &mut self.checks.startup {
             return startup.outbound.push(request);
         }
 
         let epoch = match &request.body {
             rpc::Request::Fetch(fetch) => fetch.epoch,
             rpc::Request::FetchSnapshot(fetch) => fetch.epoch,
-            _ => return self.send_to_peer(now, request),
+            _ => return self.peers.send_to_peer(self.local, now, request),
         };
-        let leader = self.pool.connection(&request.to).map(|connection| (connection, epoch));
-        let is_verified = leader.is_some() && leader == self.divergence_checks.verified_leader;
-        if is_verified || self.raft.log_end() == Offset::ZERO {
-            return self.send_to_peer(now, request);
+        let leader = self.peers.pool.connection(&request.to).map(|connection| (connection, epoch));
+        let is_verified = leader.is_some() && leader == self.checks.verified_leader;
+        if is_verified || self.local.raft.log_end() == Offset::ZERO {
+            return self.peers.send_to_peer(self.local, now, request);
         }
         self.begin_check(now, request.to.clone(), epoch, Some(request));
     }
 
     /// A leader has responded to a fetch of Raft, which may extend this log.
     pub(super) fn on_leader_fetched(&mut self, leader: &Address, epoch: Epoch) {
-        let sender = self.pool.connection(leader).zip(Some(epoch));
-        if self.raft.log_end() == Offset::ZERO {
+        let sender = self.peers.pool.connection(leader).zip(Some(epoch));
+        if self.local.raft.log_end() == Offset::ZERO {
             // All records that follow are its own, so there is nothing to check.
-            self.divergence_checks.verified_leader = sender;
-        } else if sender != self.divergence_checks.verified_leader {
-            self.divergence_checks.forget_verified_leader();
+            self.checks.verified_leader = sender;
+        } else if sender != self.checks.verified_leader {
+            self.checks.forget_verified_leader();
         }
     }
 
     /// Releases the messages of a starting node when all checks have ended or the time is up.
     fn end_startup_if_due(&mut self, now: Now) {
-        let checks = &mut self.divergence_checks;
+        let checks = &mut self.checks;
         let is_done = checks.running.is_empty() || checks.verified_leader.is_some();
         let is_due = |startup: &mut Startup| is_done || startup.deadline <= now.mono;
         if checks.has_found_conflict {
@@ -246,7 +242,7 @@ impl Quorum {
             self.send_after_checks(now, request);
         }
         for (from, body) in startup.received {
-            self.step_raft(now, RaftInput::Request { from, body });
+            self.outbox.send_to_raft(RaftInput::Request { from, body });
         }
     }
 
@@ -257,12 +253,12 @@ impl Quorum {
         leader_epoch: Epoch,
         pending_fetch: Option<PeerRequest>,
     ) {
-        let id = self.divergence_checks.next_id();
+        let id = self.peers.next_check_id();
         let check = Check {
             peer,
             leader_epoch,
             can_change_epoch: pending_fetch.is_none(),
-            log_end: self.raft.end_offset_and_epoch(),
+            log_end: self.local.raft.end_offset_and_epoch(),
             connection: None,
             step: self.first_step(leader_epoch),
             pending_fetch,
@@ -277,7 +273,7 @@ impl Quorum {
         id: OutboundId,
         result: Result<PeerResponse<Bytes>, RpcError>,
     ) {
-        let Some(mut check) = self.divergence_checks.running.remove(&id) else {
+        let Some(mut check) = self.checks.running.remove(&id) else {
             return;
         };
         let (error, leadership) = match &result {
@@ -302,7 +298,7 @@ impl Quorum {
             return self.fail_check(now, check, result);
         }
 
-        check.connection = check.connection.or(self.pool.connection(&check.peer));
+        check.connection = check.connection.or(self.peers.pool.connection(&check.peer));
         let outcome = match result {
             _ if !self.is_check_current(&check) => Outcome::Inconclusive,
             Ok(PeerResponse::Fetch(response)) => self.on_probe_fetched(&check, &response),
@@ -316,7 +312,7 @@ impl Quorum {
 
     /// The disk has read the batch of this node that a check compares.
     pub(super) fn on_own_batch_read(&mut self, now: Now, id: OutboundId, own: Option<&Bytes>) {
-        let Some(check) = self.divergence_checks.running.remove(&id) else {
+        let Some(check) = self.checks.running.remove(&id) else {
             return;
         };
         let outcome = match (&check.step, own) {
@@ -330,14 +326,14 @@ impl Quorum {
 
     /// Whether the check with that id can still reach a verdict.
     pub(super) fn is_check_running_and_current(&self, id: OutboundId) -> bool {
-        self.divergence_checks.running.get(&id).is_some_and(|check| self.is_check_current(check))
+        self.checks.running.get(&id).is_some_and(|check| self.is_check_current(check))
     }
 
     /// Whether the log and the peer's process are still those that the check began with.
     fn is_check_current(&self, check: &Check) -> bool {
-        check.log_end == self.raft.end_offset_and_epoch()
+        check.log_end == self.local.raft.end_offset_and_epoch()
             && check.connection.is_some()
-            && check.connection == self.pool.connection(&check.peer)
+            && check.connection == self.peers.pool.connection(&check.peer)
     }
 
     fn continue_check(&mut self, now: Now, id: OutboundId, mut check: Check, outcome: Outcome) {
@@ -349,12 +345,12 @@ impl Quorum {
 
             // The log of a leader grows by itself, so a verdict about it does not last.
             Outcome::Passed
-                if check.leader_epoch >= self.raft.epoch() && self.raft.role() != Role::Leader =>
+                if check.leader_epoch >= self.local.raft.epoch()
+                    && self.local.raft.role() != Role::Leader =>
             {
-                self.divergence_checks.verified_leader =
-                    check.connection.zip(Some(check.leader_epoch));
+                self.checks.verified_leader = check.connection.zip(Some(check.leader_epoch));
                 if let Some(fetch) = check.pending_fetch {
-                    self.send_to_peer(now, fetch);
+                    self.peers.send_to_peer(self.local, now, fetch);
                 }
                 self.end_startup_if_due(now);
             }
@@ -365,11 +361,11 @@ impl Quorum {
             }
 
             Outcome::Conflict(conflict) => {
-                self.divergence_checks.has_found_conflict = true;
+                self.checks.has_found_conflict = true;
                 let leader = check.peer;
                 let leader_epoch = check.leader_epoch;
                 let failure = NodeFailure::DivergedLog { leader, leader_epoch, conflict };
-                self.events.push_back(QuorumEvent::Fatal(failure));
+                self.outbox.report(QuorumEvent::Fatal(failure));
             }
         }
     }
@@ -382,28 +378,30 @@ impl Quorum {
         result: Result<PeerResponse<Bytes>, RpcError>,
     ) {
         if let Some(fetch) = check.pending_fetch {
-            self.step_raft(now, RaftInput::Response { call: fetch.id, result });
+            self.outbox.send_to_raft(RaftInput::Response { call: fetch.id, result });
         }
         self.end_startup_if_due(now);
     }
 }
 
 /// The steps of a check.
-impl Quorum {
+impl DivergenceChecker<'_> {
     fn first_step(&self, leader_epoch: Epoch) -> Step {
         // A leader of an older epoch may lack committed records. It does have the start of its own
         // epoch, and the start of the log.
-        if leader_epoch < self.raft.epoch() {
-            let own_start = self.epoch_history.start_of_epoch(leader_epoch);
+        if leader_epoch < self.local.raft.epoch() {
+            let own_start = self.local.epoch_history.start_of_epoch(leader_epoch);
             return own_start.map_or(Step::FirstBatch, Step::EpochStart);
         }
 
-        let end = self.raft.end_offset_and_epoch();
+        let end = self.local.raft.end_offset_and_epoch();
         Step::LastCommonRecord { offset: end.offset - 1, epoch: end.epoch }
     }
 
     /// Sends the request or starts the read that the step of a check waits for.
     fn start_step(&mut self, now: Now, id: OutboundId, check: Check) {
+        debug_assert!(!self.checks.running.contains_key(&id), "a check runs two steps at once");
+
         let fetch_at = |offset, last_epoch| {
             rpc::Request::Fetch(rpc::FetchRequest {
                 replica: None,
@@ -422,7 +420,7 @@ impl Quorum {
             // A leader whose log starts at the offset responds with its snapshot unless the request
             // has the epoch of the record before.
             Step::EpochStart(start) => {
-                fetch_at(start.offset, self.epoch_before(start.offset).unwrap_or(start.epoch))
+                fetch_at(start.offset, self.local.epoch_before(start.offset).unwrap_or(start.epoch))
             }
             Step::FirstBatch => fetch_at(Offset::ZERO, Epoch(0)),
             Step::SnapshotHeader { id, position, .. } => {
@@ -435,16 +433,22 @@ impl Quorum {
                 })
             }
             Step::OwnBatch { offset, .. } => {
-                let range = *offset..self.raft.log_end();
-                self.divergence_checks.running.insert(id, check);
-                return self.read_from_disk(range, 1, PendingRead::DivergenceCheck { id });
+                let range = *offset..self.local.raft.log_end();
+                self.checks.running.insert(id, check);
+                return self.disk_reads.read_batches(
+                    self.local,
+                    self.outbox,
+                    range,
+                    1,
+                    PendingRead::DivergenceCheck { id },
+                );
             }
         };
 
         let to = check.peer.clone();
-        let timeout = self.config.raft.request_timeout;
-        self.divergence_checks.running.insert(id, check);
-        self.send_to_peer(now, PeerRequest { id, to, body, timeout });
+        let timeout = self.local.config.raft.request_timeout;
+        self.checks.running.insert(id, check);
+        self.peers.send_to_peer(self.local, now, PeerRequest { id, to, body, timeout });
     }
 
     /// Evaluates a fetch response without an error.
@@ -470,7 +474,7 @@ impl Quorum {
                     committed_end: Offset(is_committed.into()),
                     last_epoch: first.epoch(),
                 };
-                self.compare_epochs(&leader).into()
+                leader.compare_epochs(self.local).into()
             }
 
             (Step::EpochStart(own), _, Some(theirs)) if theirs.epoch_start() == Some(*own) => {
@@ -485,10 +489,10 @@ impl Quorum {
 
             // From here on the leader must have all records that this node knows to be committed.
             // That holds only for a leader of the current epoch (Raft, section 5.4.1).
-            _ if check.leader_epoch < self.raft.epoch() => Outcome::Inconclusive,
+            _ if check.leader_epoch < self.local.raft.epoch() => Outcome::Inconclusive,
 
             (Step::LastCommonRecord { offset, .. }, FetchResult::Diverging(theirs), _) => {
-                self.go_back_to(self.raft.truncation_point(*theirs).min(*offset))
+                self.go_back_to(self.local.raft.truncation_point(*theirs).min(*offset))
             }
             (Step::LastCommonRecord { offset, epoch }, _, Some(theirs)) => {
                 self.on_last_common_batch(*offset, *epoch, theirs)
@@ -509,12 +513,12 @@ impl Quorum {
 
     /// The logs have at most the records before `end` in common.
     fn go_back_to(&self, end: Offset) -> Outcome {
-        if end < self.known_committed_end() {
-            let offset = self.known_committed_end() - 1;
+        if end < self.local.known_committed_end() {
+            let offset = self.local.known_committed_end() - 1;
             return Outcome::Conflict(Divergence::MissingCommittedRecord { offset });
         }
 
-        match self.epoch_before(end) {
+        match self.local.epoch_before(end) {
             Some(epoch) => Outcome::Continue(Step::LastCommonRecord { offset: end - 1, epoch }),
             // This log has only records of first leaders that never reached a majority.
             None => Outcome::Passed,
@@ -536,14 +540,14 @@ impl Quorum {
             return Outcome::Conflict(Divergence::DifferentRecords { epoch, offset });
         }
 
-        if offset < self.raft.log_start() {
-            return match self.epoch_history.start_of_epoch(epoch) {
+        if offset < self.local.raft.log_start() {
+            return match self.local.epoch_history.start_of_epoch(epoch) {
                 Some(start) => Outcome::Continue(Step::EpochStart(start)),
                 // This log has only a snapshot that Kafka has written.
                 None => Outcome::Passed,
             };
         }
-        let cached = self.batch_cache.read(offset, self.raft.log_end(), 1);
+        let cached = self.local.batch_cache.read(offset, self.local.raft.log_end(), 1);
         match cached.as_ref().and_then(|batches| batches.first()) {
             Some(own) => compare_batches(offset, &own.bytes, &theirs),
             None => Outcome::Continue(Step::OwnBatch { offset, theirs }),
@@ -577,7 +581,7 @@ impl Quorum {
         };
 
         let leader = LeaderHistory { epochs, committed_end: id.offset, last_epoch: id.epoch };
-        self.compare_epochs(&leader).into()
+        leader.compare_epochs(self.local).into()
     }
 }
 

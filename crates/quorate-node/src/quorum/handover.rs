@@ -2,7 +2,7 @@
 //!
 //! It needs evidence against itself, because a fault of all nodes follows the leadership. For the
 //! disk, the evidence is that the followers store the same records much sooner. A node can bring
-//! evidence of its own to [`Quorum::hand_over`].
+//! evidence of its own to [`Quorum::hand_over`](super::Quorum::hand_over).
 //!
 //! Evidence can mislead, so there is a cooldown. It depends on the changes of leader that every
 //! voter has seen, and therefore binds the successors too. It delays no other kind of resignation.
@@ -13,8 +13,10 @@ use std::time::Duration;
 use quorate_raft::{RaftInput, RequestId, Role, rpc};
 use quorate_types::{Epoch, MonoTime, NodeId, Offset};
 
-use super::Quorum;
+use super::local_replica::LocalReplica;
+use super::outbox::Outbox;
 use crate::io::Now;
+use crate::sync_timer::SyncTimer;
 
 /// How long a leader stays after none, one and two changes within [`CHANGE_MEMORY`]. After three,
 /// it stays until one of them is forgotten.
@@ -24,20 +26,17 @@ const CHANGE_MEMORY: Duration = Duration::from_secs(600);
 /// While nothing is served, one more change of leader does little harm.
 const OUTAGE_COOLDOWN_MAX: Duration = Duration::from_secs(30);
 
-/// An append is slow if it takes this long, and so many times as long as on the followers.
-const SLOW_APPEND_TIME: Duration = Duration::from_millis(500);
-const SLOW_APPEND_RATIO: u32 = 4;
-
-/// A disk is slow after so many slow appends in a row, which have taken this long together.
+/// The followers do better than a slow disk if they store so many appends in a row, so many times
+/// as fast.
 const SLOW_APPEND_COUNT: u32 = 3;
-const SLOW_APPENDS_TOTAL: Duration = Duration::from_secs(4);
+const SLOW_APPEND_RATIO: u32 = 4;
 
 /// The id of this node's own request for a transfer. No peer's request has it.
 pub(super) const OWN_REQUEST: RequestId = RequestId(u64::MAX);
 
 /// The recent changes of leader.
 #[derive(Debug, Default)]
-pub(super) struct Cooldown {
+struct Cooldown {
     epoch: Option<Epoch>,
     changes: VecDeque<MonoTime>,
     /// When this leader has begun to hand over.
@@ -46,7 +45,7 @@ pub(super) struct Cooldown {
 
 impl Cooldown {
     /// `epoch` has a leader. The first one that this node sees may be of any age.
-    pub(super) fn on_leader(&mut self, now: MonoTime, epoch: Epoch) {
+    fn on_leader(&mut self, now: MonoTime, epoch: Epoch) {
         self.transfer_started_at = None;
         if self.epoch.replace(epoch).is_some_and(|known| known != epoch) {
             self.changes.push_front(now);
@@ -62,21 +61,21 @@ impl Cooldown {
 }
 
 /// Times one append after the other, on the leader's disk and on a majority of followers.
+/// Whether the leader's disk is slow at all is for the `SyncTimer` to decide.
 #[derive(Debug, Default)]
-pub(super) struct DiskComparison {
+struct DiskComparison {
     /// The end and the start time of the append that is being timed.
     append: Option<(Offset, MonoTime)>,
     followers_time: Option<Duration>,
     slow_count: u32,
-    slow_total: Duration,
 }
 
 impl DiskComparison {
-    pub(super) fn on_append(&mut self, now: MonoTime, end: Offset) {
+    fn on_append(&mut self, now: MonoTime, end: Offset) {
         self.append.get_or_insert((end, now));
     }
 
-    /// Returns the time of the leader and that of the followers, if the leader's disk is slow.
+    /// Returns the time of the leader and that of the followers, if the followers do better.
     fn update(
         &mut self,
         now: MonoTime,
@@ -94,63 +93,100 @@ impl DiskComparison {
 
         let previous = std::mem::take(self);
         let followers_time = previous.followers_time?;
-        if elapsed < SLOW_APPEND_TIME.max(followers_time * SLOW_APPEND_RATIO) {
+        if elapsed < followers_time * SLOW_APPEND_RATIO {
             return None;
         }
 
         self.slow_count = previous.slow_count.saturating_add(1);
-        self.slow_total = previous.slow_total + elapsed;
-        let is_slow = self.slow_count >= SLOW_APPEND_COUNT && self.slow_total >= SLOW_APPENDS_TOTAL;
-        is_slow.then_some((elapsed, followers_time))
+        (self.slow_count >= SLOW_APPEND_COUNT).then_some((elapsed, followers_time))
     }
 }
 
-impl Quorum {
-    /// Transfers the leadership to `successor` to end an outage, and logs the `reason`. Call it
-    /// again while the reason holds: after recent changes of leader, it does nothing for up to 30
-    /// s.
-    pub fn hand_over(&mut self, now: Now, successor: NodeId, reason: &str) {
-        if !self.can_hand_over(now.mono, OUTAGE_COOLDOWN_MAX) {
+/// Decides when this node gives up its leadership.
+#[derive(Debug, Default)]
+pub(super) struct Handover {
+    cooldown: Cooldown,
+    disk_comparison: DiskComparison,
+}
+
+impl Handover {
+    pub(super) fn on_leader_changed(
+        &mut self,
+        now: MonoTime,
+        epoch: Epoch,
+        leader: Option<NodeId>,
+    ) {
+        if leader.is_some() {
+            self.cooldown.on_leader(now, epoch);
+        }
+        self.disk_comparison = DiskComparison::default();
+    }
+
+    pub(super) fn on_append(&mut self, now: MonoTime, end: Offset) {
+        self.disk_comparison.on_append(now, end);
+    }
+
+    pub(super) fn hand_over(
+        &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
+        now: Now,
+        successor: NodeId,
+        reason: &str,
+    ) {
+        if !self.can_hand_over(local, now.mono, OUTAGE_COOLDOWN_MAX) {
             return;
         }
 
         // The failure of a transfer long ago says nothing about the next one.
-        let started_at = self.handover_cooldown.transfer_started_at;
+        let started_at = self.cooldown.transfer_started_at;
         match started_at.filter(|at| now.mono.since(*at) < OUTAGE_COOLDOWN_MAX) {
             None => {
-                self.handover_cooldown.transfer_started_at = Some(now.mono);
-                self.warn(format!(
+                self.cooldown.transfer_started_at = Some(now.mono);
+                outbox.warn(format!(
                     "this node transfers the leadership to node {successor}: {reason}"
                 ));
                 let body = rpc::Request::TransferLeader(Some(successor));
-                self.step_raft(now, RaftInput::Request { from: OWN_REQUEST, body });
+                outbox.send_to_raft(RaftInput::Request { from: OWN_REQUEST, body });
             }
             // Each of its two steps has an election timeout, which slow commits exceed every time.
-            Some(at) if now.mono.since(at) > 2 * self.config.raft.election_timeout => {
-                self.warn(
+            Some(at) if now.mono.since(at) > 2 * local.config.raft.election_timeout => {
+                outbox.warn(
                     "the transfer has not completed in time, so this node resigns".to_owned(),
                 );
-                self.resign(now, self.raft.epoch());
+                outbox.send_to_raft(RaftInput::Resign { epoch: local.raft.epoch() });
             }
             Some(_) => {}
         }
     }
 
-    pub(super) fn on_own_transfer_ended(&mut self, response: &rpc::TransferLeaderResponse) {
+    pub(super) fn on_own_transfer_ended(
+        outbox: &mut Outbox,
+        response: &rpc::TransferLeaderResponse,
+    ) {
         if !response.error.is_none() {
             let reason = response.message.clone().unwrap_or_else(|| response.error.to_string());
-            self.warn(format!("the transfer of the leadership has failed: {reason}"));
+            outbox.warn(format!("the transfer of the leadership has failed: {reason}"));
         }
     }
 
-    pub(super) fn resign_if_disk_is_slow(&mut self, now: Now) {
-        let raft = &self.raft;
+    pub(super) fn resign_if_disk_is_slow(
+        &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
+        now: Now,
+        sync_timer: &SyncTimer,
+    ) {
+        let raft = &local.raft;
         let times =
             self.disk_comparison.update(now.mono, raft.durable_end(), || raft.replicated_end());
+
+        // A disk counts as slow for some time after it has recovered, so this append must be slow.
         if let Some((own, followers)) = times
-            && self.can_hand_over(now.mono, Duration::MAX)
+            && sync_timer.slow_sync_duration().is_some_and(|sync| own >= sync / 2)
+            && self.can_hand_over(local, now.mono, Duration::MAX)
         {
-            self.warn(format!(
+            outbox.warn(format!(
                 "this node gives up the leadership, because its disk is slow: an append has taken {} ms \
                  here, and {} ms on the followers",
                 own.as_millis(),
@@ -158,12 +194,12 @@ impl Quorum {
             ));
 
             // A transfer would wait for this disk, and time out.
-            self.resign(now, self.raft.epoch());
+            outbox.send_to_raft(RaftInput::Resign { epoch: local.raft.epoch() });
         }
     }
 
-    fn can_hand_over(&self, now: MonoTime, limit: Duration) -> bool {
-        self.raft.role() == Role::Leader && self.handover_cooldown.has_passed(now, limit)
+    fn can_hand_over(&self, local: &LocalReplica, now: MonoTime, limit: Duration) -> bool {
+        local.raft.role() == Role::Leader && self.cooldown.has_passed(now, limit)
     }
 }
 
@@ -191,13 +227,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_disk_that_stays_much_slower_than_those_of_the_followers_is_slow() {
+    fn the_followers_do_better_only_if_they_stay_much_faster() {
         // The milliseconds of each append on the followers and on the leader.
-        let table: [(&[(u64, u64)], bool); 6] = [
-            (&[(5, 1000); 4], true),
-            (&[(5, 1000); 3], false),
+        let table: [(&[(u64, u64)], bool); 4] = [
+            (&[(5, 1000); 3], true),
             (&[(5, 2500); 2], false),
-            (&[(5, 400); 20], false),
             (&[(1000, 2000); 20], false),
             (&[(5, 2000), (5, 2000), (5, 9), (5, 2000), (5, 2000)], false),
         ];

@@ -1,142 +1,264 @@
-//! Reads batches of the log: committed ones for this node, and from disk those that are not cached.
-//!
-//! A read from disk is not ordered with writes, so the log may be truncated and extended meanwhile.
+//! Reads what this node's state machine applies: a snapshot, and then the committed batches.
 
-use std::ops::Range;
+use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_protocol::batch::BatchView;
-use quorate_types::Offset;
+use quorate_types::{Offset, OffsetAndEpoch};
 
-use super::disk_reads::{PendingRead, READ_AHEAD_BYTES, ReadAhead};
-use super::{CommittedRead, Quorum, QuorumEvent};
+use super::CommittedRead;
+use super::QuorumEvent;
+use super::disk_reads::{DiskReads, PendingRead};
+use super::local_replica::LocalReplica;
+use super::outbox::Outbox;
 use crate::batch_cache::EncodedBatch;
 use crate::disk::{DiskJob, DiskJobError};
-use crate::io::{NodeFailure, NodeOutput, Now};
+use crate::io::{NodeFailure, NodeOutput};
 
-impl Quorum {
-    /// Returns what the state machine has to apply next: the chunks of a snapshot, or the committed
-    /// batches from `from` on. These are about `max_bytes`, but at least one batch if there is one.
-    pub fn read_committed(&mut self, from: Offset, max_bytes: usize) -> CommittedRead {
+/// About how many bytes this node reads for itself at a time. It applies them in smaller portions.
+const READ_AHEAD_BYTES: usize = 4 << 20;
+
+/// Batches that this node has read for itself and not applied yet.
+#[derive(Debug)]
+struct ReadAhead {
+    /// The start of the next batch.
+    from: Offset,
+    batches: VecDeque<EncodedBatch>,
+}
+
+impl ReadAhead {
+    /// Takes batches up to the end `limit` and about `max_bytes`, at least one if there is one.
+    /// Batches beyond the limit are dropped, because they may be replaced before they are
+    /// committed.
+    fn take_committed_batches(&mut self, limit: Offset, max_bytes: usize) -> Vec<EncodedBatch> {
+        let mut taken: Vec<EncodedBatch> = Vec::new();
+        let mut bytes = 0;
+
+        while let Some(batch) = self.batches.front() {
+            bytes += batch.bytes.len();
+            if batch.end > limit {
+                self.batches.clear();
+                break;
+            }
+            if bytes > max_bytes && !taken.is_empty() {
+                break;
+            }
+
+            self.from = batch.end;
+            taken.extend(self.batches.pop_front());
+        }
+        taken
+    }
+}
+
+/// Bytes of a snapshot that are loaded at a time: some thousand records, which take a few
+/// milliseconds.
+const LOAD_CHUNK_BYTES: usize = 256 * 1024;
+
+/// A snapshot that is being loaded.
+#[derive(Debug)]
+struct SnapshotLoad {
+    id: OffsetAndEpoch,
+    /// How many bytes the state machine has taken.
+    position: u64,
+    /// The next chunk, once the disk has read it. It is empty at the end of the file.
+    chunk: Option<Bytes>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct CommittedReader {
+    read_ahead: Option<ReadAhead>,
+    /// The snapshot that is being loaded. Committed batches are not read meanwhile.
+    snapshot_load: Option<SnapshotLoad>,
+    /// Whether this node leads or has received a response of a leader. Without that it cannot know
+    /// how old the state on its disk is, so it reports no progress.
+    has_contacted_leader: bool,
+    /// Progress to report after the first contact with a leader.
+    deferred_events: VecDeque<QuorumEvent>,
+}
+
+impl CommittedReader {
+    pub(super) fn read_committed(
+        &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
+        disk_reads: &mut DiskReads,
+        from: Offset,
+        max_bytes: usize,
+    ) -> CommittedRead {
         if self.snapshot_load.is_some() {
-            return self.next_snapshot_chunk();
+            return self.next_snapshot_chunk(outbox, disk_reads);
         }
 
         // Only committed records are applied: later ones may still be replaced (Raft, section 5.3).
-        let limit = self.raft.high_watermark().unwrap_or(Offset::ZERO);
+        let limit = local.raft.high_watermark().unwrap_or(Offset::ZERO);
         if from >= limit {
             return CommittedRead::Batches(Vec::new());
         }
 
-        if let Some(batches) = self.batch_cache.read(from, limit, max_bytes) {
-            self.count_applied_batches(&batches);
+        if let Some(batches) = local.batch_cache.read(from, limit, max_bytes) {
             return CommittedRead::Batches(batches);
         }
 
         if let Some(mut ahead) = self.read_ahead.take_if(|ahead| ahead.from == from) {
             let batches = ahead.take_committed_batches(limit, max_bytes);
-            self.count_applied_batches(&batches);
             if !ahead.batches.is_empty() {
                 self.read_ahead = Some(ahead);
             }
             return CommittedRead::Batches(batches);
         }
 
-        if !self.disk_reads.is_reading_committed(from) {
+        if !disk_reads.is_reading_committed(from) {
             let max_bytes = max_bytes.max(READ_AHEAD_BYTES);
-            self.read_from_disk(from..limit, max_bytes, PendingRead::Committed { from });
+            disk_reads.read_batches(
+                local,
+                outbox,
+                from..limit,
+                max_bytes,
+                PendingRead::Committed { from },
+            );
         }
         CommittedRead::Pending
     }
 
+    /// The disk has read the batches from `from` on.
     pub(super) fn on_batches_read(
         &mut self,
-        now: Now,
-        token: u64,
-        result: Result<Vec<Bytes>, DiskJobError>,
+        outbox: &mut Outbox,
+        from: Offset,
+        batches: Vec<EncodedBatch>,
     ) {
-        let read = self.disk_reads.finish_read(token);
-        let batches = match result {
-            // A deposed leader may have read the records that replaced its own. They can be of an
-            // earlier epoch than its own, so the peer would append them to records that they do not
-            // follow (Log Matching, Raft, section 5.3). A truncation also makes a read fail.
-            _ if read.as_ref().is_some_and(|it| self.is_outdated_read(it)) => Vec::new(),
-            Ok(batches) => batches,
-            // The disk has lost written batches, so this node must stop.
-            Err(error) => {
-                self.events.push_back(QuorumEvent::Fatal(NodeFailure::Disk(error.to_string())));
-                return;
-            }
+        self.read_ahead = Some(ReadAhead { from, batches: batches.into() });
+        outbox.report(QuorumEvent::ReadReady);
+    }
+
+    pub(super) fn is_loading_snapshot(&self) -> bool {
+        self.snapshot_load.is_some()
+    }
+
+    /// Starts to load a snapshot, which replaces the applied state.
+    pub(super) fn load_snapshot(
+        &mut self,
+        outbox: &mut Outbox,
+        disk_reads: &mut DiskReads,
+        id: OffsetAndEpoch,
+    ) {
+        self.read_ahead = None;
+        self.snapshot_load = Some(SnapshotLoad { id, position: 0, chunk: None });
+        self.read_snapshot_chunk(outbox, disk_reads, id, 0);
+    }
+
+    /// The next chunk of the snapshot that is being loaded, if the disk has read it.
+    fn next_snapshot_chunk(
+        &mut self,
+        outbox: &mut Outbox,
+        disk_reads: &mut DiskReads,
+    ) -> CommittedRead {
+        let Some(loading) = &mut self.snapshot_load else {
+            return CommittedRead::Pending;
+        };
+        let id = loading.id;
+
+        // The last chunk completes the state, which is not shown before the first contact with a
+        // leader.
+        let is_available = |chunk: &mut Bytes| !chunk.is_empty() || self.has_contacted_leader;
+        let Some(chunk) = loading.chunk.take_if(is_available) else {
+            return CommittedRead::Pending;
         };
 
-        let batches: Vec<EncodedBatch> = batches
-            .into_iter()
-            .filter_map(|bytes| BatchView::new(bytes).ok())
-            .map(to_encoded_batch)
-            .collect();
-
-        match read {
-            Some(PendingRead::Fetch { request, response }) => {
-                self.complete_fetch(request, &response, &batches);
-            }
-            Some(PendingRead::Committed { from }) => {
-                self.read_ahead = Some(ReadAhead { from, batches: batches.into() });
-                self.events.push_back(QuorumEvent::ReadReady);
-            }
-            Some(PendingRead::DivergenceCheck { id }) => {
-                self.on_own_batch_read(now, id, batches.first().map(|batch| &batch.bytes));
-            }
-            Some(PendingRead::Snapshot { .. } | PendingRead::Load { .. }) | None => {}
+        if chunk.is_empty() {
+            self.snapshot_load = None;
+        } else {
+            loading.position += chunk.len() as u64;
+            let position = loading.position;
+            self.read_snapshot_chunk(outbox, disk_reads, id, position);
         }
-
-        self.start_queued_reads(now);
+        CommittedRead::Snapshot { id, chunk }
     }
 
-    /// Whether the log may have been truncated during the read, so that its result means nothing.
-    fn is_outdated_read(&self, read: &PendingRead) -> bool {
-        let leads = self.raft.leader() == Some(self.config.raft.local.id);
-        match read {
-            PendingRead::Fetch { response, .. } => {
-                !leads || response.leadership.epoch < self.raft.epoch()
-            }
-            // A check that is not current any more does not keep the log from being truncated.
-            PendingRead::DivergenceCheck { id } => !self.is_check_running_and_current(*id),
-            PendingRead::Snapshot { .. }
-            | PendingRead::Committed { .. }
-            | PendingRead::Load { .. } => false,
-        }
-    }
-
-    pub(super) fn read_from_disk(
+    fn read_snapshot_chunk(
         &mut self,
-        range: Range<Offset>,
-        max_bytes: usize,
-        read: PendingRead,
+        outbox: &mut Outbox,
+        disk_reads: &mut DiskReads,
+        id: OffsetAndEpoch,
+        position: u64,
     ) {
-        // Cached batches may not be on disk yet.
-        let end = range.end.min(self.batch_cache.start_offset());
-        let job = self.disk_reads.start_read(read, |token| DiskJob::Read {
+        let job = disk_reads.start_read(PendingRead::Load { id }, |token| DiskJob::ReadSnapshot {
             token,
-            from: range.start,
-            end,
-            max_bytes,
+            id,
+            position,
+            max_bytes: LOAD_CHUNK_BYTES,
         });
-        self.outputs.extend(job.map(NodeOutput::Disk));
+        outbox.outputs.extend(job.map(NodeOutput::Disk));
     }
 
-    pub(super) fn start_queued_reads(&mut self, now: Now) {
-        while let Some(job) = self.disk_reads.start_next_read() {
-            self.outputs.push(NodeOutput::Disk(job));
+    /// The disk has read a chunk of a snapshot. Returns the snapshot's size after the last chunk.
+    pub(super) fn on_snapshot_chunk_read(
+        &mut self,
+        outbox: &mut Outbox,
+        id: OffsetAndEpoch,
+        chunk: Result<Bytes, DiskJobError>,
+    ) -> Option<u64> {
+        // Raft may have requested a later snapshot meanwhile.
+        let loading = self.snapshot_load.as_mut().filter(|loading| loading.id == id)?;
+        debug_assert!(loading.chunk.is_none(), "a chunk of snapshot {id} would be skipped");
+
+        match chunk {
+            Ok(chunk) => {
+                outbox.report(QuorumEvent::ReadReady);
+                loading.chunk.insert(chunk).is_empty().then_some(loading.position)
+            }
+            Err(error) => {
+                outbox.report(QuorumEvent::Fatal(NodeFailure::Disk(error.to_string())));
+                None
+            }
         }
-        self.send_due_responses(now.mono);
+    }
+
+    /// Reports progress, but not before the first contact with a leader.
+    pub(super) fn report_progress(&mut self, outbox: &mut Outbox, event: QuorumEvent) {
+        if self.has_contacted_leader {
+            outbox.report(event);
+        } else {
+            self.deferred_events.push_back(event);
+        }
+    }
+
+    /// This node leads or has received a response of a leader. Reports the deferred progress.
+    pub(super) fn on_leader_contact(&mut self, outbox: &mut Outbox) {
+        if self.has_contacted_leader {
+            return;
+        }
+        self.has_contacted_leader = true;
+
+        // The last chunk of a snapshot may have been held back.
+        if self.snapshot_load.is_some() {
+            outbox.report(QuorumEvent::ReadReady);
+        }
+        outbox.events.append(&mut self.deferred_events);
     }
 }
 
-fn to_encoded_batch(view: BatchView) -> EncodedBatch {
-    EncodedBatch {
-        base: view.base_offset(),
-        end: view.end_offset(),
-        epoch: view.epoch(),
-        bytes: view.into_bytes(),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_read_ahead_are_taken_in_portions_and_only_if_committed() {
+        let batch = |base: i64| EncodedBatch {
+            base: Offset(base),
+            end: Offset(base + 2),
+            epoch: quorate_types::Epoch(1),
+            bytes: bytes::Bytes::from(vec![0; 100]),
+        };
+        let mut ahead =
+            ReadAhead { from: Offset(10), batches: (10..20).step_by(2).map(batch).collect() };
+        let mut take = |limit, max_bytes| {
+            let taken = ahead.take_committed_batches(Offset(limit), max_bytes);
+            (taken.iter().map(|it| it.base.0).collect(), ahead.from.0)
+        };
+        assert_eq!(take(20, 250), (vec![10, 12], 14));
+        assert_eq!(take(20, 1), (vec![14], 16));
+        assert_eq!(take(19, 1000), (vec![16], 18));
+        assert_eq!(take(20, 1000), (vec![], 18));
     }
 }

@@ -31,30 +31,31 @@ impl Quorum {
     }
 
     fn quorum_metrics(&self, now: MonoTime) -> QuorumMetrics {
-        let raft = &self.raft;
+        let raft = &self.local.raft;
         let counts = &self.counts;
         let latency =
             |of: &WindowedStat| Latency { average_ms: of.average(now), max_ms: of.max(now) };
 
         // Kafka reports a leader's vote for itself, although its `quorum-state` shows none.
         let vote = match raft.role() {
-            Role::Leader | Role::Candidate => Some(self.config.raft.local),
+            Role::Leader | Role::Candidate => Some(self.local.config.raft.local),
             _ => raft.election().voted,
         };
 
+        let is_receiving = self.link_monitor.is_receiving(&self.local, now);
         QuorumMetrics {
             state: self.raft_state_name(),
             leader: self.live_leader(now),
-            since_leader_response: self.leader_responded_at.map(|at| now.since(at)),
+            since_leader_response: self.readiness.leader_responded_at().map(|at| now.since(at)),
             vote,
             epoch: raft.epoch(),
             high_watermark: raft.high_watermark(),
             log_end: raft.end_offset_and_epoch(),
             voters: self.voter_metrics(now),
-            readiness: self.readiness(now),
-            is_unauthorized: self.is_unauthorized(now),
-            channel: self.pool.metrics(),
-            slow_link: self.slow_link(),
+            readiness: self.readiness.readiness(&self.local, now, is_receiving),
+            is_unauthorized: self.live_leader(now).is_none() && self.peers.is_denied(),
+            channel: self.peers.pool.metrics(),
+            slow_link: self.link_monitor.slow_link(),
             observer_count: raft.observer_count(),
             is_changing_voters: raft.is_changing_voters(),
             ignores_static_voters: raft.ignores_static_voters(),
@@ -68,21 +69,21 @@ impl Quorum {
 
     fn voter_metrics(&self, now: MonoTime) -> Vec<VoterMetrics> {
         // It lists no voters unless this node leads.
-        let progress = self.raft.describe_quorum(now).voters;
+        let progress = self.local.raft.describe_quorum(now).voters;
 
-        let voters = self.raft.voters().ids().map(|id| {
+        let voters = self.local.raft.voters().ids().map(|id| {
             let log_end = progress.iter().find(|it| it.replica.id == id).and_then(|it| it.log_end);
-            let contact = self.peer_contacts.get(id);
-            let is_local = id == self.config.raft.local.id && self.raft.is_voter();
+            let contact = self.peers.contacts.get(id);
+            let is_local = id == self.local.config.raft.local.id && self.local.raft.is_voter();
             let is_silent = contact.is_some_and(|contact| contact.is_lost);
             let since_contact = contact.map(|contact| now.since(contact.last_at));
             VoterMetrics {
                 id,
-                address: self.voter_address(id),
-                lag: log_end.map(|end| u64::try_from(self.raft.log_end() - end).unwrap_or(0)),
+                address: self.local.voter_address(id),
+                lag: log_end.map(|end| u64::try_from(self.local.raft.log_end() - end).unwrap_or(0)),
                 since_contact: if is_local { Some(Duration::ZERO) } else { since_contact },
                 is_silent,
-                is_unreachable: is_silent && self.peer_contacts.is_unreachable(id),
+                is_unreachable: is_silent && self.peers.contacts.is_unreachable(id),
             }
         });
         voters.collect()
@@ -90,13 +91,13 @@ impl Quorum {
 
     /// Kafka's name of the state.
     fn raft_state_name(&self) -> &'static str {
-        let has_voted = self.raft.election().voted.is_some();
-        match self.raft.role() {
+        let has_voted = self.local.raft.election().voted.is_some();
+        match self.local.raft.role() {
             Role::Leader => "leader",
             Role::Candidate => "candidate",
             Role::Prospective if has_voted => "prospective-voted",
             Role::Prospective => "prospective",
-            Role::Follower if self.raft.is_voter() => "follower",
+            Role::Follower if self.local.raft.is_voter() => "follower",
             Role::Follower => "observer",
             Role::Unattached if has_voted => "unattached-voted",
             Role::Unattached | Role::Resigned => "unattached",

@@ -11,22 +11,29 @@
 //! - No fetch is sent to a leader before its log is known not to have diverged
 //!   (`divergence_check.rs`).
 //! - After a recovery, Raft gets no messages of the lost quorum (`recovered_log.rs`).
+//!
+//! Each of these concerns is a type with private state. Those types read the `LocalReplica`, and
+//! put their results into the `Outbox`. [`Quorum`] passes the inputs to them (`dispatch.rs`).
 
 mod conversions;
 mod disk_reads;
 mod disk_replacement;
+mod dispatch;
 mod divergence;
 mod divergence_check;
 mod handover;
+mod local_replica;
 mod log_reads;
 mod metrics;
 mod outbound_requests;
-mod peer_connections;
+mod outbox;
 mod peer_contacts;
 mod peer_errors;
 mod peer_hosts;
+mod reader_speed;
 mod readiness;
 mod recovered_log;
+mod request_handler;
 mod request_messages;
 mod requests;
 mod response_budget;
@@ -36,41 +43,46 @@ mod slow_link;
 mod snapshot_verifier;
 mod snapshots;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::batch::{self, BatchView, MAX_BATCH_BYTES};
+use quorate_protocol::batch::{self, MAX_BATCH_BYTES};
 use quorate_protocol::codec::UnknownTags;
-use quorate_protocol::messages::Response;
+use quorate_protocol::extensions::Extension;
+use quorate_protocol::messages::{DescribeQuorumResponse, Response};
 use quorate_raft::{
-    Config, DiskOp, DiskSeq, FatalError, IdentityConflict, OutboundId, PersistentState,
-    PersistentStateError, Raft, RaftBatch, RaftInput, ReadId, RequestId, Role, UpgradeError,
+    Config, PersistentState, PersistentStateError, Raft, RaftBatch, RaftInput, ReadId, Role,
+    UpgradeError,
 };
+use quorate_sasl::{Credentials, Nonces};
 use quorate_types::{
-    Epoch, EpochHistory, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng,
+    Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, RecoveryPoint, Rng,
 };
 
-use self::disk_reads::{DiskReads, PendingRead, ReadAhead};
+use self::disk_reads::DiskReads;
+use self::disk_replacement::MembershipReporter;
 pub use self::disk_replacement::read_disk_replacement;
 pub use self::divergence::Divergence;
 use self::divergence_check::DivergenceChecks;
-use self::handover::{Cooldown, DiskComparison};
-pub use self::peer_connections::{node_of_raft_client, raft_client_id};
-use self::peer_contacts::PeerContacts;
-use self::peer_errors::PeerErrors;
+use self::handover::Handover;
+use self::local_replica::LocalReplica;
+use self::log_reads::CommittedReader;
+use self::outbound_requests::PeerClient;
+pub use self::outbound_requests::{node_of_raft_client, raft_client_id};
+use self::outbox::Outbox;
 use self::peer_hosts::PeerHosts;
-use self::readiness::{CatchUp, LeaderResponse};
+use self::readiness::ReadinessMonitor;
 use self::recovered_log::RecoveryChecks;
-use self::response_budget::ResponseBudget;
+use self::request_handler::PendingRequests;
+pub use self::request_handler::RequestInfo;
+use self::responses::describe_quorum_response_to_wire;
 use self::slow_link::LinkMonitor;
-use self::snapshot_verifier::SnapshotVerifier;
-use self::snapshots::SnapshotLoad;
 use crate::batch_cache::{BatchCache, EncodedBatch};
 use crate::connection_pool::{ConnIdAllocator, ConnectionPool};
-use crate::disk::{self, DiskDone, DiskJob};
+use crate::disk::DiskJob;
 use crate::events::NodeEvent;
-use crate::io::{Address, NodeFailure, NodeOutput, Now};
+use crate::io::{Address, LookupProblem, NodeFailure, NodeOutput, Now};
 use crate::metrics::QuorumCounts;
 use crate::snapshots::{SnapshotConfig, SnapshotScheduler};
 use crate::sync_timer::SyncTimer;
@@ -91,8 +103,6 @@ pub struct QuorumConfig {
     /// When snapshots are written and deleted.
     pub snapshots: SnapshotConfig,
 }
-
-pub use requests::RequestInfo;
 
 /// An event of the quorum for its node.
 #[derive(Debug)]
@@ -155,53 +165,24 @@ pub enum CommittedRead {
 /// A node's part in the quorum; see the [module](self).
 #[derive(Debug)]
 pub struct Quorum {
-    config: QuorumConfig,
-    raft: Raft<Bytes>,
-    pool: ConnectionPool,
-    batch_cache: BatchCache,
-    epoch_history: EpochHistory,
+    local: LocalReplica,
+    peers: PeerClient,
+    peer_hosts: PeerHosts,
+    requests: PendingRequests,
     divergence_checks: DivergenceChecks,
     recovery_checks: RecoveryChecks,
-    outbound_requests: BTreeMap<OutboundId, outbound_requests::OutboundRequest>,
-    /// The ids of nodes by their addresses.
-    node_ids: BTreeMap<Address, NodeId>,
-    peer_errors: PeerErrors,
-    peer_contacts: PeerContacts,
-    next_ping_at: MonoTime,
-    /// The extensions for the next fetch of Raft.
-    next_fetch_tags: UnknownTags,
-    link_monitor: LinkMonitor,
-    disk_comparison: DiskComparison,
-    handover_cooldown: Cooldown,
-    peer_hosts: PeerHosts,
-    leader_response: Option<LeaderResponse>,
-    /// The time of the last response of any leader. Unlike `leader_response`, it outlasts the
-    /// search for a new one.
-    leader_responded_at: Option<MonoTime>,
-    catch_up: CatchUp,
-    /// The conflict with another process that has been reported.
-    identity_conflict: Option<IdentityConflict>,
-    has_reported_missing_voter: bool,
-    /// Checks the snapshot that is being fetched.
-    snapshot_verifier: SnapshotVerifier,
-    pending_requests: BTreeMap<RequestId, requests::PendingRequest>,
-    response_budget: ResponseBudget,
     disk_reads: DiskReads,
-    read_ahead: Option<ReadAhead>,
-    /// The snapshot that is being loaded. Committed batches are not read meanwhile.
-    snapshot_load: Option<SnapshotLoad>,
+    reader: CommittedReader,
     last_read_id: ReadId,
-    /// Whether this node leads or has received a response of a leader. Without that it cannot know
-    /// how old the state on its disk is, so it reports no progress.
-    has_contacted_leader: bool,
-    /// Progress to report after the first contact with a leader.
-    deferred_events: VecDeque<QuorumEvent>,
+    readiness: ReadinessMonitor,
+    link_monitor: LinkMonitor,
+    handover: Handover,
+    membership: MembershipReporter,
     snapshot_scheduler: SnapshotScheduler,
     counts: QuorumCounts,
     /// The quorum reports its writes to this timer, and the `StorageMonitor` drives it.
     pub(crate) sync_timer: SyncTimer,
-    events: VecDeque<QuorumEvent>,
-    outputs: Vec<NodeOutput>,
+    outbox: Outbox,
 }
 
 impl Quorum {
@@ -227,46 +208,29 @@ impl Quorum {
             SnapshotScheduler::new(config.snapshots.clone(), end, now.mono, &mut rng.clone());
         let raft = Raft::new(config.raft.clone(), boot, rng, now.mono)?;
 
+        let pool = ConnectionPool::new(client_id, config.raft.retry_backoff, conn_ids);
+        let batch_cache = BatchCache::new(end, config.batch_cache_bytes);
         let mut quorum = Quorum {
-            pool: ConnectionPool::new(client_id, config.raft.retry_backoff, conn_ids),
-            batch_cache: BatchCache::new(end, config.batch_cache_bytes),
-            epoch_history,
+            peers: PeerClient::new(pool),
+            peer_hosts: PeerHosts::default(),
+            requests: PendingRequests::default(),
             divergence_checks: DivergenceChecks::default(),
             recovery_checks: RecoveryChecks::default(),
+            disk_reads: DiskReads::default(),
+            reader: CommittedReader::default(),
+            last_read_id: ReadId::default(),
+            readiness: ReadinessMonitor::default(),
+            link_monitor: LinkMonitor::default(),
+            handover: Handover::default(),
+            membership: MembershipReporter::new(config.raft.disk_replacement),
+            snapshot_scheduler: snapshots,
             counts: QuorumCounts::new(raft.role(), now.mono),
             sync_timer: SyncTimer::default(),
-            raft,
-            snapshot_scheduler: snapshots,
-            config,
-            outbound_requests: BTreeMap::new(),
-            node_ids: BTreeMap::new(),
-            peer_errors: PeerErrors::default(),
-            peer_contacts: PeerContacts::default(),
-            next_ping_at: now.mono,
-            next_fetch_tags: UnknownTags::default(),
-            link_monitor: LinkMonitor::default(),
-            disk_comparison: DiskComparison::default(),
-            handover_cooldown: Cooldown::default(),
-            peer_hosts: PeerHosts::default(),
-            leader_response: None,
-            leader_responded_at: None,
-            catch_up: CatchUp::default(),
-            identity_conflict: None,
-            has_reported_missing_voter: false,
-            snapshot_verifier: SnapshotVerifier::default(),
-            pending_requests: BTreeMap::new(),
-            response_budget: ResponseBudget::default(),
-            disk_reads: DiskReads::default(),
-            read_ahead: None,
-            snapshot_load: None,
-            last_read_id: ReadId::default(),
-            has_contacted_leader: false,
-            deferred_events: VecDeque::new(),
-            events: VecDeque::new(),
-            outputs: Vec::new(),
+            outbox: Outbox::default(),
+            local: LocalReplica { config, raft, batch_cache, epoch_history },
         };
 
-        quorum.plan_startup_checks(now);
+        quorum.divergence_checker().plan_startup_checks(now);
         quorum.process_raft_outputs(now);
         Ok(quorum)
     }
@@ -274,30 +238,43 @@ impl Quorum {
     /// Handles expired timers.
     pub fn tick(&mut self, now: Now) {
         self.clean_snapshots(now);
-        self.continue_startup(now);
-        self.ping_other_followers(now.mono);
-        self.pool.tick(now.mono);
-        self.process_pool_events(now);
+        self.divergence_checker().continue_startup(now);
+        self.peers.ping_other_followers(&self.local, now.mono);
+        self.peers.pool.tick(now.mono);
+        self.process_pending_inputs(now);
 
-        if self.raft.deadline().is_some_and(|deadline| deadline <= now.mono) {
+        if self.local.raft.deadline().is_some_and(|deadline| deadline <= now.mono) {
             self.step_raft(now, RaftInput::Tick);
         }
 
-        self.send_due_responses(now.mono);
-        self.resign_if_disk_is_slow(now);
-        self.expire_slow_link(now.mono);
-        self.update_readiness(now.mono);
-        self.check_peer_contacts(now.mono);
-        self.update_peer_hosts(now.mono);
+        self.request_handler(now).send_due_responses();
+        self.handover.resign_if_disk_is_slow(&self.local, &mut self.outbox, now, &self.sync_timer);
+        self.process_pending_inputs(now);
+        self.update_monitors(now.mono);
+    }
+
+    fn update_monitors(&mut self, now: MonoTime) {
+        let Quorum { local, outbox, .. } = self;
+        self.link_monitor.expire_slow_link(outbox, now);
+        self.readiness.update_readiness(local, now);
+
+        let contacts = &mut self.peers.contacts;
+        let has_live_leader = self.readiness.live_high_watermark(local, now).is_some();
+        contacts.check_peer_contacts(local, outbox, now, has_live_leader);
+
+        // A slow link is reported as such. It makes requests fail although all voters run.
+        let has_leader = has_live_leader || self.link_monitor.slow_link().is_some();
+        contacts.report_missing_leader(local, outbox, now, &self.peer_hosts, has_leader);
+        self.peer_hosts.update(local, outbox, now);
     }
 
     /// When [`tick`](Quorum::tick) is due.
     pub fn deadline(&self) -> Option<MonoTime> {
         let deadlines = [
-            self.raft.deadline(),
-            self.pool.deadline(),
+            self.local.raft.deadline(),
+            self.peers.pool.deadline(),
             self.divergence_checks.deadline(),
-            self.response_budget.deadline(),
+            self.requests.deadline(),
             Some(self.snapshot_scheduler.deadline()),
         ];
         deadlines.into_iter().flatten().min()
@@ -305,33 +282,33 @@ impl Quorum {
 
     /// The next event.
     pub fn poll(&mut self) -> Option<QuorumEvent> {
-        self.events.pop_front()
+        self.outbox.events.pop_front()
     }
 
     /// Whether there are no events.
     pub(crate) fn has_no_events(&self) -> bool {
-        self.events.is_empty()
+        self.outbox.events.is_empty()
     }
 
     /// Whether there are outputs to drain.
     pub(crate) fn has_outputs(&self) -> bool {
-        !self.outputs.is_empty() || self.pool.has_outputs()
+        !self.outbox.outputs.is_empty() || self.peers.pool.has_outputs()
     }
 
     /// Moves the outputs to `out`.
     pub fn drain_outputs(&mut self, out: &mut impl Extend<NodeOutput>) {
-        self.pool.drain_outputs(&mut self.outputs);
-        out.extend(self.outputs.drain(..));
+        self.peers.pool.drain_outputs(&mut self.outbox.outputs);
+        out.extend(self.outbox.outputs.drain(..));
     }
 
     /// Submits a job of another part of the node.
     pub(crate) fn submit_disk_job(&mut self, job: DiskJob) {
-        self.outputs.push(NodeOutput::Disk(job));
+        self.outbox.outputs.push(NodeOutput::Disk(job));
     }
 
     /// Reports a warning of another part of the node.
     pub(crate) fn warn(&mut self, text: String) {
-        self.events.push_back(QuorumEvent::Warning(text));
+        self.outbox.warn(text);
     }
 
     /// Resigns as the leader of `epoch`.
@@ -370,8 +347,8 @@ impl Quorum {
             encoded.push(batch);
         }
 
-        self.raft.append(now.mono, epoch, base, encoded)?;
-        self.disk_comparison.on_append(now.mono, next);
+        self.local.raft.append(now.mono, epoch, base, encoded)?;
+        self.handover.on_append(now.mono, next);
         self.process_raft_outputs(now);
         Ok(())
     }
@@ -388,7 +365,7 @@ impl Quorum {
         to: KRaftVersion,
         validate_only: bool,
     ) -> Result<(), UpgradeError> {
-        let upgraded = self.raft.upgrade_kraft_version(now.mono, epoch, to, validate_only);
+        let upgraded = self.local.raft.upgrade_kraft_version(now.mono, epoch, to, validate_only);
         self.process_raft_outputs(now);
         upgraded
     }
@@ -398,7 +375,7 @@ impl Quorum {
     /// [`QuorumEvent::ReadConfirmed`] follows, unless there is a [`QuorumEvent::Leader`] before:
     /// then the read has failed.
     pub fn begin_linearizable_read(&mut self, now: Now) -> Option<ReadId> {
-        if self.raft.role() != Role::Leader {
+        if self.local.raft.role() != Role::Leader {
             return None;
         }
 
@@ -410,228 +387,103 @@ impl Quorum {
 
     /// The Raft state machine.
     pub fn raft(&self) -> &Raft<Bytes> {
-        &self.raft
+        &self.local.raft
     }
 
     /// The quorum's settings.
     pub fn config(&self) -> &QuorumConfig {
-        &self.config
+        &self.local.config
     }
 
     /// The leader and its address on the controllers' listener, if known.
     pub fn leader_address(&self) -> Option<(NodeId, Address)> {
-        let leader = self.raft.leader()?;
-        Some((leader, self.voter_address(leader)?))
+        let leader = self.local.raft.leader()?;
+        Some((leader, self.local.voter_address(leader)?))
     }
 
-    fn on_disk_done(&mut self, now: Now, done: DiskDone) {
-        match done {
-            DiskDone::Durable { upto } => {
-                self.step_raft(now, RaftInput::Durable { upto });
-                self.batch_cache.evict_durable_batches(self.raft.durable_end());
-            }
-            DiskDone::Failed { seq, error } => {
-                self.events.push_back(QuorumEvent::Fatal(NodeFailure::Disk(error.to_string())));
-                self.step_raft(now, RaftInput::DiskFailed { seq });
-            }
-
-            DiskDone::Installed { upto, id, voters, version, epochs, recoveries } => {
-                // The snapshots of Kafka's controllers list no recoveries.
-                let recoveries =
-                    if recoveries.is_empty() { self.recoveries() } else { &recoveries };
-                self.epoch_history = EpochHistory::of_snapshot(&epochs, recoveries);
-                self.batch_cache.reset(id.offset);
-                self.snapshot_scheduler.on_log_reset();
-                self.counts.record_truncation(Offset::ZERO);
-
-                self.step_raft(now, RaftInput::SnapshotInstalled { id, voters, version });
-                self.step_raft(now, RaftInput::Durable { upto });
-            }
-
-            DiskDone::Read { token, result } => self.on_batches_read(now, token, result),
-            DiskDone::Snapshot { id, result } => self.on_snapshot_progress(now, id, result),
-            DiskDone::Cleaned { result } => self.on_snapshots_cleaned(now, result),
-            // These are for the `StorageMonitor`.
-            DiskDone::FilesChecked(_) | DiskDone::Verified { .. } => {}
-
-            DiskDone::ReadSnapshot { token, result } => {
-                match self.disk_reads.finish_read(token) {
-                    Some(PendingRead::Snapshot { request, response }) => {
-                        self.complete_fetch_snapshot(request, *response, result);
-                    }
-                    Some(PendingRead::Load { id }) => self.on_snapshot_chunk_read(now, id, result),
-                    _ => {}
-                }
-                self.start_queued_reads(now);
-            }
-        }
+    /// The leader, if it is live. Operators and clients get this one:
+    /// [`Raft::leader`](quorate_raft::Raft::leader) stays the same until the next election, also if
+    /// that leader is dead or has resigned.
+    pub fn live_leader(&self, now: MonoTime) -> Option<NodeId> {
+        self.readiness.live_high_watermark(&self.local, now).and(self.local.raft.leader())
     }
 
-    /// Reports progress, but not before the first contact with a leader.
-    fn report_progress(&mut self, event: QuorumEvent) {
-        if self.has_contacted_leader {
-            self.events.push_back(event);
-        } else {
-            self.deferred_events.push_back(event);
-        }
+    /// Whether any records that this node lacks are on their way, or wait for their commit: a
+    /// response is arriving, or the leader responds.
+    pub fn is_catching_up(&self, now: MonoTime) -> bool {
+        self.link_monitor.is_receiving(&self.local, now) || self.live_leader(now).is_some()
     }
 
-    /// This node leads or has received a response of a leader. Reports the deferred progress.
-    fn on_leader_contact(&mut self) {
-        if self.has_contacted_leader {
-            return;
-        }
-        self.has_contacted_leader = true;
+    /// Returns what the state machine has to apply next: the chunks of a snapshot, or the committed
+    /// batches from `from` on. These are about `max_bytes`, but at least one batch if there is one.
+    pub fn read_committed(&mut self, from: Offset, max_bytes: usize) -> CommittedRead {
+        let Quorum { local, outbox, disk_reads, .. } = self;
+        let read = self.reader.read_committed(local, outbox, disk_reads, from, max_bytes);
 
-        // The last chunk of a snapshot may have been held back.
-        if self.snapshot_load.is_some() {
-            self.events.push_back(QuorumEvent::ReadReady);
-        }
-        self.events.append(&mut self.deferred_events);
-    }
-
-    /// Passes an input to Raft and processes the outputs.
-    pub(crate) fn step_raft(&mut self, now: Now, input: RaftInput<Bytes>) {
-        self.raft.handle(now.mono, input);
-        self.process_raft_outputs(now);
-    }
-
-    fn process_raft_outputs(&mut self, now: Now) {
-        let mut to_observers = Vec::new();
-        self.counts.record_role_change(now.mono, self.raft.role());
-
-        while let Some(output) = self.raft.poll() {
-            use quorate_raft::RaftOutput as Raft;
-            match output {
-                Raft::Disk { seq, op } => self.write_to_disk(now, seq, op),
-                Raft::SendResponse { to, body } if self.is_observer_fetch(to) => {
-                    to_observers.push((to, body))
-                }
-                Raft::SendResponse { to, body } => self.send_response(now, to, body),
-                Raft::SendRequest { call: request, to, body, timeout } => {
-                    self.send_request(now, request, &to, body, timeout);
-                }
-                Raft::HighWatermark(offset) => {
-                    self.counts.record_commit(now.mono, offset);
-                    self.report_progress(QuorumEvent::HighWatermark(offset));
-                }
-                Raft::Leader { epoch, leader, epoch_start } => {
-                    if epoch_start.is_some() {
-                        self.divergence_checks.forget_verified_leader();
-                        self.on_leader_contact();
-                    }
-                    if leader.is_some() {
-                        self.handover_cooldown.on_leader(now.mono, epoch);
-                    }
-                    self.disk_comparison = DiskComparison::default();
-                    self.next_fetch_tags = UnknownTags::default();
-                    self.end_waiting_responses(now.mono);
-                    self.events.push_back(QuorumEvent::Leader { epoch, leader, epoch_start });
-                }
-                Raft::LoadSnapshot { snapshot } => {
-                    self.read_ahead = None;
-                    self.load_snapshot(snapshot);
-                }
-                Raft::ReadConfirmed { upto, end } => {
-                    self.events.push_back(QuorumEvent::ReadConfirmed { upto, end });
-                }
-                // The next commit may need a new voter whose response waits like an observer's.
-                Raft::VotersChanged { .. } => self.end_waiting_responses(now.mono),
-                // `on_disk_done` has reported the error.
-                Raft::Fatal { reason: FatalError::Disk { .. } } => {}
-                Raft::Fatal { reason } => {
-                    self.events
-                        .push_back(QuorumEvent::Fatal(NodeFailure::Other(reason.to_string())));
-                }
-                // This log may be the last copy of the records, which a snapshot would replace.
-                Raft::TruncationRefused { to, committed } => {
-                    let reason = format!(
-                        "the leader asks to truncate to {to}, below the committed {committed}"
+        match &read {
+            CommittedRead::Batches(batches) => {
+                for batch in batches {
+                    debug_assert!(
+                        Some(batch.end) <= local.raft.high_watermark(),
+                        "an uncommitted batch is applied"
                     );
-                    self.events.push_back(QuorumEvent::Fatal(NodeFailure::Other(reason)));
+                    self.snapshot_scheduler.on_batch_read(batch.base, batch.end, batch.bytes.len());
                 }
-                Raft::Stopped => self.events.push_back(QuorumEvent::Stopped),
             }
+            CommittedRead::Snapshot { chunk, .. } if chunk.is_empty() => {
+                self.counts.snapshots_loaded += 1
+            }
+            CommittedRead::Snapshot { .. } | CommittedRead::Pending => {}
         }
-
-        for (to, body) in to_observers {
-            self.send_response(now, to, body);
-        }
-        self.send_due_responses(now.mono);
-        self.report_identity_conflict();
-        self.save_disk_replacement();
-        self.report_missing_voter();
-        self.process_pool_events(now);
+        read
     }
 
-    fn write_to_disk(&mut self, now: Now, seq: DiskSeq, op: DiskOp<Bytes>) {
-        let op = match op {
-            DiskOp::SaveElection(state) => disk::DiskWrite::SaveElection {
-                state,
-                version: self.raft.kraft_version(),
-                voters: self.raft.voters().ids().collect(),
-            },
-            DiskOp::Append(batches) => {
-                let base = batches[0].base;
-                let end = batches[batches.len() - 1].end;
-                if self.raft.leader() == Some(self.config.raft.local.id) {
-                    self.counts.record_append(now.mono, base, end);
-                } else {
-                    self.counts.record_fetch(now.mono, base, end);
-                }
-
-                let batches = batches.into_iter().map(|batch| EncodedBatch {
-                    base: batch.base,
-                    end: batch.end,
-                    epoch: batch.epoch,
-                    bytes: batch.payload,
-                });
-                self.append_to_cache(batches)
-            }
-            DiskOp::AppendControl { base, epoch, records } => {
-                // Control records are small and of known kinds: encoding them cannot fail.
-                let bytes = batch::encode_control_batch(base, epoch, now.wall, &records)
-                    .expect("control records fit a batch");
-                let end = base + records.len() as i64;
-                self.counts.record_append(now.mono, base, end);
-                let batch = EncodedBatch { base, end, epoch, bytes };
-                self.append_to_cache([batch])
-            }
-            DiskOp::Truncate { end } => {
-                // Fetches are served from the cache, so it must lose the batches before the disk
-                // does.
-                self.batch_cache.truncate(end);
-                self.epoch_history.truncate(end);
-                self.snapshot_scheduler.on_log_truncated(end);
-                self.counts.record_truncation(end);
-                disk::DiskWrite::Truncate { end }
-            }
-            DiskOp::SnapshotChunk { id, position, payload } => {
-                disk::DiskWrite::SnapshotChunk { id, position, bytes: payload }
-            }
-            DiskOp::InstallSnapshot { id } => disk::DiskWrite::InstallSnapshot { id },
-            DiskOp::DropSnapshot { id } => disk::DiskWrite::DropSnapshot { id },
-        };
-
-        self.sync_timer.on_write_submitted(now.mono, seq);
-        self.outputs.push(NodeOutput::Disk(DiskJob::Write { seq, op }));
+    /// Transfers the leadership to `successor` to end an outage, and logs the `reason`. Call it
+    /// again while the reason holds: after recent changes of leader, it does nothing for up to 30
+    /// s.
+    pub fn hand_over(&mut self, now: Now, successor: NodeId, reason: &str) {
+        self.handover.hand_over(&self.local, &mut self.outbox, now, successor, reason);
+        self.process_pending_inputs(now);
     }
 
-    /// Adds batches to the cache. Returns the disk operation that appends them.
-    fn append_to_cache(
-        &mut self,
-        batches: impl IntoIterator<Item = EncodedBatch>,
-    ) -> disk::DiskWrite {
-        let mut encoded = Vec::new();
-        for batch in batches {
-            if let Ok(view) = BatchView::new(batch.bytes.clone()) {
-                view.add_to_history(&mut self.epoch_history);
-            }
-            encoded.push(batch.bytes.clone());
-            self.snapshot_scheduler.on_batch_appended(batch.end, batch.bytes.len());
-            self.batch_cache.push(batch);
-        }
-        disk::DiskWrite::Append { batches: encoded }
+    /// Sends an extension to the current leader with the next fetch, once. It can be lost.
+    pub fn add_to_next_fetch(&mut self, extension: &impl Extension) {
+        let mut tags = UnknownTags::default();
+        extension.add_to(&mut tags);
+        self.peers.set_next_fetch_tags(tags);
+    }
+
+    /// The hosts of other voters whose lookups are slow or fail.
+    pub fn lookup_problems(&self) -> BTreeMap<String, LookupProblem> {
+        self.peer_hosts.lookup_problems(&self.local)
+    }
+
+    /// The response to a DescribeQuorum request of that version, with the directories of static
+    /// voters.
+    pub fn describe(&self, now: Now, version: i16) -> DescribeQuorumResponse {
+        describe_quorum_response_to_wire(now, &self.local.raft.describe_quorum(now.mono), version)
+    }
+
+    /// The recoveries of this log, the oldest first.
+    pub fn recoveries(&self) -> &[RecoveryPoint] {
+        self.local.epoch_history.recoveries()
+    }
+
+    /// The current process of a replica has registered with the committed record at that offset. It
+    /// has started after all recoveries before that record, so their snapshots may replace its log.
+    pub fn set_registration_offset(&mut self, replica: NodeId, offset: Offset) {
+        self.recovery_checks.set_registration_offset(replica, offset);
+    }
+
+    /// Names this node in the client id of its requests, as a replica with that id would. Call it
+    /// before the first request.
+    pub fn set_client_node(&mut self, node: NodeId) {
+        self.peers.pool.set_client_id(raft_client_id(node));
+    }
+
+    /// Sets the credentials for peers that require authentication.
+    pub fn set_credentials(&mut self, credentials: Credentials, nonces: Nonces) {
+        self.peers.pool.set_credentials(credentials, nonces);
     }
 }
 

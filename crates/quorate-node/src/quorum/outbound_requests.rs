@@ -1,41 +1,63 @@
 //! Requests to peers: sends Raft's requests, and converts their responses from Kafka's messages.
 //! `request_messages.rs` converts the requests.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::batch::{BatchView, valid_prefix};
-use quorate_protocol::extensions::Extension;
+use quorate_protocol::codec::UnknownTags;
 use quorate_protocol::messages::{FetchResponse, FetchSnapshotResponse, Request, Response};
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
-use quorate_raft::{Destination, OutboundId, RaftBatch, RaftInput, RpcError};
-use quorate_types::{Endpoint, Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, VersionRange};
+use quorate_raft::{Destination, OutboundId, RaftBatch, Role, RpcError};
+use quorate_types::{
+    Endpoint, Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, VersionRange,
+};
 
 use super::conversions::{pick_endpoint, port_from_wire, single_item};
-use super::divergence_check::DivergenceChecks;
+use super::local_replica::LocalReplica;
+use super::outbox::Outbox;
+use super::peer_contacts::PeerContacts;
+use super::peer_errors::PeerErrors;
 use super::recovered_log::PeerLog;
-use super::{Quorum, QuorumEvent};
-use crate::connection_pool::OutboundError;
+use super::request_messages::request_to_wire;
+use super::snapshot_verifier::SnapshotVerifier;
+use crate::connection_pool::{ConnectionPool, OutboundError};
 use crate::io::{Address, Now};
+
+/// Requests that are not Raft's have this id or a larger one, which Raft never uses.
+const FIRST_CHECK_ID: u64 = 1 << 63;
+
+const RAFT_CLIENT_PREFIX: &str = "raft-client-";
+
+/// The client id in the requests of a node's Raft, as in Kafka.
+pub fn raft_client_id(node: NodeId) -> String {
+    format!("{RAFT_CLIENT_PREFIX}{node}")
+}
+
+/// The node in a [`raft_client_id`]. Any client can claim it.
+pub fn node_of_raft_client(client_id: &str) -> Option<NodeId> {
+    NodeId::from_wire(client_id.strip_prefix(RAFT_CLIENT_PREFIX)?.parse().ok()?)
+}
 
 /// The partition and the leadership in a response to an election request. Their types differ, their
 /// fields do not.
 macro_rules! election_response {
-    ($quorum:expr, $response:expr) => {{
+    ($local:expr, $response:expr) => {{
         check_response_error($response.error_code)?;
         let endpoints = &$response.node_endpoints;
         let endpoint = endpoints.first().map(|one| (one.host.clone(), one.port));
         let partition = single_partition($response.topics, |topic| topic.partitions)?;
         let epoch = partition.leader_epoch;
         let leader = partition.leader_id;
-        let leadership = $quorum.leader_and_epoch_from_wire(epoch, leader, endpoint);
+        let leadership = leader_and_epoch_from_wire($local, epoch, leader, endpoint);
         (partition, leadership)
     }};
 }
 
 /// A request without a response yet.
 #[derive(Debug)]
-pub(super) struct OutboundRequest {
+struct OutboundRequest {
     /// The receiver, if its address is known.
     to: Option<Address>,
     /// The offset of a fetch.
@@ -53,46 +75,124 @@ pub(super) struct PeerRequest {
     pub(super) timeout: Duration,
 }
 
-impl Quorum {
-    /// Sends a request of Raft.
-    pub(super) fn send_request(
+/// The result of a request.
+pub(super) struct CompletedRequest {
+    /// The receiver, if its address is known.
+    pub(super) peer: Option<Address>,
+    pub(super) peer_log: PeerLog,
+    /// Whether the request belongs to a check, and not to Raft.
+    pub(super) is_check: bool,
+    pub(super) result: Result<rpc::PeerResponse<Bytes>, RpcError>,
+}
+
+/// The connections to the peers, and the requests on them.
+#[derive(Debug)]
+pub(super) struct PeerClient {
+    pub(super) pool: ConnectionPool,
+    pub(super) contacts: PeerContacts,
+    outbound_requests: BTreeMap<OutboundId, OutboundRequest>,
+    check_count: u64,
+    /// The ids of nodes by their addresses.
+    node_ids: BTreeMap<Address, NodeId>,
+    peer_errors: PeerErrors,
+    next_ping_at: MonoTime,
+    /// The extensions for the next fetch of Raft.
+    next_fetch_tags: UnknownTags,
+    /// Checks the snapshot that is being fetched.
+    snapshot_verifier: SnapshotVerifier,
+}
+
+impl PeerClient {
+    pub(super) fn new(pool: ConnectionPool) -> PeerClient {
+        PeerClient {
+            pool,
+            contacts: PeerContacts::default(),
+            outbound_requests: BTreeMap::new(),
+            check_count: 0,
+            node_ids: BTreeMap::new(),
+            peer_errors: PeerErrors::default(),
+            next_ping_at: MonoTime::ZERO,
+            next_fetch_tags: UnknownTags::default(),
+            snapshot_verifier: SnapshotVerifier::default(),
+        }
+    }
+
+    /// An id for a request that is not Raft's.
+    pub(super) fn next_check_id(&mut self) -> OutboundId {
+        self.check_count += 1;
+        OutboundId(FIRST_CHECK_ID + self.check_count - 1)
+    }
+
+    pub(super) fn node_at(&self, address: &Address) -> Option<NodeId> {
+        self.node_ids.get(address).copied()
+    }
+
+    /// Whether a peer that still responds rejects the principal of this node.
+    pub(super) fn is_denied(&self) -> bool {
+        self.peer_errors.denying_peers().any(|peer| self.contacts.is_responding(peer))
+    }
+
+    /// Keeps the connections between the followers open. Otherwise a failover would wait for two
+    /// handshakes: one before the votes, and one before the first fetch.
+    ///
+    /// The requests show that a connection still works, and their responses are ignored.
+    pub(super) fn ping_other_followers(&mut self, local: &LocalReplica, now: MonoTime) {
+        let is_following = local.raft.role() == Role::Follower && local.raft.has_live_leader();
+        if now < self.next_ping_at || !is_following || !local.raft.is_voter() {
+            return;
+        }
+        self.next_ping_at = now + local.config.raft.fetch_timeout;
+
+        let is_other =
+            |id: &NodeId| *id != local.config.raft.local.id && Some(*id) != local.raft.leader();
+        let followers = local.raft.voters().ids().filter(is_other);
+        for address in Vec::from_iter(followers.filter_map(|id| local.voter_address(id))) {
+            let id = self.next_check_id();
+            let ping = request_to_wire(&local.config, &rpc::Request::ApiVersions);
+            self.pool.send_request(now, &address, id.0, ping, local.config.raft.request_timeout);
+        }
+    }
+
+    /// Finds the address for a request of Raft. Without an address, the request fails.
+    pub(super) fn resolve(
         &mut self,
-        now: Now,
+        local: &LocalReplica,
         request: OutboundId,
         to: &Destination,
         body: rpc::Request,
         timeout: Duration,
-    ) {
+    ) -> Option<PeerRequest> {
+        debug_assert!(request.0 < FIRST_CHECK_ID, "Raft uses the id of a check");
         let address = match to {
             Destination::Node { id, endpoints } => {
-                let address = pick_endpoint(endpoints, &self.config.listener).map(Address::from);
+                let address = pick_endpoint(endpoints, &local.config.listener).map(Address::from);
                 if let Some(address) = &address {
                     self.node_ids.insert(address.clone(), *id);
                 }
                 address
             }
-            Destination::Bootstrap(index) => self.config.bootstrap_servers.get(*index).cloned(),
+            Destination::Bootstrap(index) => local.config.bootstrap_servers.get(*index).cloned(),
         };
 
         let Some(to) = address else {
             let sent = OutboundRequest { to: None, fetch_offset: None, is_check: false };
             self.outbound_requests.insert(request, sent);
-            return self.pool.fail_request(request.0);
+            self.pool.fail_request(request.0);
+            return None;
         };
-        self.send_after_checks(now, PeerRequest { id: request, to, body, timeout });
+        Some(PeerRequest { id: request, to, body, timeout })
     }
 
-    /// Sends an extension to the current leader with the next fetch, once. It can be lost.
-    pub fn add_to_next_fetch(&mut self, extension: &impl Extension) {
-        self.next_fetch_tags = Default::default();
-        extension.add_to(&mut self.next_fetch_tags);
+    /// Replaces the tagged fields of the next fetch.
+    pub(super) fn set_next_fetch_tags(&mut self, tags: UnknownTags) {
+        self.next_fetch_tags = tags;
     }
 
     /// Sends a request at once.
-    pub(super) fn send_to_peer(&mut self, now: Now, request: PeerRequest) {
+    pub(super) fn send_to_peer(&mut self, local: &LocalReplica, now: Now, request: PeerRequest) {
         let PeerRequest { id, to, body, timeout } = request;
-        let is_check = DivergenceChecks::is_check_request(id);
-        let mut message = self.request_to_wire(&body);
+        let is_check = id.0 >= FIRST_CHECK_ID;
+        let mut message = request_to_wire(&local.config, &body);
 
         match &mut message {
             // A check looks at one batch only, and a response has at least one.
@@ -106,30 +206,34 @@ impl Quorum {
             rpc::Request::Fetch(fetch) => Some(fetch.offset),
             _ => None,
         };
-        self.outbound_requests.insert(id, OutboundRequest { to: Some(to), fetch_offset, is_check });
+        let sent = OutboundRequest { to: Some(to), fetch_offset, is_check };
+        let previous = self.outbound_requests.insert(id, sent);
+        debug_assert!(previous.is_none(), "two requests have the id {}", id.0);
     }
 
-    /// Passes the result of a request to Raft.
+    /// Decodes the result of a request. Returns `None` for a ping.
     pub(super) fn on_response(
         &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
         now: Now,
         request: OutboundId,
         result: Result<Response, OutboundError>,
         is_sent: bool,
-    ) {
-        let Some(sent) = self.outbound_requests.remove(&request) else {
-            return;
-        };
+    ) -> Option<CompletedRequest> {
+        let sent = self.outbound_requests.remove(&request)?;
 
         if let Some(to) = &sent.to {
-            self.record_peer_response(now.mono, to, result.as_ref().err(), is_sent);
+            let peer = (to, self.node_at(to));
+            let error = result.as_ref().err();
+            self.contacts.record_peer_response(local, outbox, now.mono, peer, error, is_sent);
         }
 
         let mut peer_log = PeerLog::default();
         let result = match result {
             Ok(mut response) => {
                 peer_log = PeerLog::of_response(&mut response);
-                self.peer_response_from_wire(&sent, response)
+                self.peer_response_from_wire(local, outbox, &sent, response)
             }
             Err(OutboundError::TimedOut) => Err(RpcError::TimedOut),
             Err(OutboundError::Disconnected) => Err(RpcError::Disconnected),
@@ -138,55 +242,28 @@ impl Quorum {
         };
 
         if let (Some(to), Some(error)) = (&sent.to, request_level_error(&result))
-            && let Some(text) = self.peer_errors.record_error(to, error, &self.config.cluster_id)
+            && let Some(text) = self.peer_errors.record_error(to, error, &local.config.cluster_id)
         {
-            self.events.push_back(QuorumEvent::Warning(text));
+            outbox.warn(text);
         }
 
         if let (Some(to), Some(is_rejected)) = (&sent.to, is_rejection(&result)) {
             self.pool.record_outcome(now.mono, to, is_rejected);
         }
 
-        let result = match &sent.to {
-            Some(peer) => self.check_response_origin(now, request, peer, &peer_log, result),
-            None => Some(result),
-        };
-        let Some(result) = result else {
-            return;
-        };
-
-        if sent.is_check {
-            return self.on_check_response(now, request, result);
-        }
-
-        if let (Some(leader), Ok(rpc::PeerResponse::Fetch(fetch))) = (&sent.to, &result)
-            && fetch.error.is_none()
-        {
-            self.on_leader_fetched(leader, fetch.leadership.epoch);
-        }
-
-        if let Ok(response) = &result {
-            self.record_leader_response(now.mono, response);
-        }
-
-        let is_from_leader = matches!(
-            &result,
-            Ok(rpc::PeerResponse::Fetch(fetch)) if fetch.error.is_none() && fetch.high_watermark.is_some()
-        );
-        self.step_raft(now, RaftInput::Response { call: request, result });
-        if is_from_leader {
-            self.on_leader_contact();
-        }
+        Some(CompletedRequest { peer: sent.to, peer_log, is_check: sent.is_check, result })
     }
 
     fn peer_response_from_wire(
         &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
         sent: &OutboundRequest,
         response: Response,
     ) -> Result<rpc::PeerResponse<Bytes>, RpcError> {
         match response {
             Response::Vote(response) => {
-                let (partition, leadership) = election_response!(self, response);
+                let (partition, leadership) = election_response!(local, response);
                 Ok(rpc::PeerResponse::Vote(rpc::VoteResponse {
                     error: partition.error_code,
                     leadership,
@@ -194,23 +271,23 @@ impl Quorum {
                 }))
             }
             Response::BeginQuorumEpoch(response) => {
-                let (partition, leadership) = election_response!(self, response);
+                let (partition, leadership) = election_response!(local, response);
                 Ok(rpc::PeerResponse::BeginQuorumEpoch(rpc::QuorumEpochResponse {
                     error: partition.error_code,
                     leadership,
                 }))
             }
             Response::EndQuorumEpoch(response) => {
-                let (partition, leadership) = election_response!(self, response);
+                let (partition, leadership) = election_response!(local, response);
                 Ok(rpc::PeerResponse::EndQuorumEpoch(rpc::QuorumEpochResponse {
                     error: partition.error_code,
                     leadership,
                 }))
             }
 
-            Response::Fetch(response) => self.fetch_response_from_wire(sent, response),
+            Response::Fetch(response) => self.fetch_response_from_wire(local, sent, response),
             Response::FetchSnapshot(response) => {
-                self.fetch_snapshot_response_from_wire(sent, response)
+                self.fetch_snapshot_response_from_wire(local, outbox, sent, response)
             }
 
             Response::AddRaftVoter(response) => {
@@ -230,7 +307,8 @@ impl Quorum {
                 let endpoint = port_from_wire(leader.port).map(|port| (leader.host.clone(), port));
                 Ok(rpc::PeerResponse::UpdateVoter(rpc::QuorumEpochResponse {
                     error: response.error_code,
-                    leadership: self.leader_and_epoch_from_wire(
+                    leadership: leader_and_epoch_from_wire(
+                        local,
                         leader.leader_epoch,
                         leader.leader_id,
                         endpoint,
@@ -255,6 +333,7 @@ impl Quorum {
 
     fn fetch_response_from_wire(
         &self,
+        local: &LocalReplica,
         sent: &OutboundRequest,
         response: FetchResponse,
     ) -> Result<rpc::PeerResponse<Bytes>, RpcError> {
@@ -289,7 +368,8 @@ impl Quorum {
         let leader = &partition.current_leader;
         Ok(rpc::PeerResponse::Fetch(rpc::PeerFetchResponse {
             error: partition.error_code,
-            leadership: self.leader_and_epoch_from_wire(
+            leadership: leader_and_epoch_from_wire(
+                local,
                 leader.leader_epoch,
                 leader.leader_id,
                 endpoint,
@@ -302,6 +382,8 @@ impl Quorum {
 
     fn fetch_snapshot_response_from_wire(
         &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
         sent: &OutboundRequest,
         response: FetchSnapshotResponse,
     ) -> Result<rpc::PeerResponse<Bytes>, RpcError> {
@@ -310,7 +392,7 @@ impl Quorum {
         let partition = single_partition(response.topics, |topic| topic.partitions)?;
         let leader = &partition.current_leader;
         let leadership =
-            self.leader_and_epoch_from_wire(leader.leader_epoch, leader.leader_id, endpoint);
+            leader_and_epoch_from_wire(local, leader.leader_epoch, leader.leader_id, endpoint);
 
         let id = OffsetAndEpoch::new(partition.snapshot_id.end_offset, partition.snapshot_id.epoch);
         let size = partition.size;
@@ -332,7 +414,7 @@ impl Quorum {
                      there is another snapshot or another leader; restart that controller, which \
                      checks its files at startup"
                 );
-                self.events.push_back(QuorumEvent::Warning(text));
+                outbox.warn(text);
             }
             // Raft drops the received chunks and fetches from the leader again.
             error = ErrorCode::SnapshotNotFound;
@@ -348,25 +430,22 @@ impl Quorum {
             payload: chunk,
         }))
     }
+}
 
-    /// The leader and epoch of a response. The endpoint in it has no listener name; it is on the
-    /// controllers' listener.
-    fn leader_and_epoch_from_wire(
-        &self,
-        epoch: i32,
-        leader: i32,
-        endpoint: Option<(String, u16)>,
-    ) -> LeaderAndEpoch {
-        let endpoints = endpoint.map(|(host, port)| Endpoint {
-            name: self.config.listener.clone(),
-            host,
-            port,
-        });
-        LeaderAndEpoch {
-            epoch: Epoch(epoch),
-            leader: NodeId::from_wire(leader),
-            endpoints: endpoints.into_iter().collect(),
-        }
+/// The leader and epoch of a response. The endpoint in it has no listener name; it is on the
+/// controllers' listener.
+fn leader_and_epoch_from_wire(
+    local: &LocalReplica,
+    epoch: i32,
+    leader: i32,
+    endpoint: Option<(String, u16)>,
+) -> LeaderAndEpoch {
+    let endpoints =
+        endpoint.map(|(host, port)| Endpoint { name: local.config.listener.clone(), host, port });
+    LeaderAndEpoch {
+        epoch: Epoch(epoch),
+        leader: NodeId::from_wire(leader),
+        endpoints: endpoints.into_iter().collect(),
     }
 }
 

@@ -17,8 +17,10 @@ use std::time::Duration;
 use quorate_raft::{Role, rpc};
 use quorate_types::{MonoTime, NodeId};
 
-use super::conversions::pick_endpoint;
-use super::{Quorum, QuorumEvent};
+use super::QuorumEvent;
+use super::local_replica::LocalReplica;
+use super::outbox::Outbox;
+use super::peer_hosts::PeerHosts;
 use crate::connection_pool::OutboundError;
 use crate::events::NodeEvent;
 use crate::io::Address;
@@ -72,12 +74,16 @@ impl PeerContacts {
     fn watch(&mut self, now: MonoTime, voter: NodeId) {
         self.watched.entry(voter).or_insert(Contact { last_at: now, is_lost: false });
     }
-}
 
-impl Quorum {
     /// Records a request of a peer as a contact, if it counts as one.
-    pub(super) fn record_peer_request(&mut self, now: MonoTime, request: &rpc::Request) {
-        let leads = self.raft.role() == Role::Leader;
+    pub(super) fn record_peer_request(
+        &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
+        now: MonoTime,
+        request: &rpc::Request,
+    ) {
+        let leads = local.raft.role() == Role::Leader;
         let sender = match request {
             rpc::Request::Fetch(fetch) if leads => fetch.replica,
             rpc::Request::FetchSnapshot(fetch) if leads => fetch.replica,
@@ -86,121 +92,126 @@ impl Quorum {
         };
 
         // A process with the id of a voter and another disk is not that voter.
-        if let Some(voter) = sender.filter(|sender| self.raft.voters().contains(*sender)) {
-            self.record_contact(now, voter.id);
+        if let Some(voter) = sender.filter(|sender| local.raft.voters().contains(*sender)) {
+            self.record_contact(outbox, now, voter.id);
         }
     }
 
     /// Records the end of a request to `peer`.
     pub(super) fn record_peer_response(
         &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
         now: MonoTime,
-        peer: &Address,
+        (peer, voter): (&Address, Option<NodeId>),
         error: Option<&OutboundError>,
         is_sent: bool,
     ) {
         // A timeout closes the connection, which fails the other requests at the same time. The
         // next request is sent only after a new handshake, so a peer that cannot be reached counts
         // as stalled only once.
-        let stalled = &mut self.peer_contacts.stalled_addresses;
+        let stalled = &mut self.stalled_addresses;
         if is_sent && error == Some(&OutboundError::TimedOut) {
             stalled.insert(peer.clone(), now);
         } else if stalled.get(peer) != Some(&now) {
             stalled.remove(peer);
         }
 
-        let voter = self.node_ids.get(peer).copied();
         if matches!(error, Some(OutboundError::TimedOut | OutboundError::Disconnected)) {
-            self.peer_contacts.failed_addresses.insert(peer.clone(), voter);
+            self.failed_addresses.insert(peer.clone(), voter);
             return;
         }
 
-        self.peer_contacts.failed_addresses.remove(peer);
+        self.failed_addresses.remove(peer);
         if let Some(voter) = voter
-            && self.raft.role() != Role::Leader
+            && local.raft.role() != Role::Leader
         {
-            self.record_contact(now, voter);
+            self.record_contact(outbox, now, voter);
         }
     }
 
-    fn record_contact(&mut self, now: MonoTime, id: NodeId) {
-        let contacts = &mut self.peer_contacts;
-        contacts.failed_addresses.retain(|_, voter| *voter != Some(id));
-        let Some(contact) = contacts.watched.get_mut(&id) else {
+    fn record_contact(&mut self, outbox: &mut Outbox, now: MonoTime, id: NodeId) {
+        self.failed_addresses.retain(|_, voter| *voter != Some(id));
+        let Some(contact) = self.watched.get_mut(&id) else {
             return;
         };
 
         if contact.is_lost {
             let silent_for = now.since(contact.last_at);
-            self.events.push_back(QuorumEvent::Peer(NodeEvent::PeerBack { id, silent_for }));
+            outbox.report(QuorumEvent::Peer(NodeEvent::PeerBack { id, silent_for }));
         }
         *contact = Contact { last_at: now, is_lost: false };
     }
 
     /// Reports the peers that have become silent. It needs no timer: Raft sends or retries a
     /// request at least once in each fetch timeout, in every role.
-    pub(super) fn check_peer_contacts(&mut self, now: MonoTime) {
-        let has_live_leader = self.live_high_watermark(now).is_some();
-        self.update_watched_voters(now, has_live_leader);
-        self.report_lost_voters(now);
-
-        // A slow link is reported as such. It makes requests fail although all voters run.
-        self.report_missing_leader(now, has_live_leader || self.slow_link().is_some());
+    pub(super) fn check_peer_contacts(
+        &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
+        now: MonoTime,
+        has_live_leader: bool,
+    ) {
+        self.update_watched_voters(local, now, has_live_leader);
+        self.report_lost_voters(local, outbox, now);
     }
 
     /// Applies the table of the [module](self).
-    fn update_watched_voters(&mut self, now: MonoTime, has_live_leader: bool) {
-        let local = self.config.raft.local.id;
-        let voters = self.raft.voters();
-        let leads = self.raft.role() == Role::Leader;
-        let contacts = &mut self.peer_contacts;
-        contacts.leads_since = leads.then(|| contacts.leads_since.unwrap_or(now));
+    fn update_watched_voters(
+        &mut self,
+        local: &LocalReplica,
+        now: MonoTime,
+        has_live_leader: bool,
+    ) {
+        let own_id = local.config.raft.local.id;
+        let voters = local.raft.voters();
+        let leads = local.raft.role() == Role::Leader;
+        self.leads_since = leads.then(|| self.leads_since.unwrap_or(now));
 
-        let leader = self.raft.leader().filter(|leader| *leader != local);
-        if leads || (self.raft.is_voter() && !has_live_leader) {
-            contacts.watched.retain(|id, _| voters.contains_id(*id));
-            for id in voters.ids().filter(|id| *id != local) {
-                contacts.watch(now, id);
+        let leader = local.raft.leader().filter(|leader| *leader != own_id);
+        if leads || (local.raft.is_voter() && !has_live_leader) {
+            self.watched.retain(|id, _| voters.contains_id(*id));
+            for id in voters.ids().filter(|id| *id != own_id) {
+                self.watch(now, id);
             }
         } else if let Some(leader) = leader {
             if has_live_leader {
-                contacts.watched.retain(|id, _| *id == leader);
+                self.watched.retain(|id, _| *id == leader);
             }
-            contacts.watch(now, leader);
+            self.watch(now, leader);
         }
 
         // Nothing is sent to the other addresses now, so their failures would become stale.
         if has_live_leader {
-            let watched = &contacts.watched;
+            let watched = &self.watched;
             let is_watched =
                 |voter: Option<NodeId>| voter.is_some_and(|id| watched.contains_key(&id));
-            contacts.failed_addresses.retain(|_, voter| is_watched(*voter));
+            self.failed_addresses.retain(|_, voter| is_watched(*voter));
         }
     }
 
-    fn report_lost_voters(&mut self, now: MonoTime) {
+    fn report_lost_voters(&mut self, local: &LocalReplica, outbox: &mut Outbox, now: MonoTime) {
         // Longer than an election and the check-quorum timeout: 5 s with Kafka's defaults.
-        let timeout = self.config.raft.fetch_timeout * 5 / 2;
+        let timeout = local.config.raft.fetch_timeout * 5 / 2;
 
         // Only a leader gets requests without sending any. Another node must have tried the voter,
         // because it may itself be the one that was silent, for example while its disk hung.
-        let contacts = &self.peer_contacts;
-        let expects_fetches = contacts.leads_since.is_some_and(|since| now.since(since) >= timeout);
-        let lost: Vec<(NodeId, MonoTime)> = contacts
+        let expects_fetches = self.leads_since.is_some_and(|since| now.since(since) >= timeout);
+        let lost: Vec<(NodeId, MonoTime)> = self
             .watched
             .iter()
             .filter(|(_, contact)| !contact.is_lost && now.since(contact.last_at) >= timeout)
-            .filter(|(id, _)| expects_fetches || contacts.has_failed(**id))
+            .filter(|(id, _)| expects_fetches || self.has_failed(**id))
             .map(|(id, contact)| (*id, contact.last_at))
             .collect();
 
         for (id, last_at) in lost {
-            self.peer_contacts.watched.insert(id, Contact { last_at, is_lost: true });
-            self.events.push_back(QuorumEvent::Peer(NodeEvent::PeerLost {
+            self.watched.insert(id, Contact { last_at, is_lost: true });
+            outbox.report(QuorumEvent::Peer(NodeEvent::PeerLost {
                 id,
-                address: self.voter_address(id),
+                address: local.voter_address(id),
                 silent_for: now.since(last_at),
-                is_unreachable: self.peer_contacts.has_failed(id),
+                is_unreachable: self.has_failed(id),
             }));
         }
     }
@@ -211,38 +222,41 @@ impl Quorum {
     /// Voters reach each other at the addresses in their logs, and only a leader can change those.
     /// So a quorum whose addresses have all changed stays without a leader, and only an operator
     /// can help.
-    fn report_missing_leader(&mut self, now: MonoTime, has_live_leader: bool) {
-        let contacts = &mut self.peer_contacts;
+    pub(super) fn report_missing_leader(
+        &mut self,
+        local: &LocalReplica,
+        outbox: &mut Outbox,
+        now: MonoTime,
+        hosts: &PeerHosts,
+        has_live_leader: bool,
+    ) {
         if has_live_leader {
-            contacts.leaderless_since = None;
-            contacts.has_warned_of_no_leader = false;
-            contacts.has_advised_recovery = false;
+            self.leaderless_since = None;
+            self.has_warned_of_no_leader = false;
+            self.has_advised_recovery = false;
             return;
         }
 
-        let since = *contacts.leaderless_since.get_or_insert(now);
+        let since = *self.leaderless_since.get_or_insert(now);
         let is_due = now.since(since) >= NO_LEADER_WARNING_DELAY;
-        if !is_due || contacts.failed_addresses.is_empty() {
+        if !is_due || self.failed_addresses.is_empty() {
             return;
         }
 
         // A recovery can lose records, so it is not advised while a majority responds. A node with
         // a new disk does not count for the voter with its id.
-        let voters = self.raft.voters();
-        let has_new_disk = voters.contains_id(self.config.raft.local.id) && !self.raft.is_voter();
-        let (stalled, unreachable): (Vec<_>, Vec<_>) = contacts
-            .failed_addresses
-            .keys()
-            .partition(|it| contacts.stalled_addresses.contains_key(it));
-        let lost = unreachable.iter().filter(|it| !self.peer_hosts.has_name_server_problem(it));
+        let voters = local.raft.voters();
+        let has_new_disk = voters.contains_id(local.config.raft.local.id) && !local.raft.is_voter();
+        let (stalled, unreachable): (Vec<_>, Vec<_>) =
+            self.failed_addresses.keys().partition(|it| self.stalled_addresses.contains_key(it));
+        let lost = unreachable.iter().filter(|it| !hosts.has_name_server_problem(it));
         let missing = lost.count() + usize::from(has_new_disk);
         let may_need_recovery = missing > 0 && missing * 2 >= voters.ids().count();
-        if contacts.has_advised_recovery || (contacts.has_warned_of_no_leader && !may_need_recovery)
-        {
+        if self.has_advised_recovery || (self.has_warned_of_no_leader && !may_need_recovery) {
             return;
         }
-        contacts.has_warned_of_no_leader = true;
-        contacts.has_advised_recovery = may_need_recovery;
+        self.has_warned_of_no_leader = true;
+        self.has_advised_recovery = may_need_recovery;
 
         let list = |addresses: &[&Address]| {
             addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
@@ -251,7 +265,7 @@ impl Quorum {
         if !unreachable.is_empty() {
             text += &format!(", and nothing responds at {}", list(&unreachable));
         }
-        for (host, problem) in &self.peer_hosts.problems {
+        for (host, problem) in hosts.problems() {
             if unreachable.iter().any(|address| address.host == *host) {
                 text += &format!("; {}", problem.describe(host));
             }
@@ -267,28 +281,11 @@ impl Quorum {
                      directories that are left: with `quorate recover`, or for a service with \
                      backup_from_directory and restore";
         }
-        self.events.push_back(QuorumEvent::Warning(text));
+        outbox.warn(text);
     }
 
-    /// Whether this node has no live leader, and a peer that still responds rejects its principal.
-    pub(super) fn is_unauthorized(&self, now: MonoTime) -> bool {
-        let failed = &self.peer_contacts.failed_addresses;
-        self.live_high_watermark(now).is_none()
-            && self.peer_errors.denying_peers().any(|peer| !failed.contains_key(peer))
-    }
-
-    /// The address of a voter on the controllers' listener, if known.
-    pub(super) fn voter_address(&self, id: NodeId) -> Option<Address> {
-        let listener = &self.config.listener;
-        let voter = self.raft.voters().get(id);
-        if let Some(endpoint) = voter.and_then(|voter| pick_endpoint(&voter.endpoints, listener)) {
-            return Some(Address::from(endpoint));
-        }
-
-        // An observer may know the leader before it has fetched the voter set.
-        if self.raft.leader() != Some(id) {
-            return None;
-        }
-        pick_endpoint(&self.raft.leader_endpoints(), listener).map(Address::from)
+    /// Whether the last request to that address has got a response.
+    pub(super) fn is_responding(&self, peer: &Address) -> bool {
+        !self.failed_addresses.contains_key(peer)
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use quorate_types::MonoTime;
 
-use super::Quorum;
+use super::local_replica::LocalReplica;
+use super::outbox::Outbox;
 use crate::io::{Address, LookupProblem, NodeOutput};
 
 /// How often the hosts are compared with the voter set. Comparing them in every round would slow
@@ -17,7 +18,7 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct PeerHosts {
     monitored: BTreeSet<String>,
     next_update_at: MonoTime,
-    pub(super) problems: BTreeMap<String, LookupProblem>,
+    problems: BTreeMap<String, LookupProblem>,
 }
 
 impl PeerHosts {
@@ -26,36 +27,42 @@ impl PeerHosts {
     pub(super) fn has_name_server_problem(&self, address: &Address) -> bool {
         self.problems.get(&address.host).is_some_and(|it| *it != LookupProblem::UnknownHost)
     }
-}
 
-impl Quorum {
+    pub(super) fn problems(&self) -> &BTreeMap<String, LookupProblem> {
+        &self.problems
+    }
+
+    pub(super) fn set_problems(&mut self, problems: BTreeMap<String, LookupProblem>) {
+        self.problems = problems;
+    }
+
     /// Reports the hosts of the other voters and of the bootstrap servers to the driver, if they
     /// have changed.
-    pub(super) fn update_peer_hosts(&mut self, now: MonoTime) {
-        if now < self.peer_hosts.next_update_at {
+    pub(super) fn update(&mut self, local: &LocalReplica, outbox: &mut Outbox, now: MonoTime) {
+        if now < self.next_update_at {
             return;
         }
-        self.peer_hosts.next_update_at = now + UPDATE_INTERVAL;
+        self.next_update_at = now + UPDATE_INTERVAL;
 
-        let mut hosts = self.other_voter_hosts();
-        hosts.extend(self.config.bootstrap_servers.iter().map(|server| server.host.clone()));
-        if hosts != self.peer_hosts.monitored {
-            self.peer_hosts.monitored.clone_from(&hosts);
-            self.outputs.push(NodeOutput::MonitorHosts { hosts });
+        let mut hosts = other_voter_hosts(local);
+        hosts.extend(local.config.bootstrap_servers.iter().map(|server| server.host.clone()));
+        if hosts != self.monitored {
+            self.monitored.clone_from(&hosts);
+            outbox.outputs.push(NodeOutput::MonitorHosts { hosts });
         }
     }
 
     /// The hosts of other voters whose lookups are slow or fail.
-    pub fn lookup_problems(&self) -> BTreeMap<String, LookupProblem> {
+    pub(super) fn lookup_problems(&self, local: &LocalReplica) -> BTreeMap<String, LookupProblem> {
         // A bootstrap server may have been removed long ago.
-        let hosts = self.other_voter_hosts();
-        let mut problems = self.peer_hosts.problems.clone();
+        let hosts = other_voter_hosts(local);
+        let mut problems = self.problems.clone();
         problems.retain(|host, _| hosts.contains(host));
         problems
     }
+}
 
-    fn other_voter_hosts(&self) -> BTreeSet<String> {
-        let others = self.raft.voters().ids().filter(|id| *id != self.config.raft.local.id);
-        others.filter_map(|id| Some(self.voter_address(id)?.host)).collect()
-    }
+fn other_voter_hosts(local: &LocalReplica) -> BTreeSet<String> {
+    let others = local.raft.voters().ids().filter(|id| *id != local.config.raft.local.id);
+    others.filter_map(|id| Some(local.voter_address(id)?.host)).collect()
 }

@@ -13,9 +13,9 @@
 use std::time::Duration;
 
 use quorate_raft::{Role, rpc};
-use quorate_types::{Epoch, MonoTime, NodeId, Offset};
+use quorate_types::{Epoch, MonoTime, Offset};
 
-use super::Quorum;
+use super::local_replica::LocalReplica;
 use crate::metrics::Readiness;
 
 /// A node has caught up with a delay of at most one fetch timeout, and has fallen behind with a
@@ -24,7 +24,7 @@ const FALLEN_BEHIND_TIMEOUTS: u32 = 5;
 
 /// The last response of a leader to a fetch.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LeaderResponse {
+struct LeaderResponse {
     at: MonoTime,
     epoch: Epoch,
     /// Unlike Raft's, it is also known while the log diverges or a snapshot is fetched.
@@ -33,9 +33,9 @@ pub(super) struct LeaderResponse {
 
 /// Compares the published state with the leader's high watermark.
 #[derive(Debug, Default)]
-pub(super) struct CatchUp {
+struct CatchUp {
     /// The end of the published state.
-    pub(super) published_end: Offset,
+    published_end: Offset,
     /// A high watermark that is not published yet, and when it became known.
     target: Option<(Offset, MonoTime)>,
     updated_at: MonoTime,
@@ -69,35 +69,54 @@ impl CatchUp {
     }
 }
 
-impl Quorum {
+/// Follows the leader's responses and the published state.
+#[derive(Debug, Default)]
+pub(super) struct ReadinessMonitor {
+    leader_response: Option<LeaderResponse>,
+    /// Unlike `leader_response`, this outlasts the search for a new leader.
+    leader_responded_at: Option<MonoTime>,
+    catch_up: CatchUp,
+}
+
+impl ReadinessMonitor {
+    /// The time of the last response of any leader.
+    pub(super) fn leader_responded_at(&self) -> Option<MonoTime> {
+        self.leader_responded_at
+    }
+
+    pub(super) fn on_published(&mut self, local: &LocalReplica, now: MonoTime, end: Offset) {
+        self.catch_up.published_end = end;
+        self.update_readiness(local, now);
+    }
+
     /// Whether this node has a live leader, has caught up with it, and is not joining the voters.
-    pub(crate) fn readiness(&self, now: MonoTime) -> Readiness {
-        match self.live_high_watermark(now) {
-            None if self.raft.role() == Role::Follower && self.is_receiving(now) => {
-                Readiness::CatchingUp
-            }
+    pub(super) fn readiness(
+        &self,
+        local: &LocalReplica,
+        now: MonoTime,
+        is_receiving: bool,
+    ) -> Readiness {
+        match self.live_high_watermark(local, now) {
+            None if local.raft.role() == Role::Follower && is_receiving => Readiness::CatchingUp,
             None => Readiness::NoLeader,
             Some(_) if !self.catch_up.is_caught_up => Readiness::CatchingUp,
-            Some(_) if self.raft.is_joining() => Readiness::Joining,
+            Some(_) if local.raft.is_joining() => Readiness::Joining,
             Some(_) => Readiness::Ready,
         }
     }
 
-    /// The leader, if it is live. Operators and clients get this one:
-    /// [`Raft::leader`](quorate_raft::Raft::leader) stays the same until the next election, also if
-    /// that leader is dead or has resigned.
-    pub fn live_leader(&self, now: MonoTime) -> Option<NodeId> {
-        self.live_high_watermark(now).and(self.raft.leader())
-    }
-
     /// The high watermark of the leader, if there is a live one.
-    pub(super) fn live_high_watermark(&self, now: MonoTime) -> Option<Offset> {
-        match self.raft.role() {
-            Role::Leader => self.raft.leader_high_watermark(),
+    pub(super) fn live_high_watermark(
+        &self,
+        local: &LocalReplica,
+        now: MonoTime,
+    ) -> Option<Offset> {
+        match local.raft.role() {
+            Role::Leader => local.raft.leader_high_watermark(),
             Role::Follower => {
                 let last = self.leader_response?;
-                let is_recent = now.since(last.at) < self.config.raft.fetch_timeout;
-                (is_recent && last.epoch == self.raft.epoch()).then_some(last.high_watermark)
+                let is_recent = now.since(last.at) < local.config.raft.fetch_timeout;
+                (is_recent && last.epoch == local.raft.epoch()).then_some(last.high_watermark)
             }
             _ => None,
         }
@@ -106,6 +125,7 @@ impl Quorum {
     /// Records a response if only a leader can have sent it.
     pub(super) fn record_leader_response<P>(
         &mut self,
+        local: &LocalReplica,
         now: MonoTime,
         response: &rpc::PeerResponse<P>,
     ) {
@@ -121,7 +141,7 @@ impl Quorum {
 
         // A late response of a deposed leader must not replace that of its successor.
         if let Some(high_watermark) = high_watermark
-            && epoch >= self.raft.epoch()
+            && epoch >= local.raft.epoch()
         {
             self.leader_response = Some(LeaderResponse { at: now, epoch, high_watermark });
             self.leader_responded_at = Some(now);
@@ -129,15 +149,15 @@ impl Quorum {
     }
 
     /// Checks whether this node has caught up or fallen behind.
-    pub(super) fn update_readiness(&mut self, now: MonoTime) {
+    pub(super) fn update_readiness(&mut self, local: &LocalReplica, now: MonoTime) {
         // A failed pre-vote leads back to the same leader, which has to respond again to count as
         // live.
-        if self.raft.role() != Role::Follower {
+        if local.raft.role() != Role::Follower {
             self.leader_response = None;
         }
 
-        if let Some(high_watermark) = self.live_high_watermark(now) {
-            self.catch_up.update(now, high_watermark, self.config.raft.fetch_timeout);
+        if let Some(high_watermark) = self.live_high_watermark(local, now) {
+            self.catch_up.update(now, high_watermark, local.config.raft.fetch_timeout);
         }
     }
 }

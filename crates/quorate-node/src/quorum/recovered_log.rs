@@ -50,8 +50,10 @@ use quorate_types::{
     RecoveryPoint,
 };
 
-use super::outbound_requests::PeerRequest;
-use super::{Quorum, QuorumEvent};
+use super::QuorumEvent;
+use super::local_replica::LocalReplica;
+use super::outbound_requests::{PeerClient, PeerRequest};
+use super::outbox::Outbox;
 use crate::io::{Address, NodeFailure, Now};
 use crate::recovery::is_replaceable;
 
@@ -116,25 +118,32 @@ impl PeerLog {
 
 /// The directory that a fetch names. Raft's request has it only together with a replica id.
 pub(super) fn fetcher_directory(request: &Request) -> Option<DirectoryId> {
-    let Request::Fetch(fetch) = request else {
-        return None;
+    let directory = match request {
+        Request::Fetch(fetch) => fetch.topics.first()?.partitions.first()?.replica_directory_id,
+        Request::FetchSnapshot(fetch) => {
+            fetch.topics.first()?.partitions.first()?.replica_directory_id
+        }
+        _ => return None,
     };
-    fetch.topics.first()?.partitions.first()?.replica_directory_id.non_zero().map(DirectoryId)
+    directory.non_zero().map(DirectoryId)
+}
+
+impl RecoveryChecks {
+    pub(super) fn set_registration_offset(&mut self, replica: NodeId, offset: Offset) {
+        self.registrations.insert(replica, offset);
+    }
+}
+
+/// The checks, together with what they use.
+pub(super) struct RecoveryChecker<'a> {
+    pub(super) checks: &'a mut RecoveryChecks,
+    pub(super) local: &'a LocalReplica,
+    pub(super) peers: &'a mut PeerClient,
+    pub(super) outbox: &'a mut Outbox,
 }
 
 /// Requests of peers.
-impl Quorum {
-    /// The recoveries of this log, the oldest first.
-    pub fn recoveries(&self) -> &[RecoveryPoint] {
-        self.epoch_history.recoveries()
-    }
-
-    /// The current process of a replica has registered with the committed record at that offset. It
-    /// has started after all recoveries before that record, so their snapshots may replace its log.
-    pub fn set_registration_offset(&mut self, replica: NodeId, offset: Offset) {
-        self.recovery_checks.registrations.insert(replica, offset);
-    }
-
+impl RecoveryChecker<'_> {
     /// The response that refuses a request from before a recovery; `None` if Raft may handle it.
     pub(super) fn refuse_old_request(
         &mut self,
@@ -146,7 +155,7 @@ impl Quorum {
                 Some(Response::from($response { error_code: REFUSAL, ..Default::default() }))
             };
         }
-        let first_epoch = self.recoveries().last()?.start.epoch;
+        let first_epoch = self.local.recoveries().last()?.start.epoch;
 
         match request {
             rpc::Request::Fetch(fetch) => {
@@ -199,7 +208,8 @@ impl Quorum {
         let point = self.first_recovery_after(end)?;
 
         // As for a broker with an id, Raft rejects a fetch of another epoch, and names the leader.
-        let is_served = self.raft.role() == Role::Leader && fetch.epoch >= self.raft.epoch();
+        let is_served =
+            self.local.raft.role() == Role::Leader && fetch.epoch >= self.local.raft.epoch();
         let is_newer = !point.is_from_backup && point.lacks_records_of(end);
         if fetch.replica.is_some() || !is_served || !is_newer {
             return None;
@@ -226,11 +236,11 @@ impl Quorum {
 
         // Raft rejects these fetches, and names the leader. A broker needs that to register. It
         // also saves the epoch, so that a recovery from its directory gets a larger one.
-        if self.raft.role() != Role::Leader || fetch.epoch < self.raft.epoch() {
+        if self.local.raft.role() != Role::Leader || fetch.epoch < self.local.raft.epoch() {
             return None;
         }
 
-        let registration = self.recovery_checks.registrations.get(&id);
+        let registration = self.checks.registrations.get(&id);
         let has_restarted = registration.is_some_and(|offset| *offset >= point.start.offset);
         let is_newer = point.lacks_records_of(end);
         let source = point.source;
@@ -242,7 +252,7 @@ impl Quorum {
             )
         } else if !point.is_from_backup && is_newer {
             newer_log_reason(point)
-        } else if fetch.epoch > self.raft.epoch() {
+        } else if fetch.epoch > self.local.raft.epoch() {
             format!("is in epoch {}, which it may have from old controllers", fetch.epoch)
         } else {
             return None;
@@ -252,51 +262,51 @@ impl Quorum {
 
     /// The recovery that a log with that end would have to follow first.
     fn first_recovery_after(&self, end: OffsetAndEpoch) -> Option<&RecoveryPoint> {
-        self.recoveries().iter().find(|point| point.is_after(end))
+        self.local.recoveries().iter().find(|point| point.is_after(end))
     }
 
     /// Whether the leader knows the directory of this node, which no old voter set contains.
     fn is_for_this_directory(&self, begin: &rpc::BeginQuorumEpochRequest) -> bool {
         let directory = begin.voter.and_then(|voter| voter.directory);
-        self.raft.kraft_version() == KRaftVersion::STATIC
-            || directory == self.config.raft.local.directory
+        self.local.raft.kraft_version() == KRaftVersion::STATIC
+            || directory == self.local.config.raft.local.directory
     }
 
     /// Whether Raft would take a larger epoch or another leader from this report.
     fn is_news(&self, epoch: Epoch, leader: Option<NodeId>) -> bool {
-        let is_other_leader = leader.is_some() && leader != self.raft.leader();
-        epoch > self.raft.epoch() || (epoch == self.raft.epoch() && is_other_leader)
+        let is_other_leader = leader.is_some() && leader != self.local.raft.leader();
+        epoch > self.local.raft.epoch() || (epoch == self.local.raft.epoch() && is_other_leader)
     }
 
     fn warn_about(&mut self, now: Now, id: NodeId, warning: String) {
-        let next_warnings = &mut self.recovery_checks.next_warnings;
+        let next_warnings = &mut self.checks.next_warnings;
         next_warnings.retain(|_, due| *due > now.mono);
         if next_warnings.contains_key(&id) || next_warnings.len() >= WARNED_NODES_MAX {
             return;
         }
 
         next_warnings.insert(id, now.mono + WARNING_INTERVAL);
-        self.events.push_back(QuorumEvent::Warning(warning));
+        self.outbox.warn(warning);
     }
+}
 
-    /// Adds the last recovery to a response that may be the first one to an old controller.
-    pub(super) fn add_recovery_tag(&self, response: &mut Response) {
-        let Some(point) = self.recoveries().last() else {
-            return;
-        };
-        if let Some(tags) = tags_of_error(response) {
-            let replaced_ends = point.replaced_logs.iter().map(|log| *log.end());
-            let newest_source = replaced_ends.fold(point.source, Ord::max);
+/// Adds the last recovery to a response that may be the first one to an old controller.
+pub(super) fn add_recovery_tag(local: &LocalReplica, response: &mut Response) {
+    let Some(point) = local.recoveries().last() else {
+        return;
+    };
+    if let Some(tags) = tags_of_error(response) {
+        let replaced_ends = point.replaced_logs.iter().map(|log| *log.end());
+        let newest_source = replaced_ends.fold(point.source, Ord::max);
 
-            let start = point.start.into();
-            let newest_source = newest_source.into();
-            LastRecoveryData { start, newest_source, ..Default::default() }.add_to(tags);
-        }
+        let start = point.start.into();
+        let newest_source = newest_source.into();
+        LastRecoveryData { start, newest_source, ..Default::default() }.add_to(tags);
     }
 }
 
 /// Responses of peers.
-impl Quorum {
+impl RecoveryChecker<'_> {
     /// Returns the result of a request as this node may use it, or `None` if it has been taken care
     /// of.
     pub(super) fn check_response_origin(
@@ -315,14 +325,15 @@ impl Quorum {
         {
             return Some(Err(RpcError::Refused(REFUSAL)));
         }
-        let Some(first_offset) = self.recoveries().last().map(|point| point.start.offset) else {
+        let Some(first_offset) = self.local.recoveries().last().map(|point| point.start.offset)
+        else {
             return Some(result);
         };
         let has_recovered_log = !is_other_quorum && peer_log.start >= Some(first_offset);
         let filter = |result| if has_recovered_log { result } else { Err(RpcError::Disconnected) };
 
-        if let Some((call, held)) = self.recovery_checks.unconfirmed.remove(&request) {
-            self.step_raft(now, RaftInput::Response { call, result: filter(held) });
+        if let Some((call, held)) = self.checks.unconfirmed.remove(&request) {
+            self.outbox.send_to_raft(RaftInput::Response { call, result: filter(held) });
             return None;
         }
 
@@ -334,7 +345,7 @@ impl Quorum {
             Ok(PeerResponse::FetchSnapshot(_)) if has_news => Some(Err(RpcError::Disconnected)),
             _ if has_news => {
                 let probe = self.send_log_probe(now, peer);
-                self.recovery_checks.unconfirmed.insert(probe, (request, result));
+                self.checks.unconfirmed.insert(probe, (request, result));
                 None
             }
             _ => Some(result),
@@ -344,15 +355,17 @@ impl Quorum {
     /// Whether this is a recovered controller, and the peer may belong to a recovery that has not
     /// continued its log.
     fn check_other_quorum(&mut self, now: Now, peer: &Address, theirs: LastRecovery) -> bool {
-        let Some(own) = self.recoveries().last().filter(|_| self.config.raft.is_controller) else {
+        let Some(own) =
+            self.local.recoveries().last().filter(|_| self.local.config.raft.is_controller)
+        else {
             return false;
         };
 
         // Recoveries within one second have the same start. The only voter needs no response of a
         // peer, and would stop if it compared their logs.
-        let local = self.config.raft.local;
+        let local = self.local.config.raft.local;
         if theirs.start == own.start {
-            return self.raft.voters().len() == 1 && self.raft.voters().contains(local);
+            return self.local.raft.voters().len() == 1 && self.local.raft.voters().contains(local);
         }
         if !own.is_after(theirs.newest_source) {
             return false;
@@ -375,14 +388,14 @@ impl Quorum {
         start: OffsetAndEpoch,
         result: &PeerResult,
     ) -> bool {
-        let end = self.raft.end_offset_and_epoch();
+        let end = self.local.raft.end_offset_and_epoch();
         if !(RecoveryPoint { start, ..RecoveryPoint::default() }).is_after(end) {
             return false;
         }
 
-        if self.config.raft.is_controller {
+        if self.local.config.raft.is_controller {
             let failure = NodeFailure::QuorumRecovered { peer: peer.clone(), start, end };
-            self.events.push_back(QuorumEvent::Fatal(failure));
+            self.outbox.report(QuorumEvent::Fatal(failure));
             return true;
         }
         if matches!(result, Err(RpcError::Refused(REFUSAL))) {
@@ -390,14 +403,14 @@ impl Quorum {
                 "the quorum at {peer} was recovered after the loss of its controllers, and does not \
                  replace the log of this node, which ends at {end}; its own log says what to do"
             );
-            self.warn_about(now, self.config.raft.local.id, warning);
+            self.warn_about(now, self.local.config.raft.local.id, warning);
         }
         false
     }
 
     /// Sends a fetch that the peer rejects at once, with the start of its log.
     fn send_log_probe(&mut self, now: Now, peer: &Address) -> OutboundId {
-        let id = self.divergence_checks.next_id();
+        let id = self.peers.next_check_id();
         let body = rpc::Request::Fetch(rpc::FetchRequest {
             replica: None,
             epoch: Epoch(0),
@@ -406,8 +419,12 @@ impl Quorum {
             max_wait_ms: 0,
             high_watermark: Offset(-1),
         });
-        let timeout = self.config.raft.request_timeout;
-        self.send_to_peer(now, PeerRequest { id, to: peer.clone(), body, timeout });
+        let timeout = self.local.config.raft.request_timeout;
+        self.peers.send_to_peer(
+            self.local,
+            now,
+            PeerRequest { id, to: peer.clone(), body, timeout },
+        );
         id
     }
 }

@@ -8,59 +8,56 @@ use quorate_protocol::messages::{
 use quorate_raft::rpc;
 use quorate_types::{METADATA_TOPIC, ReplicaKey, Uuid};
 
-use super::Quorum;
+use super::QuorumConfig;
 use super::conversions::{directory_to_wire, endpoints_to_wire};
 use super::disk_replacement::replacement_to_wire;
 
-impl Quorum {
-    /// The message of a request. It names the cluster, so that a peer of another one rejects it.
-    pub(super) fn request_to_wire(&self, body: &rpc::Request) -> Request {
-        let cluster_id = Some(self.config.cluster_id.clone());
+/// The message of a request. It names the cluster, so that a peer of another one rejects it.
+pub(super) fn request_to_wire(config: &QuorumConfig, body: &rpc::Request) -> Request {
+    let cluster_id = Some(config.cluster_id.clone());
 
-        match body {
-            rpc::Request::Vote(vote) => Request::Vote(vote_request_to_wire(cluster_id, vote)),
-            rpc::Request::BeginQuorumEpoch(begin) => {
-                Request::BeginQuorumEpoch(begin_quorum_epoch_request_to_wire(cluster_id, begin))
-            }
-            rpc::Request::EndQuorumEpoch(end) => {
-                Request::EndQuorumEpoch(end_quorum_epoch_request_to_wire(cluster_id, end))
-            }
+    match body {
+        rpc::Request::Vote(vote) => Request::Vote(vote_request_to_wire(cluster_id, vote)),
+        rpc::Request::BeginQuorumEpoch(begin) => {
+            Request::BeginQuorumEpoch(begin_quorum_epoch_request_to_wire(cluster_id, begin))
+        }
+        rpc::Request::EndQuorumEpoch(end) => {
+            Request::EndQuorumEpoch(end_quorum_epoch_request_to_wire(cluster_id, end))
+        }
 
-            rpc::Request::Fetch(fetch) => {
-                let max_bytes = self.config.raft.max_fetch_bytes;
-                Request::Fetch(fetch_request_to_wire(cluster_id, fetch, max_bytes))
-            }
-            rpc::Request::FetchSnapshot(fetch) => {
-                Request::FetchSnapshot(fetch_snapshot_request_to_wire(cluster_id, fetch))
-            }
+        rpc::Request::Fetch(fetch) => {
+            let max_bytes = config.raft.max_fetch_bytes;
+            Request::Fetch(fetch_request_to_wire(cluster_id, fetch, max_bytes))
+        }
+        rpc::Request::FetchSnapshot(fetch) => {
+            Request::FetchSnapshot(fetch_snapshot_request_to_wire(cluster_id, fetch))
+        }
 
-            rpc::Request::AddVoter(add) => Request::AddRaftVoter(AddRaftVoterRequest {
-                cluster_id,
-                timeout_ms: i32::try_from(self.config.raft.request_timeout.as_millis())
-                    .unwrap_or(i32::MAX),
-                voter_id: add.voter.id.0,
-                voter_directory_id: directory_to_wire(add.voter),
-                listeners: endpoints_to_wire(&add.endpoints),
-                ack_when_committed: add.ack_when_committed,
-                ..Default::default()
-            }),
-            rpc::Request::RemoveVoter(remove) => Request::RemoveRaftVoter(RemoveRaftVoterRequest {
-                cluster_id,
-                voter_id: remove.voter.id.0,
-                voter_directory_id: directory_to_wire(remove.voter),
-                unknown_tags: replacement_to_wire(remove.replacement.as_ref()),
-            }),
-            rpc::Request::UpdateVoter(update) => {
-                Request::UpdateRaftVoter(update_voter_request_to_wire(cluster_id, update))
-            }
+        rpc::Request::AddVoter(add) => Request::AddRaftVoter(AddRaftVoterRequest {
+            cluster_id,
+            timeout_ms: i32::try_from(config.raft.request_timeout.as_millis()).unwrap_or(i32::MAX),
+            voter_id: add.voter.id.0,
+            voter_directory_id: directory_to_wire(add.voter),
+            listeners: endpoints_to_wire(&add.endpoints),
+            ack_when_committed: add.ack_when_committed,
+            ..Default::default()
+        }),
+        rpc::Request::RemoveVoter(remove) => Request::RemoveRaftVoter(RemoveRaftVoterRequest {
+            cluster_id,
+            voter_id: remove.voter.id.0,
+            voter_directory_id: directory_to_wire(remove.voter),
+            unknown_tags: replacement_to_wire(remove.replacement.as_ref()),
+        }),
+        rpc::Request::UpdateVoter(update) => {
+            Request::UpdateRaftVoter(update_voter_request_to_wire(cluster_id, update))
+        }
 
-            rpc::Request::DescribeQuorum
-            | rpc::Request::TransferLeader(_)
-            | rpc::Request::ApiVersions => {
-                // The pool has requested this when it connected, but keeps only the versions. Raft
-                // needs the features.
-                Request::ApiVersions(ApiVersionsRequest::from_quorate())
-            }
+        rpc::Request::DescribeQuorum
+        | rpc::Request::TransferLeader(_)
+        | rpc::Request::ApiVersions => {
+            // The pool has requested this when it connected, but keeps only the versions. Raft
+            // needs the features.
+            Request::ApiVersions(ApiVersionsRequest::from_quorate())
         }
     }
 }

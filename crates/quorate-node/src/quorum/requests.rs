@@ -2,8 +2,6 @@
 //!
 //! The cluster id, topic and partition are checked here, in Kafka's order. Raft checks the rest.
 
-use std::time::Duration;
-
 use quorate_protocol::messages::{
     self, AddRaftVoterResponse, BeginQuorumEpochRequest, BeginQuorumEpochResponse,
     DescribeQuorumRequest, DescribeQuorumResponse, EndQuorumEpochRequest, EndQuorumEpochResponse,
@@ -11,21 +9,17 @@ use quorate_protocol::messages::{
     RemoveRaftVoterResponse, Request, Response, UpdateRaftVoterResponse, VoteRequest, VoteResponse,
 };
 use quorate_raft::rpc::{self, LeaderAndEpoch};
-use quorate_raft::{RaftInput, RequestId};
 use quorate_types::{
-    Epoch, ErrorCode, METADATA_TOPIC, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Uuid,
-    VersionRange,
+    Epoch, ErrorCode, METADATA_TOPIC, NodeId, Offset, OffsetAndEpoch, Uuid, VersionRange,
 };
 
+use super::QuorumConfig;
 use super::conversions::{
     default_error_message, endpoints_from_wire, replica_key_from_wire, single_item,
     unchecked_replica_key,
 };
 use super::disk_replacement::replacement_from_wire;
-use super::recovered_log::fetcher_directory;
 use super::responses::fetch_snapshot_response_to_wire;
-use super::{Quorum, QuorumEvent};
-use crate::io::{ConnId, Now};
 
 /// The partition of a request, if it has exactly that of the metadata log.
 macro_rules! metadata_partition {
@@ -44,58 +38,17 @@ macro_rules! error_response {
     };
 }
 
-/// The metadata of a request.
-#[derive(Debug)]
-pub struct RequestInfo {
-    /// Identifies the request in [`QuorumEvent::Response`].
-    pub token: u64,
-    /// The connection that received it.
-    pub conn: ConnId,
-    /// The API version.
-    pub version: i16,
-    /// The name of the listener that received it.
-    pub listener: String,
-}
-
-/// A request without a response yet.
-#[derive(Debug, Clone)]
-pub(super) struct PendingRequest {
-    pub(super) version: i16,
-    /// The name of the listener that received it.
-    pub(super) listener: String,
-    /// Whether it is a fetch of a replica that is not a voter.
-    is_observer_fetch: bool,
-    /// The sender of a Fetch or a FetchSnapshot, if it has an id.
-    pub(super) replica: Option<ReplicaKey>,
-    /// The connection of a Fetch or a FetchSnapshot whose response can wait for its turn.
-    pub(super) reader: Option<ConnId>,
-    /// Until when its response may wait for room in the budget.
-    pub(super) expiry: MonoTime,
-    /// The limit for the records of a Fetch. A larger batch is sent alone.
-    pub(super) max_bytes: usize,
-}
-
 /// The request for Raft, or the response that rejects it.
 type RaftRequestResult = Result<rpc::Request, Box<Response>>;
 
-impl Quorum {
-    /// Handles a request of a peer. [`QuorumEvent::Response`] with its token follows, perhaps much
-    /// later.
-    ///
-    /// # Panics
-    /// If the API is not one of the quorum's.
-    pub fn handle_request(&mut self, now: Now, info: RequestInfo, request: Request) {
-        let RequestInfo { token, conn, version, listener } = info;
-        let mut max_bytes = self.config.raft.max_fetch_bytes as usize;
-        let mut max_wait = self.config.raft.fetch_max_wait;
-        if let Request::Fetch(fetch) = &request {
-            max_bytes = max_bytes.min(fetch.max_bytes.try_into().unwrap_or(0));
-            max_wait =
-                max_wait.min(Duration::from_millis(fetch.max_wait_ms.try_into().unwrap_or(0)));
-        }
+/// Converts the requests for one quorum.
+pub(super) struct RequestDecoder<'a> {
+    pub(super) config: &'a QuorumConfig,
+}
 
+impl RequestDecoder<'_> {
+    pub(super) fn decode(&self, request: Request, version: i16) -> RaftRequestResult {
         let api = request.key();
-        let directory = fetcher_directory(&request);
         let checked = match request {
             Request::Vote(request) => self.vote_request_from_wire(request),
             Request::BeginQuorumEpoch(request) => {
@@ -116,73 +69,15 @@ impl Quorum {
             other => unreachable!("{} is not a request to the quorum", other.key()),
         };
 
-        match checked {
-            Ok(body) => {
-                let refusal = self.refuse_old_request(now, &body);
-                if let Some(refusal) =
-                    refusal.or_else(|| self.refuse_newer_directory(now, &body, directory))
-                {
-                    return self.queue_response(token, refusal);
-                }
-
-                let from = RequestId(token);
-                let replica = match &body {
-                    rpc::Request::Fetch(fetch) => fetch.replica,
-                    rpc::Request::FetchSnapshot(fetch) => fetch.replica,
-                    _ => None,
-                };
-                let is_observer_fetch = matches!(body, rpc::Request::Fetch(_))
-                    && replica.is_none_or(|replica| !self.raft.voters().contains(replica));
-                let is_fetch =
-                    matches!(body, rpc::Request::Fetch(_) | rpc::Request::FetchSnapshot(_));
-                let reader = (is_fetch && !max_wait.is_zero()).then_some(conn);
-                if let Some(reader) = reader {
-                    self.response_budget.record_request(now.mono, reader, replica.is_some());
-                }
-
-                let expiry = now.mono + max_wait;
-                let pending = PendingRequest {
-                    version,
-                    listener,
-                    is_observer_fetch,
-                    replica,
-                    reader,
-                    expiry,
-                    max_bytes,
-                };
-                self.pending_requests.insert(from, pending);
-                self.record_peer_request(now.mono, &body);
-                self.handle_raft_request(now, from, body);
-            }
-            Err(response) => {
-                tracing::debug!(
-                    target: "quorate.quorum",
-                    node = self.config.raft.local.id.0,
-                    "refused {api}: it is not for the metadata log of cluster {}",
-                    self.config.cluster_id
-                );
-                self.queue_response(token, *response);
-            }
+        if checked.is_err() {
+            tracing::debug!(
+                target: "quorate.quorum",
+                node = self.config.raft.local.id.0,
+                "refused {api}: it is not for the metadata log of cluster {}",
+                self.config.cluster_id
+            );
         }
-    }
-
-    /// The connection of a request was closed, so it needs no response.
-    pub fn cancel_request(&mut self, now: Now, token: u64) {
-        let from = RequestId(token);
-        if self.pending_requests.remove(&from).is_some() {
-            self.disk_reads.cancel_reads(from);
-            self.step_raft(now, RaftInput::RequestCancelled { from });
-        }
-    }
-
-    /// Whether a request is a fetch of a replica that is not a voter.
-    pub(super) fn is_observer_fetch(&self, request: RequestId) -> bool {
-        self.pending_requests.get(&request).is_some_and(|pending| pending.is_observer_fetch)
-    }
-
-    pub(super) fn queue_response(&mut self, token: u64, mut response: Response) {
-        self.add_recovery_tag(&mut response);
-        self.events.push_back(QuorumEvent::Response { token, response: Box::new(response) });
+        checked
     }
 
     /// Checks that a request names no other cluster and has the partition of the metadata log.

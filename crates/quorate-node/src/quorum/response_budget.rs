@@ -9,8 +9,8 @@
 //!    Fetch gets no records, and a FetchSnapshot a small chunk. So the reader keeps its leader, and
 //!    a reader that has stopped leaves the queue.
 //! 3. The reader keeps its place in the queue for its next request, so none starves.
-//! 4. Nodes that serve need only the cached end of the log. They have a queue of their own, so they
-//!    never wait behind nodes that start, or for the disk.
+//! 4. Readers wait only behind readers like themselves; see [`QueueId`]. So neither a slow reader
+//!    nor a node that starts delays a healthy node that serves.
 //! 5. The voters go first: a large response has only committed records, and waits for their commit.
 //!
 //! Responses to voters and small responses never wait. Neither does a Fetch that allows no wait,
@@ -19,26 +19,22 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_raft::RequestId;
 use quorate_raft::rpc::{self, FetchResult};
-use quorate_raft::{RequestId, Role};
-use quorate_types::{MonoTime, Offset};
+use quorate_types::{DirectoryId, MonoTime, NodeId, Offset};
 
-use super::Quorum;
-use super::requests::PendingRequest;
+use super::reader_speed::{ReaderHistory, Speed};
 use super::send_window::SendWindow;
 use crate::io::ConnId;
 
 /// The bytes of a small response. A socket accepts them at once, so they need no memory.
-const SMALL_BYTES_MAX: usize = 16 << 10;
-
-/// Hundreds of waiting readers each get a chunk of this size twice a second, outside of the window.
-const SHORTENED_CHUNK_BYTES: u32 = 1 << 10;
+pub(super) const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// A reader sends its next request within this time after a shortened response.
 const ABSENCE_MAX: Duration = Duration::from_millis(250);
 
-/// The largest number of places that are kept; far more than a cluster has brokers.
-const PLACES_MAX: usize = 10_000;
+/// So many disconnected readers are remembered; far more than a cluster has brokers.
+const MAX_DISCONNECTED_READERS: usize = 10_000;
 
 /// A response of Raft that still lacks its bytes.
 #[derive(Debug)]
@@ -49,7 +45,7 @@ pub(super) enum UnreadResponse {
 
 impl UnreadResponse {
     /// The offset of its first record, if it has records.
-    fn start(&self) -> Option<Offset> {
+    pub(super) fn start(&self) -> Option<Offset> {
         match self {
             UnreadResponse::Fetch(rpc::FetchResponse {
                 body: FetchResult::Records(range), ..
@@ -59,24 +55,44 @@ impl UnreadResponse {
     }
 }
 
-/// A place in a queue: when the reader began to wait, and with which request.
-type Place = (MonoTime, RequestId);
-
-#[derive(Debug)]
-struct WaitingResponse {
-    to: RequestId,
-    reader: ConnId,
-    place: Place,
-    max_bytes: usize,
-    response: UnreadResponse,
+/// What the readers of one queue have in common.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct QueueId {
+    /// Nodes that start need a snapshot or old records. Nodes that serve need only the cache.
+    needs_disk: bool,
+    speed: Option<Speed>,
 }
 
-/// The responses that wait for room in one window.
+/// The id and the directory that a reader claims.
+pub(super) type ReaderName = (Option<NodeId>, Option<DirectoryId>);
+
+/// A place in a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    rank: MonoTime,
+    /// When the reader began to wait, and with which request.
+    since: MonoTime,
+    first_request: RequestId,
+}
+
+#[derive(Debug)]
+struct Reader {
+    name: ReaderName,
+    history: ReaderHistory,
+    /// Kept while the reader gets shortened responses.
+    place: Option<(QueueId, Place)>,
+}
+
+#[derive(Debug)]
+pub(super) struct WaitingResponse {
+    pub(super) to: RequestId,
+    pub(super) reader: ConnId,
+    pub(super) max_bytes: usize,
+    pub(super) response: UnreadResponse,
+}
+
 #[derive(Debug, Default)]
 struct ResponseQueue {
-    window: SendWindow,
-    /// By the end of their maximum wait.
-    waiting: BTreeMap<(MonoTime, RequestId), WaitingResponse>,
     /// In the order of the turns: the end of the wait, and the first offset unless it is a
     /// snapshot.
     turns: BTreeMap<(Place, RequestId), (MonoTime, Option<Offset>)>,
@@ -86,247 +102,334 @@ struct ResponseQueue {
 }
 
 impl ResponseQueue {
-    fn add(&mut self, expiry: MonoTime, response: WaitingResponse) {
-        self.turns.insert((response.place, response.to), (expiry, response.response.start()));
-        self.waiting.insert((expiry, response.to), response);
-    }
-
-    fn on_tick(&mut self, now: MonoTime) {
-        while let Some(gone) = self.absent.first_entry().filter(|first| *first.get() <= now) {
-            gone.remove();
-        }
-        if !self.turns.is_empty() {
-            self.window.on_tick(now);
-        }
-    }
-
-    /// Takes the response whose turn it is, if there is room for it. `is_pending` is false for a
-    /// request that was cancelled.
+    /// Takes the request whose turn it is, with the end of its wait.
     fn take_next(
         &mut self,
         now: MonoTime,
         high_watermark: Option<Offset>,
-        is_pending: impl Fn(RequestId) -> bool,
-    ) -> Option<WaitingResponse> {
-        while !self.turns.is_empty() && self.window.has_room() {
-            let (&(place, to), &(expiry, _)) =
-                self.turns.iter().find(|((place, to), (expiry, start))| {
-                    // A reader may have stopped during its first wait. Its next request rules that
-                    // out.
-                    let (since, first_request) = place;
-                    let has_first_wait_ended =
-                        first_request == to && *since < now && *expiry <= now;
-                    !has_first_wait_ended && *start < high_watermark
-                })?;
-            if self.absent.first_key_value().is_some_and(|(absent, _)| *absent < place) {
-                return None;
-            }
-
-            self.turns.remove(&(place, to));
-            let next = self.waiting.remove(&(expiry, to))?;
-            if is_pending(to) {
-                self.window.on_sent(now, next.reader, next.max_bytes);
-                return Some(next);
-            }
+    ) -> Option<(MonoTime, RequestId)> {
+        let (&(place, to), &(expiry, _)) =
+            self.turns.iter().find(|((place, to), (expiry, start))| {
+                // A reader may have stopped during its first wait. Its next request rules that out.
+                let has_first_wait_ended =
+                    place.first_request == *to && place.since < now && *expiry <= now;
+                !has_first_wait_ended && *start < high_watermark
+            })?;
+        if self.absent.first_key_value().is_some_and(|(absent, _)| *absent < place) {
+            return None;
         }
-        None
-    }
 
-    /// Takes a response whose maximum wait ends at `until` or earlier.
-    fn take_expired(&mut self, until: MonoTime) -> Option<WaitingResponse> {
-        let expired = self.waiting.first_entry().filter(|first| first.key().0 <= until)?.remove();
-        self.turns.remove(&(expired.place, expired.to));
-        self.absent.insert(expired.place, until + ABSENCE_MAX);
-        Some(expired)
-    }
-
-    fn deadline(&self) -> Option<MonoTime> {
-        let ((expiry, _), _) = self.waiting.first_key_value()?;
-        let absence_end = self.absent.values().next().copied();
-        [Some(*expiry), self.window.deadline(), absence_end].into_iter().flatten().min()
+        self.turns.remove(&(place, to));
+        Some((expiry, to))
     }
 }
 
 /// The large responses to observers that are in flight, and those that wait.
 #[derive(Debug, Default)]
 pub(super) struct ResponseBudget {
-    from_cache: ResponseQueue,
-    from_disk: ResponseQueue,
-    /// The places of the readers whose last response was shortened.
-    places: BTreeMap<ConnId, Place>,
+    window: SendWindow,
+    queues: BTreeMap<QueueId, ResponseQueue>,
+    /// By the end of their maximum wait. Each has one turn in its queue.
+    waiting: BTreeMap<(MonoTime, RequestId), (QueueId, Place, WaitingResponse)>,
+    readers: BTreeMap<ConnId, Reader>,
+    /// A slow reader gives up and connects again. A name is only a claim, so it has no effect on an
+    /// open connection.
+    disconnected: BTreeMap<ReaderName, ReaderHistory>,
 }
 
 impl ResponseBudget {
-    /// A reader has sent a request, so its last response has arrived. Kafka's readers all have an
-    /// id.
-    pub(super) fn record_request(&mut self, now: MonoTime, reader: ConnId, has_id: bool) {
-        self.from_cache.window.on_acknowledged(now, reader, has_id);
-        self.from_disk.window.on_acknowledged(now, reader, has_id);
+    /// A reader has sent a request, so its last response has arrived. Returns how long that
+    /// response has taken, if it was large.
+    pub(super) fn on_request(
+        &mut self,
+        now: MonoTime,
+        conn: ConnId,
+        name: ReaderName,
+    ) -> Option<Duration> {
+        let reader = self.readers.entry(conn).or_insert_with(|| {
+            let history = self.disconnected.remove(&name).unwrap_or_default();
+            Reader { name, history, place: None }
+        });
+        let time = reader.history.on_request(now)?;
+
+        // Kafka's readers all have an id.
+        let (id, _) = name;
+        self.window.on_acknowledged(conn, time, id.is_some());
+        Some(time)
+    }
+
+    /// A response with so many bytes is sent. `default_speed` is assumed for a new reader.
+    pub(super) fn on_sent(
+        &mut self,
+        now: MonoTime,
+        conn: ConnId,
+        bytes: usize,
+        default_speed: impl FnOnce() -> Speed,
+    ) {
+        let Some(reader) = self.readers.get_mut(&conn).filter(|_| bytes > SMALL_BYTES_MAX) else {
+            return self.window.release(conn);
+        };
+
+        reader.history.on_sent(now);
+        let speed = reader.history.speed().unwrap_or_else(default_speed);
+        self.window.on_sent(conn, bytes, now + speed.timeout());
+    }
+
+    pub(super) fn on_connection_closed(&mut self, now: MonoTime, conn: ConnId) {
+        self.window.release(conn);
+        self.give_up_place(conn);
+        let Some(Reader { name, mut history, .. }) = self.readers.remove(&conn) else {
+            return;
+        };
+
+        history.on_closed(now);
+        if name != (None, None) && history.speed() > Some(Speed::Fast) {
+            if self.disconnected.len() >= MAX_DISCONNECTED_READERS {
+                self.disconnected.pop_last();
+            }
+            self.disconnected.insert(name, history);
+        }
+    }
+
+    /// Lets a response wait for its turn, but not beyond `expiry`.
+    pub(super) fn add(
+        &mut self,
+        now: MonoTime,
+        expiry: MonoTime,
+        needs_disk: bool,
+        waiting: WaitingResponse,
+    ) {
+        let WaitingResponse { to, reader, .. } = waiting;
+        let history = self.readers.get(&reader).map(|reader| reader.history).unwrap_or_default();
+        let queue = QueueId { needs_disk, speed: history.speed() };
+        let new_place = Place { rank: history.rank(now), since: now, first_request: to };
+        let place = self.take_place(reader).unwrap_or(new_place);
+
+        let turn = (expiry, waiting.response.start());
+        self.queues.entry(queue).or_default().turns.insert((place, to), turn);
+        let previous = self.waiting.insert((expiry, to), (queue, place, waiting));
+        debug_assert!(previous.is_none(), "request {} has two responses", to.0);
+    }
+
+    /// The reader no longer needs a large response.
+    pub(super) fn give_up_place(&mut self, conn: ConnId) {
+        self.take_place(conn);
+    }
+
+    pub(super) fn on_tick(&mut self, now: MonoTime) {
+        self.queues.retain(|_, queue| {
+            while let Some(gone) = queue.absent.first_entry().filter(|first| *first.get() <= now) {
+                gone.remove();
+            }
+            !queue.turns.is_empty() || !queue.absent.is_empty()
+        });
+        debug_assert_eq!(
+            self.queues.values().map(|queue| queue.turns.len()).sum::<usize>(),
+            self.waiting.len(),
+            "each waiting response has one turn"
+        );
+
+        if !self.waiting.is_empty() {
+            self.window.on_tick(now);
+        }
+    }
+
+    /// Takes a response whose turn it is, if there is room for it. `is_pending` is false for a
+    /// request that was cancelled.
+    pub(super) fn take_next(
+        &mut self,
+        now: MonoTime,
+        high_watermark: Option<Offset>,
+        is_pending: impl Fn(RequestId) -> bool,
+    ) -> Option<WaitingResponse> {
+        for (id, queue) in &mut self.queues {
+            while self.window.has_room(*id)
+                && let Some(key) = queue.take_next(now, high_watermark)
+            {
+                let (.., next) = self.waiting.remove(&key)?;
+                if is_pending(next.to) {
+                    self.window.reserve(now, next.reader, *id, next.max_bytes);
+                    return Some(next);
+                }
+            }
+        }
+        None
+    }
+
+    /// Takes a response whose maximum wait ends at `until` or earlier, with the time at which its
+    /// reader began to wait. The reader keeps its place.
+    pub(super) fn take_expired(&mut self, until: MonoTime) -> Option<(WaitingResponse, MonoTime)> {
+        let (id, place, expired) =
+            self.waiting.first_entry().filter(|first| first.key().0 <= until)?.remove();
+        let queue = self.queues.entry(id).or_default();
+        queue.turns.remove(&(place, expired.to));
+
+        if let Some(reader) = self.readers.get_mut(&expired.reader) {
+            reader.place = Some((id, place));
+            queue.absent.insert(place, until + ABSENCE_MAX);
+        }
+        Some((expired, place.since))
     }
 
     /// When a waiting response may be due.
     pub(super) fn deadline(&self) -> Option<MonoTime> {
-        [self.from_cache.deadline(), self.from_disk.deadline()].into_iter().flatten().min()
+        let ((expiry, _), _) = self.waiting.first_key_value()?;
+        let absence_ends = self.queues.values().filter_map(|queue| queue.absent.values().next());
+        absence_ends.chain([expiry]).copied().chain(self.window.deadline()).min()
     }
 
-    fn take_expired(&mut self, until: MonoTime) -> Option<WaitingResponse> {
-        self.from_cache.take_expired(until).or_else(|| self.from_disk.take_expired(until))
-    }
-
-    fn take_place(&mut self, reader: ConnId) -> Option<Place> {
-        let place = self.places.remove(&reader)?;
-        self.from_cache.absent.remove(&place);
-        self.from_disk.absent.remove(&place);
-        Some(place)
-    }
-
-    fn keep_place(&mut self, response: &WaitingResponse) {
-        // The oldest connections are the most likely to have closed.
-        if self.places.len() >= PLACES_MAX {
-            self.places.pop_first();
+    fn take_place(&mut self, conn: ConnId) -> Option<Place> {
+        let (id, place) = self.readers.get_mut(&conn)?.place.take()?;
+        if let Some(queue) = self.queues.get_mut(&id) {
+            queue.absent.remove(&place);
         }
-        self.places.insert(response.reader, response.place);
+        Some(place)
     }
 }
 
-impl Quorum {
-    /// Sends a response to a Fetch or a FetchSnapshot, or lets it wait for its turn.
-    pub(super) fn send_within_budget(
-        &mut self,
+#[cfg(test)]
+mod tests {
+    use quorate_types::{ErrorCode, OffsetAndEpoch};
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+    const STEP: Duration = Duration::from_millis(10);
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[derive(Default)]
+    struct Leader {
+        budget: ResponseBudget,
         now: MonoTime,
-        to: RequestId,
-        response: UnreadResponse,
-    ) {
-        let Some(&PendingRequest { reader, replica, expiry, max_bytes, .. }) =
-            self.pending_requests.get(&to)
-        else {
-            return;
-        };
-
-        let place = reader.and_then(|reader| self.response_budget.take_place(reader));
-        let is_voter = replica.is_some_and(|replica| self.raft.voters().contains(replica));
-        let Some(reader) = reader.filter(|_| !is_voter && !self.is_small(&response)) else {
-            return self.send_with_bytes(to, response);
-        };
-
-        let queue = if response.start() >= Some(self.batch_cache.start_offset()) {
-            &mut self.response_budget.from_cache
-        } else {
-            &mut self.response_budget.from_disk
-        };
-        let place = place.unwrap_or((now, to));
-        queue.add(expiry, WaitingResponse { to, reader, place, max_bytes, response });
     }
 
-    /// Sends the waiting responses for which there is room, and those that cannot wait any longer.
-    pub(super) fn send_due_responses(&mut self, now: MonoTime) {
-        self.response_budget.from_cache.on_tick(now);
-        self.response_budget.from_disk.on_tick(now);
-        while let Some(next) = self.take_next_response(now) {
-            self.send_in_turn(next);
+    impl Leader {
+        fn acknowledge(&mut self, reader: u64) {
+            let name = (Some(NodeId(reader as i32)), None);
+            self.budget.on_request(self.now, ConnId::Accepted(reader), name);
         }
 
-        while let Some(expired) = self.response_budget.take_expired(now) {
-            self.response_budget.keep_place(&expired);
-            if expired.response.start() < self.raft.high_watermark() {
-                self.on_turn_missed(now, now.since(expired.place.0));
+        fn request(&mut self, reader: u64, max_bytes: usize) {
+            self.acknowledge(reader);
+            let response = UnreadResponse::Snapshot(rpc::FetchSnapshotResponse {
+                error: ErrorCode::None,
+                leadership: rpc::LeaderAndEpoch::default(),
+                id: OffsetAndEpoch::new(1, 1),
+                size: 0,
+                position: 0,
+                max_bytes: 0,
+            });
+            let to = RequestId(reader);
+            let waiting =
+                WaitingResponse { to, reader: ConnId::Accepted(reader), max_bytes, response };
+            self.budget.add(self.now, self.now + 1000 * SECOND, false, waiting);
+        }
+
+        /// Sends the responses that have their turn, and returns their readers.
+        fn step(&mut self, default_speed: Speed) -> Vec<u64> {
+            self.budget.on_tick(self.now);
+            let mut served = Vec::new();
+            while let Some(next) = self.budget.take_next(self.now, Some(Offset(1)), |_| true) {
+                self.budget.on_sent(self.now, next.reader, next.max_bytes, || default_speed);
+                served.push(next.to.0);
             }
-            self.send_shortened(expired);
+            self.now = self.now + STEP;
+            served
         }
     }
 
-    fn take_next_response(&mut self, now: MonoTime) -> Option<WaitingResponse> {
-        let ResponseBudget { from_cache, from_disk, .. } = &mut self.response_budget;
-        let committed = self.raft.high_watermark();
-        let is_pending = |to| self.pending_requests.contains_key(&to);
+    /// Sends 100 responses of 512 KiB over a shared link, to readers that connect again after two
+    /// seconds, as Kafka's brokers do. Returns the number of such retries, and the total time.
+    fn send_over_link(bytes_per_second: usize, voter_speed: Speed) -> (usize, Duration) {
+        let mut leader = Leader::default();
+        (0..100).for_each(|reader| leader.request(reader, MIB / 2));
 
-        // A voter's read must not be queued behind those of all observers.
-        if !self.disk_reads.can_start_peer_read() {
-            return from_cache.take_next(now, committed, is_pending);
+        let mut transfers = Vec::new();
+        let mut retries = 0;
+        while !transfers.is_empty() || leader.budget.deadline().is_some() {
+            assert!(retries < 1000, "the link has collapsed");
+            let now = leader.now;
+            transfers.extend(leader.step(voter_speed).into_iter().map(|reader| (reader, now, 0)));
+
+            let share = bytes_per_second / 100 / transfers.len();
+            transfers.retain_mut(|(reader, sent_at, received)| {
+                *received += share;
+                if *received >= MIB / 2 {
+                    leader.acknowledge(*reader);
+                } else if now.since(*sent_at) >= 2 * SECOND {
+                    leader.budget.on_connection_closed(now, ConnId::Accepted(*reader));
+                    leader.request(*reader, MIB / 2);
+                    retries += 1;
+                } else {
+                    return true;
+                }
+                false
+            });
         }
-        from_cache
-            .take_next(now, committed, is_pending)
-            .or_else(|| from_disk.take_next(now, committed, is_pending))
+        (retries, leader.now.since(MonoTime::ZERO))
     }
 
-    /// Sends all waiting responses shortened, so that their observers send new requests.
-    pub(super) fn end_waiting_responses(&mut self, now: MonoTime) {
-        let latest_expiry = now + self.config.raft.fetch_max_wait;
-        while let Some(waiting) = self.response_budget.take_expired(latest_expiry) {
-            self.response_budget.keep_place(&waiting);
-            self.send_shortened(waiting);
-        }
-    }
-
-    /// Counts a response with so many bytes of the log or of a snapshot.
-    pub(super) fn count_response(&mut self, request: &PendingRequest, bytes: usize) {
-        if let Some(reader) = request.reader {
-            self.response_budget.from_cache.window.correct_size(reader, bytes);
-            self.response_budget.from_disk.window.correct_size(reader, bytes);
-        }
-    }
-
-    fn send_in_turn(&mut self, mut waiting: WaitingResponse) {
-        if let UnreadResponse::Fetch(response) = &mut waiting.response {
-            if !self.refresh_high_watermark(response) {
-                return self.send_shortened(waiting);
-            }
-            if let (FetchResult::Records(range), Some(end)) =
-                (&mut response.body, self.raft.high_watermark())
-            {
-                range.end = range.end.min(end);
-            }
-        }
-        self.send_with_bytes(waiting.to, waiting.response);
-    }
-
-    /// Adds the commits during the wait of a response. Brokers of Kafka 4.0 and 4.1 do not report
-    /// their high watermark, and would learn of those commits only at the end of their next fetch.
-    ///
-    /// Returns `false` if the leadership has ended. This log may have other records by then.
-    fn refresh_high_watermark(&self, response: &mut rpc::FetchResponse) -> bool {
-        let is_current =
-            self.raft.role() == Role::Leader && response.leadership.epoch == self.raft.epoch();
-        if is_current {
-            response.high_watermark = self.raft.leader_high_watermark();
-        }
-        is_current
-    }
-
-    fn send_with_bytes(&mut self, to: RequestId, response: UnreadResponse) {
-        match response {
-            UnreadResponse::Fetch(response) => self.send_fetch_response(to, response),
-            UnreadResponse::Snapshot(response) => {
-                self.send_fetch_snapshot_response(to, response);
-            }
+    #[test]
+    fn a_narrow_link_stays_busy_with_transfers_that_meet_the_timeout_of_kafka() {
+        for mib_per_second in [2, 5, 20] {
+            let voter_speed = Speed::of_transfer(2 * SECOND / mib_per_second as u32);
+            let (retries, total) = send_over_link(mib_per_second * MIB, voter_speed);
+            assert_eq!(retries, 0, "at {mib_per_second} MiB/s");
+            assert!(total.as_secs_f64() < 1.1 * 50.0 / mib_per_second as f64, "{total:?}");
         }
     }
 
-    fn send_shortened(&mut self, waiting: WaitingResponse) {
-        match waiting.response {
-            UnreadResponse::Fetch(mut response) => {
-                self.refresh_high_watermark(&mut response);
-                self.complete_fetch(waiting.to, &response, &[]);
-            }
-            UnreadResponse::Snapshot(response) => {
-                let max_bytes = SHORTENED_CHUNK_BYTES;
-                let response = rpc::FetchSnapshotResponse { max_bytes, ..response };
-                self.send_fetch_snapshot_response(waiting.to, response);
-            }
-        }
+    #[test]
+    fn a_narrow_link_that_only_the_readers_share_does_not_collapse() {
+        let (_, total) = send_over_link(5 * MIB / 2, Speed::Fast);
+        assert!(total < 2 * 20 * SECOND, "{total:?}");
     }
 
-    /// Whether a response is known to be small, without a read of the log from disk.
-    fn is_small(&self, response: &UnreadResponse) -> bool {
-        match response {
-            UnreadResponse::Fetch(rpc::FetchResponse {
-                body: FetchResult::Records(range), ..
-            }) => self.batch_cache.has_within(range.start, range.end, SMALL_BYTES_MAX),
-            UnreadResponse::Fetch(_) => true,
-            UnreadResponse::Snapshot(response) => {
-                let rest = response.size.saturating_sub(response.position);
-                !response.error.is_none()
-                    || rest.min(response.max_bytes.into()) <= SMALL_BYTES_MAX as u64
+    #[test]
+    fn a_hundred_hostile_readers_delay_a_healthy_reader_by_one_timeout_at_most() {
+        const HEALTHY: u64 = 0;
+
+        // The milliseconds that a hostile reader takes for its responses, in turn. Optionally it
+        // then returns with another name.
+        for delays in [[60_000, 60_000], [490, 490], [0, 600], [0, 5000]] {
+            for changes_name in [false, true] {
+                let mut leader = Leader::default();
+                leader.request(HEALTHY, MIB);
+                leader.step(Speed::Fast);
+                leader.acknowledge(HEALTHY);
+                leader.now = leader.now + 30 * SECOND;
+
+                let mut due = BTreeMap::from_iter((0..=100).map(|reader| (reader, leader.now)));
+                let mut turn_counts = BTreeMap::new();
+                let mut healthy_due = leader.now;
+                for _ in 0..6000 {
+                    due.retain(|reader, at| {
+                        if *at <= leader.now {
+                            leader.request(*reader, MIB);
+                        }
+                        *at > leader.now
+                    });
+
+                    for reader in leader.step(Speed::Fast) {
+                        if reader == HEALTHY {
+                            leader.acknowledge(HEALTHY);
+                            healthy_due = leader.now + SECOND;
+                            due.insert(HEALTHY, healthy_due);
+                            continue;
+                        }
+                        let count = turn_counts.entry(reader).or_insert(0);
+                        let next = if changes_name && *count == 1 { reader + 100 } else { reader };
+                        due.insert(next, leader.now + Duration::from_millis(delays[*count % 2]));
+                        *count += 1;
+                    }
+
+                    let wait = leader.now.since(healthy_due);
+                    assert!(
+                        wait <= SECOND / 2 + STEP,
+                        "{delays:?}, {changes_name}: {}",
+                        leader.now
+                    );
+                }
             }
         }
     }

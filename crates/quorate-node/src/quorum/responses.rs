@@ -1,24 +1,17 @@
-//! Responses to peers: converts Raft's responses to Kafka's messages, and adds the bytes of batches
-//! and snapshots.
+//! Responses to peers: converts Raft's responses to Kafka's messages.
 
-use bytes::Bytes;
 use quorate_protocol::messages::{
     self, AddRaftVoterResponse, DescribeQuorumResponse, FetchResponse, FetchSnapshotResponse,
     RemoveRaftVoterResponse, Response, TransferLeaderResponse, UpdateRaftVoterResponse,
 };
-use quorate_raft::RequestId;
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
 use quorate_types::{Endpoint, ErrorCode, METADATA_TOPIC, NodeId, Offset, OffsetAndEpoch, Uuid};
 
 use super::conversions::{
     concat_batches, default_error_message, directory_to_wire, endpoints_to_wire, pick_endpoint,
 };
-use super::handover::OWN_REQUEST;
-use super::response_budget::UnreadResponse;
-use super::{PendingRead, Quorum};
 use crate::batch_cache::EncodedBatch;
-use crate::disk::{DiskJob, DiskJobError};
-use crate::io::{NodeOutput, Now};
+use crate::io::Now;
 
 /// The leader's endpoint in a response, if it is known. Each message has its own type for it.
 macro_rules! node_endpoints {
@@ -59,205 +52,58 @@ macro_rules! epoch_response {
     }};
 }
 
-impl Quorum {
-    /// The response to a DescribeQuorum request of that version, with the directories of static
-    /// voters.
-    pub fn describe(&self, now: Now, version: i16) -> DescribeQuorumResponse {
-        describe_quorum_response_to_wire(now, &self.raft.describe_quorum(now.mono), version)
-    }
-
-    /// Sends a response of Raft.
-    pub(super) fn send_response(&mut self, now: Now, to: RequestId, mut response: rpc::Response) {
-        if let (OWN_REQUEST, rpc::Response::TransferLeader(response)) = (to, &response) {
-            return self.on_own_transfer_ended(response);
+/// The message for a response without records. Fetch and FetchSnapshot have their own functions.
+pub(super) fn response_to_wire(
+    now: Now,
+    response: rpc::Response,
+    version: i16,
+    listener: &str,
+) -> Response {
+    match response {
+        rpc::Response::Vote(response) => {
+            let granted = response.granted;
+            epoch_response!(vote::VoteResponse, response, listener, vote_granted: granted)
         }
-
-        // The request may have been cancelled.
-        let Some(request) = self.pending_requests.get(&to).cloned() else {
-            return;
-        };
-
-        let has_endpoints = request.version >= first_version_with_endpoints(&response);
-        if let Some(leadership) = leadership_in_response(&mut response) {
-            self.select_leader_endpoint(leadership, &request.listener);
-
-            // The response could not be encoded with them.
-            if !has_endpoints {
-                leadership.endpoints.clear();
-            }
+        rpc::Response::BeginQuorumEpoch(response) => {
+            epoch_response!(begin_quorum_epoch::BeginQuorumEpochResponse, response, listener)
         }
-
-        let listener = &request.listener;
-        let response = match response {
-            rpc::Response::Fetch(response) => {
-                return self.send_within_budget(now.mono, to, UnreadResponse::Fetch(response));
-            }
-            rpc::Response::FetchSnapshot(response) => {
-                return self.send_within_budget(now.mono, to, UnreadResponse::Snapshot(response));
-            }
-            rpc::Response::Vote(response) => {
-                let granted = response.granted;
-                epoch_response!(vote::VoteResponse, response, listener, vote_granted: granted)
-            }
-            rpc::Response::BeginQuorumEpoch(response) => {
-                epoch_response!(begin_quorum_epoch::BeginQuorumEpochResponse, response, listener)
-            }
-            rpc::Response::EndQuorumEpoch(response) => {
-                epoch_response!(end_quorum_epoch::EndQuorumEpochResponse, response, listener)
-            }
-            rpc::Response::DescribeQuorum(response) => Response::DescribeQuorum(
-                describe_quorum_response_to_wire(now, &response, request.version),
-            ),
-            rpc::Response::AddVoter(response) => Response::AddRaftVoter(AddRaftVoterResponse {
+        rpc::Response::EndQuorumEpoch(response) => {
+            epoch_response!(end_quorum_epoch::EndQuorumEpochResponse, response, listener)
+        }
+        rpc::Response::DescribeQuorum(response) => {
+            Response::DescribeQuorum(describe_quorum_response_to_wire(now, &response, version))
+        }
+        rpc::Response::AddVoter(response) => Response::AddRaftVoter(AddRaftVoterResponse {
+            error_code: response.error,
+            error_message: response.message,
+            ..Default::default()
+        }),
+        rpc::Response::RemoveVoter(response) => {
+            Response::RemoveRaftVoter(RemoveRaftVoterResponse {
                 error_code: response.error,
                 error_message: response.message,
                 ..Default::default()
-            }),
-            rpc::Response::RemoveVoter(response) => {
-                Response::RemoveRaftVoter(RemoveRaftVoterResponse {
-                    error_code: response.error,
-                    error_message: response.message,
-                    ..Default::default()
-                })
-            }
-            rpc::Response::UpdateVoter(response) => {
-                Response::UpdateRaftVoter(update_voter_response_to_wire(&response, listener))
-            }
-            rpc::Response::TransferLeader(response) => Response::from(TransferLeaderResponse {
-                error_code: response.error,
-                error_message: response.message,
-                successor_id: NodeId::to_wire(response.successor),
-                ..Default::default()
-            }),
-            // Raft never receives an ApiVersions request.
-            rpc::Response::ApiVersions(_) => return,
-        };
-
-        self.pending_requests.remove(&to);
-        self.queue_response(to.0, response);
-    }
-
-    /// Selects the leader's endpoint on that listener. If it has none there, the response names no
-    /// leader, except on the controllers' listener: the client could not connect to it, and Kafka's
-    /// brokers terminate on a leader without an endpoint.
-    fn select_leader_endpoint(&self, leadership: &mut LeaderAndEpoch, listener: &str) {
-        let own = &self.config.raft;
-        if leadership.leader == Some(own.local.id) && !own.endpoints.is_empty() {
-            leadership.endpoints.clone_from(&own.endpoints);
+            })
         }
-
-        let is_default = listener == self.config.listener;
-        let known = pick_endpoint(&leadership.endpoints, listener)
-            .filter(|endpoint| is_default || endpoint.name == listener)
-            .cloned();
-        if known.is_none() && !is_default {
-            leadership.leader = None;
+        rpc::Response::UpdateVoter(response) => {
+            Response::UpdateRaftVoter(update_voter_response_to_wire(&response, listener))
         }
-        leadership.endpoints = known.into_iter().collect();
-    }
-
-    /// Adds the batches from the cache or from disk, and responds.
-    pub(super) fn send_fetch_response(&mut self, to: RequestId, response: rpc::FetchResponse) {
-        let FetchResult::Records(range) = &response.body else {
-            return self.complete_fetch(to, &response, &[]);
-        };
-        let Some(request) = self.pending_requests.get(&to) else {
-            return;
-        };
-
-        let limit = request.max_bytes;
-        match self.batch_cache.read(range.start, range.end, limit) {
-            Some(batches) => {
-                // A response of the leader of an epoch holds no records of a later one.
-                let epoch = response.leadership.epoch;
-                let records: Vec<_> =
-                    batches.into_iter().take_while(|batch| batch.epoch <= epoch).collect();
-                self.complete_fetch(to, &response, &records);
-            }
-            None => {
-                let range = range.clone();
-                let read = PendingRead::Fetch { request: to, response: Box::new(response) };
-                self.read_from_disk(range, limit, read);
-            }
+        rpc::Response::TransferLeader(response) => Response::from(TransferLeaderResponse {
+            error_code: response.error,
+            error_message: response.message,
+            successor_id: NodeId::to_wire(response.successor),
+            ..Default::default()
+        }),
+        rpc::Response::Fetch(_)
+        | rpc::Response::FetchSnapshot(_)
+        | rpc::Response::ApiVersions(_) => {
+            unreachable!("{response:?} is not converted here")
         }
-    }
-
-    /// Responds to a fetch with these batches.
-    pub(super) fn complete_fetch(
-        &mut self,
-        to: RequestId,
-        response: &rpc::FetchResponse,
-        records: &[EncodedBatch],
-    ) {
-        if let Some(request) = self.pending_requests.remove(&to) {
-            self.count_response(&request, records.iter().map(|batch| batch.bytes.len()).sum());
-            let response = fetch_response_to_wire(response, records, &request.listener);
-            self.queue_response(to.0, Response::Fetch(response));
-        }
-    }
-
-    /// Adds the chunk from disk, and responds.
-    pub(super) fn send_fetch_snapshot_response(
-        &mut self,
-        to: RequestId,
-        response: rpc::FetchSnapshotResponse,
-    ) {
-        if !self.pending_requests.contains_key(&to) {
-            return;
-        }
-        if !response.error.is_none() {
-            return self.complete_fetch_snapshot(to, response, Ok(Bytes::new()));
-        }
-
-        let id = response.id;
-        let position = response.position;
-        let max_bytes = response.max_bytes as usize;
-        let read = PendingRead::Snapshot { request: to, response: Box::new(response) };
-        let job = self.disk_reads.start_read(read, |token| DiskJob::ReadSnapshot {
-            token,
-            id,
-            position,
-            max_bytes,
-        });
-        self.outputs.extend(job.map(NodeOutput::Disk));
-    }
-
-    /// Responds to a FetchSnapshot request with this chunk.
-    pub(super) fn complete_fetch_snapshot(
-        &mut self,
-        to: RequestId,
-        raft_response: rpc::FetchSnapshotResponse,
-        chunk: Result<Bytes, DiskJobError>,
-    ) {
-        let Some(request) = self.pending_requests.remove(&to) else {
-            return;
-        };
-
-        let (error, chunk) = match chunk {
-            Ok(chunk) => (raft_response.error, chunk),
-            // The snapshot may have been deleted meanwhile. With this error the peer returns to
-            // Fetch, which names the current one.
-            Err(_) => (ErrorCode::SnapshotNotFound, Bytes::new()),
-        };
-        self.count_response(&request, chunk.len());
-
-        let mut response =
-            fetch_snapshot_response_to_wire(&raft_response.leadership, error, &request.listener);
-        let partition = response.topics.first_mut().and_then(|topic| topic.partitions.first_mut());
-        if let Some(partition) = partition {
-            partition.snapshot_id.end_offset = raft_response.id.offset.0;
-            partition.snapshot_id.epoch = raft_response.id.epoch.0;
-            partition.size = i64::try_from(raft_response.size).unwrap_or(i64::MAX);
-            partition.position = i64::try_from(raft_response.position).unwrap_or(i64::MAX);
-            partition.unaligned_records = chunk;
-        }
-
-        self.queue_response(to.0, Response::FetchSnapshot(response));
     }
 }
 
 /// The first version of a response that can name the leader's endpoint.
-fn first_version_with_endpoints(response: &rpc::Response) -> i16 {
+pub(super) fn first_version_with_endpoints(response: &rpc::Response) -> i16 {
     match response {
         rpc::Response::Fetch(_) => 16,
         rpc::Response::UpdateVoter(_) => 0,
@@ -266,7 +112,7 @@ fn first_version_with_endpoints(response: &rpc::Response) -> i16 {
 }
 
 /// The leader and epoch in a response, if it has them.
-fn leadership_in_response(response: &mut rpc::Response) -> Option<&mut LeaderAndEpoch> {
+pub(super) fn leadership_in_response(response: &mut rpc::Response) -> Option<&mut LeaderAndEpoch> {
     match response {
         rpc::Response::Vote(response) => Some(&mut response.leadership),
         rpc::Response::BeginQuorumEpoch(response)
@@ -288,7 +134,7 @@ fn leader_endpoint<'a>(
     Some((leader.0, endpoint))
 }
 
-fn fetch_response_to_wire(
+pub(super) fn fetch_response_to_wire(
     response: &rpc::FetchResponse,
     records: &[EncodedBatch],
     listener: &str,
@@ -370,7 +216,7 @@ fn update_voter_response_to_wire(
     response
 }
 
-fn describe_quorum_response_to_wire(
+pub(super) fn describe_quorum_response_to_wire(
     now: Now,
     response: &rpc::DescribeQuorumResponse,
     version: i16,

@@ -1,25 +1,23 @@
 //! Decides how many bytes of large responses may be in flight at once.
 //!
 //! Many responses that share a narrow link are all slow, and Kafka's brokers discard each one after
-//! two seconds. The leader does not know its bandwidth, so it adapts as TCP does. The next request
-//! of a reader is the acknowledgement.
+//! two seconds. The leader does not know its bandwidth, so it adapts as TCP does. The window grows
+//! by half of each response that is acknowledged in time, and shrinks by each other response.
 //!
-//! | A response | The window | The timeout of later responses |
-//! |---|---|---|
-//! | is acknowledged in time | grows by half its size | twice its time |
-//! | is acknowledged later | shrinks by its size | twice its time |
-//! | times out, and no longer counts | shrinks by its size | twice its timeout |
+//! Each queue can always use the smallest window, whatever the readers of the other queues do.
 //!
-//! A timeout discards nothing. It only keeps a reader that has stopped from holding up the others.
+//! A response stops counting after its timeout, or when its connection closes. The timeout discards
+//! nothing. It only keeps a reader that has stopped from holding up the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_types::MonoTime;
 
+use super::response_budget::QueueId;
 use crate::io::ConnId;
 
-/// Two windows take at most a quarter of the default memory for connections.
+/// All eight queues together take about a third of the default memory for connections.
 const WINDOW_MIN: usize = 2 << 20;
 const WINDOW_MAX: usize = 8 << 20;
 
@@ -30,80 +28,79 @@ const TRANSFER_TIME_MAX: Duration = Duration::from_secs(1);
 /// and then a smaller window would only make the others wait.
 const SUFFICIENT_BYTES_PER_SECOND: u32 = 128 << 10;
 
-const TIMEOUT_MIN: Duration = Duration::from_millis(500);
-const TIMEOUT_MAX: Duration = Duration::from_secs(8);
-
 /// After this time without a response, the link may have changed.
 const IDLE_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
 struct Transfer {
+    queue: QueueId,
     bytes: usize,
-    sent_at: MonoTime,
-    timeout: Duration,
+    /// `None` while the response is read from the disk.
+    expires_at: Option<MonoTime>,
 }
 
 #[derive(Debug)]
 pub(super) struct SendWindow {
     in_flight: BTreeMap<ConnId, Transfer>,
     size: usize,
-    timeout: Duration,
     last_sent_at: MonoTime,
 }
 
 impl Default for SendWindow {
     fn default() -> SendWindow {
-        SendWindow {
-            in_flight: BTreeMap::new(),
-            size: WINDOW_MIN,
-            timeout: TIMEOUT_MIN,
-            last_sent_at: MonoTime::ZERO,
-        }
+        SendWindow { in_flight: BTreeMap::new(), size: WINDOW_MIN, last_sent_at: MonoTime::ZERO }
     }
 }
 
 impl SendWindow {
-    pub(super) fn has_room(&self) -> bool {
-        self.in_flight.values().map(|transfer| transfer.bytes).sum::<usize>() < self.size
+    pub(super) fn has_room(&self, queue: QueueId) -> bool {
+        let all = self.in_flight.values();
+        let own = all.clone().filter(|transfer| transfer.queue == queue);
+        all.map(|transfer| transfer.bytes).sum::<usize>() < self.size
+            || own.map(|transfer| transfer.bytes).sum::<usize>() < WINDOW_MIN
     }
 
     /// A response of about so many bytes has its turn.
-    pub(super) fn on_sent(&mut self, now: MonoTime, reader: ConnId, bytes: usize) {
+    pub(super) fn reserve(&mut self, now: MonoTime, reader: ConnId, queue: QueueId, bytes: usize) {
+        debug_assert!(self.has_room(queue), "a response exceeds the window");
         if now.since(self.last_sent_at) >= IDLE_TIME {
-            *self = SendWindow::default();
+            self.size = WINDOW_MIN;
         }
         self.last_sent_at = now;
-        self.in_flight.insert(reader, Transfer { bytes, sent_at: now, timeout: self.timeout });
+        self.in_flight.insert(reader, Transfer { queue, bytes, expires_at: None });
     }
 
     /// The size of a response is known only when it has been read from the disk.
-    pub(super) fn correct_size(&mut self, reader: ConnId, bytes: usize) {
+    pub(super) fn on_sent(&mut self, reader: ConnId, bytes: usize, expires_at: MonoTime) {
         if let Some(transfer) = self.in_flight.get_mut(&reader) {
             transfer.bytes = bytes;
+            transfer.expires_at = Some(expires_at);
         }
     }
 
+    /// Frees the room of a response that says nothing about the link.
+    pub(super) fn release(&mut self, reader: ConnId) {
+        self.in_flight.remove(&reader);
+    }
+
     /// `has_deadline` says that the reader may be one of Kafka's.
-    pub(super) fn on_acknowledged(&mut self, now: MonoTime, reader: ConnId, has_deadline: bool) {
-        let Some(Transfer { bytes, sent_at, .. }) = self.in_flight.remove(&reader) else {
+    pub(super) fn on_acknowledged(&mut self, reader: ConnId, time: Duration, has_deadline: bool) {
+        let Some(Transfer { bytes, .. }) = self.in_flight.remove(&reader) else {
             return;
         };
 
-        let time = now.since(sent_at);
         let has_sufficient_rate =
             time <= Duration::from_secs(bytes as u64) / SUFFICIENT_BYTES_PER_SECOND;
         let is_fast = time <= TRANSFER_TIME_MAX || (has_sufficient_rate && !has_deadline);
         let size = if is_fast { self.size + bytes / 2 } else { self.size.saturating_sub(bytes) };
         self.size = size.clamp(WINDOW_MIN, WINDOW_MAX);
-        self.timeout = (2 * time).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
     }
 
     pub(super) fn on_tick(&mut self, now: MonoTime) {
         self.in_flight.retain(|_, transfer| {
-            let has_timed_out = now.since(transfer.sent_at) >= transfer.timeout;
+            let has_timed_out = transfer.expires_at.is_some_and(|at| at <= now);
             if has_timed_out {
                 self.size = self.size.saturating_sub(transfer.bytes).max(WINDOW_MIN);
-                self.timeout = self.timeout.max(2 * transfer.timeout).min(TIMEOUT_MAX);
             }
             !has_timed_out
         });
@@ -111,53 +108,6 @@ impl SendWindow {
 
     /// When the next response times out.
     pub(super) fn deadline(&self) -> Option<MonoTime> {
-        self.in_flight.values().map(|transfer| transfer.sent_at + transfer.timeout).min()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: usize = 1 << 20;
-    const STEP: Duration = Duration::from_millis(10);
-
-    /// Sends 100 responses of 512 KiB over a shared link. Returns the longest transfer after the
-    /// first 20, and the total time.
-    fn send_over_link(bytes_per_second: usize) -> (Duration, Duration) {
-        let mut window = SendWindow::default();
-        let mut readers = 0..100;
-        let mut transfers = Vec::new();
-        let mut now = MonoTime::ZERO;
-        let mut longest = Duration::ZERO;
-        while !readers.is_empty() || !transfers.is_empty() {
-            window.on_tick(now);
-            while window.has_room()
-                && let Some(reader) = readers.next()
-            {
-                window.on_sent(now, ConnId::Accepted(reader), MIB / 2);
-                transfers.push((reader, now, 0));
-            }
-
-            now = now + STEP;
-            let share = bytes_per_second / 100 / transfers.len();
-            transfers.iter_mut().for_each(|(_, _, received)| *received += share);
-            for (reader, sent_at, _) in transfers.extract_if(.., |it| it.2 >= MIB / 2) {
-                window.on_acknowledged(now, ConnId::Accepted(reader), true);
-                if reader >= 20 {
-                    longest = longest.max(now.since(sent_at));
-                }
-            }
-        }
-        (longest, now.since(MonoTime::ZERO))
-    }
-
-    #[test]
-    fn a_narrow_link_stays_busy_with_transfers_that_meet_the_timeout_of_kafka() {
-        for mib_per_second in [2, 5, 20] {
-            let (longest, total) = send_over_link(mib_per_second * MIB);
-            assert!(longest < Duration::from_secs(2), "{longest:?} at {mib_per_second} MiB/s");
-            assert!(total.as_secs_f64() < 1.1 * 50.0 / mib_per_second as f64, "{total:?}");
-        }
+        self.in_flight.values().filter_map(|transfer| transfer.expires_at).min()
     }
 }

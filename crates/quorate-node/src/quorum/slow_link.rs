@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use quorate_types::MonoTime;
 
-use super::Quorum;
+use super::local_replica::LocalReplica;
+use super::outbox::Outbox;
 use crate::io::Address;
 
 /// A response that takes this long from its first byte is slow.
@@ -24,58 +25,57 @@ pub(super) struct LinkMonitor {
     finding: Option<(String, MonoTime)>,
 }
 
-impl Quorum {
-    /// Whether any records that this node lacks are on their way, or wait for their commit: a
-    /// response is arriving, or the leader responds.
-    pub fn is_catching_up(&self, now: MonoTime) -> bool {
-        self.is_receiving(now) || self.live_leader(now).is_some()
-    }
-
-    pub(super) fn is_receiving(&self, now: MonoTime) -> bool {
-        let timeout = self.config.raft.fetch_timeout / 2;
-        self.link_monitor.received_at.is_some_and(|at| now.since(at) < timeout)
+impl LinkMonitor {
+    pub(super) fn is_receiving(&self, local: &LocalReplica, now: MonoTime) -> bool {
+        let timeout = local.config.raft.fetch_timeout / 2;
+        self.received_at.is_some_and(|at| now.since(at) < timeout)
     }
 
     /// The current evidence of a slow link, as a clause.
     pub(super) fn slow_link(&self) -> Option<String> {
-        self.link_monitor.finding.as_ref().map(|(text, _)| text.clone())
+        self.finding.as_ref().map(|(text, _)| text.clone())
     }
 
     pub(super) fn on_partial_response(
         &mut self,
+        outbox: &mut Outbox,
         now: MonoTime,
         from: &Address,
         bytes: usize,
         elapsed: Duration,
     ) {
-        self.link_monitor.received_at = Some(now);
+        self.received_at = Some(now);
         if elapsed >= SLOW_RESPONSE_TIME {
             let rate = bytes as u128 / elapsed.as_millis();
-            self.report_slow_link(now, format!("responses from {from} arrive at {rate} KB/s"));
+            self.report_slow_link(
+                outbox,
+                now,
+                format!("responses from {from} arrive at {rate} KB/s"),
+            );
         }
     }
 
-    pub(super) fn on_turn_missed(&mut self, now: MonoTime, waited: Duration) {
+    pub(super) fn on_turn_missed(&mut self, outbox: &mut Outbox, now: MonoTime, waited: Duration) {
         if waited >= SLOW_TURN_TIME {
             let seconds = waited.as_secs();
             let text = format!("nodes have waited {seconds} s for the log while others receive it");
-            self.report_slow_link(now, text);
+            self.report_slow_link(outbox, now, text);
         }
     }
 
-    pub(super) fn expire_slow_link(&mut self, now: MonoTime) {
-        let finding = &mut self.link_monitor.finding;
+    pub(super) fn expire_slow_link(&mut self, outbox: &mut Outbox, now: MonoTime) {
+        let finding = &mut self.finding;
         if finding.take_if(|(_, at)| now.since(*at) >= FINDING_LIFETIME).is_some() {
-            self.warn("no transfer of this node is slow any more".to_owned());
+            outbox.warn("no transfer of this node is slow any more".to_owned());
         }
     }
 
-    fn report_slow_link(&mut self, now: MonoTime, evidence: String) {
-        if self.link_monitor.finding.is_none() {
-            self.warn(format!(
+    fn report_slow_link(&mut self, outbox: &mut Outbox, now: MonoTime, evidence: String) {
+        if self.finding.is_none() {
+            outbox.warn(format!(
                 "a link of this node is slow: {evidence}; check its bandwidth and losses"
             ));
         }
-        self.link_monitor.finding = Some((evidence, now));
+        self.finding = Some((evidence, now));
     }
 }

@@ -1,33 +1,16 @@
 //! Connects the schedule of the [snapshots](crate::snapshots) that a node writes with the disk and
 //! Raft.
 
-use bytes::Bytes;
 use quorate_engine::StateSnapshot;
 use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_raft::RaftInput;
 use quorate_types::{KRaftVersion, Offset, OffsetAndEpoch};
 
-use super::disk_reads::PendingRead;
-use super::{CommittedRead, Quorum, QuorumEvent};
-use crate::batch_cache::EncodedBatch;
+use super::{Quorum, QuorumEvent};
 use crate::disk::{DiskJob, DiskJobError};
-use crate::io::{NodeFailure, NodeOutput, Now};
+use crate::io::{NodeOutput, Now};
 use crate::replica::CodecError;
 use crate::snapshots::{SnapshotContent, SnapshotProgress};
-
-/// Bytes of a snapshot that are loaded at a time: some thousand records, which take a few
-/// milliseconds.
-const LOAD_CHUNK_BYTES: usize = 256 * 1024;
-
-/// A snapshot that is being loaded.
-#[derive(Debug)]
-pub(super) struct SnapshotLoad {
-    id: OffsetAndEpoch,
-    /// How many bytes the state machine has taken.
-    position: u64,
-    /// The next chunk, once the disk has read it. It is empty at the end of the file.
-    chunk: Option<Bytes>,
-}
 
 impl Quorum {
     /// The node has published its state up to `end`. Starts a snapshot if one is due.
@@ -45,10 +28,9 @@ impl Quorum {
             OffsetAndEpoch,
         ) -> Result<Box<dyn SnapshotContent>, CodecError>,
     ) {
-        self.catch_up.published_end = end;
-        self.update_readiness(now.mono);
+        self.readiness.on_published(&self.local, now.mono, end);
 
-        if !self.snapshot_scheduler.on_state_published(now.mono, end, self.raft.log_end()) {
+        if !self.snapshot_scheduler.on_state_published(now.mono, end, self.local.raft.log_end()) {
             return;
         }
         let Some(StateSnapshot { state, end: id, last_append_time }) = snapshot else {
@@ -56,20 +38,20 @@ impl Quorum {
         };
 
         // While a snapshot is loaded, the published state is one that it is about to replace.
-        if self.snapshot_load.is_some() || !self.raft.is_valid_snapshot_id(id) {
+        if self.reader.is_loading_snapshot() || !self.local.raft.is_valid_snapshot_id(id) {
             return;
         }
 
         // The snapshot will replace the log's control records, so it has to carry the voters as of
         // its end (KIP-853). A static quorum has none in its log.
-        let (version, voters) = self.raft.version_and_voters_before(id.offset);
+        let (version, voters) = self.local.raft.version_and_voters_before(id.offset);
         let quorum =
             if version > KRaftVersion::STATIC { Some((version, voters.clone())) } else { None };
         let header = SnapshotHeader {
             last_contained_log_timestamp: last_append_time,
             quorum,
-            epochs: self.epoch_history.starts_before(id.offset).to_vec(),
-            recoveries: self.recoveries().to_vec(),
+            epochs: self.local.epoch_history.starts_before(id.offset).to_vec(),
+            recoveries: self.local.recoveries().to_vec(),
         };
 
         let content = content(state, &header, id);
@@ -99,87 +81,17 @@ impl Quorum {
             self.counts.last_snapshot = (size, now.mono);
             self.step_raft(now, RaftInput::SnapshotAdded { id, size });
             self.report_log_start(now);
-            self.events.push_back(QuorumEvent::SnapshotWritten(id));
+            self.outbox.report(QuorumEvent::SnapshotWritten(id));
         }
 
         let next = self.snapshot_scheduler.on_snapshot_step_done(id, result);
         self.continue_snapshot(now, next);
     }
 
-    /// Starts to load a snapshot, which replaces the applied state.
-    pub(super) fn load_snapshot(&mut self, id: OffsetAndEpoch) {
-        self.snapshot_load = Some(SnapshotLoad { id, position: 0, chunk: None });
-        self.read_snapshot_chunk(id, 0);
-    }
-
-    /// The next chunk of the snapshot that is being loaded, if the disk has read it.
-    pub(super) fn next_snapshot_chunk(&mut self) -> CommittedRead {
-        let Some(loading) = &mut self.snapshot_load else {
-            return CommittedRead::Pending;
-        };
-        let id = loading.id;
-
-        // The last chunk completes the state, which is not shown before the first contact with a
-        // leader.
-        let is_available = |chunk: &mut Bytes| !chunk.is_empty() || self.has_contacted_leader;
-        let Some(chunk) = loading.chunk.take_if(is_available) else {
-            return CommittedRead::Pending;
-        };
-
-        if chunk.is_empty() {
-            self.snapshot_load = None;
-            self.counts.snapshots_loaded += 1;
-        } else {
-            loading.position += chunk.len() as u64;
-            let position = loading.position;
-            self.read_snapshot_chunk(id, position);
-        }
-        CommittedRead::Snapshot { id, chunk }
-    }
-
-    fn read_snapshot_chunk(&mut self, id: OffsetAndEpoch, position: u64) {
-        let job = self.disk_reads.start_read(PendingRead::Load { id }, |token| {
-            DiskJob::ReadSnapshot { token, id, position, max_bytes: LOAD_CHUNK_BYTES }
-        });
-        self.outputs.extend(job.map(NodeOutput::Disk));
-    }
-
-    /// The disk has read a chunk of a snapshot for this node.
-    pub(super) fn on_snapshot_chunk_read(
-        &mut self,
-        now: Now,
-        id: OffsetAndEpoch,
-        chunk: Result<Bytes, DiskJobError>,
-    ) {
-        // Raft may have requested a later snapshot meanwhile.
-        let Some(loading) = self.snapshot_load.as_mut().filter(|loading| loading.id == id) else {
-            return;
-        };
-        match chunk {
-            Ok(chunk) => {
-                if chunk.is_empty() {
-                    self.snapshot_scheduler.on_snapshot_loaded(now.mono, loading.position);
-                }
-                loading.chunk = Some(chunk);
-                self.events.push_back(QuorumEvent::ReadReady);
-            }
-            Err(error) => {
-                self.events.push_back(QuorumEvent::Fatal(NodeFailure::Disk(error.to_string())))
-            }
-        }
-    }
-
-    /// Counts batches that are read to be applied.
-    pub(super) fn count_applied_batches(&mut self, batches: &[EncodedBatch]) {
-        for batch in batches {
-            self.snapshot_scheduler.on_batch_read(batch.base, batch.end, batch.bytes.len());
-        }
-    }
-
     /// Starts the cleanup of old snapshots if it is due.
     pub(super) fn clean_snapshots(&mut self, now: Now) {
         let job = self.snapshot_scheduler.take_due_cleanup(now);
-        self.outputs.extend(job.map(NodeOutput::Disk));
+        self.outbox.outputs.extend(job.map(NodeOutput::Disk));
     }
 
     /// The cleanup of old snapshots has finished.
@@ -197,7 +109,7 @@ impl Quorum {
             }
             Err(error) => {
                 let text = format!("cannot delete old snapshots: {error}");
-                self.events.push_back(QuorumEvent::Warning(text));
+                self.outbox.warn(text);
             }
         }
     }
@@ -205,7 +117,7 @@ impl Quorum {
     /// Reports a cleanup to Raft, once Raft knows the snapshot that covers the deleted records.
     /// Another thread publishes that snapshot, so the cleanup's result can arrive first.
     fn report_log_start(&mut self, now: Now) {
-        let latest = self.raft.latest_snapshot().unwrap_or_default();
+        let latest = self.local.raft.latest_snapshot().unwrap_or_default();
         let unreported = &mut self.snapshot_scheduler.unreported_log_start;
         if let Some(earliest) = unreported.take_if(|id| *id <= latest && id.offset <= latest.offset)
         {
@@ -216,10 +128,10 @@ impl Quorum {
     /// Runs the next step of a snapshot, if there is one, or reports why it ended.
     fn continue_snapshot(&mut self, now: Now, next: Result<Option<DiskJob>, DiskJobError>) {
         match next {
-            Ok(job) => self.outputs.extend(job.map(NodeOutput::Disk)),
+            Ok(job) => self.outbox.outputs.extend(job.map(NodeOutput::Disk)),
             Err(error) => {
                 let text = format!("a snapshot could not be written: {error}");
-                self.events.push_back(QuorumEvent::Warning(text));
+                self.outbox.warn(text);
                 self.snapshot_scheduler.on_snapshot_failed(now.mono, error);
             }
         }

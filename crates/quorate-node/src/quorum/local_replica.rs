@@ -1,0 +1,66 @@
+//! This node's Raft and log. All parts of a [`Quorum`](super::Quorum) read this state, and only the
+//! quorum itself changes it.
+
+use bytes::Bytes;
+use quorate_raft::Raft;
+use quorate_types::{Epoch, EpochHistory, NodeId, Offset, RecoveryPoint};
+
+use super::QuorumConfig;
+use super::conversions::pick_endpoint;
+use crate::batch_cache::BatchCache;
+use crate::io::Address;
+
+#[derive(Debug)]
+pub(super) struct LocalReplica {
+    pub(super) config: QuorumConfig,
+    pub(super) raft: Raft<Bytes>,
+    pub(super) batch_cache: BatchCache,
+    pub(super) epoch_history: EpochHistory,
+}
+
+impl LocalReplica {
+    /// Checks the invariants that hold once all outputs of Raft are executed.
+    pub(super) fn debug_assert_invariants(&self) {
+        let cache = &self.batch_cache;
+        if self.raft.is_failed() {
+            return;
+        }
+        debug_assert_eq!(cache.end_offset(), self.raft.log_end(), "the cache ends with the log");
+        debug_assert!(
+            cache.start_offset() <= self.raft.durable_end(),
+            "the records before {} are neither cached nor written",
+            cache.start_offset()
+        );
+    }
+
+    pub(super) fn recoveries(&self) -> &[RecoveryPoint] {
+        self.epoch_history.recoveries()
+    }
+
+    /// All records of this log before that offset are known to be committed.
+    pub(super) fn known_committed_end(&self) -> Offset {
+        let high_watermark = self.raft.high_watermark().unwrap_or_default();
+        high_watermark.max(self.epoch_history.committed_end())
+    }
+
+    /// The epoch of the record before `end`, also if the record is deleted.
+    pub(super) fn epoch_before(&self, end: Offset) -> Option<Epoch> {
+        let remembered = || Some(self.epoch_history.start_of_epoch_at(end - 1)?.epoch);
+        self.raft.epoch_before(end).or_else(remembered)
+    }
+
+    /// The address of a voter on the controllers' listener, if known.
+    pub(super) fn voter_address(&self, id: NodeId) -> Option<Address> {
+        let listener = &self.config.listener;
+        let voter = self.raft.voters().get(id);
+        if let Some(endpoint) = voter.and_then(|voter| pick_endpoint(&voter.endpoints, listener)) {
+            return Some(Address::from(endpoint));
+        }
+
+        // An observer may know the leader before it has fetched the voter set.
+        if self.raft.leader() != Some(id) {
+            return None;
+        }
+        pick_endpoint(&self.raft.leader_endpoints(), listener).map(Address::from)
+    }
+}
