@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_node::disk::{DiskDone, DiskJob, DiskWorker};
+use quorate_node::disk::{DiskDone, DiskJob, DiskWorker, DiskWrite};
 use quorate_storage::vfs::{Crash, MemVfs};
 use quorate_types::Rng;
 
@@ -20,6 +20,8 @@ pub enum DiskHealth {
     Good,
     /// So many times the normal latency.
     Slow(u32),
+    /// Each sync of the log's thread takes this long, and a round can need several syncs.
+    SlowSyncs(Duration),
     /// No job ends.
     Hanging,
 }
@@ -123,12 +125,31 @@ impl SimDisk {
     }
 
     /// The duration of a round.
-    pub fn latency(&self, rng: &mut Rng, (from, to): (Duration, Duration)) -> Duration {
+    pub fn latency(
+        &self,
+        thread: DiskThread,
+        rng: &mut Rng,
+        (from, to): (Duration, Duration),
+    ) -> Duration {
         let usual = rng.duration(from, to);
         match self.health {
             DiskHealth::Slow(times) => usual * times,
-            DiskHealth::Good | DiskHealth::Hanging => usual,
+            DiskHealth::SlowSyncs(time) if thread == DiskThread::Log => {
+                usual + time * self.sync_count()
+            }
+            DiskHealth::Good | DiskHealth::Hanging | DiskHealth::SlowSyncs(_) => usual,
         }
+    }
+
+    /// The syncs of the current round: a file and its directory for each election state, and one
+    /// sync for all other jobs.
+    fn sync_count(&self) -> u32 {
+        let jobs = self.log.running.as_deref().unwrap_or_default();
+        let saves_election = |job: &&DiskJob| {
+            matches!(job, DiskJob::Write { op: DiskWrite::SaveElection { .. }, .. })
+        };
+        let elections = jobs.iter().filter(saves_election).count();
+        2 * elections as u32 + u32::from(elections < jobs.len())
     }
 
     /// The results of a round that ends now, or `None` if the disk hangs.

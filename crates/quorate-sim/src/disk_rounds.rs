@@ -63,7 +63,7 @@ impl<C: SimulatedCluster> Simulation<C> {
     /// A round of a disk thread has started.
     pub(crate) fn schedule_disk_round_end(&mut self, id: NodeId, thread: DiskThread) {
         if let Some(machine) = self.machines.get(&id) {
-            let after = machine.disk.latency(&mut self.rng, self.timing.disk_latency);
+            let after = machine.disk.latency(thread, &mut self.rng, self.timing.disk_latency);
             let event = QueuedEvent::DiskRoundEnd { machine: id, pid: machine.pid, thread };
             let starts_at = self.now.max(self.sends_at);
             self.queue.schedule_at(starts_at + after, event);

@@ -1,4 +1,4 @@
-//! The outgoing link of a machine whose bandwidth is limited.
+//! A link with a limited bandwidth: from one machine, or to a group of machines.
 //!
 //! Its connections take turns with one segment each, which is about what TCP achieves. So a large
 //! frame arrives gradually, and more slowly the more connections are busy.
@@ -82,7 +82,7 @@ impl NarrowLink {
 }
 
 impl<C: SimulatedCluster> Simulation<C> {
-    /// Sends an event to a side of a connection, over the sender's narrow link if it has one.
+    /// Sends an event to a side of a connection, over a narrow link if either side has one.
     pub(crate) fn send(
         &mut self,
         connection: ConnectionId,
@@ -90,7 +90,9 @@ impl<C: SimulatedCluster> Simulation<C> {
         event: NetworkEvent,
     ) {
         let at = self.now.max(self.sends_at);
-        if let Some(machine) = self.net.machine(connection, to.other())
+        let receiver = self.net.machine(connection, to);
+        let incoming = receiver.and_then(|receiver| self.incoming_links.get(&receiver).copied());
+        if let Some(machine) = incoming.or(self.net.machine(connection, to.other()))
             && let Some(link) = self.narrow_links.get_mut(&machine)
         {
             if link.push((connection, to), event) {

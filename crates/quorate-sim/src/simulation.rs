@@ -77,6 +77,8 @@ pub struct Simulation<C: SimulatedCluster> {
     pub(crate) queue: EventQueue,
     /// The machines whose bandwidth is limited.
     pub(crate) narrow_links: BTreeMap<NodeId, NarrowLink>,
+    /// The machines that receive through one of those links, which several can share.
+    pub(crate) incoming_links: BTreeMap<NodeId, NodeId>,
     /// Two machines that are reached by each other's host name.
     pub(crate) swapped_hosts: Option<(NodeId, NodeId)>,
     /// Until when connections to and from each machine are refused. Entries stay after that time.
@@ -100,6 +102,7 @@ impl<C: SimulatedCluster> Simulation<C> {
             counts: EventCounts::default(),
             queue: EventQueue::default(),
             narrow_links: BTreeMap::new(),
+            incoming_links: BTreeMap::new(),
             swapped_hosts: None,
             refusing_until: BTreeMap::new(),
             sends_at: MonoTime::ZERO,

@@ -232,7 +232,7 @@ impl Simulation<KafkaCluster> {
         is_leading.then_some((leader, raft.epoch()))
     }
 
-    fn quorum_of(&self, id: NodeId) -> Option<&Quorum> {
+    pub(crate) fn quorum_of(&self, id: NodeId) -> Option<&Quorum> {
         self.machines.get(&id)?.process.as_ref()?.quorum()
     }
 }

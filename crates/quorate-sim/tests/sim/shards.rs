@@ -113,7 +113,7 @@ fn slow_work_completes_over_narrow_links_and_beside_slow_disks() {
     options.has_slowness_phase = true;
 
     // One seed for each fault.
-    for seed in 0..9 {
+    for seed in 0..17 {
         let report = run(seed, options, Counters::default());
         assert!(report.violation.is_none(), "{report}");
     }

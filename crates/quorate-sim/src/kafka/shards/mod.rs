@@ -49,6 +49,7 @@ mod faults;
 mod invariants;
 mod liveness;
 mod operator;
+mod partial_slowness;
 mod run;
 mod slowness;
 mod storage_faults;

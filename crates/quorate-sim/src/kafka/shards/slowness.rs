@@ -3,7 +3,7 @@
 //! Timeouts can turn slowness into an outage that never ends, for example by discarding each
 //! transfer shortly before it is complete. The seed selects one [`Fault`]. In each case all workers
 //! must catch up, without much being sent twice, and with no more changes of leader than the fault
-//! calls for.
+//! calls for. Other seeds select a fault of `partial_slowness.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use quorate_protocol::messages::AlterClientQuotasRequest;
 use quorate_protocol::messages::alter_client_quotas::{EntityData, OpData, RequestEntryData};
 use quorate_types::{DirectoryId, NodeId, Offset, Rng};
 
-use super::ShardWorkload;
 use super::operator::all_shards;
 use super::run::ShardSimulation;
+use super::{ShardWorkload, partial_slowness};
 use crate::cpu_costs::CpuCosts;
 use crate::disk::DiskHealth;
 use crate::kafka::driver::Workload;
 use crate::kafka::spec::ClusterSpec;
 use crate::violation::{CheckResult, InvariantViolation};
 
-const SECOND: Duration = Duration::from_secs(1);
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const WARM_UP_TIME: Duration = Duration::from_secs(20);
 const FAULT_TIME: Duration = Duration::from_secs(35);
 
@@ -92,20 +92,26 @@ pub(super) fn use_default_settings(spec: &mut ClusterSpec, rng: &mut Rng) {
 
 /// Runs the phase in a cluster without faults.
 pub(super) fn run<W: ShardWorkload>(sim: &mut ShardSimulation<W>, seed: u64) -> CheckResult {
-    let (fault, expected_changes, outage_seconds_max) =
-        FAULTS[(seed % FAULTS.len() as u64) as usize];
-    let fail = |invariant, detail: String| {
-        Err(InvariantViolation::new(invariant, format!("{detail}; the fault: {fault:?}")))
-    };
+    let index = (seed % (FAULTS.len() + partial_slowness::FAULTS.len()) as u64) as usize;
 
     sim.faults.lock().is_liveness_phase = true;
-    if fault == Fault::LargeChange {
+    if let Some((Fault::LargeChange, ..)) = FAULTS.get(index) {
         sim.worker_count = WORKER_COUNT;
     }
     sim.heal()?;
     sim.run_for(WARM_UP_TIME)?;
     let Some(leader) = sim.nodes.active_controller() else {
-        return fail("a cluster without faults has a leader", "it has none".to_owned());
+        return Err(InvariantViolation::new(
+            "a cluster without faults has a leader",
+            "it has none".to_owned(),
+        ));
+    };
+
+    let Some(&(fault, expected_changes, outage_seconds_max)) = FAULTS.get(index) else {
+        return partial_slowness::run(sim, partial_slowness::FAULTS[index - FAULTS.len()], leader);
+    };
+    let fail = |invariant, detail: String| {
+        Err(InvariantViolation::new(invariant, format!("{detail}; the fault: {fault:?}")))
     };
 
     let epochs_before = sim.nodes.invariants.led_epoch_count();
@@ -197,19 +203,21 @@ fn begin_fault<W: ShardWorkload>(
 }
 
 fn large_change() -> AlterClientQuotasRequest {
+    quota_change(CHANGE_USERS, 1.0)
+}
+
+/// A change with a record of a kilobyte for each user.
+pub(super) fn quota_change(user_count: usize, value: f64) -> AlterClientQuotasRequest {
     let entry = |user| RequestEntryData {
         entity: vec![EntityData {
             entity_type: "user".into(),
             entity_name: Some(format!("{user:01000}")),
             ..Default::default()
         }],
-        ops: vec![OpData { key: "producer_byte_rate".into(), value: 1.0, ..Default::default() }],
+        ops: vec![OpData { key: "producer_byte_rate".into(), value, ..Default::default() }],
         ..Default::default()
     };
-    AlterClientQuotasRequest {
-        entries: (0..CHANGE_USERS).map(entry).collect(),
-        ..Default::default()
-    }
+    AlterClientQuotasRequest { entries: (0..user_count).map(entry).collect(), ..Default::default() }
 }
 
 /// Runs for [`FAULT_TIME`], and returns the longest time for which one shard was not served.
@@ -237,7 +245,7 @@ fn measure_longest_outage<W: ShardWorkload>(
     Ok(longest)
 }
 
-fn has_caught_up<W: ShardWorkload>(
+pub(super) fn has_caught_up<W: ShardWorkload>(
     sim: &mut ShardSimulation<W>,
     machine: NodeId,
     end: Offset,
