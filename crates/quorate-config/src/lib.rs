@@ -10,7 +10,7 @@
 //!
 //! - [`node`] implements the rules for broker and controller keys: listener prefixes, units and
 //!   dynamic values.
-//! - [`java`] parses numbers, lists, durations and patterns as the JVM does.
+//! - [`java`] parses numbers, lists, durations, hosts and patterns as the JVM does.
 //!
 //! The crate validates one value at a time. A rule that involves several keys belongs in the code
 //! that uses those keys.

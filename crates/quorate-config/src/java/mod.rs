@@ -7,9 +7,11 @@
 
 mod character_property;
 mod duration;
+mod host;
 mod pattern;
 
 pub use duration::parse_duration;
+pub use host::Host;
 pub use pattern::is_java_pattern;
 
 /// The zeros of all decimal digits that fit into a Java `char`. Nine more digits follow each.

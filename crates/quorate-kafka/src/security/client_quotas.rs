@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_config::java::Host;
 use quorate_controller::{ApiError, ItemError, error_code_and_message};
 use quorate_engine::EarlyReturn;
 use quorate_metadata::QuotaEntity;
@@ -10,7 +11,6 @@ use quorate_protocol::messages::alter_client_quotas::{
 };
 use quorate_types::ErrorCode;
 
-use super::host_kind::HostKind;
 use crate::command::RequestContext;
 use crate::controller::Proposal;
 use crate::record_builders::client_quota_record;
@@ -49,7 +49,7 @@ pub fn hosts_to_resolve(request: &AlterClientQuotasRequest) -> BTreeSet<String> 
         .flat_map(|entry| &entry.entity)
         .filter(|part| part.entity_type == IP_ENTITY)
         .filter_map(|part| part.entity_name.clone())
-        .filter(|host| HostKind::parse_host(host) == HostKind::Name)
+        .filter(|host| Host::parse(host) == Host::Name)
         .collect()
 }
 
@@ -161,11 +161,12 @@ fn allowed_quota_keys(entity: &QuotaEntity) -> Result<QuotaKeys, ApiError> {
     }
 }
 
+/// A host that brokers cannot resolve keeps other quotas from being enforced.
 fn is_resolvable_host(host: &str, context: &RequestContext) -> bool {
-    match HostKind::parse_host(host) {
-        HostKind::Address => true,
-        HostKind::Name => context.resolved_hosts.contains(host),
-        HostKind::Invalid => false,
+    match Host::parse(host) {
+        Host::Address(_) => true,
+        Host::Name => context.resolved_hosts.contains(host),
+        Host::Invalid => false,
     }
 }
 

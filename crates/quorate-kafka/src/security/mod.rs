@@ -4,7 +4,6 @@ mod acl_filter;
 mod acls;
 mod client_quotas;
 mod delegation_tokens;
-mod host_kind;
 mod mutation_quota;
 mod scram;
 mod token_secrets;
