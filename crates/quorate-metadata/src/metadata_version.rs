@@ -104,7 +104,7 @@ impl MetadataVersion {
         self >= MetadataVersion::V4_3_IV0
     }
 
-    /// Whether the hosts of access rules can be networks, such as `10.0.0.0/8`.
+    /// Whether the hosts of new access rules can be networks, such as `10.0.0.0/8`.
     pub fn has_network_acls(self) -> bool {
         self >= MetadataVersion::V4_4_IV1
     }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use quorate_config::java::{self, Host};
 
 /// A range of IP addresses that an ACL names as its host, such as `10.0.0.0/8` or `2001:db8::/32`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -10,18 +11,37 @@ pub struct CidrRange(IpNet);
 
 impl CidrRange {
     /// Parses a network. `None` for any other text, such as a single address.
+    ///
+    /// The syntax is that of Kafka 4.4. A stricter one would ignore denials that Kafka has stored,
+    /// and a more lenient one would store denials that Kafka's brokers ignore.
     pub fn parse(text: &str) -> Option<CidrRange> {
-        // The parser of `IpNet` rejects a length such as `+8` or `008`, which a stored ACL can
-        // have.
-        let (address, prefix_length) = text.split_once('/')?;
-        let network = IpNet::new(address.parse().ok()?, prefix_length.parse().ok()?);
-        network.ok().map(CidrRange)
+        let (host, length) = text.split_once('/')?;
+        let Host::Address(address) = Host::parse(host) else {
+            return None;
+        };
+
+        let is_well_formed = if address.is_ipv4() {
+            host.split('.').map(|field| is_short_number(field, 3)).eq([true; 4])
+                && is_short_number(length, 2)
+        } else {
+            java::trim(length) == length
+        };
+        if !is_well_formed {
+            return None;
+        }
+
+        let length = java::parse_int(length)?.try_into().ok()?;
+        IpNet::new(address, length).ok().map(CidrRange)
     }
 
     /// Whether the network contains the address. `false` if `host` is not an address.
     pub fn contains(self, host: &str) -> bool {
         host.parse::<IpAddr>().is_ok_and(|address| self.0.contains(&address))
     }
+}
+
+fn is_short_number(text: &str, max_digits: usize) -> bool {
+    (1..=max_digits).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -37,7 +57,7 @@ mod tests {
         for (host, network) in [
             ("10.1.2.3", "10.0.0.0/8"),
             ("10.1.2.3", "10.9.9.9/8"),
-            ("10.1.2.3", "10.0.0.0/+008"),
+            ("10.1.2.3", "010.0.0.0/08"),
             ("192.168.1.129", "192.168.1.128/25"),
             ("192.168.1.7", "192.168.1.7/32"),
             ("8.8.8.8", "0.0.0.0/0"),
@@ -70,7 +90,7 @@ mod tests {
             "10.0.0/8",
             "::/129",
             "a/8",
-            "010.0.0.0/8",
+            "10.0.0.0/+008",
             "10.0.0.0/-1",
             "10.0.0.0/8/8",
         ] {

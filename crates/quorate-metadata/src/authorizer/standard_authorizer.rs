@@ -2,8 +2,7 @@
 //!
 //! An ACL applies if it is for the principal or `User:*`, for the host, its network or `*`, and for
 //! the resource: its literal name, `*`, or a prefix of its name. `*` does not cover names that
-//! begin with `*` themselves. Networks are supported from metadata.version 4.4-IV1 on; before, they
-//! match no host.
+//! begin with `*` themselves. A stored network applies at every metadata.version, as in Kafka 4.4.
 //!
 //! 1. An ACL that denies the operation, or all operations, denies it.
 //! 2. Otherwise an ACL that allows the operation, or all operations, allows it. READ, WRITE, DELETE
@@ -34,17 +33,12 @@ pub struct StandardAuthorizer;
 
 impl Authorizer for StandardAuthorizer {
     fn authorize(&self, action: &Action<'_>, metadata: &MetadataImage) -> AuthorizationResult {
-        let has_network_acls = metadata.features().metadata_version().has_network_acls();
-        authorize(metadata.acls(), has_network_acls, *action)
+        authorize(metadata.acls(), *action)
     }
 }
 
-/// Authorizes an action. `has_network_acls` says whether ACLs can have a network as host.
-pub(super) fn authorize(
-    acls: &Acls,
-    has_network_acls: bool,
-    action: Action<'_>,
-) -> AuthorizationResult {
+/// Authorizes an action.
+pub(super) fn authorize(acls: &Acls, action: Action<'_>) -> AuthorizationResult {
     let Action { principal, resource_type, resource_name: name, .. } = action;
 
     let any = (!name.starts_with(WILDCARD)).then_some(WILDCARD);
@@ -61,7 +55,7 @@ pub(super) fn authorize(
         let can_allow = !is_reserved || is_reserved_resource(resource_type, name);
         for principal in [principal, WILDCARD_PRINCIPAL] {
             for acl in acls.for_principal(resource_type, pattern_type, name, principal) {
-                match matching_permission(acl, has_network_acls, action) {
+                match matching_permission(acl, action) {
                     Some(AclPermission::ALLOW) => is_allowed |= can_allow,
                     Some(_) => return AuthorizationResult::Denied,
                     None => {}
@@ -80,20 +74,33 @@ pub(super) fn authorize(
 }
 
 /// The effect on the action of an ACL for this resource and principal, if it applies.
-fn matching_permission(
-    acl: &Acl,
-    has_network_acls: bool,
-    action: Action<'_>,
-) -> Option<AclPermission> {
-    let is_in = |network: CidrRange| network.contains(action.host);
-    let matches_host = *acl.host == *WILDCARD
-        || *acl.host == *action.host
-        || has_network_acls && CidrRange::parse(&acl.host).is_some_and(is_in);
+fn matching_permission(acl: &Acl, action: Action<'_>) -> Option<AclPermission> {
     let matches_operation = acl.operation == AclOperation::ALL
         || acl.operation == action.operation
         || acl.permission == AclPermission::ALLOW
             && operation_implies(acl.operation, action.operation);
-    (matches_host && matches_operation).then_some(acl.permission)
+    (matches_operation && matches_host(acl, action.host)).then_some(acl.permission)
+}
+
+fn matches_host(acl: &Acl, client: &str) -> bool {
+    let covers_client = |host: &str| {
+        host == client || CidrRange::parse(host).is_some_and(|network| network.contains(client))
+    };
+    if *acl.host == *WILDCARD || covers_client(&acl.host) {
+        return true;
+    }
+
+    // Kafka can match an IPv6 host that names an interface, such as `fe80::%eth0/64`. Interfaces
+    // are unknown here, so such a denial applies to all of them, rather than to none.
+    match acl.host.split_once('%') {
+        Some((address, scope))
+            if acl.permission == AclPermission::DENY && address.contains(':') =>
+        {
+            let after_scope = scope.trim_start_matches(|character| !matches!(character, ']' | '/'));
+            covers_client(&format!("{address}{after_scope}"))
+        }
+        _ => false,
+    }
 }
 
 /// Whether permission for `allowed` includes `wanted`.

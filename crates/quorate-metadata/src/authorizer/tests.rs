@@ -150,7 +150,7 @@ fn decisions_equal_those_of_the_standard_authorizer() {
                     resource_type: ResourceType(kind.parse().unwrap()),
                     resource_name: name,
                 };
-                let decision = match authorize(image.acls(), false, action) {
+                let decision = match authorize(image.acls(), action) {
                     AuthorizationResult::Allowed => "allowed",
                     AuthorizationResult::Denied => "denied",
                     AuthorizationResult::NoMatchingRule => "unmentioned",
@@ -165,18 +165,18 @@ fn decisions_equal_those_of_the_standard_authorizer() {
 }
 
 #[test]
-fn network_acls_need_their_metadata_version() {
+fn stored_network_acls_apply_at_every_metadata_version() {
     let acl = Acl {
         host: "10.0.0.0/8".into(),
         ..read_permission_acl("orders", "User:a", AclPermission::ALLOW)
     };
-    for (level, allows) in [(29, false), (31, false), (32, true)] {
+    for level in [29, 31, 32] {
         let (mut image, _) = image_with_acls(std::slice::from_ref(&acl), &[]);
         let name = "metadata.version".to_owned();
         let record = FeatureLevelRecord { name, feature_level: level, ..Default::default() };
         let level = VersionedRecord::new(0, record);
         MetadataStateMachine::apply(&mut image, &level, Offset(0)).unwrap();
-        assert_eq!(can_read(Some(&authorizer_config(&[], false)), &image, "a"), allows);
+        assert!(can_read(Some(&authorizer_config(&[], false)), &image, "a"));
     }
 }
 
@@ -202,7 +202,7 @@ proptest! {
                 resource_type: ResourceType(*kind),
                 resource_name: name,
             };
-            prop_assert_eq!(authorize(image.acls(), true, action), authorize_naively(&left, action), "{:?}", action);
+            prop_assert_eq!(authorize(image.acls(), action), authorize_naively(&left, action), "{:?}", action);
         }
     }
 
