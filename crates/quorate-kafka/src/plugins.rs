@@ -127,7 +127,7 @@ impl Plugins {
 
     /// Lets topics have a configuration of your own. It is validated, described and changed like
     /// Kafka's, and placers see its value or its default. Brokers need the key too, or else they
-    /// describe its values as sensitive.
+    /// omit it from DescribeConfigs.
     ///
     /// # Panics
     /// See [`TopicConfigKeys::add`].

@@ -18,7 +18,8 @@ use quorate_protocol::messages::incremental_alter_configs::{
 };
 use quorate_types::ErrorCode;
 
-use super::config_change::{ConfigChange, ConfigChanges, NewConfigValues};
+use super::TopicConfigKeys;
+use super::config_change::{ConfigChange, ConfigChanges, NewConfigValues, is_change};
 use super::describe_configs::check_config_permission;
 use super::loggers::alter_log_levels;
 use super::validate_configs::{ResourceExistence, check_config_changes, check_config_values};
@@ -93,7 +94,8 @@ pub(crate) fn legacy_alter_configs(
             &target.name,
         )?;
 
-        let (values, altered) = replaced_values(image, named, target);
+        let topic_keys = controller.config().plugins.topic_config_keys();
+        let (values, altered) = replaced_values(image, topic_keys, named, target);
         let existence = ResourceExistence::MustExist(context);
         check_config_values(controller, image, target, &values, &altered, existence)?;
         Ok(values)
@@ -107,17 +109,16 @@ pub(crate) fn legacy_alter_configs(
 /// names. A policy sees only the latter.
 fn replaced_values(
     image: &MetadataImage,
+    topic_keys: &TopicConfigKeys,
     named: &LegacyResource,
     target: &ConfigResource,
 ) -> (NewConfigValues, NewConfigValues) {
     let requested: BTreeMap<&str, &Option<String>> =
         named.configs.iter().map(|entry| (entry.name.as_str(), &entry.value)).collect();
 
-    // As in Kafka, unchanged values of brokers are written again.
     let mut altered = NewConfigValues::new();
     for (name, value) in &requested {
-        let current = image.configs().get(target, name);
-        if value.as_deref() != current || target.kind == ConfigKind::BROKER {
+        if is_change(image, topic_keys, target, name, value.as_deref()) {
             altered.insert((*name).to_string(), (*value).clone());
         }
     }

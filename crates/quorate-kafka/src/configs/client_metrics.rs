@@ -1,12 +1,12 @@
 //! Validates the configurations of a subscription to client metrics (KIP-714).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_config::{Scope, config_key, java};
 use quorate_controller::ApiError;
 use quorate_types::ErrorCode;
 
-const MATCH_CONFIG: &str = "match";
+pub(super) const MATCH_CONFIG: &str = "match";
 const INTERVAL_MS_CONFIG: &str = "interval.ms";
 
 /// The client properties that a selector can match.
@@ -19,8 +19,12 @@ const CLIENT_SELECTORS: [&str; 6] = [
     "client_source_port",
 ];
 
-/// Checks the complete configuration of a subscription.
-pub(crate) fn check_client_metrics_configs(all: &BTreeMap<&str, &str>) -> Result<(), ApiError> {
+/// Checks the complete configuration of a subscription. `stored_match` is its `match` before the
+/// change.
+pub(crate) fn check_client_metrics_configs(
+    all: &BTreeMap<&str, &str>,
+    stored_match: Option<&str>,
+) -> Result<(), ApiError> {
     let reject = |code: ErrorCode, message: String| Err(ApiError::new(code, message));
     let find = |name: &str| config_key(Scope::ClientMetrics, name);
 
@@ -43,8 +47,13 @@ pub(crate) fn check_client_metrics_configs(all: &BTreeMap<&str, &str>) -> Result
         return reject(ErrorCode::InvalidRequest, message);
     }
 
+    // We refuse a few patterns that Kafka accepts, and may have stored.
+    let stored = BTreeSet::from_iter(java::split_list(stored_match.unwrap_or_default()));
     let selectors = java::split_list(all.get(MATCH_CONFIG).copied().unwrap_or_default());
-    match selectors.iter().find(|selector| !is_client_selector(selector)) {
+    match selectors
+        .iter()
+        .find(|selector| !stored.contains(*selector) && !is_client_selector(selector))
+    {
         Some(selector) => {
             let message = format!("Illegal client matching pattern: {selector}");
             reject(ErrorCode::InvalidConfig, message)
@@ -69,7 +78,7 @@ mod tests {
     #[test]
     fn subscriptions_are_checked_by_key_interval_and_selector() {
         let check = |name: &str, value: &str| {
-            let checked = check_client_metrics_configs(&BTreeMap::from([(name, value)]));
+            let checked = check_client_metrics_configs(&BTreeMap::from([(name, value)]), None);
             checked.map_err(|error| error.code)
         };
         let invalid_request = Err(ErrorCode::InvalidRequest);

@@ -46,8 +46,33 @@ impl ConfigChange {
     }
 }
 
-/// The values after the changes. Unchanged values are omitted, except for brokers, where Kafka
-/// writes them again.
+/// Whether resources of this kind have the key. Nodes can have any key, for their plugins.
+///
+/// Another release may have stored other keys. Like Kafka 4.4, the controller ignores those keys.
+pub(super) fn is_known_key(topic_keys: &TopicConfigKeys, kind: ConfigKind, name: &str) -> bool {
+    match kind {
+        ConfigKind::TOPIC => topic_keys.get(name).is_some(),
+        ConfigKind::GROUP => config_key(Scope::Group, name).is_some(),
+        ConfigKind::CLIENT_METRICS => config_key(Scope::ClientMetrics, name).is_some(),
+        _ => true,
+    }
+}
+
+/// Whether a requested value must be validated and written. As in Kafka, a value that equals the
+/// stored one counts too if the resource is a node, or if the key is unknown.
+pub(super) fn is_change(
+    image: &MetadataImage,
+    topic_keys: &TopicConfigKeys,
+    resource: &ConfigResource,
+    name: &str,
+    value: Option<&str>,
+) -> bool {
+    value != image.configs().get(resource, name)
+        || resource.kind == ConfigKind::BROKER
+        || value.is_some() && !is_known_key(topic_keys, resource.kind, name)
+}
+
+/// The values that result from the operations, and that are [changes](is_change).
 pub(crate) fn apply_config_changes(
     image: &MetadataImage,
     topic_keys: &TopicConfigKeys,
@@ -82,7 +107,7 @@ pub(crate) fn apply_config_changes(
             }
         };
 
-        if value.as_deref() != current || resource.kind == ConfigKind::BROKER {
+        if is_change(image, topic_keys, resource, name, value.as_deref()) {
             values.insert(name.clone(), value);
         }
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_config::{ConfigKey, ConfigType, Scope, config_key, config_keys};
+use quorate_config::{ConfigKey, ConfigType, Scope, config_keys};
 use quorate_controller::ApiError;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{
@@ -153,7 +153,9 @@ fn describe_topic_configs(
             return None;
         }
 
-        let value = resolver.effective_config_with_own_value(key, set).value;
+        // A stored value is shown even if it is no longer valid, so that it can be corrected.
+        let inherited = || resolver.effective_config_with_own_value(key, None).value;
+        let value = set.map(str::to_owned).or_else(inherited);
         let defaults = key
             .synonyms
             .first()
@@ -176,9 +178,7 @@ fn describe_topic_configs(
         ..Default::default()
     });
 
-    let is_known = |name: &str| context.topic_config_keys.get(name).is_some();
-    let unknown = describe_unknown_configs(&own, is_known, ConfigSource::Topic);
-    Ok(known.chain(single_owner).chain(unknown).collect())
+    Ok(known.chain(single_owner).collect())
 }
 
 fn describe_group_configs(
@@ -201,8 +201,7 @@ fn describe_group_configs(
         let source = set.as_ref().map(|_| ConfigSource::Group);
         Some(described_config(key, set.or(default), source, defaults))
     });
-    let is_known = |name: &str| config_key(Scope::Group, name).is_some();
-    Ok(known.chain(describe_unknown_configs(&own, is_known, ConfigSource::Group)).collect())
+    Ok(known.collect())
 }
 
 /// The value for a group that does not set the configuration, and the synonyms that it comes from.
@@ -243,24 +242,7 @@ fn describe_client_metrics_configs(
         let value = set.or(key.default).map(str::to_owned);
         described_config(key, value, set.map(|_| source), Vec::new())
     });
-    let is_known = |name: &str| config_key(Scope::ClientMetrics, name).is_some();
-    Ok(known.chain(describe_unknown_configs(&own, is_known, source)).collect())
-}
-
-/// Stored configurations that this release does not know. Their values might be secrets.
-fn describe_unknown_configs(
-    own: &BTreeMap<&str, &str>,
-    is_known: impl Fn(&str) -> bool,
-    source: ConfigSource,
-) -> impl Iterator<Item = DescribeConfigsResourceResult> {
-    let names = own.keys().filter(move |name| !is_known(name));
-    names.map(move |name| DescribeConfigsResourceResult {
-        name: (*name).to_string(),
-        config_source: source.to_wire(),
-        is_sensitive: true,
-        synonyms: vec![described_synonym(name, None, source)],
-        ..Default::default()
-    })
+    Ok(known.collect())
 }
 
 fn described_synonym(

@@ -129,7 +129,9 @@ impl<'a> TopicConfigResolver<'a> {
     /// Whether a replica outside the ISR may become leader.
     pub(crate) fn is_unclean_election_enabled(&self, topic: &str) -> bool {
         let value = self.effective_value(topic, UNCLEAN_LEADER_ELECTION);
-        value.and_then(|value| java::parse_boolean(&value)).unwrap_or(false)
+
+        // Kafka accepts blanks beside `true`, but its controller then reads the value as false.
+        value.is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
     fn effective_value(&self, topic: &str, name: &str) -> Option<String> {

@@ -26,7 +26,7 @@ pub fn is_sasl_key(key: &str) -> bool {
 }
 
 /// Rejects new values of such keys for a node that exists, or for all nodes. Old values can be
-/// deleted.
+/// deleted, or written back unchanged.
 pub(super) fn reject_static_only_keys(
     image: &MetadataImage,
     resource: &ConfigResource,
@@ -37,7 +37,14 @@ pub(super) fn reject_static_only_keys(
     }
     let is_broker = resource.name.parse().is_ok_and(|id| image.broker(NodeId(id)).is_some());
 
-    for key in values.iter().filter(|(_, value)| value.is_some()).map(|(key, _)| key) {
+    for (key, value) in values {
+        let Some(value) = value else { continue };
+
+        // Setting the same location again is how an operator makes Kafka reload a store.
+        if image.configs().get(resource, key) == Some(value) && !key.ends_with("store.location") {
+            continue;
+        }
+
         let reason = if key == ProtectedTopics::KEY {
             "set it in the configuration of each controller, and restart them"
         } else if is_broker || !(is_tls_key(key) || is_sasl_key(key)) {

@@ -6,7 +6,7 @@
 
 use quorate_config::{MIN_INSYNC_REPLICAS, java};
 use quorate_controller::ApiError;
-use quorate_metadata::{ConfigKind, ConfigResource};
+use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
 use quorate_types::ErrorCode;
 
 use super::config_change::NewConfigValues;
@@ -17,11 +17,15 @@ const MIN_INDEX_BYTES: i32 = 12;
 
 /// Rejects new values that stock brokers or controllers fail to load.
 pub(super) fn reject_unloadable_values(
+    image: &MetadataImage,
     resource: &ConfigResource,
     values: &NewConfigValues,
 ) -> Result<(), ApiError> {
     for (name, value) in values {
         let Some(value) = value else { continue };
+        if image.configs().get(resource, name) == Some(value) {
+            continue;
+        }
         if let Some(reason) = config_load_error(resource.kind, name, value) {
             let message = format!(
                 "Invalid value {value} for configuration {name}: Kafka's nodes fail on {reason}"

@@ -13,7 +13,7 @@ use quorate_metadata::{
 };
 use quorate_types::{ErrorCode, NodeId};
 
-use super::config_change::{ConfigChanges, NewConfigValues, apply_config_changes};
+use super::config_change::{ConfigChanges, NewConfigValues, apply_config_changes, is_known_key};
 use super::static_only_keys::reject_static_only_keys;
 use super::unloadable_values::reject_unloadable_values;
 use super::{client_metrics, group_configs, tiered_storage};
@@ -64,6 +64,8 @@ pub(crate) fn check_config_values(
 
     // Keys depend on each other, so the whole configuration after the change is checked.
     let mut all: BTreeMap<&str, &str> = image.configs().entries(resource).collect();
+    let topic_keys = controller.config().plugins.topic_config_keys();
+    all.retain(|name, _| is_known_key(topic_keys, resource.kind, name));
     for (name, value) in values {
         match value {
             Some(value) => all.insert(name, value),
@@ -76,13 +78,16 @@ pub(crate) fn check_config_values(
         ConfigKind::GROUP => {
             group_configs::check_group_configs(&all, &controller.config().static_configs)?
         }
-        ConfigKind::CLIENT_METRICS => client_metrics::check_client_metrics_configs(&all)?,
+        ConfigKind::CLIENT_METRICS => {
+            let stored_match = image.configs().get(resource, client_metrics::MATCH_CONFIG);
+            client_metrics::check_client_metrics_configs(&all, stored_match)?;
+        }
         // Only brokers can check their other configurations, and do so before they forward a
         // request.
         ConfigKind::BROKER => check_balancing_configs(resource, values)?,
         _ => {}
     }
-    reject_unloadable_values(resource, values)?;
+    reject_unloadable_values(image, resource, values)?;
 
     if let ResourceExistence::MustExist(context) = existence {
         check_resource_exists(controller, image, &context.voters, resource)?;

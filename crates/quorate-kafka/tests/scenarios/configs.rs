@@ -21,10 +21,10 @@ use quorate_types::{ErrorCode, NodeId};
 
 use crate::cluster::{TestController, fixed_uuid, replace_configs_request};
 
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
-const METRICS: i8 = 16;
-const GROUP: i8 = 32;
+pub const TOPIC: i8 = 2;
+pub const BROKER: i8 = 4;
+pub const METRICS: i8 = 16;
+pub const GROUP: i8 = 32;
 
 fn cluster_with_topic() -> TestController {
     let mut cluster = TestController::with_brokers(1);
@@ -174,15 +174,7 @@ fn topics_with_configurations_of_older_releases_can_be_changed() {
         let config = all.configs.iter().find(|config| config.name == name);
         config.map(|it| (it.value.clone(), it.is_sensitive, it.config_source))
     };
-    let gone = shown(&cluster, "message.format.version");
-    assert_eq!(gone, Some((None, true, 1)));
-
-    let change = (0, "retention.ms", Some(" 7000 "));
-    // An unknown key must be removed before anything else can change.
-    let refused = cluster.alter_configs((TOPIC, "old"), &[change]);
-    assert_eq!(refused, ErrorCode::InvalidConfig);
-    let changes = [change, (1, "message.format.version", None)];
-    assert_eq!(cluster.alter_configs((TOPIC, "old"), &changes), NoError);
+    cluster.set_topic_config("old", "retention.ms", " 7000 ");
 
     let compact = shown(&cluster, "cleanup.policy");
     assert_eq!(compact, Some((Some("compact".into()), false, 1)));
@@ -283,7 +275,7 @@ fn node_settings() -> Vec<NodeSetting> {
     ]
 }
 
-fn describe_resource(
+pub fn describe_resource(
     cluster: &TestController,
     kind: i8,
     name: &str,

@@ -36,5 +36,6 @@ mod recorded_logs;
 mod scripted_workers;
 mod shards;
 mod shutdown;
+mod stored_values;
 mod tokens;
 mod topics;
