@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use quorate_config::java::{self, Host};
+use quorate_config::node::{DynamicScope, dynamic_config_takes_effect};
 use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
 use quorate_runtime::ConnectionQuotaConfig;
 use quorate_types::NodeId;
@@ -83,7 +85,7 @@ impl DynamicQuotas {
 
     /// The configured quotas, overridden by the dynamic settings that are valid.
     fn quotas_with(&self, changes: &DynamicConfigs) -> Result<ConnectionQuotaConfig, String> {
-        let number = |key: &str| u32::try_from(changes.get(key)?.trim().parse::<i32>().ok()?).ok();
+        let number = |key: &str| u32::try_from(java::parse_int(changes.get(key)?)?).ok();
         let count = |key: &str| number(key).map(|count| count as usize);
 
         let mut quotas = self.configured.clone();
@@ -123,26 +125,36 @@ pub(crate) fn parse_connections_per_ip(text: &str) -> Result<BTreeMap<IpAddr, us
     for pair in pairs.filter(|pair| !pair.is_empty()) {
         let form = || format!("{pair} is not of the form host:count");
         let (host, count) = pair.rsplit_once(':').ok_or_else(form)?;
-        let count: i32 = count.trim().parse().map_err(|_| form())?;
+        let count = java::parse_int(count).ok_or_else(form)?.max(0) as usize;
         let host = host.trim();
         if host.starts_with('[') {
             return Err(format!("{host}: write the address without brackets"));
         }
+
+        // The system's resolver would read `010` as an octal number, and limit another address.
+        if let Host::Address(address) = Host::parse(host) {
+            overrides.insert(address, count);
+            continue;
+        }
         let found = (host, 0)
             .to_socket_addrs()
             .map_err(|error| format!("{host} has no address: {error}"))?;
-        overrides.extend(found.map(|it| (it.ip().to_canonical(), count.max(0) as usize)));
+        overrides.extend(found.map(|it| (it.ip().to_canonical(), count)));
     }
     Ok(overrides)
 }
 
-/// The dynamic settings for all nodes, overridden by those for this node.
+/// The valid dynamic settings for all nodes, overridden by those for this node.
 fn dynamic_configs(image: &MetadataImage, node: NodeId) -> DynamicConfigs {
     let mut changes = DynamicConfigs::new();
-    for name in [String::new(), node.to_string()] {
+    for (name, scope) in
+        [(String::new(), DynamicScope::ClusterWide), (node.to_string(), DynamicScope::PerBroker)]
+    {
         let resource = ConfigResource::new(ConfigKind::BROKER, name);
         let entries = image.configs().entries(&resource);
-        let dynamic = entries.filter(|(key, _)| is_dynamic_key(key));
+        let dynamic = entries.filter(|(key, value)| {
+            is_dynamic_key(key) && dynamic_config_takes_effect(key, value, scope)
+        });
         changes.extend(dynamic.map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
     changes
@@ -159,6 +171,11 @@ fn describe_config_changes(changes: &DynamicConfigs) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_controller::records::config_record;
+    use quorate_engine::ReplicatedState;
+    use quorate_metadata::MetadataStateMachine;
+    use quorate_types::Offset;
+
     use super::*;
 
     fn quotas_with(changes: &[(&str, &str)]) -> Result<ConnectionQuotaConfig, String> {
@@ -191,6 +208,24 @@ mod tests {
         ] {
             assert_eq!(is_dynamic_key(name), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn addresses_with_leading_zeros_are_decimal_as_in_java() {
+        let overrides = parse_connections_per_ip("127.0.010.1:0,127.0.09.1:1").unwrap();
+        let expected = [([127, 0, 10, 1].into(), 0), ([127, 0, 9, 1].into(), 1)];
+        assert_eq!(overrides, BTreeMap::from(expected));
+    }
+
+    #[test]
+    fn an_invalid_value_of_the_node_does_not_hide_the_limit_of_the_cluster() {
+        let mut image = MetadataImage::default();
+        for (name, value) in [("", "5"), ("1", "many")] {
+            let resource = ConfigResource::new(ConfigKind::BROKER, name);
+            let record = config_record(&resource, MAX_CONNECTIONS, Some(value));
+            MetadataStateMachine::apply(&mut image, &record, Offset(0)).unwrap();
+        }
+        assert_eq!(dynamic_configs(&image, NodeId(1))[MAX_CONNECTIONS], "5");
     }
 
     #[test]
