@@ -48,7 +48,6 @@ impl ControllerSettings {
     /// # Errors
     /// Invalid settings, with file and line.
     pub fn new(settings: &Settings) -> Result<ControllerSettings, SettingsError> {
-        check_role(settings)?;
         ControllerSettings::with_roles(settings, ProcessRoles::Controller)
     }
 
@@ -57,6 +56,10 @@ impl ControllerSettings {
         settings: &Settings,
         roles: ProcessRoles,
     ) -> Result<ControllerSettings, SettingsError> {
+        if roles == ProcessRoles::Controller {
+            check_role(settings)?;
+        }
+
         let node = read_node_id(settings)?;
         let mut listeners = read_listeners(settings, roles)?.of_controller;
         let quorum = read_quorum(settings, node, &listeners[0].endpoint.name, roles)?;

@@ -31,6 +31,8 @@ use quorate_types::WallTime;
 use tracing::{info, warn};
 
 use crate::loggers::CONNECTIONS;
+#[cfg(feature = "properties")]
+use crate::settings::ProcessRoles;
 
 /// How often the stores are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,6 +59,12 @@ trait StoreSource: Debug + Send + Sync {
 
     /// A hash of the current contents of the stores.
     fn fingerprint(&self) -> u64;
+
+    /// The roles with which the node was started. New settings are validated for the same roles.
+    #[cfg(feature = "properties")]
+    fn roles(&self) -> ProcessRoles {
+        ProcessRoles::Controller
+    }
 
     /// Reads the stores.
     fn load(&self) -> Result<TlsConfigs, CertificateError>;

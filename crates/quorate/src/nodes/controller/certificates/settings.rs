@@ -18,6 +18,7 @@ impl RunningController {
     /// Returns how many listeners use TLS. It needs the features `properties` and `tls`.
     ///
     /// The `quorate` binary calls it after SIGHUP. New contents of the same stores need no call.
+    /// On a combined node it reloads the controller's certificates, and not the broker's.
     ///
     /// # Errors
     /// If the settings or a store are invalid, or the controller has no stores in files. Then none
@@ -61,11 +62,12 @@ impl StoreSource for SettingsSource {
         self.settings.tls_fingerprint()
     }
 
+    fn roles(&self) -> ProcessRoles {
+        self.roles
+    }
+
     fn load(&self) -> Result<TlsConfigs, CertificateError> {
-        let controller = match self.roles {
-            ProcessRoles::Controller => ControllerSettings::new(&self.settings)?,
-            roles => ControllerSettings::with_roles(&self.settings, roles)?,
-        };
+        let controller = ControllerSettings::with_roles(&self.settings, self.roles)?;
 
         // SASL is not reloaded, so a JAAS file that has been removed must not prevent a renewal.
         let mut listeners = Vec::new();
@@ -115,11 +117,12 @@ impl StoreWatcher {
 
         // A restart would read all security settings, so the health has to report an error in any
         // of them.
-        ControllerSettings::new(&settings)
+        let roles = self.source.roles();
+        ControllerSettings::with_roles(&settings, roles)
             .and_then(|controller| SecuritySettings::new(&settings, &controller))
             .inspect_err(|error| self.reject_configuration(&error.to_string()))?;
 
-        let source = Arc::new(SettingsSource { settings, roles: ProcessRoles::Controller });
+        let source = Arc::new(SettingsSource { settings, roles });
         let new = self
             .load_checked(source, now)
             .inspect_err(|error| self.reject_configuration(&error.message))?;

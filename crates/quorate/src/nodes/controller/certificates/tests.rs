@@ -74,9 +74,13 @@ impl WatchedStores {
     }
 
     fn load(&mut self, stores: &str) {
+        self.load_with_roles(stores, ProcessRoles::Controller);
+    }
+
+    fn load_with_roles(&mut self, stores: &str, roles: ProcessRoles) {
         let settings = self.settings(stores).unwrap();
-        let controller = ControllerSettings::new(&settings).unwrap();
-        let loaded = StoreWatcher::from_settings(&settings, &controller, ProcessRoles::Controller);
+        let controller = ControllerSettings::with_roles(&settings, roles).unwrap();
+        let loaded = StoreWatcher::from_settings(&settings, &controller, roles);
         self.watcher = Some(loaded.unwrap().1);
     }
 
@@ -202,6 +206,29 @@ fn the_error_of_a_sighup_is_reported_until_one_succeeds() {
         fixture.send_sighup(FILES).unwrap();
         assert_eq!(fixture.reload_error(), None);
     }
+}
+
+#[test]
+fn a_combined_node_reloads_the_stores_that_its_new_settings_name() {
+    let combined = format!(
+        "{FILES}{ANY_NAMES}process.roles=broker,controller\nlisteners=A://a:1,PLAINTEXT://a:2\n\
+         listener.security.protocol.map=A:SSL,PLAINTEXT:PLAINTEXT\n"
+    );
+
+    // A node that was started as a controller could not restart with these settings.
+    let mut fixture = WatchedStores::with_files();
+    let error = fixture.send_sighup(&combined).unwrap_err();
+    assert!(error.to_string().contains("can only be a controller"), "{error}");
+
+    fixture.load_with_roles(&combined, ProcessRoles::Combined);
+    fixture.write("new.pem", &pem("elsewhere.pem"));
+    fixture.send_sighup(&combined.replace("key.pem", "new.pem")).unwrap();
+    assert_eq!(fixture.subjects(CertificateStore::Key), [ELSEWHERE; 2]);
+
+    fixture.write("new.pem", &pem("server.pem"));
+    fixture.poll(2, YEAR_2100);
+    assert_eq!(fixture.subjects(CertificateStore::Key), [LOCALHOST; 2]);
+    assert_eq!(fixture.reload_error(), None);
 }
 
 #[test]
