@@ -7,6 +7,9 @@
 //! 2. A standby names the workers that have done so for [`EVIDENCE_TIME`], in its next fetch.
 //! 3. The active controller hands over to that standby if it has not heard from those workers
 //!    meanwhile, and they are the majority of the running workers.
+//!
+//! Only a worker that has been active under this leader counts, for or against a handover. One that
+//! merely registers has lost nothing, and could otherwise depose one leader after another.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +18,7 @@ use quorate_metadata::MetadataImage;
 use quorate_protocol::extensions::{Extension, SearchingWorkers};
 use quorate_protocol::messages::{FetchRequest, Request};
 use quorate_raft::Role;
-use quorate_types::{MonoTime, NodeId};
+use quorate_types::{BrokerEpoch, MonoTime, NodeId};
 
 use super::clients::AdmittedRequest;
 use super::crash_detection::fetching_worker;
@@ -36,6 +39,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct WorkerReachability {
     /// On the leader: the last heartbeat or registration of each worker.
     contacts: BTreeMap<NodeId, MonoTime>,
+    /// The registrations of workers that have been seen unfenced.
+    activated: BTreeMap<NodeId, BrokerEpoch>,
     /// On a standby: the first and the last request of each worker's search.
     searches: BTreeMap<NodeId, (MonoTime, MonoTime)>,
     next_report_at: MonoTime,
@@ -45,8 +50,9 @@ impl WorkerReachability {
     pub(super) fn new(now: MonoTime) -> WorkerReachability {
         WorkerReachability {
             contacts: BTreeMap::new(),
+            activated: BTreeMap::new(),
             searches: BTreeMap::new(),
-            next_report_at: now + EVIDENCE_TIME,
+            next_report_at: now,
         }
     }
 
@@ -91,13 +97,22 @@ impl WorkerReachability {
             return None;
         }
         self.next_report_at = now + REPORT_INTERVAL;
-        self.contacts.retain(|id, _| image.worker(*id).is_some());
+        self.update_workers(image);
         self.searches.retain(|_, (_, last)| now.since(*last) <= SEARCH_PAUSE_MAX);
 
         let lasting =
             self.searches.iter().filter(|(_, (first, last))| last.since(*first) >= EVIDENCE_TIME);
         let worker_ids = Vec::from_iter(lasting.map(|(id, _)| id.0));
         (!worker_ids.is_empty()).then(|| SearchingWorkers { worker_ids, ..Default::default() })
+    }
+
+    /// Notes the active workers, because a cut may fence them before the evidence is complete.
+    fn update_workers(&mut self, image: &MetadataImage) {
+        self.contacts.retain(|id, _| image.worker(*id).is_some());
+        self.activated.retain(|id, _| image.worker(*id).is_some());
+
+        let active = image.brokers().filter(|broker| broker.worker.is_some() && !broker.fenced);
+        self.activated.extend(active.map(|worker| (worker.id, worker.epoch)));
     }
 
     fn judge_report(
@@ -115,6 +130,10 @@ impl WorkerReachability {
         let mut running = 0;
         let mut cut_off = 0;
         for worker in view.image.brokers().filter(|broker| broker.worker.is_some()) {
+            if worker.fenced && self.activated.get(&worker.id) != Some(&worker.epoch) {
+                continue;
+            }
+
             // A worker on a slow link searches too, but its heartbeats arrive.
             let is_heard =
                 self.contacts.get(&worker.id).is_some_and(|at| now.since(*at) < EVIDENCE_TIME);

@@ -36,3 +36,4 @@ mod split_brain;
 mod startup;
 mod storage_faults;
 mod tables_feature;
+mod worker_reachability;
