@@ -338,7 +338,7 @@ impl<P> Raft<P> {
         let update = UpdateVoterRequest {
             epoch: self.election.epoch,
             voter: self.config.local,
-            endpoints: self.config.endpoints.clone(),
+            endpoints: self.advertised_endpoints(),
             kraft_versions: self.config.kraft_versions,
         };
         self.send_request(leader, RequestKind::UpdateVoter, Request::UpdateVoter(update));
@@ -446,11 +446,7 @@ impl<P> Raft<P> {
             return None;
         }
 
-        let own = Voter {
-            directory: entry.directory,
-            endpoints: self.config.endpoints.clone(),
-            kraft_versions: self.config.kraft_versions,
-        };
+        let own = Voter { directory: entry.directory, ..self.own_voter() };
         if own == *entry { None } else { Some(own) }
     }
 

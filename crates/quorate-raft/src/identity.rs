@@ -7,7 +7,7 @@
 //! | The entry has | If its process is gone | If its process runs |
 //! |---|---|---|
 //! | another directory | This is a new disk. Auto-join removes the entry. | Each would remove the other's entry, again and again. |
-//! | another address | The voter has moved, and updates the entry. | This is a copy. One voter would vote twice in an epoch, and acknowledge records that only one of its disks has. |
+//! | another address | The voter has moved or is misconfigured; see `new_addresses.rs`. | This is a copy. One voter would vote twice in an epoch, and acknowledge records that only one of its disks has. |
 //!
 //! The leader cannot tell these apart, because a fetch has no address, and an operator may remove a
 //! voter that runs. So this node probes the address in the entry until the entry is its own. The
@@ -29,13 +29,14 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_types::{
-    DirectoryId, Endpoint, Epoch, ErrorCode, MonoTime, NodeId, OffsetAndEpoch, ReplicaKey, Voter,
+    DirectoryId, Endpoint, Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey,
+    Voter,
 };
 
 use crate::explain::explain;
 use crate::request_manager::{Peer, RequestKind};
 use crate::rpc::{PeerResponse, Request, VoteRequest};
-use crate::{Raft, RpcError};
+use crate::{Raft, RequestId, RpcError};
 
 /// A process that has responded once counts as gone after this many fetch timeouts of silence, so
 /// that it keeps its place during a restart.
@@ -136,6 +137,9 @@ struct ForeignEntry {
     directory: DirectoryId,
     /// The revision of the voter set history when the entry appeared. It identifies its probes.
     revision: u64,
+    /// A random number in the probes for the directory of this node. The address in the entry may
+    /// still lead to this node, which must tell its own probes from those of a copy.
+    nonce: Option<Offset>,
     probe: Probe,
 }
 
@@ -238,10 +242,22 @@ impl<P> Raft<P> {
 
     /// Whether this node must not respond to a vote request as the voter that it names.
     pub(crate) fn is_vote_for_other_process(&self, vote: &VoteRequest) -> bool {
-        // The address in the entry may be another name of this node, which then gets its own probe.
-        let is_own_probe =
-            self.entry_of_same_directory().is_some() && vote.candidate == self.config.local;
-        is_own_probe || self.is_outdated_copy()
+        // A probe never gets a vote, so an outdated copy may respond to it.
+        let is_probe = vote.candidate == self.config.local;
+        self.is_own_identity_probe(vote) || (self.is_outdated_copy() && !is_probe)
+    }
+
+    pub(crate) fn refuse_vote_for_other_process(&mut self, from: RequestId, vote: VoteRequest) {
+        if self.is_own_identity_probe(&vote) {
+            self.new_addresses.on_reached_at_old_address();
+        }
+        explain!(self, "refused a vote request: it is for another process with this id");
+        self.respond_with_error(from, &Request::Vote(vote), ErrorCode::InvalidVoterKey);
+    }
+
+    fn is_own_identity_probe(&self, vote: &VoteRequest) -> bool {
+        let nonce = self.entry_of_same_directory().and_then(|entry| entry.nonce);
+        vote.candidate == self.config.local && nonce == Some(vote.last.offset)
     }
 
     fn entry_of_same_directory(&self) -> Option<&ForeignEntry> {
@@ -265,8 +281,17 @@ impl<P> Raft<P> {
             "the voter with the id of this node has another directory or address; probing it"
         );
         let same_replica = known.filter(|known| known.directory == directory);
+        let voter = voter.clone();
+
+        // A probe for the previous entry may still be on its way, so the nonce stays the same.
+        let mut nonce = same_replica.and_then(|known| known.nonce);
+        if nonce.is_none() && Some(directory) == self.config.local.directory {
+            nonce = Some(Offset(1 + self.rng.below(1 << 31) as i64));
+        }
+
         self.identity.foreign_entry = Some(ForeignEntry {
-            voter: voter.clone(),
+            voter,
+            nonce,
             directory,
             revision: self.voter_set_history.revision(),
             probe: Probe::new(self.now, same_replica.and_then(|known| known.probe.last_seen)),
@@ -301,7 +326,8 @@ impl<P> Raft<P> {
 
         let voter = ReplicaKey::new(self.config.local.id, Some(entry.directory));
         let kind = RequestKind::IdentityProbe { revision: entry.revision };
-        self.send_probe(voter, entry.voter.endpoints.clone(), kind);
+        let probe = self.probe_request(voter, entry.nonce);
+        self.send_probe(probe, entry.voter.endpoints.clone(), kind);
     }
 
     /// Probes the address of this node if it wants to join and that is due.
@@ -316,24 +342,26 @@ impl<P> Raft<P> {
         if self.now < next_at {
             return self.schedule_tick(next_at);
         }
-        self.send_probe(
-            self.config.local,
-            self.config.endpoints.clone(),
-            RequestKind::AddressProbe,
-        );
+        let probe = self.probe_request(self.config.local, None);
+        self.send_probe(probe, self.config.endpoints.clone(), RequestKind::AddressProbe);
     }
 
-    fn send_probe(&mut self, voter: ReplicaKey, endpoints: Vec<Endpoint>, kind: RequestKind) {
-        // The probe claims an empty log, because it does not want the vote.
-        let probe = Request::Vote(VoteRequest {
+    /// A request to which only `voter` responds without an error.
+    pub(crate) fn probe_request(&self, voter: ReplicaKey, nonce: Option<Offset>) -> Request {
+        // The probe claims a log from before the first epoch, because it does not want the vote.
+        Request::Vote(VoteRequest {
             voter: Some(voter),
             candidate: self.config.local,
             epoch: self.election.epoch,
-            last: OffsetAndEpoch::default(),
+            last: OffsetAndEpoch { offset: nonce.unwrap_or(Offset::ZERO), epoch: Epoch(0) },
             pre_vote: true,
-        });
-        if self.is_peer_ready(Peer::Node(voter.id)) {
-            self.send_request_to(Peer::Node(voter.id), endpoints, kind, probe);
+        })
+    }
+
+    fn send_probe(&mut self, probe: Request, endpoints: Vec<Endpoint>, kind: RequestKind) {
+        let peer = Peer::Node(self.config.local.id);
+        if self.is_peer_ready(peer) {
+            self.send_request_to(peer, endpoints, kind, probe);
         }
     }
 

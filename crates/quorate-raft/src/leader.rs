@@ -257,7 +257,7 @@ impl<P> Raft<P> {
         match leader_state.reported_voters.get(&id) {
             Some(reported) => reported.endpoints.clone(),
             None if id == self.config.local.id && !self.config.endpoints.is_empty() => {
-                self.config.endpoints.clone()
+                self.advertised_endpoints()
             }
             None => self.endpoints_of(id),
         }

@@ -244,6 +244,7 @@ mod leader_transfer;
 mod linearizable_reads;
 mod log;
 mod membership;
+mod new_addresses;
 mod peer_response;
 mod pending_fetches;
 mod persistent_state;
@@ -271,6 +272,7 @@ pub use io::{
     RaftOutput, ReadId, RequestId, RpcError,
 };
 pub use membership::UpgradeError;
+pub use new_addresses::WrongAddress;
 pub use persistent_state::{ElectionState, LogSummary, PersistentState, PersistentStateError};
 pub use raft::Raft;
 pub use role::Role;

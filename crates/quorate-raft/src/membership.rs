@@ -185,7 +185,10 @@ impl<P> Raft<P> {
     ///
     /// The first records of an epoch and the upgrade of `kraft.version` write voter sets without
     /// them. They keep the ids of the voters, so no majority changes.
-    fn check_voter_change(&self, kind: Option<VoterChangeKind>) -> Result<(), VoterChangeResponse> {
+    pub(crate) fn check_voter_change(
+        &self,
+        kind: Option<VoterChangeKind>,
+    ) -> Result<(), VoterChangeResponse> {
         let RoleState::Leader(leader_state) = &self.role else {
             return Err(VoterChangeResponse::from_error(ErrorCode::NotLeaderOrFollower));
         };
@@ -567,7 +570,7 @@ impl<P> Raft<P> {
             return refuse(ErrorCode::InvalidRequest, "Its range of versions is invalid");
         }
 
-        // The leader writes its own entry when its epoch begins. The sender is another process.
+        // The leader writes its own entry. The sender is another process.
         if update.voter.id == self.config.local.id {
             return refuse(ErrorCode::UnknownServerError, "It has the id of the leader");
         }
@@ -585,23 +588,18 @@ impl<P> Raft<P> {
         Ok(())
     }
 
-    fn apply_voter_update(&mut self, update: UpdateVoterRequest) {
-        let voter = Voter {
-            directory: update.voter.directory,
-            endpoints: update.endpoints,
-            kraft_versions: update.kraft_versions,
-        };
-
+    /// Replaces the entry of a voter. [`Raft::check_voter_change`] must have passed.
+    pub(crate) fn store_voter(&mut self, id: NodeId, voter: Voter) {
         // A replica that supports only `kraft.version` 0 cannot read a voter set (KIP-853). So the
         // reports stay in memory until the upgrade.
         if self.kraft_version() == KRaftVersion::STATIC {
             if let RoleState::Leader(leader_state) = &mut self.role {
-                leader_state.reported_voters.insert(update.voter.id, voter);
+                leader_state.reported_voters.insert(id, voter);
             }
             return;
         }
 
-        let voters = self.voters().with_voter(update.voter.id, voter);
+        let voters = self.voters().with_voter(id, voter);
         if voters != *self.voters() {
             self.append_control_records(vec![ControlRecord::Voters(voters)]);
         }
@@ -642,11 +640,7 @@ impl<P> Raft<P> {
 
         // The first voter set has the same voters, so majorities do not change. Each needs its
         // directory, and must be able to read the new records.
-        let local = Voter {
-            directory: self.config.local.directory,
-            endpoints: self.config.endpoints.clone(),
-            kraft_versions: self.config.kraft_versions,
-        };
+        let local = self.own_voter();
         let mut voters = VoterSet::default();
         for id in self.voters().ids() {
             let reported = if id == self.config.local.id {

@@ -40,14 +40,9 @@ impl<P> Raft<P> {
             }
 
             let directory = self.voters().get(id).and_then(|voter| voter.directory);
-            let begin = BeginQuorumEpochRequest {
-                voter: Some(ReplicaKey::new(id, directory)),
-                leader: self.config.local.id,
-                epoch: self.election.epoch,
-                endpoints: self.config.endpoints.clone(),
-            };
+            let begin = self.begin_quorum_epoch_request(ReplicaKey::new(id, directory));
             let kind = RequestKind::BeginQuorumEpoch { read };
-            self.send_request(Peer::Node(id), kind, Request::BeginQuorumEpoch(begin));
+            self.send_request(Peer::Node(id), kind, begin);
 
             let again = self.now + self.config.begin_quorum_epoch_interval();
             if let RoleState::Leader(leader_state) = &mut self.role {
@@ -55,6 +50,15 @@ impl<P> Raft<P> {
             }
             self.schedule_tick(again);
         }
+    }
+
+    pub(crate) fn begin_quorum_epoch_request(&self, voter: ReplicaKey) -> Request {
+        Request::BeginQuorumEpoch(BeginQuorumEpochRequest {
+            voter: Some(voter),
+            leader: self.config.local.id,
+            epoch: self.election.epoch,
+            endpoints: self.advertised_endpoints(),
+        })
     }
 
     /// The other voters, ordered by the ends of their logs. The longest log comes first, because no
@@ -85,7 +89,7 @@ impl<P> Raft<P> {
                 leader: self.config.local.id,
                 epoch: self.election.epoch,
                 successors: resigned.successors.clone(),
-                endpoints: self.config.endpoints.clone(),
+                endpoints: self.advertised_endpoints(),
             };
             let peer = Peer::Node(id);
             if self.is_peer_ready(peer) {

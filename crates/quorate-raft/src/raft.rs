@@ -18,6 +18,7 @@ use crate::explain::explain;
 use crate::identity::IdentityState;
 use crate::leader_search::LeaderSearch;
 use crate::log::Log;
+use crate::new_addresses::NewAddresses;
 use crate::pending_fetches::PendingFetches;
 use crate::request_manager::{Peer, PeerReadiness, RequestKind, RequestManager};
 use crate::role::{PartialSnapshot, Role, RoleState};
@@ -53,6 +54,7 @@ pub struct Raft<P> {
     pub(crate) log: Log,
     pub(crate) voter_set_history: VoterSetHistory,
     pub(crate) identity: IdentityState,
+    pub(crate) new_addresses: NewAddresses,
     pub(crate) disk_replacement: DiskReplacement,
     /// Whether a fetch has succeeded since this node last requested a change of its own voter.
     pub(crate) has_fetched_since_join_request: bool,
@@ -127,6 +129,7 @@ impl<P> Raft<P> {
             log: Log::from_summary(&state.log),
             voter_set_history: VoterSetHistory::new(fallback, &state.log.control_records),
             identity: IdentityState::default(),
+            new_addresses: NewAddresses::default(),
             disk: DiskQueue::after(DiskSeq(last_id)),
             requests: RequestManager::after(OutboundId(last_id)),
             pending_fetches: PendingFetches::default(),
@@ -223,7 +226,7 @@ impl<P> Raft<P> {
     /// The known endpoints of the leader.
     pub fn leader_endpoints(&self) -> Vec<Endpoint> {
         match self.election.leader {
-            Some(leader) if leader == self.config.local.id => self.config.endpoints.clone(),
+            Some(leader) if leader == self.config.local.id => self.advertised_endpoints(),
             Some(leader) if self.leader_endpoints.is_empty() => self.endpoints_of(leader),
             Some(_) => self.leader_endpoints.clone(),
             None => Vec::new(),
@@ -348,9 +351,8 @@ impl<P> Raft<P> {
         }
 
         match body {
-            Request::Vote(ref vote) if self.is_vote_for_other_process(vote) => {
-                explain!(self, "refused a vote request: it is for another process with this id");
-                self.respond_with_error(from, &body, ErrorCode::InvalidVoterKey);
+            Request::Vote(vote) if self.is_vote_for_other_process(&vote) => {
+                self.refuse_vote_for_other_process(from, vote);
             }
             Request::Vote(vote) => self.on_vote(from, &vote),
             Request::BeginQuorumEpoch(begin) => self.on_begin_quorum_epoch(from, begin),
@@ -400,6 +402,7 @@ impl<P> Raft<P> {
             while self.handle_role_timeout() {}
             self.complete_due_fetches();
             self.advance_voter_change();
+            self.advance_address_checks();
             self.advance_leader_transfer();
             self.report_stopped();
             if self.has_role_timer()
@@ -429,6 +432,7 @@ impl<P> Raft<P> {
         if !is_stopping {
             self.send_identity_probe();
             self.send_address_probe();
+            self.probe_new_addresses();
         }
         if self.is_suspended() {
             return;
@@ -599,7 +603,7 @@ impl<P> Raft<P> {
 
     pub(crate) fn send_request(&mut self, peer: Peer, kind: RequestKind, body: Request) {
         let endpoints = match peer {
-            Peer::Bootstrap(_) => Vec::new(),
+            Peer::Bootstrap(_) | Peer::NewAddress(_) => Vec::new(),
             Peer::Node(id) => self.peer_endpoints(id),
         };
         self.send_request_to(peer, endpoints, kind, body);
@@ -624,7 +628,7 @@ impl<P> Raft<P> {
         let call = self.requests.add_pending_request(peer, kind, expires_at);
         let to = match peer {
             Peer::Bootstrap(index) => Destination::Bootstrap(index),
-            Peer::Node(id) => Destination::Node { id, endpoints },
+            Peer::Node(id) | Peer::NewAddress(id) => Destination::Node { id, endpoints },
         };
         self.push_output(RaftOutput::SendRequest { call, to, body, timeout });
     }

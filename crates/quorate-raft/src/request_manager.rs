@@ -15,12 +15,15 @@ use crate::{OutboundId, ReadId};
 pub(crate) enum Peer {
     Node(NodeId),
     Bootstrap(usize),
+    /// A voter at an address that is being probed. Silence there must not delay other requests.
+    NewAddress(NodeId),
 }
 
 impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Peer::Node(id) => write!(f, "node {id}"),
+            Peer::NewAddress(id) => write!(f, "the new address of node {id}"),
             Peer::Bootstrap(index) => write!(f, "the bootstrap server at index {index}"),
         }
     }
@@ -55,6 +58,11 @@ pub(crate) enum RequestKind {
     },
     /// A probe of the address of this node.
     AddressProbe,
+    /// A probe of the new address of a voter, with the number of its check.
+    NewAddressProbe {
+        voter: NodeId,
+        serial: u64,
+    },
     ApiVersions {
         voter: ReplicaKey,
     },

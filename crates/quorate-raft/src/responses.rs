@@ -49,6 +49,9 @@ impl<P> Raft<P> {
         if let RequestKind::IdentityProbe { revision } = pending.kind {
             return self.on_identity_probe_result(revision, result);
         }
+        if let RequestKind::NewAddressProbe { voter, serial } = pending.kind {
+            return self.on_new_address_probe_result(voter, serial, result);
+        }
         if pending.kind == RequestKind::AddressProbe {
             return self.on_address_probe_result(result);
         }

@@ -66,7 +66,13 @@ impl Quorum {
         let address = match to {
             Destination::Node { id, endpoints } => {
                 let address = pick_endpoint(endpoints, &self.config.listener).map(Address::from);
-                if let Some(address) = &address {
+
+                // The probe of a mistyped address may go to another voter, which keeps its address.
+                if let Some(address) = &address
+                    && self.node_ids.get(address).is_none_or(|known| {
+                        known != id && self.voter_address(*known).as_ref() != Some(address)
+                    })
+                {
                     self.node_ids.insert(address.clone(), *id);
                 }
                 address

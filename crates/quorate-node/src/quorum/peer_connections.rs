@@ -68,8 +68,13 @@ impl Quorum {
         }
     }
 
-    /// Warns once when this node begins to wait for another process with its id.
+    /// Warns once when this node begins to wait for another process with its id, and once
+    /// about each wrong address of a voter.
     pub(super) fn report_identity_conflict(&mut self) {
+        while let Some(wrong) = self.raft.poll_wrong_address() {
+            self.events.push_back(QuorumEvent::Warning(wrong.to_string()));
+        }
+
         let conflict = self.raft.identity_conflict();
         if conflict == self.identity_conflict {
             return;

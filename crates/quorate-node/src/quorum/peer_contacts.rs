@@ -99,6 +99,16 @@ impl Quorum {
         error: Option<&OutboundError>,
         is_sent: bool,
     ) {
+        // A failed probe of a wrong address is no sign that a voter is lost.
+        let wrong = self.raft.wrong_addresses();
+        let is_wrong = wrong.iter().any(|wrong| Address::from(&wrong.advertised) == *peer);
+        if is_wrong
+            && self.raft.voters().ids().all(|id| self.voter_address(id).as_ref() != Some(peer))
+        {
+            self.peer_contacts.failed_addresses.remove(peer);
+            return;
+        }
+
         // A timeout closes the connection, which fails the other requests at the same time. The
         // next request is sent only after a new handshake, so a peer that cannot be reached counts
         // as stalled only once.

@@ -143,7 +143,7 @@ impl Quorum {
     fn select_leader_endpoint(&self, leadership: &mut LeaderAndEpoch, listener: &str) {
         let own = &self.config.raft;
         if leadership.leader == Some(own.local.id) && !own.endpoints.is_empty() {
-            leadership.endpoints.clone_from(&own.endpoints);
+            leadership.endpoints = self.raft.advertised_endpoints();
         }
 
         let is_default = listener == self.config.listener;

@@ -20,9 +20,8 @@ const JOINING_CONTROLLER: (i32, &str) = (7, "1Xe5CGczspBzjbYnWJDTzw");
 /// Recorded requests between controllers that quorate does not send:
 /// - 16, 17: the first election had two candidates;
 /// - 29: the registration of the active controller, which quorate does not send over a connection;
-/// - 187: BeginQuorumEpoch to the stopped leader, whose process has already ended;
 /// - 192: a fetch after the restart without a high watermark; quorate has one from its snapshot.
-const NOT_SENT: [usize; 5] = [16, 17, 29, 187, 192];
+const NOT_SENT: [usize; 4] = [16, 17, 29, 192];
 /// Recorded requests between controllers that get another response:
 /// - 28: ApiVersions before the registration (29);
 /// - 181: a pre-vote after the leader has resigned, which quorate grants at once;
