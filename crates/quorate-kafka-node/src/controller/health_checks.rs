@@ -36,7 +36,7 @@ use crate::health::{
     PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problem,
     broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
     quorum_problems, slow_controller_problems, split_brain_problem, storage_problems,
-    version_notes,
+    version_notes, wrong_address_problem,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -360,6 +360,8 @@ impl CheckedNode<'_> {
         own_problems.extend(slow_controller_problems(node, &quorum, &storage));
         own_problems.extend(split_brain_problem(node, self.split_brain.other_leaders()));
         own_problems.extend(lookup_problem(node, &self.replica.quorum.lookup_problems()));
+        let wrong_addresses = self.replica.quorum.raft().wrong_addresses();
+        own_problems.extend(wrong_addresses.iter().map(wrong_address_problem));
 
         let warning_ms = u64::try_from(request.certificate_warning_ms).unwrap_or(0);
         let certificate_problems =

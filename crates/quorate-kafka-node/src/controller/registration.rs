@@ -23,7 +23,7 @@ use quorate_protocol::messages::{
     ControllerRegistrationRequest, ControllerRegistrationResponse, Request,
 };
 use quorate_raft::Role;
-use quorate_types::{Backoff, IncarnationId, KRaftVersion, MonoTime, NodeId, Uuid};
+use quorate_types::{Backoff, Endpoint, IncarnationId, KRaftVersion, MonoTime, NodeId, Uuid};
 
 use super::pending_requests::PendingRequests;
 use crate::codec::KafkaCodec;
@@ -66,6 +66,8 @@ enum RegistrationState {
 #[derive(Debug)]
 pub(super) struct ControllerRegistrationManager {
     request: ControllerRegistrationRequest,
+    /// The endpoints that Raft advertised when the listeners in `request` were last set.
+    endpoints: Vec<Endpoint>,
     /// The connection to the active controller.
     pub(super) pool: ConnectionPool,
     state: RegistrationState,
@@ -110,6 +112,7 @@ impl ControllerRegistrationManager {
                     .collect(),
                 ..Default::default()
             },
+            endpoints: quorum.raft.endpoints.clone(),
             pool,
             state: RegistrationState::Idle,
             failures: Backoff::new(MIN_REGISTRATION_BACKOFF, MAX_REGISTRATION_BACKOFF),
@@ -131,8 +134,9 @@ impl ControllerRegistrationManager {
         let was_registered = self.is_registered;
         self.is_registered =
             current.is_some_and(|current| current.incarnation.0 == self.request.incarnation_id);
-        if self.is_registered || !image.features().metadata_version().has_controller_registration()
-        {
+        let is_up_to_date =
+            self.is_registered && current.is_some_and(|current| self.has_same_addresses(current));
+        if is_up_to_date || !image.features().metadata_version().has_controller_registration() {
             self.state = RegistrationState::Idle;
             self.failures.reset();
             return None;
@@ -142,6 +146,7 @@ impl ControllerRegistrationManager {
             self.state = RegistrationState::Due { at: now };
         }
         match current {
+            Some(_) if self.is_registered => {}
             Some(other) if was_registered => return self.on_replaced(now, other),
             Some(other) if self.replacements.failures() == 0 => {
                 self.predecessor = Some(other.incarnation)
@@ -150,6 +155,34 @@ impl ControllerRegistrationManager {
             None => self.has_yielded = false,
         }
         None
+    }
+
+    fn has_same_addresses(&self, registered: &ControllerRegistration) -> bool {
+        registered.endpoints.iter().all(|endpoint| {
+            let mut listeners = self.request.listeners.iter();
+            listeners.any(|own| {
+                own.name == endpoint.name && own.host == endpoint.host && own.port == endpoint.port
+            })
+        })
+    }
+
+    /// Registers the addresses that Raft advertises. Clients find the active controller by its
+    /// registration, so a mistyped address must stay out of the registration too.
+    fn update_addresses(&mut self, now: MonoTime, endpoints: Vec<Endpoint>) {
+        if endpoints == self.endpoints {
+            return;
+        }
+
+        for listener in &mut self.request.listeners {
+            if let Some(endpoint) = endpoints.iter().find(|new| new.name == listener.name) {
+                listener.host.clone_from(&endpoint.host);
+                listener.port = endpoint.port;
+            }
+        }
+        self.endpoints = endpoints;
+        if self.is_registered {
+            self.state = RegistrationState::Due { at: now };
+        }
     }
 
     /// Another incarnation has replaced this one. Returns a warning once that is a conflict.
@@ -250,6 +283,7 @@ impl ControllerRegistrationManager {
     ) {
         self.pool.tick(now.mono);
         self.process_responses(now.mono);
+        self.update_addresses(now.mono, replica.quorum.raft().advertised_endpoints());
         let RegistrationState::Due { at } = self.state else {
             return;
         };

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_node::io::Address;
 use quorate_node::metrics::StorageMetrics;
+use quorate_raft::WrongAddress;
 use quorate_types::{NodeId, Uuid};
 
 use super::{HealthReport, Problem, ProblemKind, VoterAddress};
@@ -28,6 +29,15 @@ pub fn storage_problems(node: NodeId, storage: &StorageMetrics) -> Vec<Problem> 
         problems.push(Problem::new(ProblemKind::NearlyFullDisk, Some(node), summary));
     }
     problems
+}
+
+/// The problem of a voter that does not respond at its advertised address.
+pub(crate) fn wrong_address_problem(wrong: &WrongAddress) -> Problem {
+    let summary = format!("The advertised address of controller {} does not work", wrong.voter);
+    Problem {
+        detail: Some(wrong.to_string()),
+        ..Problem::new(ProblemKind::WrongAddress, Some(wrong.voter), summary)
+    }
 }
 
 /// The problem of a leader that knows leaders of other quorums, if there are any.
@@ -56,6 +66,12 @@ pub fn add_controller_problems(problems: &mut Vec<Problem>, reports: &[&HealthRe
         reports.iter().map(|it| ((it.node_id, it.incarnation_id, it.epoch), *it)).collect();
     let mut found: Vec<Problem> =
         by_process.values().flat_map(|it| &it.own_problems).map(Problem::from).collect();
+
+    // Both a voter and its leader may report its address.
+    let mut reported = BTreeSet::new();
+    found.retain(|problem| {
+        problem.kind != ProblemKind::WrongAddress || reported.insert(problem.node)
+    });
 
     // One problem names all leaders. They may not have noticed each other yet.
     let leads = |it: &&HealthReport| it.has_leader && it.leader_id == it.node_id;

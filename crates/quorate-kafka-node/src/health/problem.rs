@@ -57,6 +57,8 @@ problem_kinds! {
     SilentVoter = "silentVoter",
     /// No controller of the cluster responds at an address.
     UnreachableAddress = "unreachableAddress",
+    /// A voter does not respond at the address that it advertises.
+    WrongAddress = "wrongAddress",
     /// A controller's DNS lookups of other voters are slow or fail.
     DnsLookup = "dnsLookup",
     /// A voter has lost its directory, or a controller that joins the voters does not vote yet.

@@ -1,5 +1,6 @@
 //! Changes of a running quorum: upgrades of `kraft.version`, and voters that join and leave.
 
+mod new_addresses;
 mod same_identity;
 
 use std::time::Duration;

@@ -8,6 +8,7 @@ use quorate_node::io::Address;
 use quorate_storage::vfs::MemVfs;
 use quorate_types::{NodeId, Offset, Voter};
 
+use super::new_addresses::restart_advertising;
 use super::{directory, raft};
 use crate::fixtures::*;
 
@@ -213,4 +214,15 @@ fn the_first_of_two_observers_with_one_id_keeps_the_registration() {
     assert_eq!(registered_host(&cluster, leader, id), address(id).host);
     let warnings = warnings(&cluster, SECOND);
     assert!(warnings[0].starts_with("another process registers as controller 4"), "{warnings:?}");
+}
+
+#[test]
+fn a_copy_waits_while_its_original_advertises_a_mistyped_address() {
+    let (mut cluster, leader, follower) = quorum();
+    restart_advertising(&mut cluster, follower, Address::new("mistyped", 9093));
+    cluster.run_for(Duration::from_secs(5));
+
+    let copy = cluster.disk(follower).copy();
+    start_process(&mut cluster, SECOND, follower, copy, false);
+    assert_second_process_waits(&mut cluster, leader, follower, "is a copy");
 }
