@@ -17,13 +17,13 @@
 
 mod conversions;
 mod disk_reads;
-mod disk_replacement;
 mod dispatch;
 mod divergence;
 mod divergence_check;
 mod handover;
 mod local_replica;
 mod log_reads;
+mod membership;
 mod metrics;
 mod outbound_requests;
 mod outbox;
@@ -61,13 +61,13 @@ use quorate_types::{
 };
 
 use self::disk_reads::DiskReads;
-use self::disk_replacement::MembershipReporter;
-pub use self::disk_replacement::read_disk_replacement;
 pub use self::divergence::Divergence;
 use self::divergence_check::DivergenceChecks;
 use self::handover::Handover;
 use self::local_replica::LocalReplica;
 use self::log_reads::CommittedReader;
+use self::membership::MembershipReporter;
+pub use self::membership::read_disk_replacement;
 use self::outbound_requests::PeerClient;
 pub use self::outbound_requests::{node_of_raft_client, raft_client_id};
 use self::outbox::Outbox;

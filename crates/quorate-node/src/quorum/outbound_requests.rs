@@ -166,7 +166,13 @@ impl PeerClient {
         let address = match to {
             Destination::Node { id, endpoints } => {
                 let address = pick_endpoint(endpoints, &local.config.listener).map(Address::from);
-                if let Some(address) = &address {
+
+                // The probe of a mistyped address may go to another voter, which keeps its address.
+                if let Some(address) = &address
+                    && self.node_ids.get(address).is_none_or(|known| {
+                        known != id && local.voter_address(*known).as_ref() != Some(address)
+                    })
+                {
                     self.node_ids.insert(address.clone(), *id);
                 }
                 address

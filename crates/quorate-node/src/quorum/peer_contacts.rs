@@ -107,6 +107,16 @@ impl PeerContacts {
         error: Option<&OutboundError>,
         is_sent: bool,
     ) {
+        // A failed probe of a wrong address is no sign that a voter is lost.
+        let wrong = local.raft.wrong_addresses();
+        let is_wrong = wrong.iter().any(|wrong| Address::from(&wrong.advertised) == *peer);
+        if is_wrong
+            && local.raft.voters().ids().all(|id| local.voter_address(id).as_ref() != Some(peer))
+        {
+            self.failed_addresses.remove(peer);
+            return;
+        }
+
         // A timeout closes the connection, which fails the other requests at the same time. The
         // next request is sent only after a new handshake, so a peer that cannot be reached counts
         // as stalled only once.

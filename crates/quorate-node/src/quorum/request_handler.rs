@@ -194,7 +194,7 @@ impl RequestHandler<'_> {
     fn select_leader_endpoint(&self, leadership: &mut LeaderAndEpoch, listener: &str) {
         let own = &self.local.config.raft;
         if leadership.leader == Some(own.local.id) && !own.endpoints.is_empty() {
-            leadership.endpoints.clone_from(&own.endpoints);
+            leadership.endpoints = self.local.raft.advertised_endpoints();
         }
 
         let is_default = listener == self.local.config.listener;

@@ -10,7 +10,7 @@ use quorate_types::{METADATA_TOPIC, ReplicaKey, Uuid};
 
 use super::QuorumConfig;
 use super::conversions::{directory_to_wire, endpoints_to_wire};
-use super::disk_replacement::replacement_to_wire;
+use super::membership::replacement_to_wire;
 
 /// The message of a request. It names the cluster, so that a peer of another one rejects it.
 pub(super) fn request_to_wire(config: &QuorumConfig, body: &rpc::Request) -> Request {

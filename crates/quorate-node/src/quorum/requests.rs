@@ -18,7 +18,7 @@ use super::conversions::{
     default_error_message, endpoints_from_wire, replica_key_from_wire, single_item,
     unchecked_replica_key,
 };
-use super::disk_replacement::replacement_from_wire;
+use super::membership::replacement_from_wire;
 use super::responses::fetch_snapshot_response_to_wire;
 
 /// The partition of a request, if it has exactly that of the metadata log.

@@ -1,11 +1,12 @@
-//! Stores the state of a [`DiskReplacement`] as an empty file, names the new disk to the leader,
-//! and warns if there is no voter to replace, or if another process has the id of this node.
+//! This node's place among the voters: stores the state of a [`DiskReplacement`] as an empty file,
+//! names the new disk to the leader, and warns of a missing voter, a duplicate id or a wrong
+//! address.
 
 use std::path::Path;
 
 use quorate_protocol::codec::UnknownTags;
 use quorate_protocol::extensions::{Extension, VoterReplacement};
-use quorate_raft::{DiskReplacement, IdentityConflict};
+use quorate_raft::{DiskReplacement, IdentityConflict, WrongAddress};
 use quorate_storage::vfs::Vfs;
 use quorate_types::{DirectoryId, Uuid, VersionRange, Voter};
 
@@ -32,6 +33,7 @@ pub fn read_disk_replacement(vfs: &dyn Vfs, log_dir: &Path) -> DiskReplacement {
 pub(super) struct MembershipReporter {
     disk_replacement: DiskReplacement,
     identity_conflict: Option<IdentityConflict>,
+    wrong_addresses: Vec<WrongAddress>,
     has_reported_missing_voter: bool,
 }
 
@@ -40,6 +42,7 @@ impl MembershipReporter {
         MembershipReporter {
             disk_replacement,
             identity_conflict: None,
+            wrong_addresses: Vec::new(),
             has_reported_missing_voter: false,
         }
     }
@@ -48,6 +51,16 @@ impl MembershipReporter {
         self.report_identity_conflict(local, outbox);
         self.save_disk_replacement(local, outbox);
         self.report_missing_voter(local, outbox);
+        self.report_wrong_addresses(local, outbox);
+    }
+
+    fn report_wrong_addresses(&mut self, local: &LocalReplica, outbox: &mut Outbox) {
+        let reported = std::mem::replace(&mut self.wrong_addresses, local.raft.wrong_addresses());
+        for wrong in &self.wrong_addresses {
+            if !reported.iter().any(|known| known.voter == wrong.voter) {
+                outbox.warn(wrong.to_string());
+            }
+        }
     }
 
     /// Warns once when this node begins to wait for another process with its id.
