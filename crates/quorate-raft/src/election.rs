@@ -254,6 +254,8 @@ impl<P> Raft<P> {
 
         self.restart_timer(Timer::Election);
         self.votes_since_commit += 1;
+        self.timer.schedule_campaign(self.timer.deadline() + self.election_backoff());
+
         self.election.voted = Some(candidate);
         self.save_election();
     }

@@ -33,7 +33,8 @@ impl<P> Raft<P> {
             Timer::Fetch => self.sync_time() * FETCH_SYNCS,
             Timer::Successor => Duration::ZERO,
             Timer::CheckQuorum if self.leader_high_watermark().is_some() => Duration::ZERO,
-            Timer::Election | Timer::Votes | Timer::CheckQuorum => {
+            Timer::Election => self.time_for_own_disk(),
+            Timer::Votes | Timer::CheckQuorum => {
                 self.time_for_own_disk().max(self.election_backoff())
             }
         }
@@ -49,20 +50,16 @@ impl<P> Raft<P> {
         self.slow_sync_time.min(self.config.fetch_timeout)
     }
 
-    fn election_backoff(&self) -> Duration {
-        let may_wait_for_disk = match &self.role {
-            RoleState::Unattached => self.election.voted.is_some(),
-            // A denial points to a split vote, which waiting does not resolve.
-            RoleState::Candidate(votes) => !votes.has_denial(),
-            RoleState::Leader(_) => true,
-            _ => false,
+    /// How much longer a candidate, its voters and the winner wait after failed elections.
+    pub(crate) fn election_backoff(&self) -> Duration {
+        let timeouts = match (self.votes_since_commit, &self.role) {
+            // The first failures usually have other causes, and a denial points to a split vote.
+            (0..=2, _) => 0,
+            (3, RoleState::Candidate(votes)) if votes.has_denial() => 0,
+            (_, RoleState::Candidate(votes)) if votes.is_lost(self.voters()) => 0,
+            (3, _) => 4,
+            _ => 8,
         };
-
-        // The first elections have the plain timeout, because they usually fail for other reasons.
-        match self.votes_since_commit {
-            3 if may_wait_for_disk => self.config.election_timeout * 4,
-            4.. if may_wait_for_disk => self.config.election_timeout * 8,
-            _ => Duration::ZERO,
-        }
+        self.config.election_timeout * timeouts
     }
 }

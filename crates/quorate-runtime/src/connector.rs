@@ -94,6 +94,8 @@ pub(crate) struct Connector {
     context: ConnectionContext,
     tls: Option<ClientTls>,
     dns_lookups: Arc<Semaphore>,
+    /// Clients choose the names of the other lookups, and must not delay the probes of brokers.
+    probe_lookups: Arc<Semaphore>,
     host_monitor: Option<AbortHandle>,
 }
 
@@ -103,6 +105,7 @@ impl Connector {
             context,
             tls,
             dns_lookups: Arc::new(Semaphore::new(DNS_LOOKUPS_MAX)),
+            probe_lookups: Arc::new(Semaphore::new(DNS_LOOKUPS_MAX)),
             host_monitor: None,
         }
     }
@@ -166,7 +169,9 @@ impl Connector {
     pub(crate) fn probe(&self, probe: u64, to: Address) {
         let this = self.clone();
         self.spawn_until_stopped(async move {
-            let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, this.resolve(to.host)).await;
+            let lookup =
+                tokio::time::timeout(LOOKUP_TIMEOUT, Self::resolve(&this.probe_lookups, to.host))
+                    .await;
             let result = probe_addresses(&lookup.unwrap_or_default(), to.port).await;
             this.context.inbox.send_input(NodeInput::Probed { probe, result });
         });
@@ -179,7 +184,7 @@ impl Connector {
             let mut found = BTreeSet::new();
             let lookups = async {
                 for host in hosts {
-                    if !this.resolve(host.clone()).await.is_empty() {
+                    if !Self::resolve(&this.dns_lookups, host.clone()).await.is_empty() {
                         found.insert(host);
                     }
                 }
@@ -193,12 +198,12 @@ impl Connector {
 
     /// The current IP addresses of a host; none if the lookup fails. A probe that an outdated
     /// address refuses would fence a live broker.
-    async fn resolve(&self, host: String) -> Vec<IpAddr> {
+    async fn resolve(permits: &Arc<Semaphore>, host: String) -> Vec<IpAddr> {
         // An IP address must not wait behind slow lookups.
         if let Ok(address) = host.parse() {
             return vec![address];
         }
-        let Ok(permit) = self.dns_lookups.clone().acquire_owned().await else {
+        let Ok(permit) = permits.clone().acquire_owned().await else {
             return Vec::new();
         };
 

@@ -58,6 +58,8 @@ pub(crate) struct RequestMemory {
     /// Logins and questions about the node. They wait for no commit, so they are answered also
     /// while the node is stuck.
     immediate: MemoryPool,
+    /// Registrations and changes of the ISR, which must not wait for the requests of clients.
+    brokers: MemoryPool,
     small: MemoryPool,
     large: MemoryPool,
 }
@@ -66,6 +68,7 @@ impl RequestMemory {
     pub(crate) fn new(max_memory_bytes: usize) -> RequestMemory {
         RequestMemory {
             immediate: MemoryPool::new(max_memory_bytes / 64),
+            brokers: MemoryPool::new(max_memory_bytes / 32),
             small: MemoryPool::new(max_memory_bytes / 16),
             large: MemoryPool::new(max_memory_bytes / 8),
         }
@@ -80,6 +83,11 @@ impl RequestMemory {
         }
 
         let pool = match api_of_request(&frame) {
+            Some(ApiKey::AlterPartition | ApiKey::BrokerRegistration)
+                if frame.len() <= self.brokers.cost_max =>
+            {
+                &self.brokers
+            }
             _ if frame.len() > SMALL_REQUEST_BYTES_MAX => &self.large,
             Some(
                 ApiKey::ApiVersions
@@ -104,5 +112,32 @@ struct CountedFrame {
 impl AsRef<[u8]> for CountedFrame {
     fn as_ref(&self) -> &[u8] {
         &self.frame
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    #[test]
+    fn requests_of_clients_do_not_keep_those_of_brokers_out() {
+        let memory = RequestMemory::new(1 << 20);
+        let try_admit = |api: ApiKey, bytes: usize| {
+            let mut frame = api.code().to_be_bytes().to_vec();
+            frame.resize(bytes, 0);
+            match pin!(memory.admit(frame.into())).poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(frame) => Some(frame),
+                Poll::Pending => None,
+            }
+        };
+
+        for bytes in [100, 10_000] {
+            let _flood =
+                Vec::from_iter(std::iter::from_fn(|| try_admit(ApiKey::CreateTopics, bytes)));
+            assert!(try_admit(ApiKey::AlterPartition, bytes).is_some());
+        }
     }
 }

@@ -45,6 +45,9 @@ const PARTITIONS_PER_ROUND: usize = 2_000;
 /// Each check holds an image, and with it the memory of replaced partitions.
 const CHECKS_MAX: usize = 16;
 
+/// One client must not use up the checks of all others.
+const MAX_CHECKS_PER_CONNECTION: usize = 4;
+
 type CertificateSource = Box<dyn Fn() -> CertificateStatus + Send>;
 
 /// The requests that check the metadata.
@@ -117,10 +120,13 @@ impl HealthChecks {
             let report = node.health_report(now, &request, &context, self.certificate_status());
             return node.send_health_report(now, &to, &report);
         }
-        if self.pending.len() >= CHECKS_MAX {
+
+        let running = self.pending.len();
+        let own = self.pending.iter().filter(|check| check.to.conn() == to.conn()).count();
+        if running >= CHECKS_MAX || own >= MAX_CHECKS_PER_CONNECTION {
             let response = DescribeQuorumResponse {
                 error_code: ErrorCode::ThrottlingQuotaExceeded,
-                error_message: Some(format!("{CHECKS_MAX} other health checks are running")),
+                error_message: Some(format!("{running} other health checks are running")),
                 ..Default::default()
             };
             return to.send_response(&response.into(), node.connections);

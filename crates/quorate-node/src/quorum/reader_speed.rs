@@ -5,14 +5,14 @@
 //! a time concerns that reader alone:
 //!
 //! - Its [`Speed`] selects its queue, as in a multilevel feedback queue. The speed drops by at most
-//!   one level for each transfer, so one pause does not put a healthy reader among the slowest.
-//! - Within a queue, readers that have recently occupied the window let the others go first.
+//!   one level for each transfer, and a single pause of a fast reader does not count.
+//! - Within a queue, readers that are new or have recently taken long let the others go first.
 
 use std::time::Duration;
 
 use quorate_types::MonoTime;
 
-/// A reader lets others go first for this multiple of the time that its transfers have taken.
+/// A reader lets others go first for this multiple of its recent transfer time.
 const YIELD_FACTOR: u32 = 60;
 
 /// No reader is overtaken for longer, so none starves.
@@ -41,15 +41,26 @@ impl Speed {
     }
 }
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub(super) struct ReaderHistory {
     speed: Option<Speed>,
     /// When the large response that is in flight was sent.
     sent_at: Option<MonoTime>,
-    yields_until: MonoTime,
+    /// The longest recent transfer. It decays with each further transfer.
+    recent_time: Duration,
+    first_seen_at: MonoTime,
 }
 
 impl ReaderHistory {
+    pub(super) fn new(now: MonoTime) -> ReaderHistory {
+        ReaderHistory {
+            speed: None,
+            sent_at: None,
+            recent_time: Duration::ZERO,
+            first_seen_at: now,
+        }
+    }
+
     /// `None` before the end of the first transfer.
     pub(super) fn speed(&self) -> Option<Speed> {
         self.speed
@@ -57,7 +68,9 @@ impl ReaderHistory {
 
     /// A request that begins to wait `now` is queued as if it had arrived at this time.
     pub(super) fn rank(&self, now: MonoTime) -> MonoTime {
-        self.yields_until.max(now)
+        // A new reader yields too, or reconnecting would clear a bad history.
+        let for_being_new = MAX_YIELD_TIME.saturating_sub(now.since(self.first_seen_at));
+        now + (self.recent_time * YIELD_FACTOR).clamp(for_being_new, MAX_YIELD_TIME)
     }
 
     pub(super) fn on_sent(&mut self, now: MonoTime) {
@@ -67,23 +80,24 @@ impl ReaderHistory {
     /// Returns the time of the transfer that this request acknowledges, if there is one.
     pub(super) fn on_request(&mut self, now: MonoTime) -> Option<Duration> {
         let time = now.since(self.sent_at.take()?);
-        self.record_transfer(now, time);
+        self.record_transfer(time);
         Some(time)
     }
 
     /// Kafka's brokers close their connection if a response takes two seconds.
-    pub(super) fn on_closed(&mut self, now: MonoTime) {
+    pub(super) fn on_closed(&mut self) {
         if self.sent_at.take().is_some() {
-            self.record_transfer(now, Speed::Slow.timeout());
+            self.record_transfer(Speed::Slow.timeout());
         }
     }
 
-    fn record_transfer(&mut self, now: MonoTime, time: Duration) {
-        // A new reader starts as if it had stalled, or reconnecting would clear a bad history.
-        let charged = if self.speed.is_none() { Speed::Slow.timeout() } else { time };
-        self.yields_until = (self.rank(now) + charged * YIELD_FACTOR).min(now + MAX_YIELD_TIME);
-
-        let slowest = if self.speed <= Some(Speed::Fast) { Speed::Medium } else { Speed::Slow };
+    fn record_transfer(&mut self, time: Duration) {
+        let slowest = match self.speed {
+            Some(Speed::Fast) if self.recent_time <= Speed::Fast.timeout() => Speed::Fast,
+            None | Some(Speed::Fast) => Speed::Medium,
+            Some(Speed::Medium | Speed::Slow) => Speed::Slow,
+        };
+        self.recent_time = time.min(Speed::Medium.timeout()).max(self.recent_time * 3 / 4);
         self.speed = Some(Speed::of_transfer(time).min(slowest));
     }
 }
@@ -97,12 +111,13 @@ mod tests {
         for (transfers_ms, expected) in [
             (&[][..], None),
             (&[20], Some(Speed::Fast)),
-            (&[20, 60_000], Some(Speed::Medium)),
+            (&[20, 60_000], Some(Speed::Fast)),
+            (&[20, 60_000, 60_000], Some(Speed::Medium)),
             (&[900, 900], Some(Speed::Medium)),
             (&[3000, 3000], Some(Speed::Slow)),
             (&[3000, 3000, 20], Some(Speed::Fast)),
         ] {
-            let mut history = ReaderHistory::default();
+            let mut history = ReaderHistory::new(MonoTime::ZERO);
             let mut now = MonoTime::ZERO;
             for ms in transfers_ms {
                 history.on_sent(now);

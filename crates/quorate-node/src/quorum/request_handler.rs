@@ -311,7 +311,7 @@ impl RequestHandler<'_> {
 impl RequestHandler<'_> {
     /// Sends a response to a Fetch or a FetchSnapshot, or lets it wait for its turn.
     fn send_within_budget(&mut self, to: RequestId, response: UnreadResponse) {
-        let Some(&PendingRequest { reader: Some(reader), replica, expiry, max_bytes, .. }) =
+        let Some(&PendingRequest { reader: Some(reader), replica, expiry, .. }) =
             self.requests.pending.get(&to)
         else {
             return self.send_with_bytes(to, response);
@@ -329,6 +329,9 @@ impl RequestHandler<'_> {
         }
 
         let needs_disk = response.start() < Some(self.local.batch_cache.start_offset());
+
+        // A response has a whole batch, however few bytes the reader has requested.
+        let max_bytes = self.local.config.raft.max_fetch_bytes as usize;
         let waiting = WaitingResponse { to, reader, max_bytes, response };
         self.requests.budget.add(self.now.mono, expiry, needs_disk, waiting);
     }
@@ -370,12 +373,13 @@ impl RequestHandler<'_> {
             return;
         };
 
-        // If even the fastest voter is slow, the leader's own link is probably narrow. Unlike the
-        // speed of an observer, that is evidence which no client can produce.
+        // If even the fastest voter is slow, the leader's own link is probably narrow. But the
+        // voters' times include their syncs, so this evidence must not delay new readers for long.
         let fastest_voter = || {
             let own_id = self.local.config.raft.local.id;
             let others = self.local.raft.voters().ids().filter(|id| *id != own_id);
-            others.map(|id| voter_speeds.get(&id).copied()).min().flatten().unwrap_or(Speed::Fast)
+            let fastest = others.filter_map(|id| voter_speeds.get(&id).copied()).min();
+            fastest.unwrap_or(Speed::Fast).min(Speed::Medium)
         };
         budget.on_sent(self.now.mono, reader, bytes, fastest_voter);
     }

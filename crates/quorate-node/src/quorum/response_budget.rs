@@ -33,6 +33,9 @@ pub(super) const SMALL_BYTES_MAX: usize = 16 << 10;
 /// A reader sends its next request within this time after a shortened response.
 const ABSENCE_MAX: Duration = Duration::from_millis(250);
 
+/// A reader that has given up a transfer connects again within this time.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
+
 /// So many disconnected readers are remembered; far more than a cluster has brokers.
 const MAX_DISCONNECTED_READERS: usize = 10_000;
 
@@ -134,7 +137,7 @@ pub(super) struct ResponseBudget {
     readers: BTreeMap<ConnId, Reader>,
     /// A slow reader gives up and connects again. A name is only a claim, so it has no effect on an
     /// open connection.
-    disconnected: BTreeMap<ReaderName, ReaderHistory>,
+    disconnected: BTreeMap<ReaderName, (MonoTime, ReaderHistory)>,
 }
 
 impl ResponseBudget {
@@ -147,7 +150,10 @@ impl ResponseBudget {
         name: ReaderName,
     ) -> Option<Duration> {
         let reader = self.readers.entry(conn).or_insert_with(|| {
-            let history = self.disconnected.remove(&name).unwrap_or_default();
+            let history = match self.disconnected.remove(&name) {
+                Some((at, history)) if now.since(at) < RECONNECT_TIME => history,
+                _ => ReaderHistory::new(now),
+            };
             Reader { name, history, place: None }
         });
         let time = reader.history.on_request(now)?;
@@ -182,12 +188,12 @@ impl ResponseBudget {
             return;
         };
 
-        history.on_closed(now);
-        if name != (None, None) && history.speed() > Some(Speed::Fast) {
+        history.on_closed();
+        if name != (None, None) && history.speed().is_some() {
             if self.disconnected.len() >= MAX_DISCONNECTED_READERS {
                 self.disconnected.pop_last();
             }
-            self.disconnected.insert(name, history);
+            self.disconnected.insert(name, (now, history));
         }
     }
 
@@ -200,7 +206,8 @@ impl ResponseBudget {
         waiting: WaitingResponse,
     ) {
         let WaitingResponse { to, reader, .. } = waiting;
-        let history = self.readers.get(&reader).map(|reader| reader.history).unwrap_or_default();
+        let history =
+            self.readers.get(&reader).map_or(ReaderHistory::new(now), |reader| reader.history);
         let queue = QueueId { needs_disk, speed: history.speed() };
         let new_place = Place { rank: history.rank(now), since: now, first_request: to };
         let place = self.take_place(reader).unwrap_or(new_place);
@@ -266,7 +273,12 @@ impl ResponseBudget {
 
         if let Some(reader) = self.readers.get_mut(&expired.reader) {
             reader.place = Some((id, place));
-            queue.absent.insert(place, until + ABSENCE_MAX);
+
+            // Otherwise readers could wait for each other's absences in turn, and block the queue
+            // although nothing is in flight.
+            if !self.window.has_room(id) {
+                queue.absent.insert(place, until + ABSENCE_MAX);
+            }
         }
         Some((expired, place.since))
     }
@@ -413,7 +425,7 @@ mod tests {
                     for reader in leader.step(Speed::Fast) {
                         if reader == HEALTHY {
                             leader.acknowledge(HEALTHY);
-                            healthy_due = leader.now + SECOND;
+                            healthy_due = leader.now + SECOND / 10;
                             due.insert(HEALTHY, healthy_due);
                             continue;
                         }

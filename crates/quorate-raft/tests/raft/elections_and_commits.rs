@@ -123,7 +123,9 @@ fn a_missing_vote_is_an_error_and_the_epoch_is_never_below_the_log() {
     let lost = Raft::new(config(), state.clone(), Rng::new(1), MonoTime(0));
     assert_eq!(lost.err(), Some(PersistentStateError::VoteLost { log_epoch }));
     state.election = Some(election_state(3, Some(1), Some(1)));
-    let node = TestNode::with_state(config(), state);
+    let mut broker = config();
+    broker.is_controller = false;
+    let node = TestNode::with_state(broker, state);
     assert_eq!((node.role(), node.epoch()), (Role::Unattached, 5));
 }
 
