@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import math
 import os
 import pathlib
 import random
@@ -9,9 +10,11 @@ import struct
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 
+from harness import procs
 from harness.controllers import Controller, Controllers
-from harness.metadata_log import MetadataLog
+from harness.metadata_log import records
 from harness.procs import wait_until
 from harness.schema import Schemas
 from harness.steps import Failed, check
@@ -34,6 +37,39 @@ def padded_names(numbers):
     return [f"{number:0944}" for number in numbers]
 
 
+@dataclass
+class Batch:
+    end_offset: int
+    timestamp_ms: int
+    data: bytes
+
+
+def split_batches(data):
+    """Yields the complete record batches of a segment or a fetch response."""
+    header = struct.Struct(">qi11xiq")
+    position = 0
+    while position + header.size <= len(data):
+        base_offset, length, last_offset_delta, timestamp_ms = header.unpack_from(data, position)
+        end = position + 12 + length
+        if length == 0 or end > len(data):
+            return
+        yield Batch(base_offset + last_offset_delta + 1, timestamp_ms, data[position:end])
+        position = end
+
+
+@dataclass
+class Fencing:
+    """The times are those of `time.monotonic`. The end is infinite while the node is still fenced."""
+
+    node_id: int
+    start: float
+    end: float = math.inf
+
+    @property
+    def seconds(self):
+        return self.end - self.start
+
+
 class Cluster(Controllers):
     """The methods identify a controller by its node id."""
 
@@ -42,6 +78,7 @@ class Cluster(Controllers):
         self.hosts = dict(enumerate(network.voters, start=1))
         self.port = PORTS[context.kind]
         self.schemas = Schemas(context.kafka)
+        self.last_leadership = None
 
         entries = {
             "quorate.metrics.listener": f"0.0.0.0:{METRICS_PORT}",
@@ -49,6 +86,8 @@ class Cluster(Controllers):
         }
         addresses = [f"{host.name if has_names else host.ip}:{self.port}" for host in network.voters]
         super().__init__(context, entries=entries, addresses=addresses)
+        for server in self.servers():
+            context.kafka.use_default_heap(server)
         self.format()
 
     def start(self):
@@ -67,18 +106,32 @@ class Cluster(Controllers):
         self.hosts[node_id] = host
         self.nodes[node_id] = Controller(self, node_id, f"{host.ip}:{self.port}")
         self.nodes[node_id].format("--no-initial-controllers", *self.format_args)
+        self.context.kafka.use_default_heap(self.nodes[node_id].server)
         host.start(self.nodes[node_id].server)
         return node_id
 
+    def restart_with_ports(self, node_id, port, advertised_port):
+        node = self.nodes[node_id]
+        host = self.hosts[node_id]
+        node.server.terminate(60)
+        node.write(f"{host.ip}:{port}")
+        with node.properties.open("a") as properties:
+            print(f"advertised.listeners=CONTROLLER://{host.ip}:{advertised_port}", file=properties)
+        host.start(node.server)
+        node.wait_until_started()
+
     def preload_slow_sync(self):
-        """Call this before the start. Returns a path for each controller: its syncs are slow while that file exists."""
+        """Call this before the start, so that `delay_syncs` has an effect."""
         library = self.data_dir / "slow_sync.so"
         run("cc", "-shared", "-fPIC", "-o", library, pathlib.Path(__file__).with_name("slow_sync.c"))
 
-        flags = {node_id: self.data_dir / f"slow-{node_id}" for node_id in self.nodes}
-        for node_id, flag in flags.items():
-            self.nodes[node_id].server.env = {**os.environ, "LD_PRELOAD": str(library), "SLOW_SYNC_FLAG": str(flag)}
-        return flags
+        for node_id, node in self.nodes.items():
+            path = self.data_dir / f"sync-delay-{node_id}"
+            node.server.env = {**os.environ, "LD_PRELOAD": str(library), "SLOW_SYNC_FILE": str(path)}
+        return self
+
+    def delay_syncs(self, node_id, seconds):
+        (self.data_dir / f"sync-delay-{node_id}").write_text(str(round(1000 * seconds)))
 
     def _election_states(self):
         paths = [node.metadata_dir / "quorum-state" for node in self.nodes.values()]
@@ -94,7 +147,38 @@ class Cluster(Controllers):
         return max((state for state in self._election_states() if state[1] > 0), default=None)
 
     def leader(self):
-        return wait_until(self.leadership, 90, "leader")[1]
+        """The newest leader. During an election, that is the previous one."""
+        self.last_leadership = wait_until(lambda: self.leadership() or self.last_leadership, 90, "leader")
+        return self.last_leadership[1]
+
+    def followers(self):
+        return sorted(self.nodes.keys() - {self.leader()})
+
+    def describe_quorum(self):
+        """The leader's description of the metadata partition, with `nodes` for the voters' addresses."""
+        request = {"topics": [{"topicName": "__cluster_metadata", "partitions": [{"partitionIndex": 0}]}]}
+        with self.connect(self.leader()) as connection:
+            response = self.call(connection, "DescribeQuorum", 2, request)
+        check(not response["errorCode"], response)
+        partition = response["topics"][0]["partitions"][0]
+        check(not partition["errorCode"], response)
+        return {**partition, "nodes": response["nodes"]}
+
+    def voter_ports(self):
+        return [listener["port"] for node in self.describe_quorum()["nodes"] for listener in node["listeners"]]
+
+    def offset(self, node_id=None):
+        """How far this controller, or the leader, has come in the log; -1 while that is unknown."""
+        if self.kind == "quorate":
+            return self.metric(APPLIED_OFFSET, node_id)
+
+        # Kafka publishes the applied offset only through JMX. The fetched offset is never behind it.
+        try:
+            quorum = self.describe_quorum()
+        except (OSError, Failed):
+            return -1
+        offsets = {node["replicaId"]: node["logEndOffset"] for node in quorum["currentVoters"] + quorum["observers"]}
+        return offsets.get(node_id or quorum["leaderId"], -1)
 
     def metric(self, name, node_id=None):
         """A metric of this controller, or of the leader."""
@@ -106,8 +190,13 @@ class Cluster(Controllers):
         with host.enter():
             return run(self.context.quorate, *words, "--bootstrap-controller", f"{host.ip}:{self.port}")
 
+    def health(self):
+        """The output of `quorate health`, whatever its exit code."""
+        with self.network.spare.enter():
+            return procs.run([self.context.quorate, "health", "--bootstrap-controller", self.bootstrap_controllers])[1]
+
     def connect(self, node_id):
-        return self.hosts[node_id].connect(self.port)
+        return self.hosts[node_id].connect(int(self.nodes[node_id].address.rpartition(":")[2]))
 
     def call(self, connection, api, version, body):
         connection.send(framed(self.schemas.request(api, version, body, 1, "links")))
@@ -167,26 +256,29 @@ class Cluster(Controllers):
         directory = self.nodes[self.leader()].metadata_dir
         snapshot = max(directory.glob("*.checkpoint"))
         snapshot_end = int(snapshot.name.partition("-")[0])
-        total = snapshot.stat().st_size
+        log_bytes = sum(len(batch.data) for batch in self._batches() if batch.end_offset > snapshot_end)
+        return snapshot.stat().st_size + log_bytes
 
-        log = max(directory.glob("*.log")).read_bytes()
-        position = 0
-        while position + 12 <= len(log):
-            offset, length = struct.unpack_from(">qi", log, position)
-            position += 12 + length
-            if offset >= snapshot_end:
-                total += 12 + length
-        return total
+    def _batches(self):
+        for segment in sorted(self.nodes[self.leader()].metadata_dir.glob("*.log")):
+            yield from split_batches(segment.read_bytes())
 
-    def count_fencings(self):
+    def fencings(self):
         """Reads the leader's log, because a metric could miss a short fencing."""
-        log = MetadataLog(self.nodes[self.leader()].metadata_dir, KafkaRecords(self.context.kafka))
-        count = 0
-        for name, _, fields in log.read():
-            if name == "FenceBrokerRecord" or (name == "BrokerRegistrationChangeRecord" and fields["fenced"] == 1):
-                count += 1
-        log.close()
-        return count
+        schemas = KafkaRecords(self.context.kafka)
+        clock_offset = time.monotonic() - time.time()
+        fencings = []
+        fenced = {}
+        for batch in self._batches():
+            at = batch.timestamp_ms / 1000 + clock_offset
+            for name, _, fields in records(batch.data, schemas):
+                node_id = fields.get("brokerId", fields.get("id"))
+                change = fields["fenced"] if name == "BrokerRegistrationChangeRecord" else 0
+                if name == "FenceBrokerRecord" or change == 1:
+                    fencings.append(fenced.setdefault(node_id, Fencing(node_id, at)))
+                elif (name == "UnfenceBrokerRecord" or change == -1) and node_id in fenced:
+                    fenced.pop(node_id).end = at
+        return fencings
 
 
 class KafkaRecords(Schemas):

@@ -13,13 +13,17 @@ from harness.clusters import ExampleBroker
 from harness.procs import wait_until
 from harness.steps import check
 
-from .cluster import ACTIVE_NODES, APPLIED_OFFSET, Cluster, FailoverWriter, padded_names
+from .brokers import Broker, BrokerMonitor, add_brokers, add_simulated_readers
+from .cluster import ACTIVE_NODES, Cluster, FailoverWriter, padded_names
 from .etcd import Etcd
 from .network import Network
 from .workers import OutageMonitor, ShardProbe, Workers, are_shards_open, create_topic
 
 # The delay of a narrow link for which the event names none.
 LOCAL_RTT_MS = 2
+BROKER_ID = 100
+# No controller listens on this port at first.
+OTHER_PORT = 9039
 
 
 @dataclass
@@ -40,11 +44,11 @@ class Figure:
         return f"{self.label:<66}{value:>10}{verdict}"
 
 
-def seconds_until(condition, start, timeout):
+def seconds_until(condition, start, timeout, every=0.5):
     while not condition():
         if time.monotonic() - start > timeout:
             return math.inf
-        time.sleep(0.5)
+        time.sleep(every)
     return time.monotonic() - start
 
 
@@ -52,6 +56,32 @@ def serve_shards(cluster, worker_count):
     """Starts workers with five shards for each. Returns the workers and a monitor of those shards."""
     workers = Workers(cluster, cluster.network.workers).add(worker_count)
     return workers, OutageMonitor(workers, create_topic(cluster, "old", 5 * worker_count))
+
+
+def start_nodes(cluster, worker_count):
+    """Starts so many workers, or a stock broker if the count is 0. Returns a monitor of their outages.
+
+    No event has both, because a stock broker cannot join a cluster with shards.
+    """
+    if worker_count:
+        return serve_shards(cluster, worker_count)[1]
+    add_brokers(cluster, cluster.network.workers, [BROKER_ID])
+    return BrokerMonitor(cluster)
+
+
+def longest_outage(monitor):
+    return Figure(f"longest outage of a {monitor.subject}, s", monitor.longest_outage_s)
+
+
+def commit_change(cluster, name, kilobytes):
+    """Commits quotas of this total size. One of them is for the client `name`, by which a reader's log is searched."""
+    check(cluster.try_write(cluster.leader(), [*padded_names(range(kilobytes)), name]), "a write has failed")
+
+
+def kill_leader(cluster, timeout):
+    """Returns the seconds until another controller leads and commits."""
+    cluster.nodes[cluster.leader()].server.kill()
+    return seconds_until(lambda: cluster.try_write(cluster.leader()), time.monotonic(), timeout)
 
 
 def large_topic(context):
@@ -73,7 +103,22 @@ def large_topic(context):
     yield Figure("longest outage of an old shard, s", monitor.longest_outage_s, 5)
     yield Figure("until the new shards are open, s", seconds, 60)
     yield Figure("received by the workers, MB", (network.workers.received_bytes() - received) / 1e6)
-    yield Figure("fencings", cluster.count_fencings())
+    yield Figure("fencings", len(cluster.fencings()))
+
+
+def large_change_for_brokers(context):
+    """Six stock brokers share 8 Mbit/s, and 900 KB are committed. One response fits their timeout, but six do not."""
+    network = Network()
+    cluster = Cluster(context, network).start()
+    brokers = add_brokers(cluster, network.workers, range(BROKER_ID, BROKER_ID + 6))
+    network.set_link(network.voters, [network.workers], LOCAL_RTT_MS, mbit=8)
+
+    commit_change(cluster, "large-change", 900)
+    seconds = seconds_until(lambda: all(broker.has_fetched("large-change") for broker in brokers), time.monotonic(), 45)
+    yield Figure("until all brokers have the change, s", seconds)
+    yield Figure("brokers that have it", sum(broker.has_fetched("large-change") for broker in brokers))
+    yield Figure("received by the brokers, MB", network.workers.received_bytes() / 1e6)
+    yield Figure("fencings", len(cluster.fencings()))
 
 
 def mass_start(context):
@@ -98,32 +143,58 @@ def mass_start(context):
     yield Figure("elections", cluster.epoch() - epoch, 0)
 
 
-def new_controller(context, **link):
-    """A new member of etcd fetches a snapshot of 30 MB over a link, and then a new controller does so over an equal link."""
+def mass_start_of_brokers(context):
+    """Six stock brokers start together, with a snapshot of 3 MB. They share the leader's 20 Mbit/s with the voters."""
     network = Network()
-    for host in (network.workers, network.spare):
-        network.set_link(network.voters, [host], **link)
+    cluster = Cluster(context, network).start()
+    cluster.fill_snapshot(3)
+    network.set_link([cluster.hosts[cluster.leader()]], network.hosts, LOCAL_RTT_MS, mbit=20)
 
+    start = time.monotonic()
+    epoch = cluster.epoch()
+    brokers = [Broker(cluster, network.workers, BROKER_ID + number) for number in range(6)]
+    seconds = seconds_until(lambda: all(broker.has_started() for broker in brokers), start, 75)
+    received = network.workers.received_bytes()
+
+    yield Figure("until all brokers are active, s", seconds)
+    yield Figure("active brokers", sum(broker.has_started() for broker in brokers))
+    yield Figure("received, as a multiple of the necessary bytes", received / (6 * cluster.bytes_to_fetch()))
+    yield Figure("elections", cluster.epoch() - epoch)
+
+
+def measure_new_etcd_member(context, network):
     etcd = Etcd(context, network)
     key_count = etcd.fill_snapshot(30)
     etcd.add_learner(network.workers)
     etcd_seconds = seconds_until(lambda: etcd.key_count(network.workers) >= key_count, time.monotonic(), 300)
     check(math.isfinite(etcd_seconds), "the new member of etcd has not caught up")
-    yield Figure("until etcd has caught up, s", etcd_seconds)
-    yield Figure("received by etcd, MB", network.workers.received_bytes() / 1e6)
     etcd.stop()
+    return etcd_seconds
+
+
+def new_controller(context, **link):
+    """A new controller fetches a snapshot of 30 MB. A new member of etcd sets the goal, over an equal link."""
+    network = Network()
+    for host in (network.workers, network.spare):
+        network.set_link(network.voters, [host], **link)
+
+    etcd_seconds = None
+    if context.kind == "quorate":
+        etcd_seconds = measure_new_etcd_member(context, network)
+        yield Figure("until etcd has caught up, s", etcd_seconds)
+        yield Figure("received by etcd, MB", network.workers.received_bytes() / 1e6)
 
     cluster = Cluster(context, network).start()
     cluster.fill_snapshot(30)
-    offset = cluster.metric(APPLIED_OFFSET)
+    offset = cluster.offset()
     check(offset > 0, "the leader reports no offset")
     node_id = cluster.add_observer(network.spare)
-    seconds = seconds_until(
-        lambda: cluster.metric(APPLIED_OFFSET, node_id) >= offset, time.monotonic(), 2 * etcd_seconds
-    )
+    timeout = 2 * etcd_seconds if etcd_seconds else 120
+    seconds = seconds_until(lambda: cluster.offset(node_id) >= offset, time.monotonic(), timeout)
 
     yield Figure("until the controller has caught up, s", seconds)
-    yield Figure("the same, as a multiple of etcd's time", seconds / etcd_seconds, 1.5)
+    if etcd_seconds:
+        yield Figure("the same, as a multiple of etcd's time", seconds / etcd_seconds, 1.5)
     yield Figure("necessary, MB", cluster.bytes_to_fetch() / 1e6)
     yield Figure("received, MB", network.spare.received_bytes() / 1e6)
 
@@ -175,10 +246,8 @@ def measure_failovers(context, count, disturb):
     for _ in range(count):
         network.set_delay(100)
         cluster.start()
-        offset = cluster.metric(APPLIED_OFFSET)
-        wait_until(
-            lambda: all(cluster.metric(APPLIED_OFFSET, n) > offset for n in cluster.nodes), 60, "full quorum", 0.5
-        )
+        offset = cluster.offset()
+        wait_until(lambda: all(cluster.offset(n) > offset for n in cluster.nodes), 60, "full quorum", 0.5)
         time.sleep(3)
 
         epoch = cluster.epoch()
@@ -210,18 +279,17 @@ def leader_transfer(context):
     yield Figure("longest pause, round trips", max(pauses))
 
 
-def slow_leader_disk(context):
+def slow_leader_disk(context, worker_count):
     """The leader's sync takes 1 s. No client writes, so the leader has only its own records to notice that."""
-    cluster = Cluster(context, Network(), has_shards=True)
-    flags = cluster.preload_slow_sync()
-    _, monitor = serve_shards(cluster.start(), 4)
+    cluster = Cluster(context, Network(), has_shards=worker_count > 0).preload_slow_sync().start()
+    monitor = start_nodes(cluster, worker_count)
     slow = cluster.leader()
 
     def has_successor():
         leader = cluster.leader()
         return leader != slow and cluster.try_write(leader)
 
-    flags[slow].touch()
+    cluster.delay_syncs(slow, 1)
     yield Figure(
         "until another controller leads and commits, s", seconds_until(has_successor, time.monotonic(), 45), 15
     )
@@ -229,53 +297,47 @@ def slow_leader_disk(context):
     time.sleep(10)
     yield Figure("median commit afterwards, ms", statistics.median(cluster.measure_writes(1, 5, pause_s=0.1)))
     monitor.stop()
-    yield Figure("longest outage of a shard, s", monitor.longest_outage_s)
+    yield longest_outage(monitor)
 
 
-def slow_disks(context):
-    """The syncs of all controllers take 1 s for ten minutes. A client writes during the second half."""
-    cluster = Cluster(context, Network(), has_shards=True)
-    flags = cluster.preload_slow_sync()
-    _, monitor = serve_shards(cluster.start(), 4)
+def slow_disks(context, worker_count, minutes):
+    """The syncs of all controllers take 1 s. A client writes during the second half."""
+    cluster = Cluster(context, Network(), has_shards=worker_count > 0).preload_slow_sync().start()
+    monitor = start_nodes(cluster, worker_count)
     leaderships = {cluster.leadership()}
-    for flag in flags.values():
-        flag.touch()
+    for node_id in cluster.nodes:
+        cluster.delay_syncs(node_id, 1)
 
     start = time.monotonic()
     writes = []
-    while (elapsed := time.monotonic() - start) < 600:
-        if elapsed > 300:
+    while (elapsed := time.monotonic() - start) < 60 * minutes:
+        if elapsed > 30 * minutes:
             writes.append(cluster.try_write(cluster.leader()))
         time.sleep(0.5)
         leaderships.add(cluster.leadership())
 
     monitor.stop()
-    check(any(writes), "no write has committed")
-    yield Figure("changes of the leader in ten minutes", len(leaderships - {None}) - 1, 3)
-    yield Figure(f"failed writes, of {len(writes)}", writes.count(False))
-    yield Figure("longest outage of a shard, s", monitor.longest_outage_s)
+    yield Figure(f"changes of the leader in {minutes} minutes", len(leaderships - {None}) - 1, 3)
+    yield Figure(f"failed writes, of {len(writes)}", writes.count(False), len(writes) - 1)
+    yield longest_outage(monitor)
 
 
-def failover_on_slow_disks(context, slow_count):
-    """The leader is killed while the syncs of so many controllers take 1 s. The followers are slow first."""
-    cluster = Cluster(context, Network())
-    flags = cluster.preload_slow_sync()
-    first = cluster.start().leader()
+def failover_on_slow_disks(context, slow_count, sync_s=1, goal_s=45):
+    """The leader is killed while the syncs of so many controllers are slow. The followers are slow first."""
+    cluster = Cluster(context, Network()).preload_slow_sync().start()
     time.sleep(5)
-    for node_id in sorted(flags, key=lambda node_id: node_id == first)[:slow_count]:
-        flags[node_id].touch()
+    for node_id in [*cluster.followers(), cluster.leader()][:slow_count]:
+        cluster.delay_syncs(node_id, sync_s)
     time.sleep(20)
 
-    cluster.nodes[cluster.leader()].server.kill()
-    seconds = seconds_until(lambda: cluster.try_write(cluster.leader()), time.monotonic(), 90)
-    yield Figure("until another controller leads and commits, s", seconds, 45)
+    yield Figure("until another controller leads and commits, s", kill_leader(cluster, goal_s + 10), goal_s)
 
 
-def unreachable_leader(context):
-    """For a minute, the workers reach the standbys, but not the controller that leads at first."""
+def unreachable_leader(context, worker_count, goal_s=None):
+    """For a minute, the workers or the broker reach the standbys, but not the controller that leads at first."""
     network = Network()
-    cluster = Cluster(context, network, has_shards=True).start()
-    _, monitor = serve_shards(cluster, 5)
+    cluster = Cluster(context, network, has_shards=worker_count > 0).start()
+    monitor = start_nodes(cluster, worker_count)
     time.sleep(5)
 
     start = time.monotonic()
@@ -284,26 +346,26 @@ def unreachable_leader(context):
     time.sleep(60)
 
     monitor.stop()
-    yield Figure("from the cut until all shards are served for good, s", max(0, monitor.served_since - start), 20)
-    yield Figure("longest outage of a shard, s", monitor.longest_outage_s)
+    yield Figure("from the cut until the last outage has ended, s", max(0, monitor.served_since - start), goal_s)
+    yield longest_outage(monitor)
     yield Figure("elections", cluster.epoch() - epoch)
-    yield Figure("fencings", cluster.count_fencings())
+    yield Figure("fencings", len(cluster.fencings()))
 
 
-def slow_lookups(context, stop):
+def slow_lookups(context, worker_count, stop):
     """The first of two name servers falls silent, so that a look-up takes 5 s. Then the leader restarts."""
     network = Network()
     name_server = network.start_name_servers(context.workspace)
-    cluster = Cluster(context, network, has_shards=True, has_names=True).start()
-    _, monitor = serve_shards(cluster, 5)
+    cluster = Cluster(context, network, has_shards=worker_count > 0, has_names=True).start()
+    monitor = start_nodes(cluster, worker_count)
 
-    has_broker = context.example.with_name("broker").exists()
+    has_example_broker = worker_count > 0 and context.example.with_name("broker").exists()
     with network.workers.enter():
-        if has_broker:
-            broker = ExampleBroker(context, cluster, 100)
+        if has_example_broker:
+            broker = ExampleBroker(context, cluster, BROKER_ID)
             broker.format()
             broker.start()
-            wait_until(lambda: cluster.metric(ACTIVE_NODES) == 6, 60, "active broker")
+            wait_until(lambda: cluster.metric(ACTIVE_NODES) > worker_count, 60, "active broker")
 
         name_server.is_silent = True
         start = time.monotonic()
@@ -317,22 +379,144 @@ def slow_lookups(context, stop):
 
     # Only a controller that has rejoined applies records beyond the end of its old log.
     def has_rejoined():
-        offset = cluster.metric(APPLIED_OFFSET)
+        offset = cluster.offset()
         time.sleep(0.75)
-        return 0 < offset < cluster.metric(APPLIED_OFFSET, leader)
+        return 0 < offset < cluster.offset(leader)
 
     yield Figure("until the restarted controller has rejoined, s", seconds_until(has_rejoined, start, 60), 30)
 
     time.sleep(25)
     monitor.stop()
-    nodes = "5 workers and a broker" if has_broker else "5 workers (no broker: examples/broker is not built)"
-    yield Figure(f"fencings of {nodes}", cluster.count_fencings(), 0)
-    yield Figure("longest outage of a shard, s", monitor.longest_outage_s)
+    nodes = f"{worker_count} workers" if worker_count else "a stock broker"
+    if has_example_broker:
+        nodes += " and the example broker"
+    yield Figure(f"fencings of {nodes}", len(cluster.fencings()), 0)
+    yield longest_outage(monitor)
 
 
-EVENTS = {
+def slow_readers(context, add_readers, count):
+    """So many readers share 2 Mbit/s, and a stock broker has a fast link. Changes of 100 KB follow one of 1 MB."""
+    network = Network()
+    cluster = Cluster(context, network).start()
+    [broker] = add_brokers(cluster, network.spare, [BROKER_ID])
+    add_readers(cluster, network.workers, range(BROKER_ID + 1, BROKER_ID + 1 + count))
+    network.set_link(network.voters, [network.workers], LOCAL_RTT_MS, mbit=2)
+
+    def measure_delay(name, kilobytes):
+        commit_change(cluster, name, kilobytes)
+        return seconds_until(lambda: broker.has_fetched(name), time.monotonic(), 30, every=0.01)
+
+    start = time.monotonic()
+    epoch = cluster.epoch()
+    yield Figure("until the fast broker has the change of 1 MB, s", measure_delay("large-change", 1000))
+
+    # The leader cannot know that a reader is slow before that reader has had a turn.
+    time.sleep(max(0, start + 30 - time.monotonic()))
+    delays = []
+    end = time.monotonic() + 15
+    while time.monotonic() < end:
+        delays.append(measure_delay(f"small-change-{len(delays)}", 100))
+        time.sleep(2)
+
+    yield Figure(f"longest delay of {len(delays)} changes of 100 KB, s", max(delays), 1)
+    yield Figure("median delay, s", statistics.median(delays))
+    yield Figure("fencings of the fast broker", sum(fencing.node_id == BROKER_ID for fencing in cluster.fencings()), 0)
+    yield Figure("elections", cluster.epoch() - epoch)
+
+
+def isolated_slow_leader(context, worker_count, sync_s, ramp_up_s):
+    """The leader's syncs become slow. It is cut off from the other voters, but not from the workers or the broker."""
+    network = Network()
+    cluster = Cluster(context, network, has_shards=worker_count > 0).preload_slow_sync().start()
+    monitor = start_nodes(cluster, worker_count)
+    time.sleep(3)
+
+    epoch, leader = cluster.leadership()
+    followers = cluster.followers()
+
+    # A leader whose disk suddenly becomes the only slow one would be replaced before the cut.
+    for node_id in cluster.nodes:
+        cluster.delay_syncs(node_id, 0.7)
+    time.sleep(ramp_up_s / 2)
+    cluster.delay_syncs(leader, sync_s)
+    time.sleep(ramp_up_s / 2)
+    for node_id in followers:
+        cluster.delay_syncs(node_id, 0)
+    yield Figure("elections before the cut", cluster.epoch() - epoch)
+
+    network.cut([cluster.hosts[leader]], network.voters)
+    time.sleep(45)
+    check(cluster.leader() != leader and cluster.try_write(cluster.leader()), "no successor commits")
+
+    monitor.stop()
+    yield Figure("fencings", len(cluster.fencings()), 0)
+    yield longest_outage(monitor)
+
+
+def mistyped_ports(context):
+    """Both followers restart with an advertised port on which they do not listen. Then two leaders die in turn."""
+    cluster = Cluster(context, Network()).start()
+    followers = cluster.followers()
+    for node_id in followers:
+        cluster.restart_with_ports(node_id, cluster.port, OTHER_PORT)
+        time.sleep(3)
+
+    writes = []
+    for _ in range(10):
+        time.sleep(1)
+        writes.append(cluster.try_write(cluster.leader()))
+    yield Figure("failed writes, of 10", writes.count(False), 0)
+    yield Figure("mistyped addresses in the voter set", cluster.voter_ports().count(OTHER_PORT), 0)
+
+    if context.kind == "quorate":
+        addresses = [f"{cluster.hosts[node_id].ip}:{OTHER_PORT}" for node_id in followers]
+        lines = [line for server in cluster.servers() for line in server.text().splitlines()]
+        warnings = "\n".join(line for line in lines if "WARN" in line or "ERROR" in line)
+        for source, text in (("the logged warnings", warnings), ("`health`", cluster.health())):
+            missing = sum(address not in text for address in addresses)
+            yield Figure(f"mistyped addresses missing from {source}", missing, 0)
+
+    seconds = kill_leader(cluster, 30)
+    yield Figure("until another controller leads and commits, s", seconds, 15)
+    if math.isinf(seconds):
+        return
+
+    # Now the leader's own address is mistyped.
+    cluster.start()
+    time.sleep(10)
+    yield Figure("mistyped addresses in the successor's voter set", cluster.voter_ports().count(OTHER_PORT), 0)
+    yield Figure("until a commit after the successor's death, s", kill_leader(cluster, 30), 15)
+
+
+def moved_voter(context):
+    """A follower restarts on another port, and advertises that port. The next election needs its vote."""
+    cluster = Cluster(context, Network()).start()
+    cluster.restart_with_ports(cluster.followers()[0], OTHER_PORT, OTHER_PORT)
+    seconds = seconds_until(lambda: OTHER_PORT in cluster.voter_ports(), time.monotonic(), 30)
+    yield Figure("until the voter set has the new address, s", seconds, 15)
+
+    time.sleep(2)
+    yield Figure("until another controller leads and commits, s", kill_leader(cluster, 30), 15)
+
+
+# These events need workers, or a command that Kafka does not have.
+QUORATE_EVENTS = {
     "1-large-topic": large_topic,
     "2-mass-start": mass_start,
+    "6-transfer": leader_transfer,
+    "7-leader-disk": partial(slow_leader_disk, worker_count=4),
+    "7-all-disks": partial(slow_disks, worker_count=4, minutes=10),
+    "8-unreachable-leader": partial(unreachable_leader, worker_count=5, goal_s=20),
+    "9-dns-restart": partial(slow_lookups, worker_count=5, stop=lambda server: server.terminate(60)),
+    "9-dns-kill": partial(slow_lookups, worker_count=5, stop=lambda server: server.kill()),
+    "11-slow-at-cut": partial(isolated_slow_leader, worker_count=2, sync_s=1, ramp_up_s=0),
+    "11-slow-before-cut": partial(isolated_slow_leader, worker_count=2, sync_s=1.8, ramp_up_s=18),
+}
+
+# These events also run with Kafka's controllers.
+COMMON_EVENTS = {
+    "1-brokers": large_change_for_brokers,
+    "2-brokers": mass_start_of_brokers,
     "3-narrow-link": partial(new_controller, rtt_ms=LOCAL_RTT_MS, mbit=4),
     "3-lossy-link": partial(new_controller, rtt_ms=30, loss=0.01),
     "4-large-change": large_change,
@@ -340,12 +524,21 @@ EVENTS = {
     "5-busy-writer": busy_writer,
     "6-kill": killed_leader,
     "6-silent-loss": lost_leader,
-    "6-transfer": leader_transfer,
-    "7-leader-disk": slow_leader_disk,
-    "7-all-disks": slow_disks,
+    "7-broker-leader-disk": partial(slow_leader_disk, worker_count=0),
+    "7-broker-all-disks": partial(slow_disks, worker_count=0, minutes=2),
     "7-failover-all-disks": partial(failover_on_slow_disks, slow_count=3),
     "7-failover-one-disk": partial(failover_on_slow_disks, slow_count=1),
-    "8-unreachable-leader": unreachable_leader,
-    "9-dns-restart": partial(slow_lookups, stop=lambda server: server.terminate(60)),
-    "9-dns-kill": partial(slow_lookups, stop=lambda server: server.kill()),
+    "8-broker": partial(unreachable_leader, worker_count=0),
+    "9-broker-dns-restart": partial(slow_lookups, worker_count=0, stop=lambda server: server.terminate(60)),
+    "9-broker-dns-kill": partial(slow_lookups, worker_count=0, stop=lambda server: server.kill()),
+    "10-slow-brokers": partial(slow_readers, add_readers=add_brokers, count=12),
+    "10-slow-readers": partial(slow_readers, add_readers=add_simulated_readers, count=100),
+    "11-broker-slow-at-cut": partial(isolated_slow_leader, worker_count=0, sync_s=1, ramp_up_s=0),
+    "11-broker-slow-before-cut": partial(isolated_slow_leader, worker_count=0, sync_s=1.8, ramp_up_s=18),
+    "12-sync-1600ms": partial(failover_on_slow_disks, slow_count=1, sync_s=1.6, goal_s=60),
+    "12-sync-2000ms": partial(failover_on_slow_disks, slow_count=1, sync_s=2, goal_s=60),
+    "13-mistyped-ports": mistyped_ports,
+    "13-moved-voter": moved_voter,
 }
+
+EVENTS = dict(sorted((QUORATE_EVENTS | COMMON_EVENTS).items(), key=lambda event: int(event[0].partition("-")[0])))

@@ -1,13 +1,19 @@
-// A library for LD_PRELOAD: each sync takes a second longer while the file that SLOW_SYNC_FLAG names exists.
+// A library for LD_PRELOAD that delays each sync. The file that SLOW_SYNC_FILE names holds the delay in milliseconds.
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
 static int sync_slowly(long call, int descriptor) {
-    const char *flag = getenv("SLOW_SYNC_FLAG");
-    if (flag && access(flag, F_OK) == 0) {
-        sleep(1);
+    const char *path = getenv("SLOW_SYNC_FILE");
+    FILE *file = path ? fopen(path, "r") : NULL;
+    if (file) {
+        unsigned delay_ms;
+        if (fscanf(file, "%u", &delay_ms) == 1) {
+            usleep(1000 * delay_ms);
+        }
+        fclose(file);
     }
     return syscall(call, descriptor);
 }

@@ -97,6 +97,8 @@ class ShardProbe:
 class OutageMonitor(threading.Thread):
     """Waits until all shards are served, and then probes them in the background until `stop`."""
 
+    subject = "shard"
+
     def __init__(self, workers, shards):
         super().__init__(daemon=True)
         self.probe = ShardProbe(workers, shards)
