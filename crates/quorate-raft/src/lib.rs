@@ -182,8 +182,9 @@
 //!                 RaftOutput::SendResponse { to, body } => {
 //!                     let (caller, call) = callers[&to];
 //!                     let read_log = |range: std::ops::Range<Offset>| {
-//!                         let batches = log.iter().filter(move |batch| range.contains(&batch.base));
-//!                         batches.map(|batch| (batch.payload.len() as u64, batch.clone()))
+//!                         log.iter()
+//!                             .filter(move |batch| range.contains(&batch.base))
+//!                             .map(|batch| (batch.payload.len() as u64, batch.clone()))
 //!                     };
 //!                     let response = body.into_peer_response(read_log, |_| (0, "")).unwrap();
 //!                     let input = RaftInput::Response { call, result: Ok(response) };

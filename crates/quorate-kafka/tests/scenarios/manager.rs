@@ -574,9 +574,9 @@ fn kafkas_requests_handle_the_users_configurations() {
     assert_eq!(describe(&cluster, &keys, HOME.name), Some(("3".to_owned(), 1, 3)));
     assert_eq!(describe(&cluster, &keys, LANGUAGES.name), Some(("en,fr".to_owned(), 1, 7)));
 
-    // A node without the key hides the value.
+    // A node without the key omits it, as Kafka 4.4 does.
     let hidden = describe(&cluster, &TopicConfigKeys::default(), HOME.name);
-    assert_eq!(hidden, Some((String::new(), 1, 0)));
+    assert_eq!(hidden, None);
 }
 
 #[test]

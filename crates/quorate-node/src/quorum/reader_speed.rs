@@ -49,6 +49,7 @@ pub(super) struct ReaderHistory {
     /// The longest recent transfer. It decays with each further transfer.
     recent_time: Duration,
     first_seen_at: MonoTime,
+    has_given_up: bool,
 }
 
 impl ReaderHistory {
@@ -58,12 +59,18 @@ impl ReaderHistory {
             sent_at: None,
             recent_time: Duration::ZERO,
             first_seen_at: now,
+            has_given_up: false,
         }
     }
 
     /// `None` before the end of the first transfer.
     pub(super) fn speed(&self) -> Option<Speed> {
         self.speed
+    }
+
+    /// Whether the reader has closed its connection during its last transfer.
+    pub(super) fn has_given_up(&self) -> bool {
+        self.has_given_up
     }
 
     /// A request that begins to wait `now` is queued as if it had arrived at this time.
@@ -80,6 +87,7 @@ impl ReaderHistory {
     /// Returns the time of the transfer that this request acknowledges, if there is one.
     pub(super) fn on_request(&mut self, now: MonoTime) -> Option<Duration> {
         let time = now.since(self.sent_at.take()?);
+        self.has_given_up = false;
         self.record_transfer(time);
         Some(time)
     }
@@ -87,6 +95,7 @@ impl ReaderHistory {
     /// Kafka's brokers close their connection if a response takes two seconds.
     pub(super) fn on_closed(&mut self) {
         if self.sent_at.take().is_some() {
+            self.has_given_up = true;
             self.record_transfer(Speed::Slow.timeout());
         }
     }

@@ -255,7 +255,10 @@ impl ResponseBudget {
             {
                 let (.., next) = self.waiting.remove(&key)?;
                 if is_pending(next.to) {
-                    self.window.reserve(now, next.reader, *id, next.max_bytes);
+                    // A reader that has given up may meet its deadline with the link to itself.
+                    let reader = self.readers.get(&next.reader);
+                    let is_exclusive = reader.is_some_and(|reader| reader.history.has_given_up());
+                    self.window.reserve(now, next.reader, *id, next.max_bytes, is_exclusive);
                     return Some(next);
                 }
             }
@@ -393,8 +396,10 @@ mod tests {
 
     #[test]
     fn a_narrow_link_that_only_the_readers_share_does_not_collapse() {
-        let (_, total) = send_over_link(5 * MIB / 2, Speed::Fast);
-        assert!(total < 2 * 20 * SECOND, "{total:?}");
+        for (bytes_per_second, ideal_seconds) in [(5 * MIB / 2, 20), (MIB / 2, 100)] {
+            let (_, total) = send_over_link(bytes_per_second, Speed::Fast);
+            assert!(total < 2 * ideal_seconds * SECOND, "{total:?}");
+        }
     }
 
     #[test]

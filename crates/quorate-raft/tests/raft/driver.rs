@@ -161,7 +161,7 @@ impl SimulatedQuorum {
         Some(at)
     }
 
-    /// Deletes the log before `start`, and all snapshots except `kept`. Returns the report for Raft.
+    /// Deletes the log before `start`, and all snapshots except `kept`. Returns the report.
     pub fn delete_prefix(&mut self, id: NodeId, start: Offset, kept: &[OffsetAndEpoch]) -> Input {
         let disk = &mut self.nodes.get_mut(&id).expect("a known node").disk;
         for files in [&mut disk.current, &mut disk.durable] {
