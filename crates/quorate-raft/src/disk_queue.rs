@@ -67,9 +67,13 @@ impl DiskQueue {
             self.pending.pop_front();
         }
 
-        let still_deferred = self.deferred.split_off(&DiskSeq(self.durable.0 + 1));
-        let released = std::mem::replace(&mut self.deferred, still_deferred);
-        released.into_values().flatten().collect()
+        let mut released = Vec::new();
+        while let Some(first) = self.deferred.first_entry()
+            && *first.key() <= self.durable
+        {
+            released.extend(first.remove());
+        }
+        released
     }
 
     /// Drops the response to a cancelled request. While the disk hangs, peers retry without end.

@@ -495,7 +495,7 @@ impl<P> Raft<P> {
         }
 
         // Nobody could take over from a single voter.
-        if self.other_voters().is_empty() {
+        if self.voters().len() == 1 && self.is_voter() {
             return None;
         }
 

@@ -227,6 +227,9 @@ impl<P> Raft<P> {
             let voter = Voter { endpoints: self.config.endpoints.clone(), ..self.own_voter() };
             self.new_addresses.request_check(self.now, local, voter);
         }
+        if self.new_addresses.checks.is_empty() {
+            return;
+        }
 
         for id in Vec::from_iter(self.new_addresses.checks.keys().copied()) {
             let check = &self.new_addresses.checks[&id];
@@ -260,6 +263,10 @@ impl<P> Raft<P> {
 
     /// Sends the probes that are due.
     pub(crate) fn probe_new_addresses(&mut self) {
+        if self.new_addresses.checks.is_empty() {
+            return;
+        }
+
         for id in Vec::from_iter(self.new_addresses.checks.keys().copied()) {
             if !self.is_peer_ready(Peer::NewAddress(id)) {
                 continue;

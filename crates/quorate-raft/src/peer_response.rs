@@ -10,6 +10,9 @@ use crate::rpc::{
     PeerFetchSnapshotResponse, PeerResponse, Response,
 };
 
+/// The driver may offer its whole log, of which only the start is sent.
+const MAX_RESERVED_BATCHES: usize = 4096;
+
 impl Response {
     /// Adds the records or the snapshot chunk, and returns the message to send to the peer. Returns
     /// `None` for DescribeQuorum and TransferLeader, whose responses go to clients.
@@ -73,12 +76,12 @@ impl FetchResponse {
         range: &Range<Offset>,
         batches: impl IntoIterator<Item = (u64, RaftBatch<P>)>,
     ) -> Vec<RaftBatch<P>> {
-        let mut selected = Vec::new();
+        let batches = batches.into_iter();
+        let mut selected = Vec::with_capacity(batches.size_hint().0.min(MAX_RESERVED_BATCHES));
         let mut total_bytes = 0u64;
 
         // A driver may read whole segments or pages, which begin before the range.
-        for (bytes, batch) in batches.into_iter().skip_while(|(_, batch)| batch.end <= range.start)
-        {
+        for (bytes, batch) in batches.skip_while(|(_, batch)| batch.end <= range.start) {
             // The log is read after Raft has decided, and may have a new leader by now.
             if batch.base >= range.end || batch.epoch > self.leadership.epoch {
                 break;

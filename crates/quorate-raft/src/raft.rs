@@ -346,8 +346,10 @@ impl<P> Raft<P> {
 
     fn on_request(&mut self, from: RequestId, body: Request) {
         // The driver would send the response to an earlier request with this id to the new caller.
-        self.cancel_request(from);
-        self.open_requests.insert(from);
+        if !self.open_requests.insert(from) {
+            self.cancel_request(from);
+            self.open_requests.insert(from);
+        }
 
         if self.failed {
             return self.respond_with_error(from, &body, ErrorCode::BrokerNotAvailable);
