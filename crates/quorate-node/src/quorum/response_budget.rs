@@ -64,6 +64,9 @@ pub(super) struct QueueId {
     /// Nodes that start need a snapshot or old records. Nodes that serve need only the cache.
     needs_disk: bool,
     speed: Option<Speed>,
+    /// Readers that have given up a transfer are served one at a time, because they may meet their
+    /// deadline with the link to themselves.
+    pub(super) has_given_up: bool,
 }
 
 /// The id and the directory that a reader claims.
@@ -208,7 +211,8 @@ impl ResponseBudget {
         let WaitingResponse { to, reader, .. } = waiting;
         let history =
             self.readers.get(&reader).map_or(ReaderHistory::new(now), |reader| reader.history);
-        let queue = QueueId { needs_disk, speed: history.speed() };
+        let queue =
+            QueueId { needs_disk, speed: history.speed(), has_given_up: history.has_given_up() };
         let new_place = Place { rank: history.rank(now), since: now, first_request: to };
         let place = self.take_place(reader).unwrap_or(new_place);
 
@@ -255,10 +259,7 @@ impl ResponseBudget {
             {
                 let (.., next) = self.waiting.remove(&key)?;
                 if is_pending(next.to) {
-                    // A reader that has given up may meet its deadline with the link to itself.
-                    let reader = self.readers.get(&next.reader);
-                    let is_exclusive = reader.is_some_and(|reader| reader.history.has_given_up());
-                    self.window.reserve(now, next.reader, *id, next.max_bytes, is_exclusive);
+                    self.window.reserve(now, next.reader, *id, next.max_bytes);
                     return Some(next);
                 }
             }
@@ -399,6 +400,33 @@ mod tests {
         for (bytes_per_second, ideal_seconds) in [(5 * MIB / 2, 20), (MIB / 2, 100)] {
             let (_, total) = send_over_link(bytes_per_second, Speed::Fast);
             assert!(total < 2 * ideal_seconds * SECOND, "{total:?}");
+        }
+    }
+
+    /// A broker that has just started can be slow for a moment, although its link is fast.
+    #[test]
+    fn a_reader_that_has_been_slow_does_not_wait_behind_readers_that_give_up() {
+        const HEALTHY: u64 = 0;
+
+        for transfers_ms in [&[10][..], &[700], &[3000, 3000]] {
+            let mut leader = Leader::default();
+            for ms in transfers_ms {
+                leader.request(HEALTHY, MIB);
+                leader.step(Speed::Fast);
+                leader.now = leader.now + Duration::from_millis(*ms);
+                leader.acknowledge(HEALTHY);
+
+                for reader in 1..=12 {
+                    leader.request(reader, MIB);
+                    leader.step(Speed::Fast);
+                    leader.budget.on_connection_closed(leader.now, ConnId::Accepted(reader));
+                }
+            }
+
+            (1..=12).for_each(|reader| leader.request(reader, MIB));
+            leader.step(Speed::Fast);
+            leader.request(HEALTHY, MIB);
+            assert_eq!(leader.step(Speed::Fast), [HEALTHY], "after {transfers_ms:?}");
         }
     }
 

@@ -17,7 +17,7 @@ use quorate_types::MonoTime;
 use super::response_budget::QueueId;
 use crate::io::ConnId;
 
-/// All eight queues together take about a third of the default memory for connections.
+/// All queues together take less than half of the default memory for connections.
 const WINDOW_MIN: usize = 2 << 20;
 const WINDOW_MAX: usize = 8 << 20;
 
@@ -35,8 +35,6 @@ const IDLE_TIME: Duration = Duration::from_secs(10);
 struct Transfer {
     queue: QueueId,
     bytes: usize,
-    /// Whether the rest of its queue waits for this response.
-    is_exclusive: bool,
     /// `None` while the response is read from the disk.
     expires_at: Option<MonoTime>,
 }
@@ -58,8 +56,8 @@ impl SendWindow {
     pub(super) fn has_room(&self, queue: QueueId) -> bool {
         let all = self.in_flight.values();
         let own = all.clone().filter(|transfer| transfer.queue == queue);
-        if own.clone().any(|transfer| transfer.is_exclusive) {
-            return false;
+        if queue.has_given_up {
+            return own.count() == 0;
         }
 
         all.map(|transfer| transfer.bytes).sum::<usize>() < self.size
@@ -67,20 +65,13 @@ impl SendWindow {
     }
 
     /// A response of about so many bytes has its turn.
-    pub(super) fn reserve(
-        &mut self,
-        now: MonoTime,
-        reader: ConnId,
-        queue: QueueId,
-        bytes: usize,
-        is_exclusive: bool,
-    ) {
+    pub(super) fn reserve(&mut self, now: MonoTime, reader: ConnId, queue: QueueId, bytes: usize) {
         debug_assert!(self.has_room(queue), "a response exceeds the window");
         if now.since(self.last_sent_at) >= IDLE_TIME {
             self.size = WINDOW_MIN;
         }
         self.last_sent_at = now;
-        self.in_flight.insert(reader, Transfer { queue, bytes, is_exclusive, expires_at: None });
+        self.in_flight.insert(reader, Transfer { queue, bytes, expires_at: None });
     }
 
     /// The size of a response is known only when it has been read from the disk.
