@@ -17,7 +17,7 @@ use quorate_types::MonoTime;
 use super::response_budget::QueueId;
 use crate::io::ConnId;
 
-/// All queues together take less than half of the default memory for connections.
+/// All queues together can take about half of the default memory for connections.
 const WINDOW_MIN: usize = 2 << 20;
 const WINDOW_MAX: usize = 8 << 20;
 
