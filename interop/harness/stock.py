@@ -100,6 +100,10 @@ class Kafka:
         )
         if code != 0:
             raise Failed(f"Maven has no Kafka {self.version}: {out[-600:]}")
+
+        # Kafka 3.9 brings another logging backend, which would ignore our configuration.
+        for jar in build.glob("libs/*reload4j*.jar"):
+            jar.unlink()
         build.rename(self.home)
 
     def _archive_classes(self):

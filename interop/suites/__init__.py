@@ -24,6 +24,7 @@ from .security import SecuritySuite
 from .site_files import SiteFilesSuite
 from .static import StaticSuite
 from .status_page import StatusPageSuite
+from .takeover import TakeoverSuite
 from .tools import ToolsSuite
 from .torture import TortureSuite
 from .upgrades import UpgradesSuite
@@ -34,5 +35,5 @@ SUITES = [
     ToolsSuite, OperatorsSuite, CrashesSuite, CrashedBrokersSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
     AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite, SiteFilesSuite, KubernetesSuite,
-    KubernetesTenantsSuite,
+    KubernetesTenantsSuite, TakeoverSuite,
 ]  # fmt: skip
