@@ -3,15 +3,13 @@
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use quorate_benches::group;
+use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority};
-use quorate_kafka::{
-    Command, ControllerConfig, ControllerRequest, KafkaController, RequestContext,
-};
 use quorate_metadata::Features;
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
-    BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, Response,
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, Request, Response,
 };
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng, Uuid, WallTime};
@@ -23,7 +21,7 @@ const WALL: WallTime = WallTime(1_700_000_000_000);
 
 /// An active controller with unfenced brokers.
 struct ActiveController {
-    engine: Engine<KafkaController>,
+    engine: Engine<QuorumController>,
     log: MemoryLog<VersionedRecord>,
     last_command: u64,
     topics: u64,
@@ -31,7 +29,8 @@ struct ActiveController {
 
 impl ActiveController {
     fn with_brokers(count: i32) -> ActiveController {
-        let controller = KafkaController::new(ControllerConfig::new(NodeId(1), CLUSTER_ID));
+        let controller =
+            QuorumController::from_config(ControllerConfig::new(NodeId(1), CLUSTER_ID));
         let mut active = ActiveController {
             engine: Engine::new(controller, Rng::new(7), EngineConfig::default()),
             log: MemoryLog::new(),
@@ -66,15 +65,15 @@ impl ActiveController {
         assert!(!response.is_fenced, "broker {id} has caught up");
     }
 
-    fn submit(&mut self, operation: ControllerRequest) {
+    fn submit(&mut self, operation: Request) {
         self.last_command += 1;
         let context = RequestContext::anonymous(4, NOW);
-        let command = Command { context, request: operation };
+        let command = ControllerCommand { context, request: operation };
         let id = CommandId(self.last_command);
         self.engine.submit(id, Priority::Admin, command, None);
     }
 
-    fn handle(&mut self, operation: ControllerRequest) -> Option<Response> {
+    fn handle(&mut self, operation: Request) -> Option<Response> {
         self.submit(operation);
         self.process().pop()
     }
@@ -95,7 +94,7 @@ impl ActiveController {
     }
 
     /// Requests to create one new topic each.
-    fn create_topics_requests(&mut self, count: usize) -> Vec<ControllerRequest> {
+    fn create_topics_requests(&mut self, count: usize) -> Vec<Request> {
         let request = |n: u64| CreateTopicsRequest {
             topics: vec![CreatableTopic {
                 name: format!("topic-{n:09}"),
@@ -110,7 +109,7 @@ impl ActiveController {
         (first..self.topics).map(|n| request(n).into()).collect()
     }
 
-    fn create_topics(&mut self, creates: Vec<ControllerRequest>) {
+    fn create_topics(&mut self, creates: Vec<Request>) {
         let count = creates.len();
         for create in creates {
             self.submit(create);

@@ -118,7 +118,7 @@ pub fn error_code_and_message(
 
 /// The error of a policy or a user's manager. Clients would read one without an error code as a
 /// success, so it becomes POLICY_VIOLATION.
-pub fn policy_error(error: ApiError) -> ApiError {
+pub(crate) fn policy_error(error: ApiError) -> ApiError {
     let code = match error.code {
         ErrorCode::None => ErrorCode::PolicyViolation,
         code => code,

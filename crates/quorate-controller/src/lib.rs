@@ -96,44 +96,73 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+mod acls;
+mod balancer;
+mod client_quotas;
 pub mod cluster;
+mod configuration;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod context;
+mod delegation_tokens;
 mod error;
+mod features;
 pub mod heartbeat;
 pub mod manager;
 mod manager_state;
 mod partitions;
+mod plugins;
+mod producer_ids;
 mod quorum_controller;
 pub mod records;
 mod rejection_log;
 pub mod replication;
+mod scram;
 pub mod shards;
 
+pub use balancer::{BalancerEvent, BalancerState, BalancerStatus};
+pub use configuration::{LogLevel, Loggers, NodeSetting, TopicConfigKeys};
 pub use context::{ControllerContext, TopicRules, check_broker_epoch};
 pub use error::{ApiError, ItemError, error_code_and_message};
+pub use features::feature_upgrade;
 pub use manager_state::ManagerState;
-pub use quorum_controller::command::ControllerCommand;
-pub use quorum_controller::wiring::ControllerTask;
-pub use quorum_controller::{ControllerSoftState, QuorumController};
+pub use plugins::Plugins;
+pub use plugins::policy::{AlterConfigPolicy, CreateTopicPolicy, NewTopic, NewTopicReplicas};
+pub use quorate_config::{ConfigKey, ConfigType, Validator};
+pub use quorum_controller::QuorumController;
+pub use quorum_controller::command::{ControllerCommand, RequestContext};
+pub use quorum_controller::config::{ControllerConfig, DelegationTokenConfig};
+pub use quorum_controller::soft_state::ControllerSoftState;
+pub use quorum_controller::tasks::ControllerTask;
+pub use quorum_controller::topics::protected_topics::ProtectedTopics;
 pub use rejection_log::RejectionLog;
 
-/// For `quorate-kafka`, which builds Kafka's controller around a [`QuorumController`]. This module
+/// For quorate's own nodes, which serve reads and reject requests without the engine. This module
 /// can change in any release.
 #[doc(hidden)]
 pub mod __private {
-    pub use crate::error::policy_error;
-    pub use crate::manager::dispatch::InstalledManager;
-    pub use crate::manager::leader_state::UserLeaderState;
-    pub use crate::manager::messages::TABLES_DISABLED;
-    pub use crate::quorum_controller::command::{request_priority, request_timeout};
-    pub use crate::quorum_controller::extension::{
-        ControllerExtension, MutationQuota, RequestView,
+    pub use crate::acls::describe_acls;
+    pub use crate::acls::required_operations::{
+        acl_operation_name, cluster_authorization_error, required_cluster_operation,
     };
-    pub use crate::quorum_controller::topics::{
-        create_partitions_error_response, create_topics_error_response,
-        delete_topics_error_response,
+    pub use crate::client_quotas::hosts_to_resolve;
+    pub use crate::cluster::describe_cluster::{DescribeClusterContext, describe_cluster};
+    pub use crate::configuration::{
+        DescribeConfigsContext, ROOT_LOGGER, TopicConfigResolver, alter_broker_loggers,
+        describe_configs, is_sasl_key, is_tls_key,
     };
-    pub use crate::quorum_controller::{config_values, controller_with_plugins, wiring};
+    pub use crate::delegation_tokens::token_secret;
+    pub use crate::features::{
+        DOWNGRADE_TO_NEWER_MESSAGE, TablesDisabled, UNKNOWN_UPGRADE_TYPE_MESSAGE,
+        UPGRADE_TO_OLDER_MESSAGE, bootstrap_feature_level, bootstrap_records,
+        check_feature_support, check_tables_enabled, default_feature_levels, due_tables_upgrade,
+        invalid_feature_update, nodes_in_service, take_kraft_version_update,
+    };
+    pub use crate::quorum_controller::command::{
+        command_api_error, is_command, not_controller_error, queue_deadline,
+    };
+    pub use crate::quorum_controller::error_responses::{
+        error_response, no_authorizer_error, response_if_empty,
+    };
+    pub use crate::shards::successors::{SuccessorSearch, describe_topic};
 }

@@ -103,6 +103,13 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         Proposal { base: context.state.end(), context, result }
     }
 
+    /// The same proposal with a shorter lifetime, which a struct with one lifetime can hold.
+    pub fn reborrow(&mut self) -> Proposal<'_, C> {
+        let own = &mut self.context;
+        let context = ProposalContext { state: own.state, soft: own.soft, rng: own.rng, ..*own };
+        Proposal { context, base: self.base, result: self.result }
+    }
+
     /// Adds a record and applies it to [`state`](Self::state).
     ///
     /// # Errors

@@ -1,8 +1,8 @@
 //! How Kafka's metadata is stored.
 
 use bytes::Bytes;
+use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::DecodedBatch;
-use quorate_kafka::{ControllerConfig, KafkaController};
 use quorate_metadata::{Features, MetadataImage, SnapshotBatches, SnapshotLoader, decode_batch};
 use quorate_node::io::NodeFailure;
 use quorate_node::replica::{Codec, CodecError, LoadedState};
@@ -27,7 +27,7 @@ impl SnapshotContent for KafkaSnapshotContent {
 }
 
 impl Codec for KafkaCodec {
-    type Handler = KafkaController;
+    type Handler = QuorumController;
     type SnapshotLoader = SnapshotLoader;
 
     fn encode_record(record: &VersionedRecord, sink: &mut impl Sink) -> Result<(), CodecError> {
@@ -63,7 +63,7 @@ impl Codec for KafkaCodec {
     }
 
     fn check_state(
-        controller: &KafkaController,
+        controller: &QuorumController,
         image: &MetadataImage,
         is_caught_up: bool,
     ) -> Result<(), NodeFailure> {

@@ -8,8 +8,8 @@
 
 use std::fmt;
 
-use quorate_kafka::FenceReason;
-use quorate_kafka::balancer::BalancerEvent;
+use quorate_controller::BalancerEvent;
+use quorate_controller::heartbeat::FenceReason;
 use quorate_metadata::MetadataImage;
 use quorate_metadata::shards::EjectionCause;
 use quorate_node::events::NodeEvent;

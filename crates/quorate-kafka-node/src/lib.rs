@@ -37,7 +37,7 @@
 //!
 //! ```
 //! use std::{collections::VecDeque, path::Path, sync::Arc};
-//! use quorate_kafka::{ControllerConfig, KafkaController};
+//! use quorate_controller::{ControllerConfig, QuorumController};
 //! use quorate_engine::EngineConfig;
 //! use quorate_raft::Config;
 //! use quorate_node::disk::DiskWorker;
@@ -69,7 +69,7 @@
 //!         batch_cache_bytes: 1 << 20,
 //!         snapshots: SnapshotConfig::default(),
 //!     },
-//!     controller: KafkaController::new(ControllerConfig::new(NodeId(1), "example")),
+//!     controller: QuorumController::from_config(ControllerConfig::new(NodeId(1), "example")),
 //!     engine: EngineConfig::default(),
 //!     registration: ControllerRegistrationConfig {
 //!         incarnation: IncarnationId(Uuid::from_bytes([2; 16])),

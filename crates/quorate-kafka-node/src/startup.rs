@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use quorate_broker::clean_shutdown;
+use quorate_controller::__private::bootstrap_feature_level;
 use quorate_engine::ReplicatedState;
-use quorate_kafka::features::bootstrap_feature_level;
 use quorate_metadata::{
     InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion, decode_records,
 };

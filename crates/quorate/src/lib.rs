@@ -149,11 +149,21 @@ pub use nodes::{
     Routed, RunningBroker, RunningController, RunningObserver, Session,
 };
 #[doc(inline)]
-pub use quorate_kafka::FenceReason;
+pub use quorate_broker as broker;
+#[doc(inline)]
+pub use quorate_client as client;
+#[doc(inline)]
+pub use quorate_controller as controller;
+#[doc(inline)]
+pub use quorate_controller::heartbeat::FenceReason;
+#[doc(inline)]
+pub use quorate_engine as engine;
 #[doc(inline)]
 pub use quorate_kafka_node::broker::routing::{ClientRequest, RouterConfig, SessionError};
 #[doc(inline)]
 pub use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
+#[doc(inline)]
+pub use quorate_metadata as metadata;
 #[doc(inline)]
 pub use quorate_node::bootstrap::StartMode;
 #[doc(inline)]
@@ -166,6 +176,12 @@ pub use quorate_node::quorum::Divergence;
 pub use quorate_node::snapshots::SnapshotConfig;
 #[doc(inline)]
 pub use quorate_node::startup::VoteLost;
+#[doc(inline)]
+pub use quorate_placement as placement;
+#[doc(inline)]
+pub use quorate_protocol as protocol;
+#[doc(inline)]
+pub use quorate_raft as raft;
 #[cfg(feature = "http")]
 #[doc(inline)]
 pub use quorate_runtime::http::HttpServer;
@@ -175,28 +191,11 @@ pub use quorate_runtime::{
     NodeError, StartError,
 };
 #[doc(inline)]
-pub use quorate_types::NodeId;
-
-#[doc(inline)]
-pub use quorate_broker as broker;
-#[doc(inline)]
-pub use quorate_client as client;
-#[doc(inline)]
-pub use quorate_controller as controller;
-#[doc(inline)]
-pub use quorate_engine as engine;
-#[doc(inline)]
-pub use quorate_metadata as metadata;
-#[doc(inline)]
-pub use quorate_placement as placement;
-#[doc(inline)]
-pub use quorate_protocol as protocol;
-#[doc(inline)]
-pub use quorate_raft as raft;
-#[doc(inline)]
 pub use quorate_storage as storage;
 #[doc(inline)]
 pub use quorate_types as types;
+#[doc(inline)]
+pub use quorate_types::NodeId;
 
 /// The audit events of a controller: who has changed what, and who was denied. They arrive as
 /// [`KafkaEvent`]s.
@@ -229,19 +228,22 @@ pub mod metrics {
 /// Customizes Kafka's controller: its settings, and the [`Plugins`](kafka::Plugins) that hold your
 /// policies and your authorizer.
 pub mod kafka {
-    #[doc(no_inline)]
-    pub use crate::metadata::authorizer;
     #[doc(inline)]
     pub use quorate_config::{ConfigSynonym, ConfigUnit, InvalidConfigValue, UpdateMode};
     #[doc(inline)]
-    pub use quorate_kafka::balancer::{BalancerEvent, BalancerStatus};
-    #[doc(inline)]
-    pub use quorate_kafka::configs::{LogLevel, Loggers, NodeSetting, TopicConfigKeys};
-    #[doc(inline)]
-    pub use quorate_kafka::{
-        AlterConfigPolicy, ApiError, AuthorizerConfig, ControllerConfig, CreateTopicPolicy,
-        DelegationTokenConfig, NewTopic, NewTopicReplicas, Plugins, Principal, ProtectedTopics,
+    pub use quorate_controller::{
+        AlterConfigPolicy, ApiError, ControllerConfig, CreateTopicPolicy, DelegationTokenConfig,
+        NewTopic, NewTopicReplicas, Plugins, ProtectedTopics,
     };
+    #[doc(inline)]
+    pub use quorate_controller::{BalancerEvent, BalancerStatus};
+    #[doc(inline)]
+    pub use quorate_controller::{LogLevel, Loggers, NodeSetting, TopicConfigKeys};
+    #[doc(inline)]
+    pub use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
+
+    #[doc(no_inline)]
+    pub use crate::metadata::authorizer;
 }
 
 /// Authentication with SASL PLAIN and SCRAM: the users that a [listener](ListenerSecurity) accepts,

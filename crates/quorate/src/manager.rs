@@ -15,12 +15,10 @@ use std::time::Duration;
 
 use quorate_client::{Client, ClientError};
 #[cfg(feature = "test-util")]
-pub use quorate_kafka::manager::ManagerHarness;
-pub use quorate_kafka::manager::{
-    ApiError, ConfigKey, ConfigType, ErrorCode, Manager, Plugins, RawManager, Table, TopicSpec, Tx,
-    Validator,
-};
-use quorate_kafka::manager::{decode_response, encode_request, is_transient};
+pub use quorate_controller::manager::ManagerHarness;
+pub use quorate_controller::manager::{ErrorCode, Manager, RawManager, Table, TopicSpec, Tx};
+use quorate_controller::manager::{decode_response, encode_request, is_transient};
+pub use quorate_controller::{ApiError, ConfigKey, ConfigType, Plugins, Validator};
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_runtime::ClientSecurity;
 

@@ -9,7 +9,7 @@ use crate::tree;
 const LINES_MAX: usize = 700;
 
 /// The deterministic crates.
-const DETERMINISTIC_CRATES: [&str; 15] = [
+const DETERMINISTIC_CRATES: [&str; 14] = [
     "quorate-types",
     "quorate-protocol",
     "quorate-storage",
@@ -19,7 +19,6 @@ const DETERMINISTIC_CRATES: [&str; 15] = [
     "quorate-metadata",
     "quorate-placement",
     "quorate-controller",
-    "quorate-kafka",
     "quorate-broker",
     "quorate-client",
     "quorate-sasl",

@@ -17,7 +17,7 @@ use quorate::settings::{NodeSettings, parse_initial_controller, voter_at};
 use quorate::storage::vfs::OsVfs;
 use quorate::storage::{FormatSpec, MetaProperties, StorageError};
 use quorate::types::{DirectoryId, ReplicaKey, Rng, VoterSet};
-use quorate_kafka::features::default_feature_levels;
+use quorate_controller::__private::default_feature_levels;
 use quorate_node::bootstrap::{ClusterBootstrap, InitialVoters};
 use quorate_node::io::Address;
 use quorate_runtime::{Clock, os_seeded_rng};

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use quorate::metadata::{Features, MetadataImage, NodeFeatures};
 use quorate::protocol::messages::UpdateFeaturesRequest;
 use quorate::types::VersionRange;
-use quorate_kafka::features::feature_upgrade;
+use quorate_controller::feature_upgrade;
 use serde::Serialize;
 
 use super::controller_args::ControllerArgs;

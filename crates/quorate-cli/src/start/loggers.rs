@@ -7,7 +7,8 @@ use quorate::loggers::{
     AUDIT, AUTHORIZER, BROKERS, CHANGES, CONNECTIONS, MANAGER, METADATA, QUORUM, REJECTIONS,
     REQUESTS, TOPICS,
 };
-use quorate_kafka::configs::{LogLevel, Loggers, ROOT_LOGGER};
+use quorate_controller::__private::ROOT_LOGGER;
+use quorate_controller::{LogLevel, Loggers};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::reload::{Handle, Layer};

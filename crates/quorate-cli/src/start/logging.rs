@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::ValueEnum;
+use quorate_controller::Loggers;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 use tracing::field::{Field, Visit};
@@ -21,8 +22,6 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter}
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
-
-use quorate_kafka::configs::Loggers;
 
 use super::log_queue::{DroppedLines, LogQueue};
 use super::loggers::{LogLevels, is_audit_target};

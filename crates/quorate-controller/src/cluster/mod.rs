@@ -79,6 +79,7 @@ mod broker_heartbeat;
 mod broker_registration;
 mod broker_settings;
 mod controller_registration;
+pub(crate) mod describe_cluster;
 mod fence;
 mod listeners;
 mod program_level;

@@ -4,17 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::{EarlyReturn, Proposal};
+use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::Principal;
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_types::ErrorCode;
 
 use super::messages::check_payload_size;
-use super::tx_proposal::ControllerProposal;
 use super::{RawManager, Tx};
-use crate::ApiError;
 use crate::error::policy_error;
-use crate::quorum_controller::extension::ControllerExtension;
+use crate::quorum_controller::Proposal;
+use crate::{ApiError, QuorumController};
 
 /// Tasks run before requests. Without a pause, the tick would be due again in the same round, and
 /// fill it.
@@ -22,7 +21,7 @@ const TICK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// A manager among the plugins.
 #[derive(Clone)]
-pub struct InstalledManager {
+pub(crate) struct InstalledManager {
     manager: Arc<dyn RawManager>,
     /// It is read in advance. The engine asks for it when a leadership begins, and a panic then
     /// would end that.
@@ -31,16 +30,16 @@ pub struct InstalledManager {
 
 impl InstalledManager {
     /// Wraps a manager, and reads its tick interval.
-    pub fn new(manager: impl RawManager) -> InstalledManager {
+    pub(crate) fn new(manager: impl RawManager) -> InstalledManager {
         let tick_interval = manager.tick_interval_raw().max(TICK_INTERVAL_MIN);
         InstalledManager { manager: Arc::new(manager), tick_interval }
     }
 }
 
 /// Handles CallManager.
-pub(crate) fn handle_call<C: ControllerExtension>(
-    controller: &C,
-    proposal: &mut Proposal<'_, C>,
+pub(crate) fn handle_call(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
     request: &CallManagerRequest,
     principal: &Principal,
 ) -> CallManagerResponse {
@@ -57,19 +56,18 @@ pub(crate) fn handle_call<C: ControllerExtension>(
     }
 }
 
-fn call_manager<C: ControllerExtension>(
-    controller: &C,
-    proposal: &mut Proposal<'_, C>,
+fn call_manager(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
     request: &Bytes,
     principal: &Principal,
 ) -> Result<Bytes, ApiError> {
-    let Some(installed) = &controller.base().manager else {
+    let Some(installed) = &controller.config().plugins.manager else {
         return Err(ApiError::new(ErrorCode::UnsupportedVersion, "the controller has no manager"));
     };
     check_payload_size("request", request)?;
 
-    let mut changes = ControllerProposal { controller, proposal };
-    let mut tx = Tx::new(&mut changes, Some(principal));
+    let mut tx = Tx::new(controller, proposal.reborrow(), Some(principal));
     let response = installed.manager.handle_raw(&mut tx, request);
     tx.check_entry_bytes()?;
 
@@ -81,17 +79,16 @@ fn call_manager<C: ControllerExtension>(
 }
 
 /// Runs the periodic task, and returns the delay of its next run.
-pub(crate) fn run_tick<C: ControllerExtension>(
-    controller: &C,
-    proposal: &mut Proposal<'_, C>,
+pub(crate) fn run_tick(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
 ) -> Result<Option<Duration>, EarlyReturn> {
-    let Some(installed) = &controller.base().manager else {
+    let Some(installed) = &controller.config().plugins.manager else {
         return Ok(None);
     };
-    C::user_state(proposal.soft_state_mut()).on_tick_started();
+    proposal.soft_state_mut().user_state.on_tick_started();
 
-    let mut changes = ControllerProposal { controller, proposal };
-    let mut tx = Tx::new(&mut changes, None);
+    let mut tx = Tx::new(controller, proposal.reborrow(), None);
     let result = installed.manager.tick_raw(&mut tx);
     match tx.check_entry_bytes().and(result) {
         Ok(()) => Ok(Some(installed.tick_interval)),

@@ -14,7 +14,7 @@ const TICK_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The state of a user's manager that is lost with the leadership.
 #[derive(Debug)]
-pub struct UserLeaderState {
+pub(crate) struct UserLeaderState {
     /// When this controller became active.
     pub(super) active_since: MonoTime,
     /// The manager's values, one of each type.
@@ -25,7 +25,7 @@ pub struct UserLeaderState {
 
 impl UserLeaderState {
     /// The state of a controller that becomes active at `now`.
-    pub fn new(now: MonoTime) -> UserLeaderState {
+    pub(crate) fn new(now: MonoTime) -> UserLeaderState {
         UserLeaderState {
             active_since: now,
             values: BTreeMap::new(),

@@ -9,18 +9,18 @@ use std::sync::OnceLock;
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{MetadataImage, MetadataStateMachine};
 
-use super::tx_proposal::TxProposal;
+use crate::quorum_controller::Proposal;
 
 /// A proposal, and a copy of its state without the topics that are being deleted.
 pub(super) struct ManagerView<'a> {
-    proposal: &'a mut dyn TxProposal,
+    proposal: Proposal<'a>,
     /// It is made at the first read that has something to hide, which takes time for each shard of
     /// those topics. From then on it gets the same records as the proposal.
     copy: OnceLock<MetadataImage>,
 }
 
 impl<'a> ManagerView<'a> {
-    pub(super) fn new(proposal: &'a mut dyn TxProposal) -> ManagerView<'a> {
+    pub(super) fn new(proposal: Proposal<'a>) -> ManagerView<'a> {
         ManagerView { proposal, copy: OnceLock::new() }
     }
 
@@ -38,20 +38,20 @@ impl<'a> ManagerView<'a> {
         })
     }
 
-    pub(super) fn proposal(&self) -> &dyn TxProposal {
-        self.proposal
+    pub(super) fn proposal(&self) -> &Proposal<'a> {
+        &self.proposal
     }
 
     /// For the random generator and the soft state. Records are pushed in [`change`](Self::change).
-    pub(super) fn proposal_without_records(&mut self) -> &mut dyn TxProposal {
-        self.proposal
+    pub(super) fn proposal_without_records(&mut self) -> &mut Proposal<'a> {
+        &mut self.proposal
     }
 
     /// Lets `push_records` change the proposal, and applies its records to the copy.
-    pub(super) fn change<T>(&mut self, push_records: impl FnOnce(&mut dyn TxProposal) -> T) -> T {
+    pub(super) fn change<T>(&mut self, push_records: impl FnOnce(&mut Proposal<'_>) -> T) -> T {
         let start = self.proposal.records().len();
         let mut offset = self.proposal.next_offset();
-        let result = push_records(self.proposal);
+        let result = push_records(&mut self.proposal);
 
         if let Some(copy) = self.copy.get_mut() {
             for record in &self.proposal.records()[start..] {

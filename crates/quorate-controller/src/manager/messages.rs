@@ -9,8 +9,8 @@ use quorate_types::ErrorCode;
 use super::Manager;
 use crate::ApiError;
 
-/// The error of a full node whose cluster has not finalized the feature for tables yet.
-pub const TABLES_DISABLED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
+/// The error of a controller whose cluster has not finalized the feature for tables yet.
+pub(crate) const TABLES_DISABLED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
 /// The maximum size of an encoded request or response. It is handled in one piece, on the thread
 /// that Raft needs too.

@@ -74,12 +74,13 @@
 //! | a request or a response of more than [`MAX_PAYLOAD_BYTES`] | `MESSAGE_TOO_LARGE` |
 //! | the request cannot be decoded | `INVALID_REQUEST` |
 
-pub(crate) mod dispatch;
+mod dispatch;
+#[cfg(feature = "test-util")]
+mod harness;
 pub(crate) mod leader_state;
 mod manager_view;
 pub(crate) mod messages;
 mod tx;
-mod tx_proposal;
 
 use std::time::Duration;
 
@@ -90,6 +91,8 @@ use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
 pub(crate) use self::dispatch::{InstalledManager, handle_call, run_tick};
+#[cfg(feature = "test-util")]
+pub use self::harness::ManagerHarness;
 pub use self::messages::{MAX_PAYLOAD_BYTES, decode_response, encode_request, is_transient};
 pub use self::tx::{MAX_TX_ENTRY_BYTES, TopicSpec, Tx};
 pub use crate::ApiError;

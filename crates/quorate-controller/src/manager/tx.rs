@@ -19,10 +19,13 @@ use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 
 use super::manager_view::ManagerView;
-use super::tx_proposal::{TxChange, TxProposal};
-use crate::records::version_0_record;
+use crate::configuration::check_configs;
+use crate::features::check_tables_enabled;
+use crate::quorum_controller::Proposal;
+use crate::quorum_controller::topics::plan_topic;
+use crate::records::{config_record, version_0_record};
 use crate::replication::check_new_topic_name;
-use crate::{ApiError, ItemError};
+use crate::{ApiError, ItemError, QuorumController};
 
 /// The maximum size of the entries that one [`Tx`] writes, with their keys and the names of their
 /// tables. It leaves half of a batch to other records.
@@ -45,15 +48,13 @@ impl TopicSpec {
 
     /// A topic with that many shards, each of which one worker owns at a time.
     ///
-    /// It can be created while no worker runs. The controller's placer chooses all owners. Only the
-    /// full node supports such topics; a [`QuorumController`](crate::QuorumController) refuses
-    /// them.
+    /// It can be created while no worker runs. The controller's placer chooses all owners.
     pub fn single_owner(name: impl Into<String>, shards: i32) -> TopicSpec {
         TopicSpec::new(name, shards, 1).with_config(SINGLE_OWNER_CONFIG, "true")
     }
 
-    /// Sets one of Kafka's configurations or of your own. The full node accepts your own keys only
-    /// if they are declared with `Plugins::with_topic_config`.
+    /// Sets one of Kafka's configurations, or a key that you have declared with
+    /// [`Plugins::with_topic_config`](crate::Plugins::with_topic_config).
     #[must_use]
     pub fn with_config(mut self, key: impl Into<String>, value: impl Into<String>) -> TopicSpec {
         let name = key.into();
@@ -69,6 +70,7 @@ impl TopicSpec {
 /// A method that returns an error has changed nothing, so the manager can go on. But once the
 /// changes exceed a limit, all of them are dropped, whatever the manager returns.
 pub struct Tx<'a> {
+    controller: &'a QuorumController,
     view: ManagerView<'a>,
     principal: Option<&'a Principal>,
     active_since: MonoTime,
@@ -79,11 +81,12 @@ pub struct Tx<'a> {
 /// The metadata, the client and the time.
 impl<'a> Tx<'a> {
     pub(super) fn new(
-        proposal: &'a mut dyn TxProposal,
+        controller: &'a QuorumController,
+        proposal: Proposal<'a>,
         principal: Option<&'a Principal>,
     ) -> Tx<'a> {
-        let active_since = proposal.user_state().active_since;
-        Tx { view: ManagerView::new(proposal), principal, active_since, entry_bytes: 0 }
+        let active_since = proposal.soft_state().user_state.active_since;
+        Tx { controller, view: ManagerView::new(proposal), principal, active_since, entry_bytes: 0 }
     }
 
     /// The metadata, with the changes so far. A clone is cheap, and lets you iterate while you
@@ -145,7 +148,7 @@ impl<'a> Tx<'a> {
     /// Its changes stay even if the request fails or panics. So change it after everything that can
     /// fail.
     pub fn leader_state<T: Default + Send + 'static>(&mut self) -> &mut T {
-        self.view.proposal_without_records().user_state().value()
+        self.view.proposal_without_records().soft_state_mut().user_state.value()
     }
 
     /// How many more records fit in the batch. An entry, a topic, a configuration and a partition
@@ -235,18 +238,21 @@ impl Tx<'_> {
             );
             return Err(ApiError::new(ErrorCode::InvalidRequest, message));
         }
-        self.view.proposal().check_tables_enabled()?;
+        check_tables_enabled(self.controller.config(), self.image_with_deleted_topics())?;
 
         // The log would refuse the batch only after all entries have taken memory.
         let value_bytes = record.value.as_ref().map_or(0, |value| value.len());
         self.entry_bytes += record.table.len() + record.key.len() + value_bytes;
         self.check_entry_bytes()?;
 
-        self.apply(TxChange::WriteEntry(version_0_record(record)))
+        self.change(|_, proposal| Ok(proposal.push(version_0_record(record))?))
     }
 
-    fn apply(&mut self, change: TxChange<'_>) -> Result<(), ApiError> {
-        self.view.change(|proposal| proposal.apply(change)).map_err(to_api_error)
+    fn change<T>(
+        &mut self,
+        push_records: impl FnOnce(&QuorumController, &mut Proposal<'_>) -> Result<T, ItemError>,
+    ) -> Result<T, ApiError> {
+        self.view.change(|proposal| push_records(self.controller, proposal)).map_err(to_api_error)
     }
 
     /// Fails from the first entry on that has exceeded the limit.
@@ -276,7 +282,10 @@ impl Tx<'_> {
     pub fn create_topic(&mut self, topic: &TopicSpec) -> Result<TopicId, ApiError> {
         check_new_topic_name(self.image_with_deleted_topics(), &topic.0.name)?;
 
-        self.view.change(|proposal| proposal.create_topic(&topic.0)).map_err(to_api_error)
+        self.change(|controller, proposal| {
+            let (plan, _) = plan_topic(controller, proposal, &topic.0)?;
+            Ok(controller.replication().write_topic(proposal, plan)?)
+        })
     }
 
     /// Adds partitions, so that the topic has `total`. It does nothing if the topic has that many.
@@ -295,7 +304,9 @@ impl Tx<'_> {
             assignments: None,
             ..Default::default()
         };
-        self.apply(TxChange::CreatePartitions(&request))
+        self.change(|controller, proposal| {
+            controller.replication().create_partitions(proposal, &request)
+        })
     }
 
     /// Sets a configuration of a topic, or deletes it if there is no value. It writes nothing if
@@ -311,7 +322,11 @@ impl Tx<'_> {
         value: Option<&str>,
     ) -> Result<(), ApiError> {
         self.topic(topic)?;
-        self.apply(TxChange::SetTopicConfig { topic, key, value })
+        self.change(|controller, proposal| {
+            let resource = ConfigResource::topic(topic);
+            check_configs(controller, proposal.state(), &resource, &[(key, value)])?;
+            controller.replication().set_topic_config(proposal, topic, key, value)
+        })
     }
 
     /// Starts to move a partition to `replicas`. The others are removed when the new ones are in
@@ -332,7 +347,9 @@ impl Tx<'_> {
             replicas: Some(replicas.iter().map(|id| id.0).collect()),
             ..Default::default()
         };
-        self.apply(TxChange::Reassign { topic, target: &target })
+        self.change(|controller, proposal| {
+            controller.replication().reassign_partition(proposal, topic, &target)
+        })
     }
 
     /// Starts to move a shard of a single-owner topic: `worker` prepares, the owner closes, and
@@ -369,13 +386,12 @@ impl Tx<'_> {
     /// shards.
     ///
     /// # Errors
-    /// In the full node, if `quorate.protected.topics` matches the topic, or `delete.topic.enable`
-    /// is off.
+    /// If `quorate.protected.topics` matches the topic, or `delete.topic.enable` is off.
     pub fn delete_topic(&mut self, topic: TopicId) -> Result<(), ApiError> {
         if self.image_with_deleted_topics().is_being_deleted(topic) {
             return Ok(());
         }
-        self.apply(TxChange::DeleteTopic(topic))
+        self.force_delete_topic(topic)
     }
 
     /// Like [`delete_topic`](Self::delete_topic), but if the topic is already being deleted, it
@@ -385,7 +401,16 @@ impl Tx<'_> {
     /// # Errors
     /// As for `delete_topic`.
     pub fn force_delete_topic(&mut self, topic: TopicId) -> Result<(), ApiError> {
-        self.apply(TxChange::DeleteTopic(topic))
+        let config = self.controller.config();
+        if !config.delete_topic_enable {
+            return Err(ApiError::with_default_message(ErrorCode::TopicDeletionDisabled));
+        }
+
+        let Some(found) = self.image_with_deleted_topics().topics().by_id(topic) else {
+            return Ok(());
+        };
+        config.check_topic_deletion(found.name())?;
+        self.change(|controller, proposal| controller.replication().delete_topic(proposal, topic))
     }
 
     fn topic(&self, name: &str) -> Result<Topic<'_>, ApiError> {
@@ -436,8 +461,7 @@ impl Tx<'_> {
     }
 
     /// Marks a broker as draining. The balancer moves its shards and leaderships away. Its replicas
-    /// are moved by [`reassign`](Self::reassign) or `quorate rebalance`. Only the full node has a
-    /// balancer.
+    /// are moved by [`reassign`](Self::reassign) or `quorate rebalance`.
     ///
     /// # Errors
     /// If the broker is not registered.
@@ -446,7 +470,7 @@ impl Tx<'_> {
     }
 
     /// Marks a broker as demoted. The balancer moves its shards and leaderships away, and it keeps
-    /// its replicas. Only the full node has a balancer.
+    /// its replicas.
     ///
     /// # Errors
     /// If the broker is not registered.
@@ -468,7 +492,9 @@ impl Tx<'_> {
     /// # Errors
     /// If it still has replicas or shards.
     pub fn unregister_broker(&mut self, id: NodeId) -> Result<(), ApiError> {
-        self.apply(TxChange::UnregisterBroker(id))
+        self.change(|controller, proposal| {
+            controller.cluster().unregister_drained_broker(proposal, id)
+        })
     }
 
     /// Pauses or resumes the balancer. Moves in flight complete.
@@ -502,7 +528,10 @@ impl Tx<'_> {
             return Ok(());
         }
 
-        self.apply(TxChange::SetBrokerConfig { resource, key, value })
+        self.change(|controller, proposal| {
+            check_configs(controller, proposal.state(), resource, &[(key, value)])?;
+            Ok(proposal.push(config_record(resource, key, value))?)
+        })
     }
 }
 

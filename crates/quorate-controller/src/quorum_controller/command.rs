@@ -1,20 +1,78 @@
-//! The commands of a [`QuorumController`](super::QuorumController).
+//! The commands of the controller: the bodies of Kafka's requests, and the context of each request.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_engine::Priority;
+use quorate_engine::{CommandError, Priority};
 use quorate_metadata::authorizer::Principal;
+use quorate_protocol::extensions::{Extension, ShardReports};
 use quorate_protocol::messages::{ApiKey, Request};
-use quorate_types::{KRaftVersion, MonoTime};
+use quorate_types::{ErrorCode, KRaftVersion, MonoTime, NodeId};
 
-use super::extension::RequestView;
+use crate::{ApiError, ControllerConfig};
 
-/// A request for a [`QuorumController`](super::QuorumController), with the time of its arrival.
+/// A request for a [`QuorumController`](crate::QuorumController), with its context.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ControllerCommand {
-    request: Request,
-    received_at: MonoTime,
-    principal: Principal,
+    /// The client, the connection and the time.
+    pub context: RequestContext,
+    /// The body of the request.
+    pub request: Request,
+}
+
+/// What the server knows about a request besides its body.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequestContext {
+    /// The client's principal.
+    pub principal: Principal,
+    /// Whether the client was authenticated by a delegation token.
+    pub is_token_authenticated: bool,
+    /// Whether a broker has forwarded the request.
+    pub is_forwarded: bool,
+    /// The client's address, in the form that ACLs use: `10.0.0.1`, `0:0:0:0:0:0:0:1`.
+    pub host: String,
+    /// The client id in the request's header.
+    pub client_id: Option<String>,
+    /// The version of the request.
+    pub api_version: i16,
+    /// The name of the listener that received the request.
+    pub listener: String,
+    /// The voters of the quorum. A new feature level needs their registrations, and they can have
+    /// configurations.
+    pub voters: Vec<NodeId>,
+    /// The registered controllers that are not voters and no longer fetch. They need not support a
+    /// new level of quorate's own features. This is set only for UpdateFeatures.
+    pub retired_controllers: Vec<NodeId>,
+    /// The finalized kraft.version, which brokers must support.
+    pub kraft_version: KRaftVersion,
+    /// The host names in the request that have an address. Only
+    /// AlterClientQuotas has host names, and the active controller looks up all of them first.
+    pub resolved_hosts: BTreeSet<String>,
+    /// The size of the request, an estimate of the work that it takes.
+    pub request_bytes: usize,
+    /// When this node received the request. A heartbeat extends the session from then on.
+    pub received_at: MonoTime,
+}
+
+impl RequestContext {
+    /// The context of a request from an anonymous client.
+    pub fn anonymous(api_version: i16, received_at: MonoTime) -> RequestContext {
+        RequestContext {
+            principal: Principal::anonymous(),
+            is_token_authenticated: false,
+            is_forwarded: false,
+            host: "127.0.0.1".to_owned(),
+            client_id: None,
+            api_version,
+            listener: "CONTROLLER".to_string(),
+            voters: Vec::new(),
+            retired_controllers: Vec::new(),
+            kraft_version: KRaftVersion::STATIC,
+            resolved_hosts: BTreeSet::new(),
+            request_bytes: 0,
+            received_at,
+        }
+    }
 }
 
 impl ControllerCommand {
@@ -24,18 +82,19 @@ impl ControllerCommand {
     /// `received_at` is the time at which this node received the request, by the clock that drives
     /// the engine. A heartbeat extends the broker's session from that time.
     pub fn new(request: impl Into<Request>, received_at: MonoTime) -> ControllerCommand {
-        ControllerCommand {
-            request: request.into(),
-            received_at,
-            principal: Principal::anonymous(),
-        }
+        let request = request.into();
+        let api_version = request.key().versions().map_or(0, |versions| versions.max);
+        let mut context = RequestContext::anonymous(api_version, received_at);
+        context.request_bytes = request.size(api_version).unwrap_or_default();
+        ControllerCommand { context, request }
     }
 
-    /// Sets the authenticated client, which a manager reads with
-    /// [`Tx::principal`](crate::manager::Tx::principal). The controller checks no permissions.
+    /// Sets the authenticated client, for the authorizer and for
+    /// [`Tx::principal`](crate::manager::Tx::principal).
     #[must_use]
-    pub fn with_principal(self, principal: Principal) -> ControllerCommand {
-        ControllerCommand { principal, ..self }
+    pub fn with_principal(mut self, principal: Principal) -> ControllerCommand {
+        self.context.principal = principal;
+        self
     }
 
     /// The priority with which to submit this command to the engine.
@@ -43,7 +102,15 @@ impl ControllerCommand {
     /// Heartbeats go first, so that a busy controller does not fence live brokers. The other
     /// requests of brokers follow, and then those of clients.
     pub fn priority(&self) -> Priority {
-        request_priority(self.request.key())
+        match self.request.key() {
+            ApiKey::BrokerHeartbeat => Priority::Heartbeat,
+            ApiKey::BrokerRegistration
+            | ApiKey::ControllerRegistration
+            | ApiKey::AlterPartition
+            | ApiKey::AssignReplicasToDirs
+            | ApiKey::AllocateProducerIds => Priority::Cluster,
+            _ => Priority::Admin,
+        }
     }
 
     /// The time at which the request's `timeout_ms` ends, if it has a positive one. Submit the
@@ -51,36 +118,30 @@ impl ControllerCommand {
     /// stall.
     pub fn expires_at(&self) -> Option<MonoTime> {
         let timeout = request_timeout(&self.request).filter(|timeout| !timeout.is_zero())?;
-        Some(self.received_at + timeout)
+        Some(self.context.received_at + timeout)
     }
 
-    pub(super) fn view(&self) -> RequestView<'_> {
-        RequestView {
-            body: &self.request,
-            api_version: self.request.key().versions().map_or(0, |versions| versions.max),
-            received_at: self.received_at,
-            principal: &self.principal,
-            // Brokers receive decoded records from the user's transport, whatever the log is.
-            kraft_version: KRaftVersion::STATIC,
-        }
+    /// Whether the response can renew the lease of a worker. A replaced leader must not send it.
+    pub fn renews_lease(&self) -> bool {
+        let Request::BrokerHeartbeat(request) = &self.request else {
+            return false;
+        };
+        request.unknown_tags.as_slice().iter().any(|field| field.tag == ShardReports::TAG)
     }
 }
 
-/// The priority of the requests of an API in the engine's queue.
-pub fn request_priority(api: ApiKey) -> Priority {
-    match api {
-        ApiKey::BrokerHeartbeat => Priority::Heartbeat,
-        ApiKey::BrokerRegistration
-        | ApiKey::ControllerRegistration
-        | ApiKey::AlterPartition
-        | ApiKey::AssignReplicasToDirs
-        | ApiKey::AllocateProducerIds => Priority::Cluster,
-        _ => Priority::Admin,
-    }
+/// Until when Kafka lets a request wait in the queue. Besides [`ControllerCommand::expires_at`], a
+/// heartbeat expires after half its interval, and a request with a timeout of 0 expires at once.
+pub fn queue_deadline(command: &ControllerCommand, config: &ControllerConfig) -> Option<MonoTime> {
+    let timeout = match &command.request {
+        Request::BrokerHeartbeat(_) => config.broker_heartbeat_interval / 2,
+        other => request_timeout(other)?,
+    };
+    Some(command.context.received_at + timeout)
 }
 
 /// The time for which a client lets its request wait in the engine's queue, if the API has one.
-pub fn request_timeout(request: &Request) -> Option<Duration> {
+fn request_timeout(request: &Request) -> Option<Duration> {
     let timeout_ms = match request {
         Request::CreateTopics(request) => request.timeout_ms,
         Request::DeleteTopics(request) => request.timeout_ms,
@@ -91,4 +152,60 @@ pub fn request_timeout(request: &Request) -> Option<Duration> {
         _ => return None,
     };
     Some(Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)))
+}
+
+/// Whether the controller handles the requests of an API as commands.
+pub fn is_command(api: ApiKey) -> bool {
+    matches!(
+        api,
+        ApiKey::BrokerHeartbeat
+            | ApiKey::BrokerRegistration
+            | ApiKey::ControllerRegistration
+            | ApiKey::UnregisterBroker
+            | ApiKey::UnregisterController
+            | ApiKey::AlterPartition
+            | ApiKey::AssignReplicasToDirs
+            | ApiKey::AllocateProducerIds
+            | ApiKey::CreateTopics
+            | ApiKey::DeleteTopics
+            | ApiKey::CreatePartitions
+            | ApiKey::ElectLeaders
+            | ApiKey::AlterPartitionReassignments
+            | ApiKey::ListPartitionReassignments
+            | ApiKey::AlterConfigs
+            | ApiKey::IncrementalAlterConfigs
+            | ApiKey::UpdateFeatures
+            | ApiKey::AlterClientQuotas
+            | ApiKey::AlterUserScramCredentials
+            | ApiKey::DescribeAcls
+            | ApiKey::CreateAcls
+            | ApiKey::DeleteAcls
+            | ApiKey::CreateDelegationToken
+            | ApiKey::RenewDelegationToken
+            | ApiKey::ExpireDelegationToken
+            | ApiKey::CallManager
+    )
+}
+
+/// The error for clients of a controller that is not active. `active` is the active one.
+pub fn not_controller_error(active: Option<NodeId>) -> ApiError {
+    let message = match active {
+        Some(id) => format!("The active controller appears to be node {id}."),
+        None => "No controller appears to be active.".to_owned(),
+    };
+    ApiError::new(ErrorCode::NotController, message)
+}
+
+/// The error for the client of a command that the engine did not handle. `active` is the active
+/// controller.
+pub fn command_api_error(error: CommandError, active: Option<NodeId>) -> ApiError {
+    match error {
+        CommandError::NotActive | CommandError::OutcomeUnknown => not_controller_error(active),
+        CommandError::Expired | CommandError::QueueFull => ErrorCode::RequestTimedOut.into(),
+        CommandError::TooLarge => {
+            let message = "the request needs more records than one batch may have";
+            ApiError::new(ErrorCode::PolicyViolation, message)
+        }
+        _ => ErrorCode::UnknownServerError.into(),
+    }
 }

@@ -1,29 +1,43 @@
-//! A complete controller: the built-in managers, one placer, and optionally a user's manager.
+//! The controller: it owns the managers, and passes them its commands and periodic tasks.
 
+mod bootstrap;
 pub(crate) mod command;
-pub mod config_values;
-pub(crate) mod extension;
-mod handler;
+pub(crate) mod config;
+mod dispatch;
+pub(crate) mod error_responses;
+pub(crate) mod soft_state;
+pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
 pub(crate) mod topics;
-pub mod wiring;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_placement::{LabelPlacer, ReplicaPlacer};
+use quorate_engine::{CommandHandler, EarlyReturn, ReplicatedState, TransactionMarker};
+use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_metadata::{Features, InvalidRecord, MetadataImage, MetadataStateMachine};
+use quorate_placement::ReplicaPlacer;
+use quorate_protocol::messages::{Request, Response};
+use quorate_protocol::records::{MetadataRecord, VersionedRecord};
+use quorate_types::{MonoTime, NodeId, Offset};
 
-use crate::ManagerState;
-use crate::heartbeat::BrokerSessionConfig;
-use crate::manager::leader_state::UserLeaderState;
-use crate::manager::{InstalledManager, RawManager};
+use crate::cluster::ClusterControlManager;
+use crate::configuration::TopicConfigResolver;
+use crate::manager::RawManager;
+use crate::records::feature_level_record;
+use crate::replication::ReplicationControlManager;
+use crate::{
+    ControllerCommand, ControllerConfig, ControllerContext, ControllerSoftState, ControllerTask,
+    ManagerState, Plugins, RequestContext, TopicRules,
+};
 
-/// Kafka's default for the intervals of both periodic elections.
-const ELECTION_INTERVAL: Duration = Duration::from_secs(300);
+/// A proposal of this controller.
+pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
 
-/// A controller that registers and fences brokers, creates topics, and elects partition leaders.
+/// Kafka's controller, which the `quorate` binary runs too. It registers and fences brokers, elects
+/// partition leaders, and manages topics, configurations, features, ACLs, quotas and credentials.
 ///
 /// It is a [`CommandHandler`](quorate_engine::CommandHandler), so the engine runs it on any
 /// replicated log. The value contains only settings. Give every controller node the same ones,
@@ -31,135 +45,315 @@ const ELECTION_INTERVAL: Duration = Duration::from_secs(300);
 ///
 /// # Requests
 ///
-/// Wrap a request in a [`ControllerCommand`](crate::ControllerCommand), and submit it with the
+/// Wrap a request in a [`ControllerCommand`], and submit it with the
 /// command's [priority](crate::ControllerCommand::priority) and
 /// [expiry](crate::ControllerCommand::expires_at). The controller handles these APIs:
 ///
 /// | Sender | APIs |
 /// |---|---|
-/// | brokers | BrokerRegistration, BrokerHeartbeat, AlterPartition, AssignReplicasToDirs |
-/// | administrators | CreateTopics, DeleteTopics, CreatePartitions, ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments, UnregisterBroker |
+/// | brokers and workers | BrokerRegistration, BrokerHeartbeat, AlterPartition, AssignReplicasToDirs, AllocateProducerIds |
+/// | controllers | ControllerRegistration |
+/// | administrators, for topics | CreateTopics, DeleteTopics, CreatePartitions, ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments |
+/// | administrators, for the cluster | AlterConfigs, IncrementalAlterConfigs, UpdateFeatures, UnregisterBroker, UnregisterController |
+/// | administrators, for security | CreateAcls, DeleteAcls, DescribeAcls, AlterClientQuotas, AlterUserScramCredentials, CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken |
 /// | clients of your [manager](crate::manager) | CallManager |
 ///
-/// The result is Kafka's [`Response`](quorate_protocol::messages::Response) to that API, and a
+/// The result is Kafka's [`Response`] to that API, and a
 /// rejected request has an error code in it. Responses to brokers have no field for a message, so
 /// their reasons are logged, and kept in [`ManagerState::rejections`]. For any other API, the
 /// engine reports an error that names the API, and the command fails.
-///
-/// # Features
-///
-/// A new cluster has the default `metadata.version`, eligible leader replicas (KIP-966), and a
-/// `min.insync.replicas` of 1. The first active controller with a manager also enables tables.
-///
-/// # What only the full node has
-///
-/// `quorate::ControllerSpec` runs the same code, placer and manager on sockets and disks. It adds:
-///
-/// - Workers and single-owner topics. Their leases depend on rules of that node, so this controller
-///   refuses both.
-/// - Authentication, authorization, quotas, policies, protected topics and `delete.topic.enable`.
-/// - Requests that change configurations, and their full validation. This controller validates each
-///   value of Kafka's topic keys by itself. It accepts unknown keys, so that your placer can read
-///   them.
-/// - Upgrades of feature levels, and the check that all nodes support a level.
-/// - The balancer, which moves leaders away from drained and demoted brokers.
-/// - The detection of crashed brokers, health checks, metrics, backups and disaster recovery.
+#[doc(
+    alias = "ConfigurationControlManager",
+    alias = "FeatureControlManager",
+    alias = "AclControlManager",
+    alias = "ClientQuotaControlManager",
+    alias = "ScramControlManager",
+    alias = "DelegationTokenControlManager",
+    alias = "ProducerIdControlManager"
+)]
 #[derive(Clone)]
 pub struct QuorumController {
-    cluster_id: String,
-    placer: Arc<dyn ReplicaPlacer>,
-    pub(crate) manager: Option<InstalledManager>,
-    sessions: BrokerSessionConfig,
-    default_partitions: i32,
-    default_replication_factor: i16,
-    preferred_election_interval: Option<Duration>,
-    unclean_election_interval: Duration,
+    config: ControllerConfig,
+    /// Each plan that is being computed holds a clone, also if an earlier leadership has begun it.
+    pub(crate) running_plans: Arc<()>,
 }
 
 impl QuorumController {
     /// Creates a controller with Kafka's defaults. It rejects brokers with another `cluster_id`.
     pub fn new(cluster_id: impl Into<String>) -> QuorumController {
-        controller_with_plugins(cluster_id.into(), Arc::new(LabelPlacer), None)
+        QuorumController::from_config(ControllerConfig::new(NodeId(-1), cluster_id))
     }
 
-    /// Chooses the replicas of new partitions with `placer` instead of the [`LabelPlacer`].
+    /// Creates a controller with other settings, such as a shorter session timeout.
+    pub fn from_config(config: ControllerConfig) -> QuorumController {
+        QuorumController { config, running_plans: Arc::new(()) }
+    }
+
+    /// Replaces all plugins. The full node, `ManagerHarness` and the simulator's `TestCluster` take
+    /// the same value.
     ///
-    /// The placer's [rules](ReplicaPlacer::check_rules) also apply to manual assignments and to
-    /// reassignments. If the placer panics or returns an invalid result, only that request fails.
+    /// If there is a manager, a new cluster starts with tables, and at the highest of the
+    /// [program levels](Plugins::with_program_levels).
     #[must_use]
-    pub fn with_placer(self, placer: impl ReplicaPlacer + 'static) -> QuorumController {
-        QuorumController { placer: Arc::new(placer), ..self }
-    }
+    pub fn with_plugins(mut self, plugins: Plugins) -> QuorumController {
+        self.config.plugins = plugins;
 
-    /// Adds your own requests and tables, as a [`Manager`](crate::manager::Manager). A controller
-    /// has at most one, so this replaces any earlier one.
-    #[must_use]
-    pub fn with_manager(self, manager: impl RawManager) -> QuorumController {
-        QuorumController { manager: Some(InstalledManager::new(manager)), ..self }
-    }
+        let is_for_plugins = |name: &str| name == Features::TABLES || name == Features::PROGRAM;
+        self.config.bootstrap_records.retain(|record| match &record.data {
+            MetadataRecord::FeatureLevel(level) => !is_for_plugins(&level.name),
+            _ => true,
+        });
 
-    /// Sets the session timeout and the expected heartbeat interval. The defaults are 9 s and 2 s.
-    #[must_use]
-    pub fn with_sessions(self, sessions: BrokerSessionConfig) -> QuorumController {
-        QuorumController { sessions, ..self }
-    }
-
-    /// Sets `num.partitions` and `default.replication.factor`, which apply if a request for a new
-    /// topic specifies −1. Both are 1 by default.
-    #[must_use]
-    pub fn with_topic_defaults(mut self, partitions: i32, replication_factor: i16) -> Self {
-        self.default_partitions = partitions;
-        self.default_replication_factor = replication_factor;
+        if self.config.supports_tables() {
+            let program_level = self.config.program_levels().range().max;
+            let records = &mut self.config.bootstrap_records;
+            records.push(feature_level_record(Features::TABLES, 1));
+            if program_level > 1 {
+                records.push(feature_level_record(Features::PROGRAM, program_level));
+            }
+        }
         self
     }
 
-    /// Sets how often leadership returns to the first replica of each partition. The default is
-    /// five minutes, and `None` means never.
+    /// Short for [`with_plugins`](Self::with_plugins) and [`Plugins::with_placer`]. The other
+    /// plugins stay.
     #[must_use]
-    pub fn with_preferred_election_interval(self, interval: Option<Duration>) -> QuorumController {
-        QuorumController { preferred_election_interval: interval, ..self }
+    pub fn with_placer(self, placer: impl ReplicaPlacer + 'static) -> QuorumController {
+        let plugins = self.config.plugins.clone().with_placer(placer);
+        self.with_plugins(plugins)
     }
 
-    /// Sets how often the controller looks for leaderless partitions whose topics allow an unclean
-    /// election. The default is five minutes.
+    /// Short for [`with_plugins`](Self::with_plugins) and [`Plugins::with_manager`]. The other
+    /// plugins stay.
     #[must_use]
-    pub fn with_unclean_election_interval(self, interval: Duration) -> QuorumController {
-        QuorumController { unclean_election_interval: interval, ..self }
+    pub fn with_manager(self, manager: impl RawManager) -> QuorumController {
+        let plugins = self.config.plugins.clone().with_manager(manager);
+        self.with_plugins(plugins)
+    }
+
+    /// The configuration of this controller.
+    pub fn config(&self) -> &ControllerConfig {
+        &self.config
+    }
+
+    /// Resolves topic configurations as this controller sees them.
+    pub(crate) fn topic_config_resolver<'a>(
+        &'a self,
+        image: &'a MetadataImage,
+    ) -> TopicConfigResolver<'a> {
+        TopicConfigResolver::new(image, self.config.node_id, &self.config.static_configs)
+    }
+
+    /// The permissions of the client, in `image`.
+    pub fn authorizer_for<'a>(
+        &'a self,
+        image: &'a MetadataImage,
+        context: &'a RequestContext,
+    ) -> ClientAuthorizer<'a> {
+        let config = self.config.authorizer.as_ref();
+        let plugin = self.config.plugins.authorizer();
+        ClientAuthorizer::new(config, plugin, image, &context.principal, &context.host)
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterControlManager<'_, QuorumController> {
+        ClusterControlManager::new(self, &self.config.cluster_id)
+    }
+
+    pub(crate) fn replication(&self) -> ReplicationControlManager<'_, QuorumController> {
+        ReplicationControlManager::new(self)
+            .with_topic_defaults(self.config.num_partitions, self.config.default_replication_factor)
     }
 }
 
-/// Creates a controller from plugins that are already shared.
-pub fn controller_with_plugins(
-    cluster_id: String,
-    placer: Arc<dyn ReplicaPlacer>,
-    manager: Option<InstalledManager>,
-) -> QuorumController {
-    QuorumController {
-        cluster_id,
-        placer,
-        manager,
-        sessions: BrokerSessionConfig::default(),
-        default_partitions: 1,
-        default_replication_factor: 1,
-        preferred_election_interval: Some(ELECTION_INTERVAL),
-        unclean_election_interval: ELECTION_INTERVAL,
+impl ControllerContext for QuorumController {
+    fn image(state: &MetadataImage) -> &MetadataImage {
+        state
+    }
+
+    fn record(record: VersionedRecord) -> VersionedRecord {
+        record
+    }
+
+    fn manager_state(soft: &ControllerSoftState) -> &ManagerState {
+        &soft.managers
+    }
+
+    fn manager_state_mut(soft: &mut ControllerSoftState) -> &mut ManagerState {
+        &mut soft.managers
+    }
+
+    /// The settings of this node count too. With ELR on, the cluster always has a minimum ISR, and
+    /// nodes have none of their own, so it is the one that brokers use.
+    fn topic_rules(&self, image: &MetadataImage, topic: &str) -> TopicRules {
+        let configs = self.topic_config_resolver(image);
+        TopicRules {
+            min_isr: configs.min_insync_replicas(topic),
+            allows_unclean_election: configs.is_unclean_election_enabled(topic),
+        }
+    }
+
+    fn placer(&self) -> &dyn ReplicaPlacer {
+        self.config.plugins.placer()
+    }
+
+    fn effective_topic_config(
+        &self,
+        image: &MetadataImage,
+        key: &str,
+        own: Option<&str>,
+    ) -> Option<String> {
+        let key = self.config.plugins.topic_config_keys().get(key)?;
+        self.topic_config_resolver(image).effective_config_with_own_value(key, own).value
+    }
+}
+
+impl ReplicatedState for QuorumController {
+    type State = MetadataImage;
+    type Record = VersionedRecord;
+    type Error = InvalidRecord;
+
+    fn apply(
+        state: &mut MetadataImage,
+        record: &VersionedRecord,
+        at: Offset,
+    ) -> Result<(), InvalidRecord> {
+        MetadataStateMachine::apply(state, record, at)
+    }
+
+    fn transaction_marker(record: &VersionedRecord) -> TransactionMarker {
+        MetadataStateMachine::transaction_marker(record)
+    }
+}
+
+impl CommandHandler for QuorumController {
+    type Command = ControllerCommand;
+    type Response = Response;
+    type SoftState = ControllerSoftState;
+    type Task = ControllerTask;
+
+    fn new_soft_state(&self, state: &MetadataImage, now: MonoTime) -> ControllerSoftState {
+        ControllerSoftState::new(state, &self.config, now)
+    }
+
+    fn bootstrap(&self, proposal: &mut Proposal<'_>) -> Result<(), EarlyReturn> {
+        bootstrap::push_bootstrap_records(self, proposal)
+    }
+
+    fn handle(
+        &self,
+        proposal: &mut Proposal<'_>,
+        command: &ControllerCommand,
+    ) -> Result<Response, EarlyReturn> {
+        // If this command fails, only the tokens that it has taken itself are given back.
+        proposal.soft_state_mut().mutation_quota.commit_quota_tokens();
+
+        let context = &command.context;
+
+        // Only the full node confirms the leadership for a lease, and knows the voters.
+        let needs_full_node =
+            command.renews_lease() || matches!(command.request, Request::UpdateFeatures(_));
+        if needs_full_node && self.config.node_id == NodeId(-1) {
+            return Err(proposal.abandon("workers and upgrades need quorate::ControllerSpec"));
+        }
+
+        // The command changes the state, so the authorizer gets a copy.
+        let image = self.config.has_authorizer().then(|| proposal.state().clone());
+        let authorizer = match &image {
+            Some(image) => self.authorizer_for(image, context),
+            None => ClientAuthorizer::allow_all(),
+        };
+
+        dispatch::handle_request(self, proposal, command, &authorizer)
+    }
+
+    fn command_size(command: &ControllerCommand) -> usize {
+        command.context.request_bytes
+    }
+
+    fn received_at(command: &ControllerCommand) -> Option<MonoTime> {
+        Some(command.context.received_at)
+    }
+
+    fn tasks(&self) -> Vec<(ControllerTask, Duration)> {
+        tasks::first_runs(&self.config)
+    }
+
+    fn run_task(
+        &self,
+        proposal: &mut Proposal<'_>,
+        task: ControllerTask,
+    ) -> Result<Option<Duration>, EarlyReturn> {
+        tasks::run(self, proposal, task)
+    }
+
+    fn on_record_appended(
+        &self,
+        soft: &mut ControllerSoftState,
+        _state: &MetadataImage,
+        record: &VersionedRecord,
+        _at: Offset,
+        now: MonoTime,
+    ) {
+        soft.managers.on_record_appended(record, now);
+
+        let token_secrets = &mut soft.token_secrets;
+        match &record.data {
+            MetadataRecord::DelegationToken(record) => token_secrets.add_token(&record.token_id),
+            MetadataRecord::RemoveDelegationToken(record) => {
+                token_secrets.remove_token(&record.token_id);
+            }
+            _ => {}
+        }
+    }
+
+    fn on_command_expired(
+        &self,
+        soft: &mut ControllerSoftState,
+        state: &MetadataImage,
+        command: &ControllerCommand,
+    ) {
+        if let Request::BrokerHeartbeat(request) = &command.request {
+            soft.managers.on_heartbeat_expired(state, request, command.context.received_at);
+        }
+    }
+
+    fn on_command_appended(
+        &self,
+        soft: &mut ControllerSoftState,
+        command: &ControllerCommand,
+        response: &Response,
+        end: Offset,
+    ) {
+        soft.mutation_quota.commit_quota_tokens();
+        if let Request::BrokerHeartbeat(request) = &command.request
+            && let Response::BrokerHeartbeat(response) = response
+        {
+            soft.managers.on_heartbeat_appended(request, response, end);
+        }
+    }
+
+    fn on_command_failed(&self, soft: &mut ControllerSoftState) {
+        soft.mutation_quota.roll_back_quota_tokens();
+    }
+
+    fn on_task_failed(
+        &self,
+        soft: &mut ControllerSoftState,
+        task: ControllerTask,
+    ) -> Option<Duration> {
+        if task != ControllerTask::ManagerTick {
+            return None;
+        }
+
+        let interval = self.config.plugins.manager.as_ref()?.tick_interval;
+        Some(soft.user_state.on_tick_failed().max(interval))
     }
 }
 
 impl fmt::Debug for QuorumController {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("QuorumController")
-            .field("cluster_id", &self.cluster_id)
-            .field("sessions", &self.sessions)
+            .field("cluster_id", &self.config.cluster_id)
             .finish_non_exhaustive()
     }
-}
-
-/// The state that a [`QuorumController`] has only while it is active. Read it with
-/// [`Engine::soft_state`](quorate_engine::Engine::soft_state).
-#[derive(Debug)]
-pub struct ControllerSoftState {
-    /// The state of the built-in managers, such as sessions and the reasons for rejections.
-    pub managers: ManagerState,
-    user_state: UserLeaderState,
 }

@@ -5,7 +5,6 @@ use quorate_metadata::Partition;
 use quorate_placement::{
     PlacementError, PlacementSpec, RuleViolations, TopicDescriber, UsableBroker,
 };
-use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -17,7 +16,7 @@ use super::*;
 use crate::conformance::driver::Driver;
 use crate::conformance::{ContextSuite, ManagerRequest};
 use crate::manager::{Manager, Table, TopicSpec, Tx, decode_response, encode_request};
-use crate::{ApiError, ControllerCommand};
+use crate::{ApiError, ConfigKey, ConfigType, ControllerCommand};
 
 const CLUSTER_ID: &str = "test";
 const TICKS: Table<String, u32> = Table::new("ticks");
@@ -120,7 +119,11 @@ fn to_command(request: ManagerRequest, received_at: MonoTime) -> Option<Controll
 }
 
 fn composed() -> QuorumController {
-    QuorumController::new(CLUSTER_ID).with_placer(HomePlacer).with_manager(Script)
+    let home = ConfigKey::new("home", ConfigType::String);
+    QuorumController::new(CLUSTER_ID)
+        .with_plugins(Plugins::default().with_topic_config(home))
+        .with_placer(HomePlacer)
+        .with_manager(Script)
 }
 
 fn start(controller: QuorumController) -> Cluster {
@@ -197,51 +200,24 @@ fn invalid_values_and_faulty_plugins_change_nothing() {
 }
 
 #[test]
-fn workers_and_single_owner_topics_are_refused_with_the_way_out() {
-    let mut cluster = start(composed());
-    let before = cluster.image().clone();
-    let topic_error = call(&mut cluster, "create-shards").unwrap_err();
-
-    let mut request = cluster.registration(NodeId(4));
-    request.log_dirs.clear();
-    WorkerRegistration { address: "worker:1".into(), ..Default::default() }
-        .add_to(&mut request.unknown_tags);
-    assert_eq!(error_code(&mut cluster, request), ErrorCode::UnsupportedVersion);
-    let worker_error = cluster.managers().rejections.latest(ApiKey::BrokerRegistration, NodeId(4));
-
-    for error in [&topic_error, worker_error.unwrap()] {
-        assert!(error.to_string().contains("ControllerSpec"), "{error}");
-    }
-    assert_eq!(*cluster.image(), before);
-}
-
-#[test]
 fn an_unsupported_api_is_named() {
     let mut cluster = start(composed());
-    assert_eq!(execute(&mut cluster, CreateAclsRequest::default()), Err(CommandError::Failed));
-    assert!(cluster.node.errors()[0].to_string().contains("does not handle CreateAcls"));
+    assert_eq!(execute(&mut cluster, VoteRequest::default()), Err(CommandError::Failed));
+    assert!(cluster.node.errors()[0].to_string().contains("does not handle Vote"));
 }
 
 #[test]
 fn leadership_returns_to_the_preferred_replica() {
     let interval = Duration::from_secs(5);
-    let mut cluster = start(composed().with_preferred_election_interval(Some(interval)));
+    let mut config = composed().config;
+    config.leader_imbalance_check_interval = Some(interval);
+    let mut cluster = start(QuorumController::from_config(config));
     assert_eq!(error_code(&mut cluster, assigned_topic("a", &[1, 2])), ErrorCode::None);
     assert_eq!(error_code(&mut cluster, reassignment("a", &[2, 1])), ErrorCode::None);
     assert_eq!(partition(&cluster, "a", 0).leader, Some(NodeId(1)));
 
     cluster.node.advance_time(interval);
     assert_eq!(partition(&cluster, "a", 0).leader, Some(NodeId(2)));
-}
-
-#[test]
-fn a_manager_can_be_added_to_an_existing_cluster() {
-    let mut cluster = start(QuorumController::new(CLUSTER_ID));
-    assert!(!cluster.image().features().has_tables());
-
-    cluster.node.fail_over_to(composed());
-    cluster.node.advance_time(Duration::from_secs(3));
-    assert_eq!(TICKS.get(cluster.image(), "count").unwrap(), Some(3));
 }
 
 #[test]

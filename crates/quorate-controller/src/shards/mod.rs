@@ -48,6 +48,7 @@ mod moves;
 mod phases;
 mod placement;
 mod reports;
+pub(crate) mod successors;
 mod topics;
 mod trials;
 mod workers;

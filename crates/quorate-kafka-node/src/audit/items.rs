@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use quorate_kafka::authorizer::acl_operation_name;
-use quorate_kafka::token_secret;
+use quorate_controller::__private::{acl_operation_name, token_secret};
 use quorate_metadata::{AclOperation, ConfigKind, ResourceType};
 use quorate_protocol::messages::alter_configs::AlterConfigsResourceResponse;
 use quorate_protocol::messages::*;

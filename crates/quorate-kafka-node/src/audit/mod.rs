@@ -32,8 +32,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_kafka::authorizer::{acl_operation_name, required_cluster_operation};
-use quorate_kafka::{Principal, RequestContext};
+use quorate_controller::__private::{acl_operation_name, required_cluster_operation};
+use quorate_controller::RequestContext;
+use quorate_metadata::authorizer::Principal;
 use quorate_metadata::{AclOperation, ConfigKind, MetadataImage, ResourceType};
 use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{ApiKey, Request, Response};

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use quorate_kafka::Principal;
+use quorate_metadata::authorizer::Principal;
 use quorate_node::log_rate_limit::{LineRateLimiter, RATE_LIMIT_INTERVAL};
 use quorate_protocol::messages::ApiKey;
 use quorate_types::MonoTime;

@@ -1,7 +1,7 @@
 //! The APIs of a controller's listener, and the supported and finalized features.
 
 use quorate_broker::cache;
-use quorate_kafka::ControllerConfig;
+use quorate_controller::ControllerConfig;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
 use quorate_types::{KRaftVersion, Offset};

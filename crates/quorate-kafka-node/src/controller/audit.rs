@@ -11,8 +11,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_kafka::authorizer::required_cluster_operation;
-use quorate_kafka::{Principal, RequestContext};
+use quorate_controller::__private::required_cluster_operation;
+use quorate_controller::RequestContext;
+use quorate_metadata::authorizer::Principal;
 use quorate_node::accepted_connections::ResponseSlot;
 use quorate_node::responder::Responder;
 use quorate_protocol::messages::{ApiKey, Request, Response};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_kafka::Principal;
+use quorate_metadata::authorizer::Principal;
 use quorate_node::accepted_connections::{AcceptedConnections, ResponseSlot};
 use quorate_node::io::{AcceptedPeer, ConnId, Now};
 use quorate_node::sasl_logins::{LoginOutcome, SaslLogins};

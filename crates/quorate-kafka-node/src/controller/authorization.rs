@@ -6,11 +6,12 @@
 //! Until this node has published what was committed before it started, only super users are served:
 //! an ACL that denies the request may not be loaded yet.
 
-use quorate_kafka::authorizer::{
-    ClientAuthorizer, acl_operation_name, cluster_authorization_error, required_cluster_operation,
+use quorate_controller::__private::{
+    acl_operation_name, cluster_authorization_error, required_cluster_operation,
 };
-use quorate_kafka::{ApiError, ControllerRequest, RequestContext};
+use quorate_controller::{ApiError, RequestContext};
 use quorate_metadata::AclOperation;
+use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_protocol::messages::describe_configs::DescribeConfigsResult;
 use quorate_protocol::messages::*;
 use quorate_types::ErrorCode;
@@ -126,11 +127,6 @@ macro_rules! with_message {
 
 /// The response to a request that is rejected as a whole; `None` if its API has no error field.
 pub(crate) fn error_response(request: Request, error: &ApiError) -> Option<Response> {
-    let request = match ControllerRequest::try_from(request) {
-        Ok(operation) => return Some(operation.error_response(error)),
-        Err(request) => request,
-    };
-
     Some(match request {
         Request::Fetch(_) => with_code!(FetchResponse, error),
         Request::FetchSnapshot(_) => with_code!(FetchSnapshotResponse, error),
@@ -163,6 +159,6 @@ pub(crate) fn error_response(request: Request, error: &ApiError) -> Option<Respo
                 ..Default::default()
             })
         }
-        _ => return None,
+        request => return quorate_controller::__private::error_response(&request, error),
     })
 }

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use bytes::Bytes;
-use quorate_kafka::Principal;
+use quorate_metadata::authorizer::Principal;
 use quorate_protocol::DefaultPrincipalData;
 use quorate_protocol::codec::{Message, Reader};
 

@@ -16,8 +16,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::cache::{FORWARDABLE_API_KEYS, unsupported_version_response};
+use quorate_controller::__private::command_api_error;
+use quorate_controller::{ApiError, RequestContext};
 use quorate_engine::CommandError;
-use quorate_kafka::{ApiError, Principal, RequestContext, command_api_error};
+use quorate_metadata::authorizer::Principal;
 use quorate_node::accepted_connections::{AcceptedConnections, ResponseSlot};
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 use quorate_node::io::{AcceptedPeer, ConnId, Now};

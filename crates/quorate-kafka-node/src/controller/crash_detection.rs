@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_kafka::{ControllerTask, RequestContext, Task};
+use quorate_controller::{ControllerTask, RequestContext};
 use quorate_metadata::{AclOperation, Delta, MetadataImage};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::NodeOutput;
@@ -78,7 +78,7 @@ impl CrashDetector {
                         image.broker(id).zip(replica.engine.soft_state_mut())
                     {
                         soft.managers.sessions.on_broker_crashed(broker, now);
-                        replica.engine.make_task_due(Task::Base(ControllerTask::FenceStaleBrokers));
+                        replica.engine.make_task_due(ControllerTask::FenceStaleBrokers);
                     }
                 }
                 DetectorOutput::Warning(text) => events.push(NodeEvent::Warning(text)),

@@ -37,7 +37,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use quorate_kafka::ControllerConfig;
+use quorate_controller::ControllerConfig;
 use quorate_metadata::{BrokerRegistration, Delta, ImageSection};
 use quorate_node::io::{Address, ConnId, ProbeResult};
 use quorate_types::{Backoff, BrokerEpoch, MonoTime, NodeId};

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use quorate_kafka::ApiError;
+use quorate_controller::ApiError;
 use quorate_node::events::NodeEvent;
 use quorate_protocol::messages::ApiKey;
 use quorate_types::{ErrorCode, Panic, catch_panic};

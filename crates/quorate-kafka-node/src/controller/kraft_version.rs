@@ -8,12 +8,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_engine::CommandId;
-use quorate_kafka::ApiError;
-use quorate_kafka::features::{
+use quorate_controller::__private::{
     DOWNGRADE_TO_NEWER_MESSAGE, UNKNOWN_UPGRADE_TYPE_MESSAGE, UPGRADE_TO_OLDER_MESSAGE,
     check_feature_support, invalid_feature_update, take_kraft_version_update,
 };
+use quorate_controller::ApiError;
+use quorate_engine::CommandId;
 use quorate_metadata::Features;
 use quorate_node::io::Now;
 use quorate_node::replica::Replica;

@@ -31,9 +31,10 @@ mod split_brain;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorate_controller::__private::due_tables_upgrade;
+use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::{CommandId, EngineConfig, EngineError, ErrorCause};
-use quorate_kafka::features::due_tables_upgrade;
-use quorate_kafka::{Command, ControllerConfig, KafkaController, Principal, RequestContext};
+use quorate_metadata::authorizer::Principal;
 use quorate_metadata::{Features, InvalidRecord, MetadataImage};
 use quorate_node::bootstrap::{Handover, NodeStatus};
 use quorate_node::certificates::CertificateStatus;
@@ -75,7 +76,7 @@ pub struct ControllerNodeConfig {
     /// Raft and its peers.
     pub quorum: QuorumConfig,
     /// The controller logic with its configuration, placer and policies.
-    pub controller: KafkaController,
+    pub controller: QuorumController,
     /// The engine's limits.
     pub engine: EngineConfig,
     /// The registration with the active controller.
@@ -444,7 +445,7 @@ impl ControllerNode {
             retired_controllers,
             ..RequestContext::anonymous(1, now.mono)
         };
-        let command = Command { context, request: request.into() };
+        let command = ControllerCommand { context, request: request.into() };
         self.pending.tables_upgrade = Some(id);
         self.replica.submit(id, command.priority(), command, None);
     }

@@ -9,9 +9,9 @@
 //! Both may also send DescribeCluster, whose handler checks that. Everything in the log is known to
 //! them, including the epochs of other workers, so only the ACL shows who a request is from.
 
-use quorate_kafka::authorizer::{ClientAuthorizer, cluster_authorization_error};
+use quorate_controller::__private::cluster_authorization_error;
 use quorate_metadata::AclOperation;
-use quorate_metadata::authorizer::{OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX};
+use quorate_metadata::authorizer::{ClientAuthorizer, OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX};
 use quorate_protocol::messages::{ApiKey, FetchRequest, Request};
 use quorate_raft::Role;
 use quorate_types::{ErrorCode, NodeId, Uuid};

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_controller::ControllerCommand;
 use quorate_engine::CommandId;
-use quorate_kafka::Command;
 use quorate_node::io::ConnId;
 use quorate_node::responder::Responder;
 
@@ -26,7 +26,7 @@ pub(super) struct PendingRequests {
     pub(super) quorum_requests: BTreeMap<u64, Responder>,
     pub(super) commands: BTreeMap<CommandId, PendingCommand>,
     /// Commands that wait for a lookup of the host names in them.
-    pub(super) resolving_commands: BTreeMap<CommandId, Command>,
+    pub(super) resolving_commands: BTreeMap<CommandId, ControllerCommand>,
     /// The command that finalizes the feature for users' tables.
     pub(super) tables_upgrade: Option<CommandId>,
     last_id: u64,

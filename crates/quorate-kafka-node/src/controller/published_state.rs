@@ -1,8 +1,8 @@
 //! The committed metadata that a controller serves reads from, and the read-only view that its
 //! parts decide by.
 
-use quorate_kafka::authorizer::ClientAuthorizer;
-use quorate_kafka::{ControllerConfig, RequestContext};
+use quorate_controller::{ControllerConfig, RequestContext};
+use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::{Delta, ImageSection, MetadataImage};
 use quorate_node::replica::Replica;
 use quorate_types::{MonoTime, NodeId, Offset};

@@ -11,8 +11,8 @@
 
 use std::time::Duration;
 
+use quorate_controller::{ControllerCommand, ControllerConfig, RequestContext};
 use quorate_engine::{CommandId, Priority};
-use quorate_kafka::{Command, ControllerConfig, RequestContext};
 use quorate_metadata::{ControllerRegistration, Features, MetadataImage};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::io::Now;
@@ -304,7 +304,7 @@ impl ControllerRegistrationManager {
         if replica.engine.active_epoch().is_some() {
             let id = CommandId(pending.next_id());
             let context = RequestContext::anonymous(0, now.mono);
-            let command = Command { context, request: request.into() };
+            let command = ControllerCommand { context, request: request.into() };
             self.state = RegistrationState::Submitted { id };
             replica.submit(id, Priority::Cluster, command, None);
         } else if let Some((leader, address)) = replica.quorum.leader_address()

@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_kafka::Principal;
 use quorate_metadata::AclOperation;
+use quorate_metadata::authorizer::Principal;
 use quorate_protocol::extensions::{Extension, ShardLoads, ShardReports};
 use quorate_protocol::messages::ApiKey;
 use quorate_types::MonoTime;

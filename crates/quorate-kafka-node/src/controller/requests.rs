@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_engine::{CommandError, CommandId};
-use quorate_kafka::configs::{DescribeConfigsContext, alter_broker_loggers};
-use quorate_kafka::{
-    ApiError, Command, ControllerRequest, DescribeClusterContext, RequestContext,
-    command_api_error, describe_acls, describe_cluster, describe_configs, hosts_to_resolve,
-    list_reassignments, no_authorizer_error, not_controller_error,
+use quorate_controller::__private::{
+    DescribeClusterContext, DescribeConfigsContext, alter_broker_loggers, command_api_error,
+    describe_acls, describe_cluster, describe_configs, error_response, hosts_to_resolve,
+    is_command, no_authorizer_error, not_controller_error, queue_deadline, response_if_empty,
 };
+use quorate_controller::replication::list_reassignments;
+use quorate_controller::{ApiError, ControllerCommand, RequestContext};
+use quorate_engine::{CommandError, CommandId};
 use quorate_node::bootstrap::{NodeStatus, StatusRequest, add_cluster_identity};
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
@@ -18,7 +19,8 @@ use quorate_node::responder::Responder;
 use quorate_protocol::messages::{
     ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse,
     DescribeConfigsRequest, DescribeConfigsResponse, IncrementalAlterConfigsRequest,
-    ListPartitionReassignmentsRequest, Request, Response, UpdateFeaturesRequest,
+    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, Request, Response,
+    UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
 use quorate_types::{ErrorCode, KRaftVersion, NodeId, catch_panic};
 
@@ -145,25 +147,18 @@ impl ControllerNode {
             Request::IncrementalAlterConfigs(request) => {
                 self.alter_configs(to, body, request, context);
             }
-            request => match ControllerRequest::try_from(request) {
-                Ok(operation) => {
-                    let id = CommandId(self.pending.next_id());
-                    self.submit_operation(id, to, body, operation, context);
-                }
-                Err(_) => {
-                    let outcome = RequestOutcome::Failed(ErrorCode::UnsupportedVersion);
-                    self.clients.finish_request(&to, outcome, &mut self.events);
+            operation if is_command(operation.key()) => {
+                let id = CommandId(self.pending.next_id());
+                self.submit_operation(id, to, body, operation, context);
+            }
+            _ => {
+                let outcome = RequestOutcome::Failed(ErrorCode::UnsupportedVersion);
+                self.clients.finish_request(&to, outcome, &mut self.events);
 
-                    let reason = format!("{} is not supported", to.api());
-                    let view = self.published.view(&self.replica);
-                    self.clients.close_on_invalid_request(
-                        to.conn(),
-                        &reason,
-                        view,
-                        &mut self.events,
-                    );
-                }
-            },
+                let reason = format!("{} is not supported", to.api());
+                let view = self.published.view(&self.replica);
+                self.clients.close_on_invalid_request(to.conn(), &reason, view, &mut self.events);
+            }
         }
     }
 
@@ -244,10 +239,10 @@ impl ControllerNode {
         id: CommandId,
         to: Responder,
         body: Bytes,
-        operation: ControllerRequest,
+        operation: Request,
         mut context: RequestContext,
     ) {
-        if let Some(response) = operation.response_if_empty() {
+        if let Some(response) = response_if_empty(&operation) {
             return self.respond(&to, response);
         }
 
@@ -266,10 +261,10 @@ impl ControllerNode {
         context.request_bytes = body.len();
         context.kraft_version = self.replica.quorum.raft().kraft_version();
         context.voters = self.view().voter_ids();
-        let command = Command { context, request: operation };
+        let command = ControllerCommand { context, request: operation };
         self.pending.commands.insert(id, PendingCommand { to, request_body: body });
 
-        let hosts = match command.request.body() {
+        let hosts = match &command.request {
             Request::AlterClientQuotas(request) if self.is_active() => hosts_to_resolve(request),
             _ => BTreeSet::new(),
         };
@@ -290,9 +285,9 @@ impl ControllerNode {
         }
     }
 
-    fn submit_command(&mut self, id: CommandId, command: Command) {
+    fn submit_command(&mut self, id: CommandId, command: ControllerCommand) {
         let priority = command.priority();
-        let expires = command.queue_deadline(self.config());
+        let expires = queue_deadline(&command, self.config());
 
         // A successor starts the worker's session without knowing of this renewal. It must not be
         // active yet.
@@ -363,13 +358,13 @@ impl ControllerNode {
         body: &Bytes,
         error: CommandError,
     ) {
-        let operation =
-            to.decode_request(body).and_then(|request| ControllerRequest::try_from(request).ok());
-        let Some(operation) = operation else {
+        let api_error = command_api_error(error, self.replica.quorum.live_leader(now.mono));
+        let response =
+            to.decode_request(body).and_then(|request| error_response(&request, &api_error));
+        let Some(response) = response else {
             return self.clients.connections.close_connection(to.conn());
         };
-        let leader = self.replica.quorum.live_leader(now.mono);
-        let response = operation.error_response(&command_api_error(error, leader));
+
         match error {
             CommandError::NotActive | CommandError::OutcomeUnknown => {
                 to.send_not_controller(&response, &mut self.clients.connections);
@@ -391,9 +386,12 @@ impl ControllerNode {
     /// committed.
     pub(super) fn fail_kraft_version_upgrades(&mut self, now: Now) {
         for to in self.kraft_version_upgrades.take_uncommitted() {
-            let operation = ControllerRequest::from(UpdateFeaturesRequest::default());
             let error = not_controller_error(self.replica.quorum.live_leader(now.mono));
-            let response = operation.error_response(&error);
+            let response = Response::from(UpdateFeaturesResponse {
+                error_code: error.code,
+                error_message: error.message,
+                ..Default::default()
+            });
             to.send_not_controller(&response, &mut self.clients.connections);
             self.clients.finish_request(&to, RequestOutcome::Unknown, &mut self.events);
         }
@@ -501,17 +499,21 @@ impl ControllerNode {
 
     /// Only the active controller lists reassignments, although any could.
     fn list_reassignments(&self, now: Now, request: ListPartitionReassignmentsRequest) -> Response {
-        let operation = ControllerRequest::from(request);
-        if let Some(response) = operation.response_if_empty() {
+        let operation = Request::from(request);
+        if let Some(response) = response_if_empty(&operation) {
             return response;
         }
-        match operation.body() {
+        match &operation {
             Request::ListPartitionReassignments(request) if self.is_active() => {
                 list_reassignments(&self.published.image, request).into()
             }
             _ => {
                 let error = not_controller_error(self.replica.quorum.live_leader(now.mono));
-                operation.error_response(&error)
+                Response::from(ListPartitionReassignmentsResponse {
+                    error_code: error.code,
+                    error_message: error.message,
+                    ..Default::default()
+                })
             }
         }
     }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorate_kafka::{Principal, token_secret};
+use quorate_controller::__private::token_secret;
 use quorate_metadata::MetadataImage;
+use quorate_metadata::authorizer::Principal;
 use quorate_sasl::server::{ScramUsers, TokenOwner};
 use quorate_sasl::{Nonces, ScramHash, scram};
-use quorate_types::Secret;
-use quorate_types::{MonoTime, ScramCredential, WallTime};
+use quorate_types::{MonoTime, ScramCredential, Secret, WallTime};
 
 /// The iterations of a token's SCRAM credential: the minimum of SCRAM, because a random secret
 /// cannot be guessed.

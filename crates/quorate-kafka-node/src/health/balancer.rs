@@ -1,6 +1,6 @@
 //! What the balancer does, and why it does not.
 
-use quorate_kafka::balancer::BalancerStatus;
+use quorate_controller::BalancerStatus;
 use quorate_metadata::MetadataImage;
 use quorate_metadata::balancing::{BrokerMark, PAUSED_CONFIG};
 use quorate_types::NodeId;

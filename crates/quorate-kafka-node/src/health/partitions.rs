@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_kafka::ControllerConfig;
-use quorate_kafka::successors::SuccessorSearch;
+use quorate_controller::__private::SuccessorSearch;
+use quorate_controller::ControllerConfig;
 use quorate_metadata::{ConfigKind, MetadataImage, Partition, Topic};
 use quorate_types::NodeId;
 

@@ -2,6 +2,8 @@
 
 mod shards;
 
+use quorate_controller::__private::SuccessorSearch;
+use quorate_controller::shards::{OwnerCandidates, WorkerRank};
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{ConfigKind, MetadataStateMachine, MetadataVersion};
 use quorate_node::certificates::LoadedCertificate;
@@ -9,8 +11,6 @@ use quorate_protocol::records::{
     ConfigRecord, MetadataRecord, PartitionRecord, RegisterBrokerRecord, TopicRecord,
 };
 use quorate_types::{Offset, Uuid};
-
-use quorate_kafka::successors::{OwnerCandidates, SuccessorSearch, WorkerRank};
 
 use super::*;
 

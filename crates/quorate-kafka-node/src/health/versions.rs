@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_kafka::features::nodes_in_service;
+use quorate_controller::__private::nodes_in_service;
 use quorate_metadata::{Features, MetadataImage, NodeFeatures};
 use quorate_types::{NodeId, VersionRange};
 

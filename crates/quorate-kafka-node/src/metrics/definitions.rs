@@ -1,6 +1,8 @@
 //! The table of Kafka's metrics beyond those of all nodes: Kafka's name, the name in Prometheus,
 //! and the value.
 
+use MetricKind::{Counter, Gauge, Summary};
+use MetricValue::{Number, OptionalNumber, Samples};
 use quorate_engine::Priority;
 use quorate_node::metrics::{
     MetricDefinition, MetricKind, MetricValue, NODE_METRICS, PrometheusText, count_to_f64,
@@ -8,9 +10,6 @@ use quorate_node::metrics::{
 };
 
 use super::{ControllerMetrics, KafkaMetrics};
-
-use MetricKind::{Counter, Gauge, Summary};
-use MetricValue::{Number, OptionalNumber, Samples};
 
 /// The metrics of controllers, one per line.
 #[rustfmt::skip]

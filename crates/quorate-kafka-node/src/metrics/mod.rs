@@ -24,8 +24,8 @@ mod definitions;
 
 use std::time::Duration;
 
+use quorate_controller::BalancerStatus;
 use quorate_engine::EngineStats;
-use quorate_kafka::balancer::BalancerStatus;
 use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::shards::EjectionCause;
 use quorate_metadata::{BrokerRegistration, Features, MetadataImage};

@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_kafka::manager::{RawManager, Tx};
-use quorate_kafka::{
-    ApiError, AuthorizerConfig, DelegationTokenConfig, Plugins, Principal, ProtectedTopics,
-};
+use quorate_controller::manager::{RawManager, Tx};
+use quorate_controller::{ApiError, DelegationTokenConfig, Plugins, ProtectedTopics};
 use quorate_kafka_node::audit::{AuditEntry, is_administrative};
 use quorate_kafka_node::events::KafkaEvent;
+use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate_protocol::messages::*;
 use quorate_protocol::records::EntityData;
 use quorate_types::{ErrorCode, NodeId, Uuid};

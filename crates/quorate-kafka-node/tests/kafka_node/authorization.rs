@@ -1,11 +1,11 @@
 //! Authorization of requests to a controller, direct and forwarded by brokers.
 
 use bytes::Bytes;
-use quorate_kafka::authorizer::{Action, AuthorizationResult, Authorizer};
-use quorate_kafka::manager::{RawManager, Tx};
-use quorate_kafka::{ApiError, AuthorizerConfig, Plugins};
+use quorate_controller::manager::{RawManager, Tx};
+use quorate_controller::{ApiError, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::MetadataImage;
+use quorate_metadata::authorizer::{Action, AuthorizationResult, Authorizer, AuthorizerConfig};
 use quorate_node::events::NodeEvent;
 use quorate_protocol::DefaultPrincipalData;
 use quorate_protocol::codec::{Message, Sink, Writer};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_kafka::Plugins;
+use quorate_controller::Plugins;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_node::events::NodeEvent;
 use quorate_placement::{

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_kafka::{AuthorizerConfig, FenceReason};
+use quorate_controller::heartbeat::FenceReason;
 use quorate_kafka_node::events::KafkaEvent;
+use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_metadata::{AclOperation, AclPermission, ResourceType};
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{Address, ConnId};

@@ -8,7 +8,8 @@ use std::time::Duration;
 use quorate_broker::replicas::{
     AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
 };
-use quorate_kafka::manager::*;
+use quorate_controller::manager::*;
+use quorate_controller::{ConfigKey, ConfigType, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::PartitionId;
 use quorate_node::events::NodeEvent;

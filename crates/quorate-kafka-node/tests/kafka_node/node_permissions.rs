@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorate_kafka::AuthorizerConfig;
+use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_metadata::{AclOperation, AclPermission, PatternType, ResourceType};
 use quorate_protocol::messages::create_acls::AclCreation;
 use quorate_protocol::messages::*;

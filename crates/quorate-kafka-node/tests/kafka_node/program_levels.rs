@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_kafka::features::feature_upgrade;
-use quorate_kafka::manager::{ApiError, Manager, Plugins, Table, Tx};
+use quorate_controller::manager::{Manager, Table, Tx};
+use quorate_controller::{ApiError, Plugins, feature_upgrade};
 use quorate_kafka_node::health::version_notes;
 use quorate_metadata::Features;
 use quorate_protocol::messages::{

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_controller::manager::{Manager, TopicSpec, Tx};
+use quorate_controller::{ApiError, Plugins};
 use quorate_engine::ReplicatedState;
-use quorate_kafka::manager::{ApiError, Manager, Plugins, TopicSpec, Tx};
 use quorate_kafka_node::recovery::recovered_snapshot;
 use quorate_metadata::directory::StoredMetadata;
 use quorate_metadata::{MetadataImage, MetadataStateMachine};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_broker::clean_shutdown;
-use quorate_kafka::features::bootstrap_records;
+use quorate_controller::__private::bootstrap_records;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::startup;
 use quorate_metadata::{Loader, MetadataImage, MetadataVersion, SnapshotLoader, decode_batch};

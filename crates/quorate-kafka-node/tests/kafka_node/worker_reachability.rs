@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_kafka::manager::{ApiError, Manager, Plugins, Tx};
+use quorate_controller::manager::{Manager, Tx};
+use quorate_controller::{ApiError, Plugins};
 use quorate_protocol::extensions::{Extension, ShardReports, WorkerRegistration};
 use quorate_protocol::messages::broker_registration::Feature;
 use quorate_protocol::messages::{

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_kafka::features::default_feature_levels;
-use quorate_kafka::{FenceReason, KafkaController};
+use quorate_controller::__private::default_feature_levels;
+use quorate_controller::QuorumController;
+use quorate_controller::heartbeat::FenceReason;
 use quorate_kafka_node::broker::BrokerNodeConfig;
 use quorate_kafka_node::controller::{ControllerNode, ControllerNodeConfig};
 use quorate_kafka_node::events::KafkaEvent;
@@ -276,7 +277,7 @@ fn controller_config(
     settings.broker_heartbeat_interval = spec.heartbeat_interval;
     settings.plugins = spec.plugins.clone();
 
-    let controller = KafkaController::new(settings);
+    let controller = QuorumController::from_config(settings);
     let incarnation = IncarnationId(rng.uuid());
     let mut config = node_configs::controller_node_config(quorum, controller, incarnation);
     config.engine = spec.engine.clone();

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
+use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::EngineConfig;
-use quorate_kafka::{ControllerConfig, KafkaController};
 use quorate_kafka_node::broker::BrokerNodeConfig;
 use quorate_kafka_node::controller::{
     ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
@@ -66,7 +66,7 @@ pub(super) fn controller_config(
 /// A controller's node, which registers with the endpoints that it has in the quorum.
 pub(super) fn controller_node_config(
     quorum: QuorumConfig,
-    controller: KafkaController,
+    controller: QuorumController,
     incarnation: IncarnationId,
 ) -> ControllerNodeConfig {
     let to_listener = |endpoint: &Endpoint| Listener {

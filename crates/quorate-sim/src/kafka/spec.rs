@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorageConfig;
+use quorate_controller::Plugins;
 use quorate_engine::EngineConfig;
-use quorate_kafka::Plugins;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_storage::Retention;
 use quorate_types::{DirectoryId, Endpoint, NodeId, Rng, VersionRange, Voter, VoterSet};

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_broker::shards::{CloseReason, Grant, ShardError, ShardInfo, ShardOwner};
-use quorate_kafka::manager::{Manager, Tx};
-use quorate_kafka::{ApiError, Plugins};
+use quorate_controller::manager::{Manager, Tx};
+use quorate_controller::{ApiError, Plugins};
 use quorate_sim::__private::Counters;
 use quorate_sim::kafka::RunOptions;
 use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_broker::shards::ShardError;
-use quorate_kafka::Plugins;
+use quorate_controller::Plugins;
 use quorate_sim::kafka::RunOptions;
 use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};
 

@@ -37,7 +37,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_client::ClientError;
-use quorate_kafka::ApiError;
+use quorate_controller::ApiError;
 use quorate_kafka_node::error_text;
 use quorate_metadata::MetadataImage;
 use quorate_protocol::messages::{ApiKey, ApiRequest, ApiVersionsRequest, ApiVersionsResponse};

@@ -1,8 +1,8 @@
 //! The calls for shards. A move is a reassignment in Kafka's protocol, and a retry is an unclean
 //! election.
 
-use quorate_kafka::ApiError;
-use quorate_kafka::manager::is_transient;
+use quorate_controller::ApiError;
+use quorate_controller::manager::is_transient;
 use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, ShardPhase};
 use quorate_metadata::{ConfigKind, MetadataImage, PartitionId, Topic};
 use quorate_protocol::messages::alter_partition_reassignments::{

@@ -1,6 +1,6 @@
 //! The settings of an authorizer plugin, which is installed after a properties file is read.
 
-use quorate_kafka::AuthorizerConfig;
+use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_runtime::StartError;
 
 /// `super.users` and `allow.everyone.if.no.acl.found` of a file without `authorizer.class.name`, or

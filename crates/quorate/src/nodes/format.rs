@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_kafka::features::default_feature_levels;
+use quorate_controller::__private::default_feature_levels;
 use quorate_metadata::MetadataVersion;
 use quorate_runtime::{Clock, StartError, format_if_new, os_seeded_rng};
 use quorate_storage::FormatSpec;

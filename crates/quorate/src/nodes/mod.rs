@@ -17,12 +17,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::panic::resume_unwind;
 
-use quorate_kafka::configs::NodeSetting;
-use quorate_node::io::Address;
-use quorate_raft::Config;
-use quorate_runtime::{Limits, StartError};
-use quorate_types::NodeId;
-
 pub use broker::{
     BrokerHandle, BrokerListener, BrokerSpec, ClientConnection, Routed, RunningBroker, Session,
 };
@@ -31,6 +25,11 @@ pub use format::FormatOptions;
 use metadata_watch::LatestMetadata;
 pub use metadata_watch::MetadataWatch;
 pub use observer::{MetadataUpdate, ObserverError, ObserverSpec, RunningObserver};
+use quorate_controller::NodeSetting;
+use quorate_node::io::Address;
+use quorate_raft::Config;
+use quorate_runtime::{Limits, StartError};
+use quorate_types::NodeId;
 pub use running_controller::RunningController;
 
 /// Parses the addresses of controllers: `host:port`, separated by commas.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_config::java;
-use quorate_kafka::{AuthorizerConfig, Principal};
+use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
 
 use super::{Settings, SettingsError};
 use crate::nodes::authorizer_settings::PluginSettings;

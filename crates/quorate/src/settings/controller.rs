@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use quorate_kafka::{AuthorizerConfig, ProtectedTopics};
+use quorate_controller::ProtectedTopics;
+use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_node::io::Address;
 use quorate_types::{Endpoint, NodeId, VersionRange, Voter, VoterSet};
 

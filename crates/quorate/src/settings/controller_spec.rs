@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_kafka::DelegationTokenConfig;
+use quorate_controller::DelegationTokenConfig;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_raft::Config;
 use quorate_runtime::Limits;

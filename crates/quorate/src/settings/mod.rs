@@ -48,19 +48,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use command_config::load_client_security;
+pub use environment::Environment;
 use quorate_config::node::file_key;
 use quorate_config::{ConfigKey, java};
-use quorate_kafka::configs::NodeSetting;
+use quorate_controller::NodeSetting;
 use quorate_storage::properties;
 
 use self::config_providers::ConfigProviders;
 use self::jaas_file::{KAFKA_OPTS, SystemProperties};
 use self::log_directories::read_cluster_id;
 pub(crate) use self::node::ProcessRoles;
-
-pub use command_config::load_client_security;
-pub use environment::Environment;
-
 // For tools that format, inspect or recover a node from its properties file.
 pub use self::{
     addresses::{AddressError, parse_address, parse_initial_controller},

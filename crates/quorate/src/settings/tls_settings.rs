@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 
-use quorate_kafka::configs::is_tls_key;
+use quorate_controller::__private::is_tls_key;
 use quorate_node::certificates::LoadedCertificate;
 use quorate_runtime::tls::{ClientAuth, ClientTls, KeyStore, ServerTls, TlsOptions, TrustStore};
 

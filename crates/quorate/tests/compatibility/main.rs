@@ -18,7 +18,7 @@ use quorate::types::{
     DirectoryId, IncarnationId, MonoTime, NodeId, ReplicaKey, Rng, Uuid, VersionRange, VoterSet,
     WallTime,
 };
-use quorate_kafka::{ControllerConfig, KafkaController};
+use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_kafka_node::broker::routing::{ClientSession, RequestRoute, RouterConfig};
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::controller::{
@@ -67,7 +67,7 @@ fn quorum_config(node: i32, controller: bool) -> QuorumConfig {
 fn controller() -> ControllerNode {
     let config = ControllerNodeConfig {
         quorum: quorum_config(1, true),
-        controller: KafkaController::new(ControllerConfig::new(NodeId(1), "example")),
+        controller: QuorumController::from_config(ControllerConfig::new(NodeId(1), "example")),
         engine: EngineConfig::default(),
         registration: ControllerRegistrationConfig {
             incarnation: IncarnationId(id(2)),

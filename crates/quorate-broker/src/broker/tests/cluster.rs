@@ -4,13 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::SingleNode;
-use quorate_kafka::{
-    Command, ControllerConfig, ControllerRequest, KafkaController, RequestContext,
-};
 use quorate_metadata::{RegisteredListener, SecurityProtocol};
 use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
-use quorate_protocol::messages::{CreateTopicsRequest, Response, UnregisterBrokerRequest};
+use quorate_protocol::messages::{CreateTopicsRequest, Request, Response, UnregisterBrokerRequest};
 use quorate_types::{BrokerEpoch, IncarnationId, NodeId, Rng, Uuid};
 
 use crate::broker::*;
@@ -51,7 +49,7 @@ enum Message {
 }
 
 pub(super) struct BrokersWithController {
-    pub(super) controller: SingleNode<KafkaController>,
+    pub(super) controller: SingleNode<QuorumController>,
     rng: Rng,
     /// One of this many messages is lost; 0 for none.
     pub(super) loss_one_in: u64,
@@ -79,7 +77,7 @@ impl BrokersWithController {
         let mut config = ControllerConfig::new(NodeId(100), "cluster");
         config.max_idle_interval = None;
         let mut cluster = BrokersWithController {
-            controller: SingleNode::new(KafkaController::new(config), seed),
+            controller: SingleNode::new(QuorumController::from_config(config), seed),
             rng: Rng::new(seed),
             loss_one_in: loss,
             brokers: BTreeMap::new(),
@@ -276,7 +274,6 @@ impl BrokersWithController {
         match message {
             Message::ToController(process, id, request) => {
                 self.request_count += 1;
-                let request = ControllerRequest::try_from(request).expect("a controller's request");
                 let response = self.send_request(request);
                 self.lose_or_send(Message::Response(process, id, Some(response)));
             }
@@ -301,11 +298,11 @@ impl BrokersWithController {
     }
 
     /// Sends a request to the controller.
-    pub(super) fn send_request(&mut self, request: impl Into<ControllerRequest>) -> Response {
+    pub(super) fn send_request(&mut self, request: impl Into<Request>) -> Response {
         let operation = request.into();
-        let version = operation.api_key().versions().map_or(0, |range| range.max);
+        let version = operation.key().versions().map_or(0, |range| range.max);
         let context = RequestContext::anonymous(version, self.controller.now());
-        let response = self.controller.execute(Command { context, request: operation });
+        let response = self.controller.execute(ControllerCommand { context, request: operation });
         response.expect("the controller is active")
     }
 

@@ -1,7 +1,7 @@
 //! A real controller accepts the configuration on the crate's front page.
 
+use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::SingleNode;
-use quorate_kafka::{Command, ControllerConfig, KafkaController, RequestContext};
 use quorate_protocol::records::{FeatureLevelRecord, VersionedRecord};
 use quorate_types::{IncarnationId, NodeId, Rng};
 
@@ -30,13 +30,13 @@ fn they_can_also_register_in_a_cluster_with_tables() {
 }
 
 fn assert_brokers_register(config: ControllerConfig) {
-    let mut controller = SingleNode::new(KafkaController::new(config), 1);
+    let mut controller = SingleNode::new(QuorumController::from_config(config), 1);
     let mut rng = Rng::new(1);
 
     for id in [0, 1, i32::MAX] {
         let request = default_config(id, &mut rng).registration_request(false).into();
         let context = RequestContext::anonymous(4, controller.now());
-        let response = controller.execute(Command { context, request }).unwrap();
+        let response = controller.execute(ControllerCommand { context, request }).unwrap();
 
         assert!(controller.state().broker(NodeId(id)).is_some(), "broker {id}: {response:?}");
     }

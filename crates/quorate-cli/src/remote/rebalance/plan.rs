@@ -9,7 +9,7 @@ use quorate::placement::rebalance::{
 };
 use quorate::placement::{TopicDescriber, UsableBroker};
 use quorate::types::NodeId;
-use quorate_kafka::successors::describe_topic;
+use quorate_controller::__private::describe_topic;
 use regex::Regex;
 use serde::Serialize;
 

@@ -14,27 +14,32 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_engine::{EarlyReturn, Proposal};
+use quorate_config::ConfigKey;
+use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
-use quorate_metadata::{AclOperation, ConfigResource};
+use quorate_metadata::{AclOperation, ConfigResource, MetadataImage};
 use quorate_protocol::messages::create_topics::{
-    CreatableTopic, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
+    CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
+    CreateTopicsResponse,
 };
 use quorate_types::{ErrorCode, METADATA_TOPIC};
 
 use super::UniqueAndDuplicates;
-use crate::quorum_controller::extension::{ControllerExtension, MutationQuota};
-use crate::quorum_controller::wiring::replication;
+use crate::client_quotas::ControllerMutationQuota;
+use crate::configuration::check_configs;
+use crate::error::policy_error;
+use crate::features::check_tables_enabled;
+use crate::quorum_controller::Proposal;
 use crate::replication::{MAX_NEW_PARTITIONS, TopicPlan, check_new_topic_name, new_topic_configs};
-use crate::{ApiError, ItemError};
+use crate::{ApiError, ControllerCommand, ItemError, NewTopic, NewTopicReplicas, QuorumController};
 
 /// Handles CreateTopics.
-pub(crate) fn create_topics<C: ControllerExtension>(
-    controller: &C,
-    proposal: &mut Proposal<'_, C>,
+pub(crate) fn create_topics(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
     request: &CreateTopicsRequest,
-    command: &C::Command,
+    command: &ControllerCommand,
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<CreateTopicsResponse, EarlyReturn> {
     if request.validate_only {
@@ -61,7 +66,7 @@ pub(crate) fn create_topics<C: ControllerExtension>(
     let name_checks: Vec<Result<(), ApiError>> =
         wanted.iter().map(|topic| check_new_topic_name(proposal.state(), &topic.name)).collect();
 
-    let mut quota = C::Quota::for_request(proposal, command, 6);
+    let mut quota = ControllerMutationQuota::for_request(proposal, command, 6);
     let mut topics = Vec::with_capacity(request.topics.len());
     for (topic, name_check) in wanted.into_iter().zip(name_checks) {
         let result = match name_check {
@@ -95,7 +100,7 @@ pub(crate) fn create_topics<C: ControllerExtension>(
 }
 
 /// The response to a request that fails as a whole.
-pub fn create_topics_error_response(
+pub(crate) fn create_topics_error_response(
     request: &CreateTopicsRequest,
     error: &ApiError,
 ) -> CreateTopicsResponse {
@@ -126,20 +131,20 @@ fn hide_topic_configs(created: CreatableTopicResult) -> CreatableTopicResult {
     }
 }
 
-fn count_partitions<C: ControllerExtension>(controller: &C, topics: &[&CreatableTopic]) -> i64 {
+fn count_partitions(controller: &QuorumController, topics: &[&CreatableTopic]) -> i64 {
     let of = |topic: &&CreatableTopic| match topic.num_partitions {
         _ if !topic.assignments.is_empty() => topic.assignments.len() as i64,
-        -1 => i64::from(controller.base().default_partitions),
+        -1 => i64::from(controller.config().num_partitions),
         number => i64::from(number.max(0)),
     };
     topics.iter().map(of).sum()
 }
 
-fn create_topic<C: ControllerExtension>(
-    controller: &C,
-    proposal: &mut Proposal<'_, C>,
+fn create_topic(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
     topic: &CreatableTopic,
-    quota: &mut C::Quota,
+    quota: &mut ControllerMutationQuota,
 ) -> Result<CreatableTopicResult, ItemError> {
     let (plan, config) = plan_topic(controller, proposal, topic)?;
     let partitions = plan.partition_count();
@@ -148,37 +153,98 @@ fn create_topic<C: ControllerExtension>(
     // The quota comes last, so that a topic that is rejected costs no tokens.
     quota.take_quota_tokens(proposal, partitions)?;
 
-    let id = replication(controller).write_topic(proposal, plan)?;
+    let id = controller.replication().write_topic(proposal, plan)?;
     Ok(CreatableTopicResult {
         name: topic.name.clone(),
         topic_id: id.0,
         num_partitions: i32::try_from(partitions).unwrap_or(i32::MAX),
         replication_factor: i16::try_from(factor).unwrap_or(i16::MAX),
-        configs: Some(controller.describe_new_topic(proposal.state(), &config)),
+        configs: Some(describe_new_topic(controller, proposal.state(), &config)),
         ..Default::default()
     })
 }
 
 /// Validates the configuration of a new topic, chooses its replicas, and applies the policy.
 /// Returns the plan and the configuration.
-pub(crate) fn plan_topic<C: ControllerExtension>(
-    controller: &C,
-    proposal: &mut Proposal<'_, C>,
+pub(crate) fn plan_topic(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
     topic: &CreatableTopic,
 ) -> Result<(TopicPlan, BTreeMap<String, String>), ApiError> {
     let config = new_topic_configs(topic)?;
     if config.contains_key(SINGLE_OWNER_CONFIG) {
-        controller.check_shards_enabled(proposal.state())?;
+        check_shards_enabled(controller, proposal.state())?;
     }
 
     let stored = config.iter().filter(|(name, _)| *name != SINGLE_OWNER_CONFIG);
     let changes: Vec<_> = stored.map(|(name, value)| (&name[..], Some(&value[..]))).collect();
     let resource = ConfigResource::topic(topic.name.as_str());
-    controller.check_configs(proposal.state(), &resource, &changes)?;
+    check_configs(controller, proposal.state(), &resource, &changes)?;
 
-    let plan = replication(controller).plan_topic(proposal, topic)?;
-    controller.check_new_topic(topic, &config, &plan)?;
+    let plan = controller.replication().plan_topic(proposal, topic)?;
+    check_new_topic(controller, topic, &config, &plan)?;
     Ok((plan, config))
+}
+
+fn check_shards_enabled(
+    controller: &QuorumController,
+    image: &MetadataImage,
+) -> Result<(), ApiError> {
+    if !controller.config().supports_tables() {
+        let message =
+            format!("{SINGLE_OWNER_CONFIG} needs quorate.shards.enable=true on all controllers.");
+        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+    }
+    Ok(check_tables_enabled(controller.config(), image)?)
+}
+
+/// Applies the operator's policy to a valid topic whose replicas are chosen.
+fn check_new_topic(
+    controller: &QuorumController,
+    topic: &CreatableTopic,
+    configs: &BTreeMap<String, String>,
+    plan: &TopicPlan,
+) -> Result<(), ApiError> {
+    let Some(policy) = &controller.config().plugins.create_topic_policy else {
+        return Ok(());
+    };
+
+    let replicas = if topic.assignments.is_empty() {
+        NewTopicReplicas::Automatic {
+            partitions: plan.partition_count(),
+            replication_factor: plan.replication_factor(),
+        }
+    } else {
+        NewTopicReplicas::Manual(plan.replicas())
+    };
+    policy.check(&NewTopic { name: &topic.name, replicas, configs }).map_err(policy_error)
+}
+
+/// The configurations that the response lists for a topic that was created with `configs`.
+fn describe_new_topic(
+    controller: &QuorumController,
+    image: &MetadataImage,
+    configs: &BTreeMap<String, String>,
+) -> Vec<CreatableTopicConfigs> {
+    let resolver = controller.topic_config_resolver(image);
+    let is_shown = |key: &&ConfigKey| !key.is_internal || configs.contains_key(key.name);
+
+    let keys = controller.config().plugins.topic_config_keys();
+    keys.iter()
+        .filter(is_shown)
+        .map(|key| {
+            let own = configs.get(key.name).map(String::as_str);
+            let layer = resolver.effective_config_with_own_value(key, own);
+            CreatableTopicConfigs {
+                name: key.name.to_string(),
+                value: layer.value,
+                read_only: false,
+                config_source: layer.source.to_wire(),
+                is_sensitive: false,
+                ..Default::default()
+            }
+        })
+        .collect()
 }
 
 fn failed_topic(name: &str, error: &ApiError) -> CreatableTopicResult {

@@ -1,6 +1,6 @@
 //! CreatePartitions adds partitions to existing topics.
 
-use quorate_engine::{EarlyReturn, Proposal};
+use quorate_engine::EarlyReturn;
 use quorate_metadata::AclOperation;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_protocol::messages::create_partitions::{
@@ -10,24 +10,24 @@ use quorate_protocol::messages::create_partitions::{
 use quorate_types::ErrorCode;
 
 use super::UniqueAndDuplicates;
-use crate::quorum_controller::extension::{ControllerExtension, MutationQuota};
-use crate::quorum_controller::wiring::replication;
+use crate::client_quotas::ControllerMutationQuota;
+use crate::quorum_controller::Proposal;
 use crate::replication::count_new_partitions;
-use crate::{ApiError, ItemError, error_code_and_message};
+use crate::{ApiError, ControllerCommand, ItemError, QuorumController, error_code_and_message};
 
 /// Handles CreatePartitions.
-pub(crate) fn create_partitions<C: ControllerExtension>(
-    controller: &C,
-    proposal: &mut Proposal<'_, C>,
+pub(crate) fn create_partitions(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
     request: &CreatePartitionsRequest,
-    command: &C::Command,
+    command: &ControllerCommand,
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<CreatePartitionsResponse, EarlyReturn> {
     if request.validate_only {
         proposal.set_dry_run();
     }
 
-    let mut quota = C::Quota::for_request(proposal, command, 3);
+    let mut quota = ControllerMutationQuota::for_request(proposal, command, 3);
     let names = request.topics.iter().map(|topic| topic.name.as_str());
     let duplicates = names.collect::<UniqueAndDuplicates<_>>().duplicates;
     let mut results = Vec::with_capacity(request.topics.len());
@@ -56,7 +56,7 @@ pub(crate) fn create_partitions<C: ControllerExtension>(
 }
 
 /// The response to a request that fails as a whole.
-pub fn create_partitions_error_response(
+pub(crate) fn create_partitions_error_response(
     request: &CreatePartitionsRequest,
     error: &ApiError,
 ) -> CreatePartitionsResponse {
@@ -67,16 +67,16 @@ pub fn create_partitions_error_response(
     CreatePartitionsResponse { results, ..Default::default() }
 }
 
-fn add_partitions<C: ControllerExtension>(
-    controller: &C,
-    proposal: &mut Proposal<'_, C>,
+fn add_partitions(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
     request: &CreatePartitionsTopic,
-    quota: &mut C::Quota,
+    quota: &mut ControllerMutationQuota,
 ) -> Result<(), ItemError> {
     let count = count_new_partitions(proposal.state(), request)?;
     quota.take_quota_tokens(proposal, count)?;
 
-    replication(controller).create_partitions(proposal, request)
+    controller.replication().create_partitions(proposal, request)
 }
 
 fn create_partitions_result(

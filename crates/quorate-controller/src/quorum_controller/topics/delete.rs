@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_engine::{EarlyReturn, Proposal};
+use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::{AclOperation, MetadataImage};
 use quorate_protocol::messages::delete_topics::{
@@ -14,20 +14,20 @@ use quorate_protocol::messages::delete_topics::{
 use quorate_types::{ErrorCode, TopicId, Uuid};
 
 use super::UniqueAndDuplicates;
-use crate::quorum_controller::extension::{ControllerExtension, MutationQuota};
-use crate::quorum_controller::wiring::replication;
-use crate::{ApiError, ItemError, error_code_and_message};
+use crate::client_quotas::ControllerMutationQuota;
+use crate::quorum_controller::Proposal;
+use crate::{ApiError, ControllerCommand, ItemError, QuorumController, error_code_and_message};
 
 /// Handles DeleteTopics.
-pub(crate) fn delete_topics<C: ControllerExtension>(
-    controller: &C,
-    proposal: &mut Proposal<'_, C>,
+pub(crate) fn delete_topics(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
     request: &DeleteTopicsRequest,
-    command: &C::Command,
+    command: &ControllerCommand,
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<DeleteTopicsResponse, EarlyReturn> {
-    if !controller.is_topic_deletion_enabled() {
-        let error = match C::request(command).api_version {
+    if !controller.config().delete_topic_enable {
+        let error = match command.context.api_version {
             ..3 => ApiError::new(
                 ErrorCode::InvalidRequest,
                 "This version does not support topic deletion.",
@@ -40,7 +40,7 @@ pub(crate) fn delete_topics<C: ControllerExtension>(
     let mut wanted = TopicsToDelete::from_request(request);
     let found = wanted.find_deletable_topics(proposal.state(), authorizer);
 
-    let mut quota = C::Quota::for_request(proposal, command, 5);
+    let mut quota = ControllerMutationQuota::for_request(proposal, command, 5);
     for (id, name) in found {
         let (error_code, error_message) =
             error_code_and_message(delete_topic(controller, proposal, id, &name, &mut quota))?;
@@ -60,23 +60,23 @@ pub(crate) fn delete_topics<C: ControllerExtension>(
     })
 }
 
-fn delete_topic<C: ControllerExtension>(
-    controller: &C,
-    proposal: &mut Proposal<'_, C>,
+fn delete_topic(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
     id: TopicId,
     name: &str,
-    quota: &mut C::Quota,
+    quota: &mut ControllerMutationQuota,
 ) -> Result<(), ItemError> {
-    controller.check_topic_deletion(name)?;
+    controller.config().check_topic_deletion(name)?;
 
     let topic = proposal.state().topics().by_id(id);
     let partitions = topic.map_or(0, |topic| topic.partition_count());
     quota.take_quota_tokens(proposal, partitions)?;
-    replication(controller).delete_topic(proposal, id)
+    controller.replication().delete_topic(proposal, id)
 }
 
 /// The response to a request that fails as a whole.
-pub fn delete_topics_error_response(
+pub(crate) fn delete_topics_error_response(
     request: &DeleteTopicsRequest,
     error: &ApiError,
 ) -> DeleteTopicsResponse {

@@ -4,15 +4,13 @@
 mod create;
 mod create_partitions;
 mod delete;
+pub(crate) mod protected_topics;
 
 use std::collections::BTreeSet;
 
-pub use create::create_topics_error_response;
-pub(crate) use create::{create_topics, plan_topic};
-pub(crate) use create_partitions::create_partitions;
-pub use create_partitions::create_partitions_error_response;
-pub(crate) use delete::delete_topics;
-pub use delete::delete_topics_error_response;
+pub(crate) use create::{create_topics, create_topics_error_response, plan_topic};
+pub(crate) use create_partitions::{create_partitions, create_partitions_error_response};
+pub(crate) use delete::{delete_topics, delete_topics_error_response};
 
 /// The items that occur once, and the duplicate ones.
 struct UniqueAndDuplicates<T> {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_kafka::configs::TopicConfigResolver;
+use quorate_controller::__private::TopicConfigResolver;
 use quorate_metadata::authorizer::{CLUSTER_NAME, ClientAuthorizer, Principal};
 use quorate_metadata::{AclOperation, MetadataImage, ResourceType};
 use quorate_protocol::codec::{DecodeError, EncodeError, Reader};

@@ -10,8 +10,7 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quorate_kafka::authorizer::CLUSTER_NAME;
-use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_metadata::authorizer::{CLUSTER_NAME, ClientAuthorizer};
 use quorate_metadata::{AclOperation, ResourceType};
 use quorate_protocol::messages::Response;
 use quorate_types::{ErrorCode, MonoTime, TopicId};

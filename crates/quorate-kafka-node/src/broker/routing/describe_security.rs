@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_kafka::authorizer::cluster_authorization_error;
-use quorate_kafka::{ApiError, token_secret};
+use quorate_controller::__private::{cluster_authorization_error, token_secret};
+use quorate_controller::ApiError;
 use quorate_metadata::authorizer::{ClientAuthorizer, Principal};
 use quorate_metadata::{AclOperation, DelegationToken, MetadataImage, QuotaEntity, ResourceType};
 use quorate_protocol::messages::describe_client_quotas::{

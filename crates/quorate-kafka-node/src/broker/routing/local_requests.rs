@@ -1,9 +1,12 @@
 //! The handler of each API that the storage does not serve.
 
 use quorate_broker::cache::{ClientContext, FORWARDABLE_API_KEYS, find_coordinator};
-use quorate_kafka::authorizer::{CLUSTER_NAME, cluster_authorization_error};
-use quorate_kafka::configs::{DescribeConfigsContext, is_sasl_key, is_tls_key};
-use quorate_kafka::{ApiError, Principal, describe_acls, describe_configs, no_authorizer_error};
+use quorate_controller::__private::{
+    DescribeConfigsContext, cluster_authorization_error, describe_acls, describe_configs,
+    is_sasl_key, is_tls_key, no_authorizer_error,
+};
+use quorate_controller::ApiError;
+use quorate_metadata::authorizer::{CLUSTER_NAME, Principal};
 use quorate_metadata::{AclOperation, ConfigKind, ResourceType};
 use quorate_protocol::messages::{
     ApiKey, DescribeConfigsRequest, DescribeConfigsResponse, Request, RequestHeader, Response,

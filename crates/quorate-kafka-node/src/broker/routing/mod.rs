@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use quorate_broker::cache::FORWARDABLE_API_KEYS;
 use quorate_broker::{ApiVersionManager, MetadataCache};
-use quorate_kafka::configs::{NodeSetting, TopicConfigKeys};
+use quorate_controller::{NodeSetting, TopicConfigKeys};
 use quorate_metadata::authorizer::{AuthorizerConfig, AuthorizerPlugin, ClientAuthorizer};
 use quorate_protocol::messages::ApiKey;
 use quorate_sasl::SaslConfig;

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_kafka::ControllerConfig;
+use quorate_controller::ControllerConfig;
 use quorate_types::NodeId;
 
 use super::error_text;

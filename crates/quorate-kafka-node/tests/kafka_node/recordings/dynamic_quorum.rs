@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_controller::__private::default_feature_levels;
 use quorate_engine::{ReplicatedState as _, TransactionMarker};
-use quorate_kafka::features::default_feature_levels;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, MetadataVersion, decode_batch};
 use quorate_protocol::batch::split_batches;
 use quorate_protocol::records::{UserScramCredentialRecord, VersionedRecord};
@@ -19,7 +19,7 @@ use crate::fixtures::TestCluster;
 const RECORDING: &str = include_str!("data/dynamic-quorum.txt");
 /// The metadata log of the stock cluster.
 const STOCK_LOG: &[u8] =
-    include_bytes!("../../../../quorate-kafka/tests/data/stock-4.2.0-dynamic.log");
+    include_bytes!("../../../../quorate-controller/tests/data/stock-4.2.0-dynamic.log");
 /// Recorded requests between controllers that quorate does not send:
 /// - 426, 429: campaigns of controller 3 after controller 2 was killed; the replay stops controller
 ///   3 meanwhile;

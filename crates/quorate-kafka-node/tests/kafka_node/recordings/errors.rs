@@ -4,7 +4,8 @@
 //! broker, `topic-id-` with a name is the id of that topic, and [`HMAC`] is the HMAC of the only
 //! delegation token. The first requests register four brokers, one of which stays fenced.
 
-use quorate_kafka::{AuthorizerConfig, ControllerConfig, DelegationTokenConfig};
+use quorate_controller::{ControllerConfig, DelegationTokenConfig};
+use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_protocol::messages::Response;
 use quorate_types::NodeId;
 

@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_kafka::{AuthorizerConfig, ControllerConfig, DelegationTokenConfig, Plugins};
+use quorate_controller::{ControllerConfig, DelegationTokenConfig, Plugins};
+use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_node::io::ConnId;
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, UsableBroker,

@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_kafka::{AuthorizerConfig, ControllerConfig};
+use quorate_controller::ControllerConfig;
+use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, Request, Response};
 use quorate_types::NodeId;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_kafka::AuthorizerConfig;
+use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_node::io::Address;
 use quorate_types::NodeId;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_controller::{ControllerConfig, DelegationTokenConfig, QuorumController};
 use quorate_engine::EngineConfig;
-use quorate_kafka::{ControllerConfig, DelegationTokenConfig, KafkaController};
 use quorate_kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, ListenerConfig,
     SecurityConfig,
@@ -81,7 +81,7 @@ pub fn node_config(session: Option<Duration>) -> ControllerNodeConfig {
             batch_cache_bytes: 1 << 20,
             snapshots: Default::default(),
         },
-        controller: KafkaController::new(settings),
+        controller: QuorumController::from_config(settings),
         engine: EngineConfig::default(),
         registration: ControllerRegistrationConfig {
             incarnation: IncarnationId(Uuid::from_bytes([1; 16])),

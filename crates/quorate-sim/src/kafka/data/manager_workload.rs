@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_kafka::manager::{Manager, encode_request};
-use quorate_kafka::{ApiError, Plugins};
+use quorate_controller::manager::{Manager, encode_request};
+use quorate_controller::{ApiError, Plugins};
 use quorate_metadata::MetadataImage;
 use quorate_protocol::messages::CallManagerRequest;
 use quorate_types::Rng;

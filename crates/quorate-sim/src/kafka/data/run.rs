@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorageConfig;
-use quorate_kafka::Plugins;
+use quorate_controller::Plugins;
 use quorate_metadata::PartitionId;
 use quorate_protocol::messages::CreateTopicsRequest;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};

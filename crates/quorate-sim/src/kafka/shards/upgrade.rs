@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_kafka::features::feature_upgrade;
+use quorate_controller::feature_upgrade;
 use quorate_metadata::Features;
 use quorate_protocol::messages::{UnregisterBrokerRequest, UpdateFeaturesRequest};
 use quorate_types::NodeId;

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use quorate_broker::shards::{
     NotOwner, OpenShard, ShardCall, ShardError, ShardOwner, ShardRef, ShardRunner,
 };
-use quorate_kafka::manager::{Manager, decode_response, encode_request, is_transient};
-use quorate_kafka::{ApiError, Plugins};
+use quorate_controller::manager::{Manager, decode_response, encode_request, is_transient};
+use quorate_controller::{ApiError, Plugins};
 use quorate_metadata::{MetadataImage, PartitionId, ProgramLevels};
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{ErrorCode, NodeId, Rng};

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorageConfig;
-use quorate_kafka::{ControllerConfig, KafkaController, Plugins};
+use quorate_controller::{ControllerConfig, Plugins, QuorumController};
 use quorate_kafka_node::controller::ControllerNode;
 use quorate_node::io::{Address, Now};
 use quorate_node::quorum::{QuorumConfig, read_disk_replacement};
@@ -105,7 +105,7 @@ impl MachineConfig {
             settings.broker_session_timeout = self.session_timeout;
             settings.broker_heartbeat_interval = self.heartbeat_interval;
             settings.plugins = self.plugins.clone();
-            let controller = KafkaController::new((self.configure_controller)(settings));
+            let controller = QuorumController::from_config((self.configure_controller)(settings));
 
             let config = node_configs::controller_node_config(quorum, controller, incarnation);
             let node = ControllerNode::new(config, state, rng.fork(), now)?;

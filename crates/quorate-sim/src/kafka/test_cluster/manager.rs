@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_kafka::manager::{Manager, decode_response, encode_request, is_transient};
-use quorate_kafka::{ApiError, Plugins};
+use quorate_controller::manager::{Manager, decode_response, encode_request, is_transient};
+use quorate_controller::{ApiError, Plugins};
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{ErrorCode, NodeId};
 

@@ -44,7 +44,7 @@ mod storage;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_kafka::features::default_feature_levels;
+use quorate_controller::__private::default_feature_levels;
 use quorate_metadata::{MetadataImage, MetadataVersion};
 #[doc(inline)]
 pub use quorate_node::io::ConnId;

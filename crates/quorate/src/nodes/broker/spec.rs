@@ -313,7 +313,7 @@ impl BrokerSpec {
     /// [`with_authorizer_config`](Self::with_authorizer_config) or of the properties file.
     ///
     /// Controllers check the forwarded requests, so give them the same authorizer with
-    /// [`Plugins::with_authorizer`](quorate_kafka::Plugins::with_authorizer). A controller in this
+    /// [`Plugins::with_authorizer`](quorate_controller::Plugins::with_authorizer). A controller in this
     /// process that has no plugin gets this one.
     pub fn with_authorizer(mut self, authorizer: impl Authorizer + 'static) -> BrokerSpec {
         self.router.authorizer_plugin = Some(AuthorizerPlugin::new(authorizer));
@@ -322,10 +322,10 @@ impl BrokerSpec {
 
     /// Describes a configuration of your own that topics can have; without the key its values are
     /// hidden. Controllers get the same key from
-    /// [`Plugins::with_topic_config`](quorate_kafka::Plugins::with_topic_config).
+    /// [`Plugins::with_topic_config`](quorate_controller::Plugins::with_topic_config).
     ///
     /// # Panics
-    /// See [`TopicConfigKeys::add`](quorate_kafka::configs::TopicConfigKeys::add).
+    /// See [`TopicConfigKeys::add`](quorate_controller::TopicConfigKeys::add).
     #[track_caller]
     pub fn with_topic_config(mut self, key: ConfigKey) -> BrokerSpec {
         self.router.topic_config_keys.add(key);

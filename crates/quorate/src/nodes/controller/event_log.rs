@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
-use quorate_kafka::balancer::BalancerEvent;
+use quorate_controller::BalancerEvent;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 use quorate_node::log_rate_limit::{EventKind, EventRateLimiter, RATE_LIMIT_INTERVAL};

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_kafka::configs::Loggers;
-use quorate_kafka::{
-    AuthorizerConfig, ControllerConfig, DelegationTokenConfig, Plugins, ProtectedTopics,
+use quorate_controller::{
+    ControllerConfig, DelegationTokenConfig, Loggers, Plugins, ProtectedTopics,
 };
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::SecurityProtocol;
+use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_node::bootstrap::StartMode;
 use quorate_node::io::Address;
 use quorate_node::snapshots::SnapshotConfig;

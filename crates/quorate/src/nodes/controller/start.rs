@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::EngineConfig;
-use quorate_kafka::{ControllerConfig, KafkaController};
 use quorate_kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, ListenerConfig,
     SecurityConfig,
@@ -395,7 +395,7 @@ impl ControllerParts {
         let incarnation = IncarnationId(rng.uuid());
         let config = ControllerNodeConfig {
             quorum: self.quorum,
-            controller: KafkaController::new(self.settings),
+            controller: QuorumController::from_config(self.settings),
             engine: EngineConfig::default(),
             registration: ControllerRegistrationConfig { incarnation, listeners: self.listeners },
             security: self.security,

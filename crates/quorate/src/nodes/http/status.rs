@@ -1,7 +1,7 @@
 //! The data of the status page, as JSON. Its size does not depend on the number of partitions, and
 //! is limited for any number of brokers.
 
-use quorate_kafka::balancer::BalancerStatus;
+use quorate_controller::BalancerStatus;
 use quorate_kafka_node::health::{
     CERTIFICATE_WARNING_PERIOD, PartitionExample, PartitionHealth, PartitionList, Problem,
     ProblemKind, UNAUTHORIZED_HINT, attribute_to_slow_controllers, balancer_notes,

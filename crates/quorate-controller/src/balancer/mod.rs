@@ -1,0 +1,371 @@
+//! Runs a [`Balancer`](quorate_placement::balancer::Balancer) in the active controller.
+//!
+//! A periodic task takes these steps, for one plan at a time:
+//!
+//! 1. It does nothing unless workers have shards, a marked broker leads, or leaders are to be
+//!    returned. It also skips a plan if the last one was empty and nothing has changed.
+//! 2. It leaves a [`PlanJob`] with a clone of the image. The node takes it, and its driver runs it
+//!    on another thread.
+//! 3. It polls for the result, checks each move against the present state, and starts those that
+//!    are still allowed.
+//!
+//! # Rules
+//!
+//! - **The balancer's code never runs on the event loop.** A plan for a large cluster takes longer
+//!   than a heartbeat may wait, and a user's balancer may hang.
+//! - **Moves that fail are repeated ever more rarely.** The view shows their shards as not movable,
+//!   so every balancer turns to others.
+//! - **A worker earns its shards.** The view shows a worker as cordoned while it is on trial,
+//!   failing or ejected. Of the moves to a new worker only the first is started, as its trial.
+//! - **The controller drains workers itself,** so that a worker can leave whatever the balancer
+//!   does. The view shows their shards as not movable.
+//! - **Nothing here is replicated.** Marks, settings and moves in flight are in the log, so a new
+//!   controller plans anew.
+
+mod plan;
+mod recent_moves;
+mod status;
+mod steady_loads;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, TryRecvError};
+use std::time::Duration;
+
+use quorate_engine::EarlyReturn;
+use quorate_metadata::balancing::BalancerSettings;
+use quorate_metadata::{MetadataImage, PartitionId};
+use quorate_placement::balancer::MoveLimits;
+use quorate_types::{BrokerEpoch, MonoTime, NodeId};
+
+pub use self::plan::PlanJob;
+use self::plan::{CheckedPlan, Conditions, PlanInput};
+use self::recent_moves::RecentMoves;
+pub use self::status::{BalancerEvent, BalancerStatus};
+use self::steady_loads::SteadyLoads;
+use crate::quorum_controller::Proposal;
+use crate::{ManagerState, QuorumController};
+
+/// The longest time between two runs of the task, so that a changed setting takes effect soon.
+pub(crate) const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time between two plans while shards move. Each plan replaces the moves that have ended.
+const BUSY_INTERVAL: Duration = Duration::from_millis(100);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A plan that takes longer is given up.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A thread cannot be stopped, and each plan that hangs holds one and an image.
+const RUNNING_PLANS_MAX: usize = 4;
+
+/// Events that nobody takes are dropped beyond this number.
+const EVENTS_MAX: usize = 16;
+
+/// A broker counts as in sync with this share of its replicas. Otherwise one reassignment would
+/// keep all its leaderships away.
+const IN_SYNC_PERCENT: usize = 90;
+
+/// What the active controller knows about its balancer. It is lost with the leadership.
+#[derive(Debug, Default)]
+pub struct BalancerState {
+    job: Option<PlanJob>,
+    events: VecDeque<BalancerEvent>,
+    running: Option<RunningPlan>,
+    /// The input of the last plan, if that had no moves.
+    idle_input: Option<Arc<PlanInput>>,
+    next_plan: MonoTime,
+    next_leader_moves: MonoTime,
+    is_balancing: bool,
+    /// Since when each worker has been active, or each broker in sync.
+    in_sync_since: BTreeMap<(NodeId, BrokerEpoch), MonoTime>,
+    loads: SteadyLoads,
+    recent_moves: RecentMoves,
+    status: BalancerStatus,
+}
+
+#[derive(Debug)]
+struct RunningPlan {
+    input: Arc<PlanInput>,
+    since: MonoTime,
+    result: Receiver<Result<CheckedPlan, String>>,
+}
+
+/// The progress of starting the moves of a plan.
+#[derive(Clone)]
+struct StartedMoves {
+    plan: Arc<CheckedPlan>,
+    /// The position of the next move.
+    next: usize,
+    /// The positions of the moves that were started.
+    started: Vec<usize>,
+}
+
+impl BalancerState {
+    /// The plan to compute, if one is due.
+    pub fn take_job(&mut self) -> Option<PlanJob> {
+        self.job.take()
+    }
+
+    /// The next event for the log.
+    pub fn take_event(&mut self) -> Option<BalancerEvent> {
+        self.events.pop_front()
+    }
+
+    /// What the balancer does, and why it does not.
+    pub fn status(&self) -> &BalancerStatus {
+        &self.status
+    }
+
+    fn push_event(&mut self, event: BalancerEvent) {
+        if self.events.len() < EVENTS_MAX {
+            self.events.push_back(event);
+        }
+    }
+
+    /// The plan, if it has just been completed.
+    fn poll_plan(&mut self, now: MonoTime, interval: Duration) -> Option<CheckedPlan> {
+        let running = self.running.as_ref()?;
+        let elapsed = now.since(running.since);
+        let result = match running.result.try_recv() {
+            Err(TryRecvError::Empty) if elapsed < PLAN_TIMEOUT => return None,
+            Err(TryRecvError::Empty) => Err(format!("it has taken more than {PLAN_TIMEOUT:?}")),
+            Err(TryRecvError::Disconnected) => Err("its thread could not be started".to_owned()),
+            Ok(result) => result,
+        };
+        let input = self.running.take()?.input;
+        self.job = None;
+
+        // Plans take at most half of a processor.
+        let has_moves = result.as_ref().is_ok_and(|plan| !plan.moves.is_empty());
+        let is_busy = result.is_ok() && (has_moves || self.status.moves_in_flight > 0);
+        self.next_plan = now + elapsed.max(plan_interval(is_busy, interval));
+        self.idle_input = (result.is_ok() && !has_moves).then_some(input);
+
+        self.status.plan_count += 1;
+        self.status.last_plan_time = elapsed;
+        self.status.failed_plan_count += u64::from(result.is_err());
+        match result {
+            Ok(plan) => {
+                self.is_balancing = plan.is_balancing;
+                self.status.dropped_move_count += plan.refused_count as u64;
+                self.set_failure(plan.refusal.clone());
+
+                let mut obstacles = plan.obstacles.clone();
+                obstacles.extend(self.recent_moves.obstacles(now));
+                self.set_obstacles(obstacles);
+                Some(plan)
+            }
+            Err(reason) => {
+                self.set_failure(Some(reason));
+                None
+            }
+        }
+    }
+
+    fn set_failure(&mut self, failure: Option<String>) {
+        if let Some(reason) = failure.as_ref().filter(|_| failure != self.status.failure) {
+            self.push_event(BalancerEvent::PlanFailed { reason: reason.clone() });
+        }
+        self.status.failure = failure;
+    }
+
+    fn set_obstacles(&mut self, obstacles: Vec<String>) {
+        // Their numbers change with each plan, so only their appearance is logged.
+        if obstacles.len() > self.status.obstacles.len() {
+            self.push_event(BalancerEvent::Blocked { obstacles: obstacles.clone() });
+        }
+        self.status.obstacles = obstacles;
+    }
+
+    fn update_in_sync_times(&mut self, image: &MetadataImage, now: MonoTime) {
+        let in_sync = image.brokers().filter(|broker| {
+            let counts = image.topics().broker_counts(broker.id);
+            let has_caught_up = counts.isr_members * 100 >= counts.replicas * IN_SYNC_PERCENT;
+            broker.is_active() && (has_caught_up || broker.worker.is_some())
+        });
+        let keys = in_sync.map(|broker| (broker.id, broker.epoch));
+        let since = |key| self.in_sync_since.get(&key).copied().unwrap_or(now);
+        self.in_sync_since = keys.map(|key| (key, since(key))).collect();
+    }
+
+    /// What the next plan depends on; `None` if there is nothing to balance.
+    fn plan_input(
+        &self,
+        image: &MetadataImage,
+        managers: &ManagerState,
+        settings: BalancerSettings,
+        now: MonoTime,
+    ) -> Option<PlanInput> {
+        let leads = |id| image.topics().broker_counts(id).leaders > 0;
+        let workers = || image.brokers().filter(|it| it.worker.is_some()).map(|it| it.id);
+        let moves_leaders = (settings.returns_leaders && image.topics().not_preferred_count() > 0)
+            || image.marked_brokers().any(|(id, _)| image.worker(id).is_none() && leads(id));
+        if settings.is_paused || !(moves_leaders || workers().any(leads)) {
+            return None;
+        }
+
+        let is_excluded = |id: &NodeId| !managers.accepts_shard_moves(image, *id, now);
+        let in_sync_for: BTreeMap<_, _> =
+            self.in_sync_since.iter().map(|((id, _), since)| (*id, now.since(*since))).collect();
+        let delay_of = |id| match image.worker(id) {
+            Some(_) => settings.fill_delay,
+            None => settings.leader_return_delay,
+        };
+        let is_leader_round = now >= self.next_leader_moves;
+
+        let conditions = Conditions {
+            limits: MoveLimits {
+                max_moves: settings.max_moves,
+                max_worker_moves: settings.max_worker_moves,
+                max_leader_moves: if is_leader_round { settings.max_leader_moves } else { 0 },
+            },
+            has_partitions: moves_leaders && is_leader_round,
+            is_balancing: self.is_balancing,
+            is_awaiting_loads: self.loads.is_awaiting,
+            excluded_workers: workers().filter(is_excluded).collect(),
+            held_shards: self.recent_moves.held_shards(now),
+            settled_count: in_sync_for.iter().filter(|(id, time)| **time >= delay_of(**id)).count(),
+        };
+        let image = image.clone();
+        let loads = self.loads.loads.clone();
+        Some(PlanInput { image, loads, settings, in_sync_for, conditions })
+    }
+}
+
+/// The periodic task. Returns the delay of its next run.
+pub(crate) fn run_task(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
+) -> Result<Duration, EarlyReturn> {
+    let settings = proposal.state().balancer_settings();
+    let now = proposal.now();
+
+    let progress = proposal.progress::<StartedMoves>().cloned().or_else(|| {
+        let plan = proposal.soft_state_mut().balancer.poll_plan(now, settings.interval)?;
+        Some(StartedMoves { plan: Arc::new(plan), next: 0, started: Vec::new() })
+    });
+    match progress {
+        // The pause may have come while the plan was computed.
+        Some(_) if settings.is_paused => {}
+        Some(progress) => start_moves(controller, proposal, &settings, progress)?,
+        None => begin_plan_if_due(controller, proposal, settings),
+    }
+
+    let state = &proposal.soft_state().balancer;
+    Ok(match state.running {
+        Some(_) => POLL_INTERVAL,
+        None => state.next_plan.since(now).clamp(POLL_INTERVAL, IDLE_INTERVAL),
+    })
+}
+
+/// The time until the next plan. It is shorter than the configured one while shards move.
+fn plan_interval(is_busy: bool, configured: Duration) -> Duration {
+    if is_busy { BUSY_INTERVAL.min(configured) } else { configured }
+}
+
+fn begin_plan_if_due(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
+    settings: BalancerSettings,
+) {
+    let image = proposal.state().clone();
+    let now = proposal.now();
+    let soft = proposal.soft_state_mut();
+    let state = &mut soft.balancer;
+    if state.running.is_some() {
+        return;
+    }
+
+    if settings.returns_leaders || image.features().has_tables() {
+        state.update_in_sync_times(&image, now);
+    } else {
+        state.in_sync_since.clear();
+    }
+
+    let reported = &soft.managers.loads;
+    let workers = image.brokers().filter(|it| it.worker.is_some()).map(|it| it.id);
+    let mut owners = workers.filter(|id| image.topics().broker_counts(*id).leaders > 0);
+    state.loads.update(reported, owners.any(|id| !reported.has_all_of(id)), now);
+
+    // A shorter interval takes effect at once.
+    state.next_plan = state.next_plan.min(now + settings.interval.max(state.status.last_plan_time));
+    if now < state.next_plan {
+        return;
+    }
+
+    state.status.failed_move_count += state.recent_moves.update(&image, now);
+    state.status.moves_in_flight = state.recent_moves.in_flight_count();
+
+    // If this plan is skipped because the moves are still warming up, their successors must not
+    // wait for a whole interval.
+    state.next_plan = now + plan_interval(state.status.moves_in_flight > 0, settings.interval);
+
+    let Some(input) = state.plan_input(&image, &soft.managers, settings, now).map(Arc::new) else {
+        state.idle_input = None;
+        state.status.failure = None;
+        return state.status.obstacles.clear();
+    };
+    if state.idle_input.as_ref().is_some_and(|idle| input.is_like(idle)) {
+        // The newer image frees the memory of the older one.
+        state.idle_input = Some(input);
+        return;
+    }
+
+    if Arc::strong_count(&controller.running_plans) > RUNNING_PLANS_MAX {
+        let reason =
+            format!("{RUNNING_PLANS_MAX} earlier plans still run; restart this controller");
+        return state.set_failure(Some(reason));
+    }
+    let (job, result) = PlanJob::new(controller, input.clone());
+    state.job = Some(job);
+    state.running = Some(RunningPlan { input, since: now, result });
+}
+
+/// Starts the moves of a plan that are still allowed, in steps.
+fn start_moves(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
+    settings: &BalancerSettings,
+    mut progress: StartedMoves,
+) -> Result<(), EarlyReturn> {
+    proposal.allow_split();
+    let plan = progress.plan.clone();
+    let now = proposal.now();
+
+    for (at, planned) in plan.moves.iter().enumerate().skip(progress.next) {
+        if proposal.is_budget_spent() {
+            return Err(proposal.pause(StartedMoves { next: at, ..progress }));
+        }
+        // The checks take longer than the record.
+        proposal.spend_budget(4);
+        if !controller.replication().start_move(proposal, planned)? {
+            continue;
+        }
+        progress.started.push(at);
+
+        let id = PartitionId::new(planned.topic, planned.partition);
+        let is_shard = proposal.state().worker(planned.to).is_some();
+        let soft = proposal.soft_state_mut();
+        if is_shard {
+            soft.balancer.recent_moves.add(id, planned.to);
+        } else {
+            soft.balancer.next_leader_moves = now + settings.interval;
+        }
+    }
+
+    let started = Vec::from_iter(progress.started.iter().map(|at| plan.moves[*at]));
+    let event = BalancerEvent::for_moves(proposal.state(), &started);
+
+    let state = &mut proposal.soft_state_mut().balancer;
+    state.status.moves_in_flight = state.recent_moves.in_flight_count();
+    state.status.dropped_move_count += (plan.moves.len() - started.len()) as u64;
+    for started in &started {
+        *state.status.started_moves.entry(started.reason.name()).or_default() += 1;
+    }
+    if let Some(event) = event {
+        state.push_event(event);
+    }
+    Ok(())
+}

@@ -1,0 +1,238 @@
+//! Computes one plan, away from the event loop: the view, the balancer's moves, and their check.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::Duration;
+
+use quorate_metadata::balancing::{BalancerSettings, BrokerMark};
+use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::{
+    BrokerRegistration, Delta, ImageSection, MetadataImage, PartitionId, Topic,
+};
+use quorate_placement::TopicDescriber;
+use quorate_placement::balancer::{
+    BrokerAvailability, BrokerView, ClusterView, InvalidMove, Move, MoveChecker, MoveLimits,
+    PartitionView, ShardView, TopicView,
+};
+use quorate_types::{NodeId, catch_panic};
+
+use crate::replication::describe_broker;
+use crate::shards::ReportedLoads;
+use crate::shards::successors::describe_topic;
+use crate::{Plugins, QuorumController};
+
+/// The most sentences of a balancer that are kept, and their length. They reach logs and responses.
+const OBSTACLES_MAX: usize = 8;
+const TEXT_CHARS_MAX: usize = 500;
+
+/// Everything that a plan depends on.
+#[derive(Debug)]
+pub(super) struct PlanInput {
+    pub image: MetadataImage,
+    pub loads: ReportedLoads,
+    pub settings: BalancerSettings,
+    pub in_sync_for: BTreeMap<NodeId, Duration>,
+    pub conditions: Conditions,
+}
+
+/// The part of the input that changes without a record.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Conditions {
+    pub limits: MoveLimits,
+    /// Whether the view has the replicated partitions.
+    pub has_partitions: bool,
+    pub is_balancing: bool,
+    pub is_awaiting_loads: bool,
+    /// The workers that get no shards for now.
+    pub excluded_workers: BTreeSet<NodeId>,
+    pub held_shards: BTreeSet<PartitionId>,
+    /// The number of brokers and workers that have been in sync for their delay.
+    pub settled_count: usize,
+}
+
+/// The result of a plan.
+#[derive(Debug)]
+pub(super) struct CheckedPlan {
+    /// The moves that the view and the limits allow.
+    pub moves: Vec<Move>,
+    /// The number of the others, and what is wrong with the first one that does not only exceed a
+    /// limit.
+    pub refused_count: usize,
+    pub refusal: Option<String>,
+    pub is_balancing: bool,
+    pub obstacles: Vec<String>,
+}
+
+/// A plan to compute. It calls the balancer and the placer, so [run](Self::run) it on a thread that
+/// nothing waits for.
+pub struct PlanJob {
+    input: Arc<PlanInput>,
+    plugins: Plugins,
+    node: NodeId,
+    static_configs: BTreeMap<String, String>,
+    result: Sender<Result<CheckedPlan, String>>,
+    _running: Arc<()>,
+}
+
+impl PlanJob {
+    pub(super) fn new(
+        controller: &QuorumController,
+        input: Arc<PlanInput>,
+    ) -> (PlanJob, Receiver<Result<CheckedPlan, String>>) {
+        let config = controller.config();
+        let (result, receiver) = mpsc::channel();
+        let job = PlanJob {
+            input,
+            plugins: config.plugins.clone(),
+            node: config.node_id,
+            static_configs: config.static_configs.clone(),
+            result,
+            _running: controller.running_plans.clone(),
+        };
+        (job, receiver)
+    }
+
+    /// Computes the plan, and passes it to the controller. A panic fails the plan.
+    pub fn run(self) {
+        let result =
+            catch_panic(|| self.compute()).map_err(|panic| shorten(&format!("it {panic}")));
+
+        // The controller may have given up on this plan, or lost its leadership.
+        let _ = self.result.send(result);
+    }
+
+    fn compute(&self) -> CheckedPlan {
+        let PlanInput { image, settings, conditions, .. } = &*self.input;
+
+        let topics = image.topics().iter().filter(|topic| match topic.is_single_owner() {
+            true => !image.is_being_deleted(topic.id()),
+            false => conditions.has_partitions,
+        });
+        let topics = Vec::from_iter(topics.map(|topic| {
+            (
+                topic,
+                describe_topic(image, topic.name(), &self.plugins, self.node, &self.static_configs),
+            )
+        }));
+
+        let brokers = Vec::from_iter(image.brokers().map(|broker| self.input.broker_view(broker)));
+        let mut topics = Vec::from_iter(
+            topics.iter().map(|(topic, describer)| self.input.topic_view(*topic, describer)),
+        );
+
+        let draining = brokers.iter().filter(|it| it.state.is_leaving()).map(|it| it.broker.id);
+        let draining = BTreeSet::from_iter(draining);
+        for shard in topics.iter_mut().flat_map(|topic| &mut topic.shards) {
+            shard.is_movable &= !draining.contains(&shard.owner);
+        }
+
+        let mut view = ClusterView::new(brokers, topics, &*self.plugins.placer);
+        view.is_balancing = conditions.is_balancing;
+        view.is_awaiting_loads = conditions.is_awaiting_loads;
+        view.fill_delay = settings.fill_delay;
+        view.leader_return_delay = settings.returns_leaders.then_some(settings.leader_return_delay);
+
+        let plan = self.plugins.balancer.next_moves(&view, &conditions.limits);
+        let mut checked = CheckedPlan {
+            moves: Vec::new(),
+            refused_count: 0,
+            refusal: None,
+            is_balancing: plan.is_balancing,
+            obstacles: plan.obstacles.iter().take(OBSTACLES_MAX).map(|it| shorten(it)).collect(),
+        };
+
+        let mut checker = MoveChecker::new(&view, &conditions.limits);
+        for planned in plan.moves {
+            let Err(error) = checker.admit(&planned) else {
+                checked.moves.push(planned);
+                continue;
+            };
+            checked.refused_count += 1;
+            if error != InvalidMove::OverLimit && checked.refusal.is_none() {
+                let text = format!(
+                    "a move from {} to {} is not allowed: {error}",
+                    planned.from, planned.to
+                );
+                checked.refusal = Some(shorten(&text));
+            }
+        }
+        checked
+    }
+}
+
+impl fmt::Debug for PlanJob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PlanJob").finish_non_exhaustive()
+    }
+}
+
+impl PlanInput {
+    /// Whether a balancer would decide the same as for an earlier input.
+    pub(super) fn is_like(&self, earlier: &PlanInput) -> bool {
+        let delta = Delta::new(earlier.image.clone(), self.image.clone());
+        let sections = [ImageSection::Cluster, ImageSection::Topics, ImageSection::Configs];
+
+        self.conditions == earlier.conditions
+            && self.loads.change_count() == earlier.loads.change_count()
+            && !sections.into_iter().any(|section| delta.has_changed(section))
+    }
+
+    fn broker_view(&self, registered: &BrokerRegistration) -> BrokerView {
+        let id = registered.id;
+        let (broker, mark) = describe_broker(&self.image, id);
+        let state = match mark {
+            _ if registered.fenced => BrokerAvailability::Fenced,
+            _ if registered.in_controlled_shutdown => BrokerAvailability::Draining,
+            Some(BrokerMark::Drain) => BrokerAvailability::Draining,
+            Some(BrokerMark::Demote) => BrokerAvailability::Demoted,
+            None if !registered.is_placeable() => BrokerAvailability::Cordoned,
+            None if self.conditions.excluded_workers.contains(&id) => BrokerAvailability::Cordoned,
+            None => BrokerAvailability::Active,
+        };
+
+        let in_sync_for = self.in_sync_for.get(&id).copied().unwrap_or_default();
+        let max_shards = registered.worker.as_ref().and_then(|worker| worker.max_shards);
+        BrokerView {
+            broker,
+            is_worker: registered.worker.is_some(),
+            state,
+            in_sync_for,
+            max_shards,
+        }
+    }
+
+    fn topic_view<'a>(&self, topic: Topic<'_>, describer: &'a dyn TopicDescriber) -> TopicView<'a> {
+        let mut view =
+            TopicView { id: topic.id(), describer, shards: Vec::new(), partitions: Vec::new() };
+
+        for (index, partition) in topic.partitions() {
+            let Some(leader) = partition.leader else {
+                continue;
+            };
+            if topic.is_single_owner() {
+                let id = PartitionId::new(topic.id(), index);
+                view.shards.push(self.shard_view(id, leader, ShardPhase::of(&partition)));
+            } else if !partition.is_reassigning() {
+                let replicas = partition.replicas.to_vec();
+                let out_of_sync =
+                    replicas.iter().copied().filter(|it| !partition.is_in_isr(*it)).collect();
+                view.partitions.push(PartitionView { index, leader, replicas, out_of_sync });
+            }
+        }
+        view
+    }
+
+    fn shard_view(&self, id: PartitionId, owner: NodeId, phase: ShardPhase) -> ShardView {
+        let is_movable =
+            phase == ShardPhase::Open { owner } && !self.conditions.held_shards.contains(&id);
+        let load = self.loads.get(id);
+        ShardView { index: id.index, owner, target: phase.target(), load, is_movable }
+    }
+}
+
+/// A user's text, on one line of a limited length.
+fn shorten(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).map(|it| if it.is_control() { ' ' } else { it }).collect()
+}

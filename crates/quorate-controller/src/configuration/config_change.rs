@@ -1,0 +1,150 @@
+//! Changes of configurations, and the resulting values.
+
+use std::collections::BTreeMap;
+
+use quorate_config::{ConfigType, Scope, config_key};
+use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
+use quorate_types::ErrorCode;
+
+use super::TopicConfigKeys;
+use crate::ApiError;
+
+/// A change of one configuration.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ConfigChange {
+    /// Sets the value.
+    Set(String),
+    /// Removes the value.
+    Delete,
+    /// Adds members to a list, except for those that it has.
+    Append(Option<String>),
+    /// Removes members from a list.
+    Subtract(Option<String>),
+}
+
+/// The changes of one resource, by the name of the configuration.
+pub(crate) type ConfigChanges = BTreeMap<String, ConfigChange>;
+
+/// The new values, by the name of the configuration; `None` removes a value.
+pub(crate) type NewConfigValues = BTreeMap<String, Option<String>>;
+
+impl ConfigChange {
+    /// Parses an operation of a request.
+    pub fn from_operation(operation: i8, value: Option<&str>) -> Result<ConfigChange, ApiError> {
+        let value = value.map(str::to_string);
+        match operation {
+            // As in Kafka, SET without a value is not an error.
+            0 => Ok(value.map_or(ConfigChange::Delete, ConfigChange::Set)),
+            1 => Ok(ConfigChange::Delete),
+            2 => Ok(ConfigChange::Append(value)),
+            3 => Ok(ConfigChange::Subtract(value)),
+            other => {
+                let message = format!("unknown configuration operation {other}");
+                Err(ApiError::new(ErrorCode::InvalidRequest, message))
+            }
+        }
+    }
+}
+
+/// Whether resources of this kind have the key. Nodes can have any key, for their plugins.
+///
+/// Another release may have stored other keys. Like Kafka 4.4, the controller ignores those keys.
+pub(super) fn is_known_key(topic_keys: &TopicConfigKeys, kind: ConfigKind, name: &str) -> bool {
+    match kind {
+        ConfigKind::TOPIC => topic_keys.get(name).is_some(),
+        ConfigKind::GROUP => config_key(Scope::Group, name).is_some(),
+        ConfigKind::CLIENT_METRICS => config_key(Scope::ClientMetrics, name).is_some(),
+        _ => true,
+    }
+}
+
+/// Whether a requested value must be validated and written. As in Kafka, a value that equals the
+/// stored one counts too if the resource is a node, or if the key is unknown.
+pub(super) fn is_change(
+    image: &MetadataImage,
+    topic_keys: &TopicConfigKeys,
+    resource: &ConfigResource,
+    name: &str,
+    value: Option<&str>,
+) -> bool {
+    value != image.configs().get(resource, name)
+        || resource.kind == ConfigKind::BROKER
+        || value.is_some() && !is_known_key(topic_keys, resource.kind, name)
+}
+
+/// The values that result from the operations, and that are [changes](is_change).
+pub(crate) fn apply_config_changes(
+    image: &MetadataImage,
+    topic_keys: &TopicConfigKeys,
+    resource: &ConfigResource,
+    changes: &ConfigChanges,
+) -> Result<NewConfigValues, ApiError> {
+    let mut values = NewConfigValues::new();
+    for (name, change) in changes {
+        let current = image.configs().get(resource, name);
+        let value = match change {
+            ConfigChange::Set(value) => Some(value.clone()),
+            ConfigChange::Delete => None,
+            ConfigChange::Append(members) => {
+                let mut parts =
+                    current_list_members(topic_keys, resource, name, current, "APPEND")?;
+                for member in split_operation_value(members.as_deref())? {
+                    if !parts.contains(&member) {
+                        parts.push(member);
+                    }
+                }
+                Some(parts.join(","))
+            }
+            ConfigChange::Subtract(members) => {
+                let mut parts =
+                    current_list_members(topic_keys, resource, name, current, "SUBTRACT")?;
+                for member in split_operation_value(members.as_deref())? {
+                    if let Some(at) = parts.iter().position(|part| *part == member) {
+                        parts.remove(at);
+                    }
+                }
+                Some(parts.join(","))
+            }
+        };
+
+        if is_change(image, topic_keys, resource, name, value.as_deref()) {
+            values.insert(name.clone(), value);
+        }
+    }
+    Ok(values)
+}
+
+/// The members of a list before APPEND or SUBTRACT. Kafka's controller supports these only for
+/// topics and nodes.
+fn current_list_members<'a>(
+    topic_keys: &TopicConfigKeys,
+    resource: &ConfigResource,
+    name: &str,
+    current: Option<&'a str>,
+    verb: &str,
+) -> Result<Vec<&'a str>, ApiError> {
+    let key = match resource.kind {
+        ConfigKind::TOPIC => topic_keys.get(name),
+        ConfigKind::BROKER => config_key(Scope::Node, name),
+        _ => None,
+    };
+    let Some(key) = key.filter(|key| key.config_type == ConfigType::List) else {
+        let message = format!("Can't {verb} to key {name} because its type is not LIST.");
+        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+    };
+
+    let base = current.or(key.default).unwrap_or_default();
+    Ok(base.split(',').filter(|part| !part.is_empty()).collect())
+}
+
+/// `String.split(",")`: keeps blanks around members, and drops empty members at the end.
+fn split_operation_value(members: Option<&str>) -> Result<Vec<&str>, ApiError> {
+    let Some(members) = members else {
+        let message = "the operation needs a value";
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    };
+    Ok(match members.trim_end_matches(',') {
+        "" if !members.is_empty() => Vec::new(),
+        members => members.split(',').collect(),
+    })
+}

@@ -1,0 +1,288 @@
+//! DescribeConfigs returns configured and effective values. It only reads.
+//!
+//! Topics and groups are described from their definitions. A node describes only itself.
+
+use std::collections::BTreeMap;
+
+use quorate_config::{ConfigKey, ConfigType, Scope, config_keys};
+use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
+use quorate_metadata::{
+    AclOperation, ConfigKind, ConfigResource, MetadataImage, ResourceType, check_topic_name,
+};
+use quorate_protocol::messages::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
+    DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
+};
+use quorate_types::{ErrorCode, NodeId};
+
+use super::describe_node_configs::{self, NodeSetting};
+use super::effective_config::{ConfigSource, TopicConfigResolver};
+use super::group_configs::{STREAMS_ASSIGNOR_NAME, default_setting};
+use super::loggers::{Loggers, describe_log_levels};
+use super::topic_config_keys::TopicConfigKeys;
+use crate::ApiError;
+use crate::acls::required_operations::authorization_error;
+
+/// The most configurations in one response, which is built on Raft's thread. About 2,700 topics
+/// have as many.
+const MAX_DESCRIBED_CONFIGS: usize = 100_000;
+
+/// The state that DescribeConfigs depends on.
+#[derive(Debug, Clone)]
+pub struct DescribeConfigsContext<'a> {
+    /// The metadata.
+    pub image: &'a MetadataImage,
+    /// The node that responds. Its settings are the defaults of topic configurations.
+    pub node_id: NodeId,
+    /// Its static settings, as in [`ControllerConfig::static_configs`](crate::ControllerConfig).
+    pub static_configs: &'a BTreeMap<String, String>,
+    /// Its settings as DescribeConfigs returns them.
+    pub described_settings: &'a [NodeSetting],
+    /// The keys of topics that it knows.
+    pub topic_config_keys: &'a TopicConfigKeys,
+    /// Its loggers; `None` if their levels cannot be changed.
+    pub loggers: Option<&'a dyn Loggers>,
+    /// The client's permissions.
+    pub authorizer: ClientAuthorizer<'a>,
+}
+
+/// Describes the named resources, up to a limit. The others are rejected.
+pub fn describe_configs(
+    context: &DescribeConfigsContext<'_>,
+    request: &DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let mut remaining = MAX_DESCRIBED_CONFIGS;
+    let results = request.resources.iter().map(|resource| {
+        let operation = AclOperation::DESCRIBE_CONFIGS;
+        let name = &resource.resource_name;
+        let kind = ConfigKind(resource.resource_type);
+        let described = check_config_permission(&context.authorizer, operation, kind, name)
+            .and_then(|()| describe_resource(context, resource, &mut remaining));
+
+        let (error_code, error_message, configs) = match described {
+            Ok(mut configs) => {
+                if !request.include_synonyms {
+                    configs.iter_mut().for_each(|it| it.synonyms.clear());
+                }
+                (ErrorCode::None, Some(String::new()), configs)
+            }
+            Err(error) => (error.code, error.message, Vec::new()),
+        };
+
+        DescribeConfigsResult {
+            error_code,
+            error_message,
+            resource_type: resource.resource_type,
+            resource_name: resource.resource_name.clone(),
+            configs,
+            ..Default::default()
+        }
+    });
+    DescribeConfigsResponse { results: results.collect(), ..Default::default() }
+}
+
+/// Checks the client's permission for an operation on the configuration of a resource.
+pub(super) fn check_config_permission(
+    authorizer: &ClientAuthorizer<'_>,
+    operation: AclOperation,
+    kind: ConfigKind,
+    name: &str,
+) -> Result<(), ApiError> {
+    let (is_allowed, code) = match kind {
+        ConfigKind::TOPIC => {
+            (authorizer.allows_topic(operation, name), ErrorCode::TopicAuthorizationFailed)
+        }
+        ConfigKind::GROUP => (
+            authorizer.allows(operation, ResourceType::GROUP, name),
+            ErrorCode::GroupAuthorizationFailed,
+        ),
+        _ => (authorizer.allows_cluster(operation), ErrorCode::ClusterAuthorizationFailed),
+    };
+
+    if is_allowed { Ok(()) } else { Err(authorization_error(code)) }
+}
+
+fn describe_resource(
+    context: &DescribeConfigsContext<'_>,
+    resource: &DescribeConfigsResource,
+    remaining: &mut usize,
+) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
+    if *remaining == 0 {
+        let message = "The request names too many resources to be described at a time.";
+        return Err(ApiError::new(ErrorCode::PolicyViolation, message));
+    }
+
+    let wanted = |name: &str| match &resource.configuration_keys {
+        Some(keys) if !keys.is_empty() => keys.iter().any(|key| key == name),
+        _ => true,
+    };
+    let name = resource.resource_name.as_str();
+    let mut configs = match ConfigKind(resource.resource_type) {
+        ConfigKind::TOPIC => describe_topic_configs(context, name)?,
+        ConfigKind::BROKER => describe_node_configs::describe_node_configs(context, name)?,
+        ConfigKind::GROUP => describe_group_configs(context, name)?,
+        ConfigKind::CLIENT_METRICS => describe_client_metrics_configs(context, name)?,
+        ConfigKind::BROKER_LOGGER => describe_log_levels(context.loggers, context.node_id, name)?,
+        _ => {
+            let message = format!("Resources of type {} are unknown.", resource.resource_type);
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+        }
+    };
+
+    // The limit counts the work, so keys that the request filters out count too.
+    *remaining = remaining.saturating_sub(configs.len());
+    configs.retain(|config| wanted(&config.name));
+    Ok(configs)
+}
+
+fn describe_topic_configs(
+    context: &DescribeConfigsContext<'_>,
+    name: &str,
+) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
+    check_topic_name(name)
+        .map_err(|error| ApiError::new(ErrorCode::InvalidTopicException, error.to_string()))?;
+    let topic = context.image.topics().by_name(name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+
+    let resolver = TopicConfigResolver::new(context.image, context.node_id, context.static_configs);
+    let own: BTreeMap<&str, &str> =
+        context.image.configs().entries(&ConfigResource::topic(name)).collect();
+
+    let known = context.topic_config_keys.iter().filter_map(|key| {
+        let set = own.get(key.name).copied();
+        if key.is_internal && set.is_none() {
+            return None;
+        }
+
+        // A stored value is shown even if it is no longer valid, so that it can be corrected.
+        let inherited = || resolver.effective_config_with_own_value(key, None).value;
+        let value = set.map(str::to_owned).or_else(inherited);
+        let defaults = key
+            .synonyms
+            .first()
+            .map(|synonym| describe_node_configs::config_synonyms(context, synonym.name));
+        Some(described_config(
+            key,
+            value,
+            set.map(|_| ConfigSource::Topic),
+            defaults.unwrap_or_default(),
+        ))
+    });
+
+    // Nothing else tells Kafka's clients that the partitions are shards.
+    let single_owner = topic.is_single_owner().then(|| DescribeConfigsResourceResult {
+        name: SINGLE_OWNER_CONFIG.to_owned(),
+        value: Some("true".to_owned()),
+        read_only: true,
+        config_source: ConfigSource::Topic.to_wire(),
+        config_type: ConfigType::Boolean.to_wire(),
+        ..Default::default()
+    });
+
+    Ok(known.chain(single_owner).collect())
+}
+
+fn describe_group_configs(
+    context: &DescribeConfigsContext<'_>,
+    name: &str,
+) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
+    if name.is_empty() {
+        return Err(ApiError::new(ErrorCode::InvalidRequest, "Group name must not be empty"));
+    }
+    let group = ConfigResource::new(ConfigKind::GROUP, name);
+    let own: BTreeMap<&str, &str> = context.image.configs().entries(&group).collect();
+
+    let known = config_keys(Scope::Group).iter().filter_map(|key| {
+        let set = own.get(key.name).map(|value| (*value).to_owned());
+        let (default, defaults) = group_config_default(context, key);
+        let is_set_on_node = defaults.iter().any(|it| it.source != ConfigSource::Default.to_wire());
+        if key.is_internal && set.is_none() && !is_set_on_node {
+            return None;
+        }
+        let source = set.as_ref().map(|_| ConfigSource::Group);
+        Some(described_config(key, set.or(default), source, defaults))
+    });
+    Ok(known.collect())
+}
+
+/// The value for a group that does not set the configuration, and the synonyms that it comes from.
+fn group_config_default(
+    context: &DescribeConfigsContext<'_>,
+    key: &ConfigKey,
+) -> (Option<String>, Vec<DescribeConfigsSynonym>) {
+    let Some(setting) = default_setting(key.name) else {
+        let default = key.default.map(str::to_owned);
+        return (
+            default.clone(),
+            vec![described_synonym(key.name, default, ConfigSource::Default)],
+        );
+    };
+
+    let synonyms = describe_node_configs::config_synonyms(context, setting);
+    let mut value = describe_node_configs::effective_node_value(context, setting, &synonyms);
+    if key.name == STREAMS_ASSIGNOR_NAME {
+        value = value.and_then(|assignors| assignors.split(',').next().map(str::to_owned));
+    }
+    (value, synonyms)
+}
+
+fn describe_client_metrics_configs(
+    context: &DescribeConfigsContext<'_>,
+    name: &str,
+) -> Result<Vec<DescribeConfigsResourceResult>, ApiError> {
+    if name.is_empty() {
+        let message = "Client metrics subscription name must not be empty";
+        return Err(ApiError::new(ErrorCode::InvalidRequest, message));
+    }
+    let subscription = ConfigResource::new(ConfigKind::CLIENT_METRICS, name);
+    let own: BTreeMap<&str, &str> = context.image.configs().entries(&subscription).collect();
+
+    let source = ConfigSource::ClientMetrics;
+    let known = config_keys(Scope::ClientMetrics).iter().map(|key| {
+        let set = own.get(key.name).copied();
+        let value = set.or(key.default).map(str::to_owned);
+        described_config(key, value, set.map(|_| source), Vec::new())
+    });
+    Ok(known.collect())
+}
+
+fn described_synonym(
+    name: &str,
+    value: Option<String>,
+    source: ConfigSource,
+) -> DescribeConfigsSynonym {
+    DescribeConfigsSynonym {
+        name: name.to_string(),
+        value,
+        source: source.to_wire(),
+        ..Default::default()
+    }
+}
+
+/// Describes a configuration with its effective value. `own` is the source of the resource's own
+/// value, `defaults` are the synonyms with lower precedence.
+fn described_config(
+    key: &ConfigKey,
+    value: Option<String>,
+    own: Option<ConfigSource>,
+    defaults: Vec<DescribeConfigsSynonym>,
+) -> DescribeConfigsResourceResult {
+    // Kafka returns internal configurations unparsed.
+    let value = value.map(|value| match key.parse(&value) {
+        Ok(parsed) if !key.is_internal => parsed,
+        _ => value,
+    });
+
+    let own_synonym = own.map(|source| described_synonym(key.name, value.clone(), source));
+    let synonyms: Vec<_> = own_synonym.into_iter().chain(defaults).collect();
+    DescribeConfigsResourceResult {
+        name: key.name.to_string(),
+        value,
+        config_source: synonyms
+            .first()
+            .map_or(ConfigSource::Default.to_wire(), |first| first.source),
+        synonyms,
+        config_type: key.config_type.to_wire(),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,131 @@
+//! The feature that allows users' tables, workers and single-owner topics in the log,
+//! `quorate.tables.version`.
+//!
+//! Kafka cannot read the record of a table, so all nodes must support the feature before the first
+//! one is written. The user does nothing for it:
+//!
+//! 1. A controller with a manager or with `quorate.shards.enable` lists the feature in its
+//!    registration. No other controller does.
+//! 2. A broker of quorate that finds such a registration in the log lists it too. So a cluster
+//!    without a manager never mentions the feature.
+//! 3. The active controller finalizes it when every voter has registered, and all registered nodes
+//!    list it. While one of Kafka's nodes is registered, tables are refused and nothing else
+//!    changes. The same batch sets the first level of the user's program, so no entry is written
+//!    before the level is known.
+//! 4. From then on a node without the feature cannot register, and the feature cannot be lowered.
+//!
+//! Controllers that are not voters count too, because they may still follow the log. The exception
+//! is a retired controller, which no longer fetches. If it returns without the feature, it stops.
+
+use quorate_metadata::{Features, MetadataImage, MetadataVersion};
+use quorate_protocol::messages::UpdateFeaturesRequest;
+use quorate_types::{ErrorCode, NodeId};
+
+use super::program_feature::{check_program_support, first_program_level};
+use super::{FeatureSupportError, check_feature_support, feature_upgrade};
+use crate::manager::messages::TABLES_DISABLED;
+use crate::{ApiError, ControllerConfig};
+
+/// The reason why users' tables cannot be written yet.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TablesDisabled {
+    /// Controllers do not register, so it is not known whether they can read tables.
+    #[error(
+        "tables need metadata.version {needed} or later, and the cluster has {0}; upgrade it first",
+        needed = MetadataVersion::V3_7_IV0
+    )]
+    OldMetadataVersion(MetadataVersion),
+    /// A registered node does not support tables.
+    #[error(
+        "tables need the feature {feature} on all nodes: {0} Every controller must run with the manager \
+         or with quorate.shards.enable, and every broker must be one of quorate's; start or replace that node, or unregister it. \
+         A controller no longer counts soon after you have removed it from the voters and stopped it",
+        feature = Features::TABLES
+    )]
+    UnsupportedNode(FeatureSupportError),
+    /// The nodes of a new cluster run versions of the user's program that share no level.
+    #[error("the cluster has no first program level: {0}")]
+    NoCommonProgramLevel(FeatureSupportError),
+    /// All registered nodes support tables.
+    #[error(
+        "the feature {} is not finalized yet; that happens as soon as every voter has registered, \
+         so start those that have never run",
+        Features::TABLES
+    )]
+    NotFinalized,
+}
+
+/// The error for a client. In a new cluster the nodes are still registering, so most reasons let it
+/// try again.
+impl From<TablesDisabled> for ApiError {
+    fn from(reason: TablesDisabled) -> ApiError {
+        let code = match reason {
+            TablesDisabled::OldMetadataVersion(_) => ErrorCode::UnsupportedVersion,
+            _ => TABLES_DISABLED,
+        };
+        ApiError::new(code, reason.to_string())
+    }
+}
+
+/// Checks that entries of users' tables may be written. In a new cluster this fails until the
+/// controllers have registered, so the caller should try again.
+///
+/// # Errors
+/// With what the feature waits for.
+pub fn check_tables_enabled(
+    config: &ControllerConfig,
+    image: &MetadataImage,
+) -> Result<(), TablesDisabled> {
+    if image.features().has_tables() {
+        return Ok(());
+    }
+
+    check_tables_support(config, image, &[], &[])?;
+    Err(TablesDisabled::NotFinalized)
+}
+
+/// The request that finalizes the feature for tables; `None` if it is finalized, or cannot be yet.
+/// The node of the active controller submits it.
+pub fn due_tables_upgrade(
+    config: &ControllerConfig,
+    image: &MetadataImage,
+    voters: &[NodeId],
+    retired: &[NodeId],
+) -> Option<UpdateFeaturesRequest> {
+    if image.features().has_tables()
+        || check_tables_support(config, image, voters, retired).is_err()
+    {
+        return None;
+    }
+
+    let mut feature_updates = vec![feature_upgrade(Features::TABLES, 1)];
+    let program_level = first_program_level(config, image, retired);
+    if program_level > 1 {
+        feature_updates.push(feature_upgrade(Features::PROGRAM, program_level));
+    }
+    Some(UpdateFeaturesRequest { feature_updates, ..Default::default() })
+}
+
+fn check_tables_support(
+    config: &ControllerConfig,
+    image: &MetadataImage,
+    voters: &[NodeId],
+    retired: &[NodeId],
+) -> Result<(), TablesDisabled> {
+    let version = image.features().metadata_version();
+    if !version.has_controller_registration() {
+        return Err(TablesDisabled::OldMetadataVersion(version));
+    }
+
+    check_feature_support(config, image, voters, retired, Features::TABLES, 1)
+        .map_err(TablesDisabled::UnsupportedNode)?;
+    check_program_support(
+        config,
+        image,
+        voters,
+        retired,
+        first_program_level(config, image, retired),
+    )
+    .map_err(TablesDisabled::NoCommonProgramLevel)
+}

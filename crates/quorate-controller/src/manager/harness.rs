@@ -1,0 +1,394 @@
+//! Runs a user's manager in a unit test, without a node.
+
+mod versions;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use quorate_engine::{CommandError, EngineError, SingleNode};
+use quorate_metadata::authorizer::Principal;
+use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::{InvalidRecord, MetadataImage, PartitionId};
+use quorate_protocol::extensions::{
+    Extension, ShardLoad, ShardLoads, ShardReport, ShardReports, WorkerLabel, WorkerRegistration,
+};
+use quorate_protocol::messages::broker_registration::{Feature, Listener};
+use quorate_protocol::messages::{
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, Request, Response,
+};
+use quorate_types::{NodeId, Offset, Rng};
+
+use super::{Manager, decode_response, encode_request};
+use crate::quorum_controller::command::command_api_error;
+use crate::{
+    ApiError, BalancerStatus, ControllerCommand, ControllerConfig, Plugins, QuorumController,
+};
+
+const CLUSTER_ID: &str = "harness";
+
+/// Longer than the virtual time of any test, so that brokers need no heartbeats.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// How often the workers act while the balancer runs.
+const BALANCER_STEP: Duration = Duration::from_millis(50);
+
+/// Kafka's controller with a manager, in memory. Needs the feature `test-util`.
+///
+/// Records are committed at once, time passes only on request, and brokers stay alive until they
+/// are [fenced](Self::fence_broker). Requests and responses are encoded as on the network. For
+/// crashes and partitions, use the simulator `quorate-sim`.
+///
+/// ```
+/// use quorate_controller::ApiError;
+/// use quorate_controller::manager::{Manager, ManagerHarness, Table, TopicSpec, Tx};
+///
+/// const SCHEMAS: Table<String, String> = Table::new("schemas");
+///
+/// struct Search;
+///
+/// impl Manager for Search {
+///     /// The name and the schema of a new collection.
+///     type Request = (String, String);
+///     type Response = ();
+///
+///     fn handle(&self, tx: &mut Tx<'_>, (name, schema): Self::Request) -> Result<(), ApiError> {
+///         // The request has been retried.
+///         if tx.get(SCHEMAS, &name)?.as_ref() == Some(&schema) {
+///             return Ok(());
+///         }
+///
+///         // The topic and its schema are committed together, and deleted together.
+///         let topic = tx.create_topic(&TopicSpec::new(&name, 8, 3))?;
+///         tx.put_for_topic(SCHEMAS, topic, &name, &schema)
+///     }
+/// }
+///
+/// let mut cluster = ManagerHarness::new(Search, 3);
+/// cluster.call(&("books".to_owned(), "title, author".to_owned()))?;
+/// assert_eq!(SCHEMAS.get(cluster.image(), "books")?.unwrap(), "title, author");
+/// assert_eq!(cluster.image().topics().by_name("books").unwrap().partition_count(), 8);
+/// # Ok::<(), ApiError>(())
+/// ```
+pub struct ManagerHarness<M> {
+    node: SingleNode<QuorumController>,
+    principal: Principal,
+    /// The features of the brokers and workers that register next.
+    features: Vec<Feature>,
+    loads: BTreeMap<PartitionId, u64>,
+    rng: Rng,
+    manager: PhantomData<fn(M)>,
+}
+
+impl<M: Manager> ManagerHarness<M> {
+    /// A cluster whose brokers 1 to `broker_count` are unfenced.
+    pub fn new(manager: M, broker_count: i32) -> ManagerHarness<M> {
+        ManagerHarness::with_plugins(Plugins::default().with_manager(manager), broker_count)
+    }
+
+    /// The same with plugins, whose manager is an `M`. The cluster starts at the highest of their
+    /// [program levels](Plugins::with_program_levels).
+    pub fn with_plugins(plugins: Plugins, broker_count: i32) -> ManagerHarness<M> {
+        let controller = new_controller(plugins);
+        let features = listed_features(controller.config());
+        let mut harness = ManagerHarness {
+            node: SingleNode::new(controller, 1),
+            principal: Principal::anonymous(),
+            features,
+            loads: BTreeMap::new(),
+            rng: Rng::new(2),
+            manager: PhantomData,
+        };
+
+        for id in 1..=broker_count {
+            let name = "PLAINTEXT".to_owned();
+            let host = format!("broker-{id}");
+            let mut request = harness.registration_request(NodeId(id));
+            request.listeners = vec![Listener { name, host, port: 9092, ..Default::default() }];
+            request.log_dirs = vec![harness.rng.uuid()];
+            harness.register(request);
+        }
+        harness
+    }
+
+    /// Adds an active worker with these labels, which can own shards. Its address is `worker-ID`.
+    ///
+    /// It takes the steps of a handover only in [`run_workers`](Self::run_workers). To kill it,
+    /// [fence](Self::fence_broker) it.
+    ///
+    /// # Panics
+    /// If a broker or worker has that id.
+    pub fn add_worker(&mut self, id: NodeId, labels: &[(&str, &str)]) {
+        let labels = labels.iter().map(|(name, value)| WorkerLabel {
+            name: (*name).to_owned(),
+            value: (*value).to_owned(),
+            ..Default::default()
+        });
+        let address = format!("worker-{id}");
+        let labels = labels.collect();
+
+        let mut request = self.registration_request(id);
+        WorkerRegistration { address, labels, ..Default::default() }
+            .add_to(&mut request.unknown_tags);
+        self.register(request);
+    }
+
+    /// Lets the workers prepare, close, open and delete shards until none has anything left to do.
+    /// No time passes, so [advance](Self::advance_time) it by a second before and after, for what
+    /// the controller does periodically, such as deleting a topic. The exception is the second in
+    /// which unowned shards wait for more workers after the first.
+    pub fn run_workers(&mut self) {
+        while self.image().topics().leaderless_count() > 0
+            && self.node.soft_state().managers.is_waiting_for_workers()
+        {
+            self.advance_time(BALANCER_STEP);
+        }
+
+        loop {
+            let end = self.log_end();
+            let workers = self.image().brokers().filter(|it| it.worker.is_some() && !it.fenced);
+            for id in Vec::from_iter(workers.map(|worker| worker.id)) {
+                let reports = due_reports(self.image(), id);
+                self.send_heartbeat(id, false, reports);
+            }
+
+            if self.log_end() == end {
+                return;
+            }
+        }
+    }
+
+    /// Lets `time` pass while the balancer plans and the workers [follow](Self::run_workers) at
+    /// once. Returns the number of moves that it has started. The balancer runs only here.
+    ///
+    /// It plans once a second, and fills a new worker after three, so ten seconds are enough for
+    /// most tests.
+    pub fn run_balancer(&mut self, time: Duration) -> u64 {
+        let started =
+            |harness: &Self| harness.balancer_status().started_moves.values().sum::<u64>();
+        let before = started(self);
+        let end = self.node.now() + time;
+
+        while self.node.now() < end {
+            self.run_workers();
+            if let Some(job) = self.node.soft_state_mut().balancer.take_job() {
+                job.run();
+            }
+            self.advance_time(BALANCER_STEP.min(end.since(self.node.now())));
+        }
+        self.run_workers();
+        started(self) - before
+    }
+
+    /// Lets the owner of a shard report this average load from now on.
+    ///
+    /// # Panics
+    /// If there is no such topic.
+    pub fn set_shard_load(&mut self, topic: &str, shard: i32, load: u64) {
+        let found = self.image().topics().by_name(topic);
+        let topic = found.unwrap_or_else(|| panic!("there is no topic {topic}")).id();
+        self.loads.insert(PartitionId::new(topic, shard), load);
+    }
+
+    /// What the balancer has done in this leadership, and what it leaves undone.
+    pub fn balancer_status(&self) -> &BalancerStatus {
+        self.node.soft_state().balancer.status()
+    }
+
+    /// Sends a request to the manager.
+    ///
+    /// # Errors
+    /// The error that a client would get.
+    pub fn call(&mut self, request: &M::Request) -> Result<M::Response, ApiError> {
+        self.call_as::<M>(request)
+    }
+
+    /// Sends a request as a client of another [version](Self::deploy_controller) of the program,
+    /// whose manager is an `N`.
+    ///
+    /// # Errors
+    /// The error that a client would get.
+    pub fn call_as<N: Manager>(&mut self, request: &N::Request) -> Result<N::Response, ApiError> {
+        match self.execute(encode_request::<N>(request, Duration::MAX)?) {
+            Ok(Response::CallManager(response)) => decode_response::<N>(response),
+            Ok(other) => unreachable!("{other:?} is the response to another request"),
+            Err(error) => Err(command_api_error(error, None)),
+        }
+    }
+
+    /// Sends a request as a client does whose first response was lost with the active controller.
+    /// Returns the response to the retry.
+    ///
+    /// # Errors
+    /// If the first request is refused.
+    ///
+    /// # Panics
+    /// If the manager refuses the retry, or changes the metadata again.
+    #[track_caller]
+    pub fn call_with_retry(&mut self, request: &M::Request) -> Result<M::Response, ApiError> {
+        self.call(request)?;
+        self.fail_over();
+
+        let end = self.log_end();
+        let retried = self.call(request);
+        if let Err(error) = &retried {
+            panic!("the manager refuses the retry of a request that it has accepted: {error}");
+        }
+        let written = self.node.records_from(end);
+        assert!(written.is_empty(), "the retry of a request has written {written:?}");
+        retried
+    }
+
+    /// Sends the following requests as this principal.
+    pub fn set_principal(&mut self, principal: Principal) {
+        self.principal = principal;
+    }
+
+    /// Lets time pass, and runs the ticks that become due.
+    pub fn advance_time(&mut self, time: Duration) {
+        self.node.advance_time(time);
+    }
+
+    /// Begins a new leadership. The metadata stays, and the leader state is dropped.
+    pub fn fail_over(&mut self) {
+        self.node.fail_over();
+    }
+
+    /// Fences a broker as if it had failed. Its partitions get other leaders, and its shards other
+    /// owners.
+    ///
+    /// # Panics
+    /// If there is no such broker.
+    pub fn fence_broker(&mut self, id: NodeId) {
+        self.send_heartbeat(id, true, Vec::new());
+    }
+
+    /// Unfences a broker. It does not rejoin the ISRs, since nothing is replicated here.
+    ///
+    /// # Panics
+    /// If there is no such broker.
+    pub fn unfence_broker(&mut self, id: NodeId) {
+        self.send_heartbeat(id, false, Vec::new());
+    }
+
+    /// The committed metadata.
+    pub fn image(&self) -> &MetadataImage {
+        self.node.state()
+    }
+
+    /// The end of the log. It does not move while nothing changes.
+    pub fn log_end(&self) -> Offset {
+        self.node.end()
+    }
+
+    /// What a controller would have logged: panics and failed ticks.
+    pub fn errors(&self) -> &[EngineError<InvalidRecord>] {
+        self.node.errors()
+    }
+
+    fn registration_request(&mut self, id: NodeId) -> BrokerRegistrationRequest {
+        BrokerRegistrationRequest {
+            broker_id: id.0,
+            cluster_id: CLUSTER_ID.to_owned(),
+            incarnation_id: self.rng.uuid(),
+            features: self.features.clone(),
+            ..Default::default()
+        }
+    }
+
+    fn register(&mut self, request: BrokerRegistrationRequest) {
+        let id = NodeId(request.broker_id);
+        assert!(self.image().broker(id).is_none(), "the id {id} is taken");
+
+        self.execute(request).expect("a registration runs no plugin");
+        self.unfence_broker(id);
+    }
+
+    fn send_heartbeat(&mut self, id: NodeId, want_fence: bool, reports: Vec<ShardReport>) {
+        let broker = self.image().broker(id).unwrap_or_else(|| panic!("there is no broker {id}"));
+        let mut heartbeat = BrokerHeartbeatRequest {
+            broker_id: id.0,
+            broker_epoch: broker.epoch.0,
+            current_metadata_offset: self.log_end().0 - 1,
+            want_fence,
+            ..Default::default()
+        };
+        if broker.worker.is_some() {
+            ShardReports { reports, ..Default::default() }.add_to(&mut heartbeat.unknown_tags);
+            self.due_loads(id).add_to(&mut heartbeat.unknown_tags);
+        }
+        self.execute(heartbeat).expect("no plugin can fail a heartbeat");
+    }
+
+    /// The loads of a worker that the controller lacks.
+    fn due_loads(&self, worker: NodeId) -> ShardLoads {
+        let known = &self.node.soft_state().managers.loads;
+        let due = self.image().topics().leaders_on(worker).filter_map(|(id, _)| {
+            let load = self.loads.get(&id)?.saturating_mul(ShardLoad::SCALE).min(i64::MAX as u64);
+            let entry = ShardLoad {
+                topic_id: id.topic.0,
+                index: id.index,
+                load: load as i64,
+                measurement_count: ShardLoad::MAX_COUNT,
+                ..Default::default()
+            };
+            (known.get(id) != Some(load)).then_some(entry)
+        });
+
+        let mut loads = Vec::from_iter(due);
+        let shard_count = i32::try_from(loads.len()).unwrap_or(i32::MAX);
+        loads.truncate(ShardLoads::MAX_LOADS);
+        ShardLoads { shard_count, loads, ..Default::default() }
+    }
+
+    fn execute(&mut self, request: impl Into<Request>) -> Result<Response, CommandError> {
+        let command = ControllerCommand::new(request, self.node.now());
+        self.node.execute(command.with_principal(self.principal.clone()))
+    }
+}
+
+fn new_controller(plugins: Plugins) -> QuorumController {
+    let mut config = ControllerConfig::new(NodeId(0), CLUSTER_ID);
+    config.broker_session_timeout = SESSION_TIMEOUT;
+    config.max_idle_interval = None;
+    config.leader_imbalance_check_interval = None;
+    QuorumController::from_config(config).with_plugins(plugins)
+}
+
+/// The features of a broker that runs the same version as this controller.
+fn listed_features(config: &ControllerConfig) -> Vec<Feature> {
+    config.feature_ranges().iter().map(|(name, range)| Feature::new(name, *range)).collect()
+}
+
+/// What a worker reports next if all its steps succeed.
+fn due_reports(image: &MetadataImage, worker: NodeId) -> Vec<ShardReport> {
+    let reports = image.topics().replicas_on(worker).filter_map(|(id, shard)| {
+        let is_owner = shard.leader == Some(worker);
+        let (kind, epoch) = match ShardPhase::of(&shard) {
+            ShardPhase::Opening { .. } => (ShardReport::OPENED, shard.leader_epoch.0),
+            ShardPhase::Preparing { .. } if !is_owner => {
+                (ShardReport::PREPARED, shard.partition_epoch.0)
+            }
+            ShardPhase::Closing { .. } if is_owner && image.is_being_deleted(id.topic) => {
+                (ShardReport::DELETED, shard.leader_epoch.0)
+            }
+            ShardPhase::Closing { .. } if is_owner => (ShardReport::CLOSED, shard.leader_epoch.0),
+            _ => return None,
+        };
+        Some(ShardReport {
+            topic_id: id.topic.0,
+            index: id.index,
+            kind,
+            epoch,
+            ..Default::default()
+        })
+    });
+    reports.take(ShardReports::MAX_REPORTS).collect()
+}
+
+impl<M> fmt::Debug for ManagerHarness<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ManagerHarness").field("log_end", &self.node.end()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,175 @@
+//! The configuration of a controller, with Kafka's names and defaults.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_metadata::authorizer::AuthorizerConfig;
+use quorate_metadata::{Features, MetadataVersion, ProgramLevels};
+use quorate_protocol::records::VersionedRecord;
+use quorate_types::{NodeId, Secret, VersionRange};
+
+use crate::heartbeat::BrokerSessionConfig;
+use crate::{ApiError, Loggers, NodeSetting, Plugins, ProtectedTopics, features};
+
+/// The settings of one controller. They do not change while it runs.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ControllerConfig {
+    /// `node.id`
+    pub node_id: NodeId,
+    /// The id of the cluster. Registrations for another cluster are rejected.
+    pub cluster_id: String,
+    /// The ranges of Kafka's features that this controller supports. See also
+    /// [`feature_ranges`](ControllerConfig::feature_ranges).
+    pub supported_features: BTreeMap<String, VersionRange>,
+    /// The records of `bootstrap.checkpoint`: feature levels and SCRAM credentials, or a whole
+    /// snapshot of another cluster. They are written, in their versions, if the log has no
+    /// metadata.version yet.
+    pub bootstrap_records: Vec<VersionedRecord>,
+    /// `num.partitions`
+    pub num_partitions: i32,
+    /// `default.replication.factor`
+    pub default_replication_factor: i16,
+    /// `delete.topic.enable`
+    pub delete_topic_enable: bool,
+    /// `quorate.protected.topics`: the topics that must not be deleted.
+    pub protected_topics: Option<ProtectedTopics>,
+    /// `quorate.shards.enable`: whether workers and single-owner topics are allowed without a
+    /// manager. Like a manager, it excludes Kafka's own brokers and controllers from the cluster
+    /// for good.
+    pub shards_enable: bool,
+    /// `quorate.program.level.max`: the highest [program level](ProgramLevels) of a controller
+    /// whose plugins declare none.
+    pub max_program_level: i16,
+    /// `broker.session.timeout.ms`: the time without a heartbeat after which a broker is fenced.
+    pub broker_session_timeout: Duration,
+    /// `broker.heartbeat.interval.ms`: a heartbeat may wait in the queue for half of it.
+    pub broker_heartbeat_interval: Duration,
+    /// `quorate.fence.crashed.brokers`: whether the active controller connects to the listeners of
+    /// brokers, and fences a broker whose process is gone before its session ends.
+    pub fence_crashed_brokers: bool,
+    /// `metadata.max.idle.interval.ms`: the interval of NoOp records; `None` for never.
+    pub max_idle_interval: Option<Duration>,
+    /// `leader.imbalance.check.interval.seconds` if `auto.leader.rebalance.enable`, else `None`.
+    pub leader_imbalance_check_interval: Option<Duration>,
+    /// `unclean.leader.election.interval.ms`
+    pub unclean_election_interval: Duration,
+    /// `controller.quota.window.num` × `controller.quota.window.size.seconds`: the time for which
+    /// an unused `controller_mutation_rate` accumulates.
+    pub mutation_quota_window: Duration,
+    /// The settings of the authorizer. Without them and without a
+    /// [plugin](Plugins::with_authorizer), everyone may do everything.
+    pub authorizer: Option<AuthorizerConfig>,
+    /// Delegation tokens; `None` if they are disabled.
+    pub delegation_tokens: Option<DelegationTokenConfig>,
+    /// The static settings of this node that provide defaults for topics and limits for groups, by
+    /// name, for instance `min.insync.replicas`, `log.retention.hours`,
+    /// `group.consumer.min.session.timeout.ms`.
+    pub static_configs: BTreeMap<String, String>,
+    /// All settings of this node as DescribeConfigs shows them: with defaults, but without secrets.
+    /// No decision depends on them.
+    pub described_settings: Vec<NodeSetting>,
+    /// The loggers of this program, whose levels clients may change; `None` if they may not.
+    pub loggers: Option<Arc<dyn Loggers>>,
+    /// The placer, the policies, the authorizer and the manager.
+    pub plugins: Plugins,
+}
+
+impl ControllerConfig {
+    /// Kafka's defaults for the controller `node_id`. A new log starts at
+    /// [`MetadataVersion::DEFAULT`] with its default features.
+    pub fn new(node_id: NodeId, cluster_id: impl Into<String>) -> ControllerConfig {
+        let sessions = BrokerSessionConfig::default();
+        ControllerConfig {
+            node_id,
+            cluster_id: cluster_id.into(),
+            supported_features: Features::supported(),
+            bootstrap_records: features::bootstrap_records(MetadataVersion::DEFAULT),
+            num_partitions: 1,
+            default_replication_factor: 1,
+            delete_topic_enable: true,
+            protected_topics: None,
+            shards_enable: false,
+            max_program_level: 1,
+            broker_session_timeout: sessions.timeout,
+            broker_heartbeat_interval: sessions.heartbeat_interval,
+            fence_crashed_brokers: false,
+            max_idle_interval: Some(Duration::from_millis(500)),
+            leader_imbalance_check_interval: Some(Duration::from_secs(300)),
+            unclean_election_interval: Duration::from_secs(300),
+            mutation_quota_window: Duration::from_secs(11),
+            authorizer: None,
+            delegation_tokens: None,
+            static_configs: BTreeMap::new(),
+            described_settings: Vec::new(),
+            loggers: None,
+            plugins: Plugins::default(),
+        }
+    }
+
+    /// Whether requests are authorized, by the ACLs or by a plugin.
+    pub fn has_authorizer(&self) -> bool {
+        self.authorizer.is_some() || self.plugins.authorizer().is_some()
+    }
+
+    /// Whether this controller supports the feature for users' tables, which shards need too.
+    pub fn supports_tables(&self) -> bool {
+        self.plugins.has_manager()
+            || self.shards_enable
+            || self.supported_features.contains_key(Features::TABLES)
+    }
+
+    /// The levels of the user's program that this controller supports.
+    pub fn program_levels(&self) -> ProgramLevels {
+        let configured = || ProgramLevels::new(1..=self.max_program_level.max(1));
+        self.plugins.program_levels().unwrap_or_else(configured)
+    }
+
+    /// The ranges of all features that this controller supports and announces.
+    pub fn feature_ranges(&self) -> BTreeMap<String, VersionRange> {
+        let mut ranges = self.supported_features.clone();
+        if self.supports_tables() {
+            ranges.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+            self.program_levels().add_to(&mut ranges);
+        }
+        ranges
+    }
+
+    /// Rejects the deletion of a protected topic.
+    pub(crate) fn check_topic_deletion(&self, topic: &str) -> Result<(), ApiError> {
+        self.protected_topics.as_ref().map_or(Ok(()), |protected| protected.check_deletion(topic))
+    }
+
+    pub(crate) fn session_config(&self) -> BrokerSessionConfig {
+        BrokerSessionConfig::new(self.broker_session_timeout, self.broker_heartbeat_interval)
+    }
+}
+
+/// The settings of delegation tokens.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DelegationTokenConfig {
+    /// `delegation.token.secret.key`: the key from which the secrets of tokens are derived.
+    pub secret_key: Secret,
+    /// `delegation.token.max.lifetime.ms`: the maximum lifetime of a token.
+    pub max_lifetime: Duration,
+    /// `delegation.token.expiry.time.ms`: the lifetime of a token that is not renewed.
+    pub expiry_time: Duration,
+    /// `delegation.token.expiry.check.interval.ms`: the interval at which expired tokens are
+    /// removed.
+    pub check_interval: Duration,
+}
+
+impl DelegationTokenConfig {
+    /// Kafka's defaults with this key.
+    pub fn new(secret_key: impl Into<String>) -> DelegationTokenConfig {
+        const HOUR: Duration = Duration::from_secs(3600);
+        DelegationTokenConfig {
+            secret_key: Secret::new(secret_key),
+            max_lifetime: 7 * 24 * HOUR,
+            expiry_time: 24 * HOUR,
+            check_interval: HOUR,
+        }
+    }
+}

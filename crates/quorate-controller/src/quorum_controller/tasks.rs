@@ -1,0 +1,103 @@
+//! The periodic tasks of the active controller.
+
+use std::time::Duration;
+
+use quorate_engine::EarlyReturn;
+use quorate_protocol::records::NoOpRecord;
+
+use super::Proposal;
+use crate::records::version_0_record;
+use crate::{ControllerConfig, QuorumController, balancer, delegation_tokens, manager};
+
+/// The delay before a sweep continues that stopped at its limit.
+const TASK_CONTINUE_DELAY: Duration = Duration::from_millis(10);
+
+/// The periodic tasks of an active [`QuorumController`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum ControllerTask {
+    /// Fences brokers whose session has expired, or that have crashed.
+    FenceStaleBrokers,
+    /// Moves leaders back to the preferred replicas.
+    ElectPreferredLeaders,
+    /// Elects leaders of leaderless partitions, also uncleanly if the topic allows it.
+    ElectMissingLeaders,
+    /// Runs the [tick](crate::manager::Manager::tick) of a user's manager.
+    ManagerTick,
+    /// Removes expired delegation tokens.
+    ExpireDelegationTokens,
+    /// Writes a NoOp record, so that the log advances.
+    WriteNoOp,
+    /// Gives unowned shards to workers, and completes the deletion of their topics.
+    MaintainShards,
+    /// Begins a plan of the balancer, or starts its moves.
+    Balance,
+}
+
+/// The periodic tasks, each with the delay of its first run.
+pub(super) fn first_runs(config: &ControllerConfig) -> Vec<(ControllerTask, Duration)> {
+    let mut tasks = vec![
+        (ControllerTask::FenceStaleBrokers, config.session_config().check_interval()),
+        // The first run is at once, because the previous leader may have been interrupted while it
+        // fenced a broker.
+        (ControllerTask::ElectMissingLeaders, Duration::ZERO),
+        (ControllerTask::Balance, balancer::IDLE_INTERVAL),
+    ];
+
+    if let Some(interval) = config.leader_imbalance_check_interval {
+        tasks.push((ControllerTask::ElectPreferredLeaders, interval));
+    }
+    if let Some(manager) = &config.plugins.manager {
+        tasks.push((ControllerTask::ManagerTick, manager.tick_interval));
+    }
+    if let Some(interval) = config.max_idle_interval {
+        tasks.push((ControllerTask::WriteNoOp, interval));
+    }
+    if let Some(tokens) = &config.delegation_tokens {
+        tasks.push((ControllerTask::ExpireDelegationTokens, tokens.check_interval));
+    }
+    if config.supports_tables() {
+        tasks.push((ControllerTask::MaintainShards, Duration::ZERO));
+    }
+    tasks
+}
+
+/// Runs a periodic task, and returns the delay of its next run.
+pub(super) fn run(
+    controller: &QuorumController,
+    proposal: &mut Proposal<'_>,
+    task: ControllerTask,
+) -> Result<Option<Duration>, EarlyReturn> {
+    let config = controller.config();
+    match task {
+        ControllerTask::FenceStaleBrokers => {
+            controller.cluster().run_session_expiry(proposal).map(Some)
+        }
+        ControllerTask::ElectMissingLeaders => {
+            controller.replication().run_missing_leader_election(proposal)?;
+            Ok(Some(config.unclean_election_interval))
+        }
+        ControllerTask::ElectPreferredLeaders => {
+            // The balancer does the same gradually.
+            if !proposal.state().balancer_settings().returns_leaders {
+                controller.replication().run_preferred_leader_election(proposal)?;
+            }
+            Ok(config.leader_imbalance_check_interval)
+        }
+        ControllerTask::ManagerTick => manager::run_tick(controller, proposal),
+        ControllerTask::ExpireDelegationTokens => {
+            if delegation_tokens::sweep_expired_tokens(proposal)? {
+                return Ok(Some(TASK_CONTINUE_DELAY));
+            }
+            Ok(config.delegation_tokens.as_ref().map(|tokens| tokens.check_interval))
+        }
+        ControllerTask::WriteNoOp => {
+            proposal.push(version_0_record(NoOpRecord::default()))?;
+            Ok(config.max_idle_interval)
+        }
+        ControllerTask::MaintainShards => {
+            controller.cluster().run_shard_maintenance(proposal).map(Some)
+        }
+        ControllerTask::Balance => balancer::run_task(controller, proposal).map(Some),
+    }
+}

@@ -1,0 +1,301 @@
+//! UpdateFeatures and AllocateProducerIds.
+
+use quorate_controller::__private::{TablesDisabled, bootstrap_records, check_tables_enabled};
+use quorate_controller::ControllerConfig;
+use quorate_metadata::{Features, MetadataVersion};
+use quorate_protocol::messages::update_features::FeatureUpdateKey;
+use quorate_protocol::messages::{
+    AllocateProducerIdsRequest, AllocateProducerIdsResponse, ControllerRegistrationRequest,
+    ControllerRegistrationResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
+use quorate_protocol::records::Feature;
+use quorate_types::ErrorCode::None as NoError;
+use quorate_types::{ErrorCode, NodeId};
+
+use crate::cluster::TestController;
+
+const UPGRADE: i8 = 1;
+const SAFE_DOWNGRADE: i8 = 2;
+const UNSAFE_DOWNGRADE: i8 = 3;
+
+fn update_features(
+    cluster: &mut TestController,
+    updates: &[(&str, i16, i8)],
+) -> UpdateFeaturesResponse {
+    let update = |(feature, level, upgrade_type): &(&str, i16, i8)| FeatureUpdateKey {
+        feature: (*feature).into(),
+        max_version_level: *level,
+        upgrade_type: *upgrade_type,
+        ..Default::default()
+    };
+    cluster.send_request(UpdateFeaturesRequest {
+        feature_updates: updates.iter().map(update).collect(),
+        ..Default::default()
+    })
+}
+
+fn update_feature(
+    cluster: &mut TestController,
+    feature: &str,
+    level: i16,
+    upgrade_type: i8,
+) -> ErrorCode {
+    update_features(cluster, &[(feature, level, upgrade_type)]).error_code
+}
+
+#[test]
+fn invalid_levels_and_upgrade_types_are_rejected() {
+    const MV: &str = "metadata.version";
+    let mut cluster = TestController::at_metadata_version(22);
+    cluster.start_brokers(1);
+    let cluster = &mut cluster;
+    let bad = ErrorCode::InvalidUpdateVersion;
+    let steps = [
+        (MV, 34, UPGRADE, bad),
+        (MV, 6, UNSAFE_DOWNGRADE, bad),
+        (MV, -1, UNSAFE_DOWNGRADE, bad),
+        (MV, 25, SAFE_DOWNGRADE, bad),
+        (MV, 25, 0, bad),
+        (MV, 25, 4, bad),
+        (MV, 25, UPGRADE, NoError),
+        (MV, 25, SAFE_DOWNGRADE, NoError),
+        (MV, 24, UPGRADE, bad),
+        (MV, 24, SAFE_DOWNGRADE, NoError),
+        // Records changed at 23.
+        (MV, 22, SAFE_DOWNGRADE, bad),
+        (MV, 22, UNSAFE_DOWNGRADE, bad),
+        ("no.such", 1, UPGRADE, bad),
+        ("kraft.version", 1, UPGRADE, bad),
+        ("transaction.version", 3, UPGRADE, bad),
+        ("transaction.version", 2, UPGRADE, NoError),
+        ("transaction.version", 0, SAFE_DOWNGRADE, NoError),
+    ];
+    for (feature, level, upgrade_type, expected) in steps {
+        let end = cluster.node.end();
+        assert_eq!(
+            update_feature(cluster, feature, level, upgrade_type),
+            expected,
+            "{feature} to {level}"
+        );
+        assert_eq!(cluster.node.end() != end, expected.is_none(), "{feature} to {level}");
+    }
+    assert_eq!(cluster.image().features().metadata_version().level(), 24);
+    assert_eq!(cluster.image().features().level("transaction.version"), 0);
+}
+
+#[test]
+fn elr_can_be_enabled_together_with_its_metadata_version() {
+    const ELR: &str = "eligible.leader.replicas.version";
+    let mut cluster = TestController::at_metadata_version(22);
+    assert_eq!(update_feature(&mut cluster, ELR, 1, UPGRADE), ErrorCode::InvalidUpdateVersion);
+    let both = [(ELR, 1, UPGRADE), ("metadata.version", 23, UPGRADE)];
+    assert_eq!(update_features(&mut cluster, &both).error_code, NoError);
+    assert!(cluster.image().features().is_elr_enabled());
+}
+
+#[test]
+fn enabling_elr_sets_min_insync_replicas_for_the_cluster() {
+    let mut cluster = TestController::at_metadata_version(25);
+    cluster.start_brokers(2);
+    let changes = [(0, "min.insync.replicas", Some("2"))];
+    assert_eq!(cluster.alter_configs((4, "1"), &changes), NoError);
+    let records = cluster.record_names_written_by(|cluster| {
+        let level = update_feature(cluster, "eligible.leader.replicas.version", 1, UPGRADE);
+        assert_eq!(level, NoError);
+    });
+    assert_eq!(records, ["ConfigRecord", "ConfigRecord", "FeatureLevelRecord"]);
+    let broker = quorate_metadata::ConfigResource::new(quorate_metadata::ConfigKind::BROKER, "1");
+    assert_eq!(cluster.image().configs().get(&broker, "min.insync.replicas"), None);
+    assert_eq!(cluster.image().configs().cluster_config("min.insync.replicas"), Some("1"));
+}
+
+#[test]
+fn disabling_elr_moves_the_elr_of_leaderless_partitions_to_the_isr() {
+    let mut cluster = TestController::with_brokers(3);
+    cluster.create_topic_with_configs("t", &[&[1, 2, 3]], &[("min.insync.replicas", "2")]);
+    for broker in [3, 2, 1] {
+        cluster.fence_broker(broker);
+    }
+    assert_eq!(cluster.partition_state("t"), "- [] elr [1,2] last [1]");
+    let records = cluster.record_names_written_by(|cluster| {
+        let level = update_feature(cluster, "eligible.leader.replicas.version", 0, SAFE_DOWNGRADE);
+        assert_eq!(level, NoError);
+    });
+    assert_eq!(records, ["PartitionChangeRecord", "FeatureLevelRecord"]);
+    assert_eq!(cluster.partition_state("t"), "- [1,2]");
+    cluster.unfence_broker(3);
+    assert_eq!(cluster.partition_state("t"), "- [1,2]");
+    // Members that are not back yet must catch up first.
+    cluster.unfence_broker(2);
+    assert_eq!(cluster.partition_state("t"), "2 [2]");
+}
+
+#[test]
+fn one_invalid_level_rejects_all() {
+    let mut cluster = TestController::at_metadata_version(25);
+    let updates = [("metadata.version", 26, UPGRADE), ("group.version", 9, UPGRADE)];
+    let response = update_features(&mut cluster, &updates);
+    assert_eq!(response.error_code, ErrorCode::InvalidUpdateVersion);
+    assert!(response.error_message.is_some_and(|message| message.contains("group.version")));
+    assert_eq!(cluster.image().features().metadata_version().level(), 25);
+}
+
+#[test]
+fn the_last_update_of_a_feature_counts() {
+    let mut cluster = TestController::at_metadata_version(25);
+    let updates = [("metadata.version", 99, UPGRADE), ("metadata.version", 26, UPGRADE)];
+    assert_eq!(update_features(&mut cluster, &updates).error_code, NoError);
+    assert_eq!(cluster.image().features().metadata_version().level(), 26);
+}
+
+#[test]
+fn request_version_0_cannot_downgrade() {
+    let mut cluster = TestController::at_metadata_version(25);
+    let request = UpdateFeaturesRequest {
+        feature_updates: vec![FeatureUpdateKey {
+            feature: "metadata.version".into(),
+            max_version_level: 24,
+            allow_downgrade: true,
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let response: UpdateFeaturesResponse =
+        cluster.with_request_version(0, |cluster| cluster.send_request(request));
+    assert_eq!(response.error_code, ErrorCode::InvalidUpdateVersion);
+}
+
+#[test]
+fn results_are_listed_up_to_request_version_1() {
+    let mut cluster = TestController::at_metadata_version(25);
+    let updates = [("metadata.version", 26, UPGRADE)];
+    assert!(update_features(&mut cluster, &updates).results.is_empty());
+    let updates = [("metadata.version", 27, UPGRADE)];
+    let response = cluster.with_request_version(1, |cluster| update_features(cluster, &updates));
+    assert_eq!(response.results.len(), 1);
+}
+
+#[test]
+fn all_brokers_and_voters_must_support_a_level() {
+    let mut cluster = TestController::with_config(|config| {
+        config.bootstrap_records = bootstrap_records(MetadataVersion(25));
+    });
+    cluster.request_context.voters = vec![NodeId(100), NodeId(101)];
+    let bad = ErrorCode::InvalidUpdateVersion;
+    // The other controller has not registered yet.
+    assert_eq!(update_feature(&mut cluster, "metadata.version", 26, UPGRADE), bad);
+    let features = cluster.registration_request(1).features;
+    let feature = |max| {
+        let features = features.iter().map(|feature| {
+            quorate_protocol::messages::controller_registration::Feature {
+                name: feature.name.clone(),
+                min_supported_version: feature.min_supported_version,
+                max_supported_version: feature.max_supported_version.min(max),
+                ..Default::default()
+            }
+        });
+        ControllerRegistrationRequest {
+            controller_id: 101,
+            features: features.collect(),
+            ..Default::default()
+        }
+    };
+    let _: ControllerRegistrationResponse = cluster.send_request(feature(25));
+    assert_eq!(update_feature(&mut cluster, "metadata.version", 26, UPGRADE), bad);
+    let _: ControllerRegistrationResponse = cluster.send_request(feature(29));
+    assert_eq!(update_feature(&mut cluster, "metadata.version", 26, UPGRADE), NoError);
+    let mut broker = cluster.registration_request(1);
+    for feature in &mut broker.features {
+        feature.max_supported_version = feature.max_supported_version.min(26);
+    }
+    assert_eq!(cluster.send_registration(&broker).error_code, NoError);
+    assert_eq!(update_feature(&mut cluster, "metadata.version", 27, UPGRADE), bad);
+}
+
+fn support_tables(config: &mut ControllerConfig) {
+    config.supported_features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
+}
+
+fn cluster_that_supports_tables(version: MetadataVersion) -> TestController {
+    TestController::with_config(|config| {
+        config.bootstrap_records = bootstrap_records(version);
+        support_tables(config);
+    })
+}
+
+fn check_tables(cluster: &TestController) -> Result<(), TablesDisabled> {
+    let mut config = ControllerConfig::new(NodeId(100), "cluster");
+    support_tables(&mut config);
+    check_tables_enabled(&config, cluster.image())
+}
+
+#[test]
+fn tables_need_a_manager_and_the_support_of_all_nodes() {
+    let bad = ErrorCode::InvalidUpdateVersion;
+    assert_eq!(update_feature(&mut TestController::new(), Features::TABLES, 1, UPGRADE), bad);
+
+    // The other controllers have not registered, also if the same request lets them.
+    let mut old = cluster_that_supports_tables(MetadataVersion::V3_6_IV2);
+    let both = [(Features::TABLES, 1, UPGRADE), (MetadataVersion::FEATURE, 29, UPGRADE)];
+    assert_eq!(update_features(&mut old, &both).error_code, bad);
+    assert!(matches!(check_tables(&old), Err(TablesDisabled::OldMetadataVersion(_))));
+
+    let mut cluster = cluster_that_supports_tables(MetadataVersion::DEFAULT);
+    assert_eq!(check_tables(&cluster), Err(TablesDisabled::NotFinalized));
+    cluster.register_broker(1);
+    assert_eq!(update_feature(&mut cluster, Features::TABLES, 1, UPGRADE), bad);
+    let refusal = check_tables(&cluster).unwrap_err().to_string();
+    assert!(refusal.contains("Broker 1 does not support this feature"), "{refusal}");
+}
+
+#[test]
+fn finalized_tables_cannot_be_lowered_and_keep_out_stock_controllers() {
+    let mut cluster = cluster_that_supports_tables(MetadataVersion::DEFAULT);
+    assert_eq!(update_feature(&mut cluster, Features::TABLES, 1, UPGRADE), NoError);
+    for upgrade_type in [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE] {
+        let error = update_feature(&mut cluster, Features::TABLES, 0, upgrade_type);
+        assert_eq!(error, ErrorCode::InvalidUpdateVersion);
+    }
+    assert_eq!(check_tables(&cluster), Ok(()));
+
+    let mut request = ControllerRegistrationRequest { controller_id: 101, ..Default::default() };
+    let response: ControllerRegistrationResponse = cluster.send_request(request.clone());
+    assert_eq!(response.error_code, ErrorCode::UnsupportedVersion);
+    request.features.push(Feature::new(Features::TABLES, Features::TABLES_LEVELS));
+    let response: ControllerRegistrationResponse = cluster.send_request(request);
+    assert_eq!(response.error_code, NoError);
+}
+
+#[test]
+fn kraft_version_is_removed_from_a_request() {
+    let key = |feature: &str| FeatureUpdateKey { feature: feature.into(), ..Default::default() };
+    let mut request = UpdateFeaturesRequest {
+        feature_updates: ["group.version", "kraft.version", "share.version"].map(key).to_vec(),
+        ..Default::default()
+    };
+    let taken = quorate_controller::__private::take_kraft_version_update(&mut request);
+    assert_eq!(taken, Some(key("kraft.version")));
+    assert_eq!(request.feature_updates, [key("group.version"), key("share.version")]);
+    assert_eq!(quorate_controller::__private::take_kraft_version_update(&mut request), None);
+}
+
+#[test]
+fn producer_ids_are_allocated_in_blocks_of_a_thousand() {
+    let mut cluster = TestController::with_brokers(1);
+    let request = AllocateProducerIdsRequest {
+        broker_id: 1,
+        broker_epoch: cluster.broker_epoch(1),
+        ..Default::default()
+    };
+    for start in [0, 1000, 2000] {
+        let response: AllocateProducerIdsResponse = cluster.send_request(request.clone());
+        assert_eq!(
+            (response.error_code, response.producer_id_start, response.producer_id_len),
+            (NoError, start, 1000)
+        );
+    }
+    assert_eq!(cluster.image().producer_ids().next, Some(3000));
+    let stale = AllocateProducerIdsRequest { broker_epoch: 0, ..request };
+    let response: AllocateProducerIdsResponse = cluster.send_request(stale);
+    assert_eq!(response.error_code, ErrorCode::StaleBrokerEpoch);
+}
