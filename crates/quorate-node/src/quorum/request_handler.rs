@@ -198,6 +198,12 @@ impl RequestHandler<'_> {
         }
 
         let is_default = listener == self.local.config.listener;
+
+        // With one listener, there is nothing to select. This saves a copy for each fetch.
+        if is_default && leadership.endpoints.len() == 1 {
+            return;
+        }
+
         let known = pick_endpoint(&leadership.endpoints, listener)
             .filter(|endpoint| is_default || endpoint.name == listener)
             .cloned();

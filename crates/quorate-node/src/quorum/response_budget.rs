@@ -85,8 +85,6 @@ struct Place {
 struct Reader {
     name: ReaderName,
     history: ReaderHistory,
-    /// Kept while the reader gets shortened responses.
-    place: Option<(QueueId, Place)>,
 }
 
 #[derive(Debug)]
@@ -138,6 +136,9 @@ pub(super) struct ResponseBudget {
     /// By the end of their maximum wait. Each has one turn in its queue.
     waiting: BTreeMap<(MonoTime, RequestId), (QueueId, Place, WaitingResponse)>,
     readers: BTreeMap<ConnId, Reader>,
+    /// The places of the readers that get shortened responses. Every response looks here, so these
+    /// few are kept apart from the many `readers`.
+    kept_places: BTreeMap<ConnId, (QueueId, Place)>,
     /// A slow reader gives up and connects again. A name is only a claim, so it has no effect on an
     /// open connection.
     disconnected: BTreeMap<ReaderName, (MonoTime, ReaderHistory)>,
@@ -157,7 +158,7 @@ impl ResponseBudget {
                 Some((at, history)) if now.since(at) < RECONNECT_TIME => history,
                 _ => ReaderHistory::new(now),
             };
-            Reader { name, history, place: None }
+            Reader { name, history }
         });
         let time = reader.history.on_request(now)?;
 
@@ -175,7 +176,8 @@ impl ResponseBudget {
         bytes: usize,
         default_speed: impl FnOnce() -> Speed,
     ) {
-        let Some(reader) = self.readers.get_mut(&conn).filter(|_| bytes > SMALL_BYTES_MAX) else {
+        let reader = if bytes > SMALL_BYTES_MAX { self.readers.get_mut(&conn) } else { None };
+        let Some(reader) = reader else {
             return self.window.release(conn);
         };
 
@@ -275,8 +277,8 @@ impl ResponseBudget {
         let queue = self.queues.entry(id).or_default();
         queue.turns.remove(&(place, expired.to));
 
-        if let Some(reader) = self.readers.get_mut(&expired.reader) {
-            reader.place = Some((id, place));
+        if self.readers.contains_key(&expired.reader) {
+            self.kept_places.insert(expired.reader, (id, place));
 
             // Otherwise readers could wait for each other's absences in turn, and block the queue
             // although nothing is in flight.
@@ -295,7 +297,7 @@ impl ResponseBudget {
     }
 
     fn take_place(&mut self, conn: ConnId) -> Option<Place> {
-        let (id, place) = self.readers.get_mut(&conn)?.place.take()?;
+        let (id, place) = self.kept_places.remove(&conn)?;
         if let Some(queue) = self.queues.get_mut(&id) {
             queue.absent.remove(&place);
         }
