@@ -86,8 +86,7 @@ impl Cluster {
     fn set_flag(&mut self, name: &'static str, is_on: bool) -> Offset {
         loop {
             for (id, engine) in &mut self.engines {
-                let raft = self.quorum.raft(*id).expect("only running nodes have an engine");
-                engine.submit(raft, CommandId(0), Priority::Admin, SetFlag { name, is_on }, None);
+                engine.submit(CommandId(0), Priority::Admin, SetFlag { name, is_on }, None);
             }
 
             // Every engine responds exactly once, a standby with an error.

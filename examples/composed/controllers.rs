@@ -34,13 +34,12 @@ impl Controllers {
     /// Sends a request to the leader. Without a leader it is lost, and its sender has to retry.
     pub fn send(&mut self, request: Request) -> Option<CommandId> {
         let leader = self.quorum.leader()?;
-        let raft = self.quorum.raft(leader)?;
         let engine = self.engines.get_mut(&leader)?;
 
         self.last_command.0 += 1;
         let command = ControllerCommand::new(request, self.quorum.now());
         let expires_at = command.expires_at();
-        engine.submit(raft, self.last_command, command.priority(), command, expires_at);
+        engine.submit(self.last_command, command.priority(), command, expires_at);
         Some(self.last_command)
     }
 
@@ -92,6 +91,8 @@ impl Controllers {
                     EngineOutput::Response { id, result } => {
                         self.responses.insert(id, result);
                     }
+                    // In real time, give each job a thread of its own.
+                    EngineOutput::Job(job) => job.run(),
                     EngineOutput::Active { .. } => println!("  controller {node} is active"),
                     EngineOutput::Error(error) => eprintln!("  controller {node}: {error}"),
                     EngineOutput::Inactive { .. } | EngineOutput::Stable { .. } => {}

@@ -64,9 +64,7 @@ pub trait ControllerContext: CommandHandler {
     /// A cluster has single-owner topics only if it has finalized the feature for tables. Its
     /// controller must then run
     /// [`run_shard_maintenance`](crate::cluster::ClusterControlManager::run_shard_maintenance) as a
-    /// periodic task, and
-    /// [confirm its leadership](crate::cluster::ClusterControlManager::handle_heartbeat) for
-    /// workers.
+    /// periodic task.
     fn placer(&self) -> &dyn ReplicaPlacer {
         &LabelPlacer
     }

@@ -1,7 +1,7 @@
 //! The decisions of a KRaft controller: which brokers are alive, where replicas go, and who leads.
 //!
-//! A controller turns requests into metadata records. [`QuorumController`] is a complete one, and
-//! Kafka's controller in the `quorate` binary is built around it. You can give it your own replica
+//! A controller turns requests into metadata records. [`QuorumController`] is a complete one: the
+//! `quorate` binary and the simulator run this very type. You can give it your own replica
 //! placer, and your own [`manager`] with requests and replicated tables.
 //!
 //! The controller does no I/O. `quorate-engine` runs it on a replicated log: `RaftEngine` on
@@ -128,6 +128,7 @@ pub use features::feature_upgrade;
 pub use manager_state::ManagerState;
 pub use plugins::Plugins;
 pub use plugins::policy::{AlterConfigPolicy, CreateTopicPolicy, NewTopic, NewTopicReplicas};
+pub use plugins::timer::PluginTime;
 pub use quorate_config::{ConfigKey, ConfigType, Validator};
 pub use quorum_controller::QuorumController;
 pub use quorum_controller::command::{ControllerCommand, RequestContext};
@@ -143,7 +144,8 @@ pub use rejection_log::RejectionLog;
 pub mod __private {
     pub use crate::acls::describe_acls;
     pub use crate::acls::required_operations::{
-        acl_operation_name, cluster_authorization_error, required_cluster_operation,
+        acl_operation_name, cluster_authorization_error, denied_cluster_operation,
+        required_cluster_operation,
     };
     pub use crate::client_quotas::hosts_to_resolve;
     pub use crate::cluster::describe_cluster::{DescribeClusterContext, describe_cluster};
@@ -153,9 +155,8 @@ pub mod __private {
     };
     pub use crate::delegation_tokens::token_secret;
     pub use crate::features::{
-        DOWNGRADE_TO_NEWER_MESSAGE, TablesDisabled, UNKNOWN_UPGRADE_TYPE_MESSAGE,
-        UPGRADE_TO_OLDER_MESSAGE, bootstrap_feature_level, bootstrap_records,
-        check_feature_support, check_tables_enabled, default_feature_levels, due_tables_upgrade,
+        DOWNGRADE_TO_NEWER_MESSAGE, UNKNOWN_UPGRADE_TYPE_MESSAGE, UPGRADE_TO_OLDER_MESSAGE,
+        bootstrap_feature_level, bootstrap_records, check_feature_support, default_feature_levels,
         invalid_feature_update, nodes_in_service, take_kraft_version_update,
     };
     pub use crate::quorum_controller::command::{

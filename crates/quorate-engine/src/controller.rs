@@ -72,7 +72,7 @@ pub trait CommandHandler: ReplicatedState {
     /// The size of a response in bytes. Override this if a small command can have a large response.
     ///
     /// The size counts towards the same limit as [`command_size`](Self::command_size), and towards
-    /// [`Engine::pending_response_bytes`](crate::Engine::pending_response_bytes).
+    /// the [backlog](crate::Log::backlog_bytes).
     fn response_size(response: &Self::Response) -> usize {
         let _ = response;
         0

@@ -23,7 +23,7 @@ use crate::controller::CommandHandler;
 use crate::leader_state::LeaderState;
 use crate::log::Log;
 use crate::output::{CommandError, CommandId, EngineError, EngineOutput, ErrorCause};
-use crate::pending_responses::PendingResponses;
+use crate::pending_responses::{PendingResponse, PendingResponses};
 use crate::round::{JobKind, LeadershipLost, RoundContext};
 use crate::state_machine::DecodedBatch;
 use crate::stats::EngineStats;
@@ -97,7 +97,8 @@ impl<C: CommandHandler> Engine<C> {
     /// Queues a command. Exactly one [`EngineOutput::Response`] with this id follows.
     ///
     /// `expires_at` limits the time in the queue only: once handled, the command waits for its
-    /// commit.
+    /// commit. The responses to commands of [`Priority::Admin`] are linearizable: without records,
+    /// they wait until the log has [confirmed](Log::confirm_leadership) that this node leads.
     pub fn submit(
         &mut self,
         id: CommandId,
@@ -109,16 +110,16 @@ impl<C: CommandHandler> Engine<C> {
         match &self.role {
             EngineRole::Leader(_) => {
                 if self.queue.push(command).is_err() {
-                    self.respond_with_error(id, CommandError::QueueFull);
+                    self.respond(id, Err(CommandError::QueueFull));
                 } else {
                     #[cfg(feature = "tracing")]
                     crate::trace::log_queued(id, priority);
                 }
             }
             EngineRole::Standby | EngineRole::Elected { .. } => {
-                self.respond_with_error(id, CommandError::NotActive)
+                self.respond(id, Err(CommandError::NotActive))
             }
-            EngineRole::Failed => self.respond_with_error(id, CommandError::Failed),
+            EngineRole::Failed => self.respond(id, Err(CommandError::Failed)),
         }
     }
 
@@ -126,7 +127,7 @@ impl<C: CommandHandler> Engine<C> {
     /// end with [`CommandError::Expired`]. A command that was handled already is not affected.
     pub fn cancel(&mut self, is_cancelled: impl Fn(CommandId) -> bool) {
         for command in self.queue.take_if(|command| is_cancelled(command.id)) {
-            self.respond_with_error(command.id, CommandError::Expired);
+            self.respond(command.id, Err(CommandError::Expired));
         }
     }
 
@@ -185,6 +186,26 @@ impl<C: CommandHandler> Engine<C> {
             EngineRole::Leader(leader) => self.end_leadership(*leader),
             EngineRole::Standby | EngineRole::Elected { .. } => {}
             EngineRole::Failed => self.role = EngineRole::Failed,
+        }
+    }
+
+    /// Reports a change of the epoch or its leader, for a log whose leaders begin with a control
+    /// record, as in KRaft. `epoch_start` is the offset of that record if this node leads.
+    pub fn on_leader_changed(&mut self, epoch: Epoch, epoch_start: Option<Offset>) {
+        match epoch_start {
+            // The engine waits until the control record is committed, as in Kafka. Readers of a
+            // stored log take any data record as proof of that commit.
+            Some(Offset(start)) => self.become_leader(epoch, Offset(start.saturating_add(1))),
+            None => self.step_down(),
+        }
+    }
+
+    /// Reports that a majority has confirmed the [reads](crate::Confirmation::AfterRead) up to and
+    /// including `upto`.
+    pub fn on_read_confirmed(&mut self, upto: u64) {
+        if let EngineRole::Leader(leader) = &mut self.role {
+            leader.unconfirmed.on_read_confirmed(upto);
+            self.report_stable_state();
         }
     }
 
@@ -337,6 +358,11 @@ impl<C: CommandHandler> Engine<C> {
     /// When to call [`process`](Self::process) at the latest; a time in the past means at once.
     /// Every input may change it.
     pub fn deadline(&self) -> Option<MonoTime> {
+        let expiry = self.leader_state().and_then(|leader| leader.unconfirmed.deadline());
+        self.next_round().into_iter().chain(expiry).min()
+    }
+
+    fn next_round(&self) -> Option<MonoTime> {
         const AT_ONCE: Option<MonoTime> = Some(MonoTime::ZERO);
 
         match &self.role {
@@ -411,12 +437,6 @@ impl<C: CommandHandler> Engine<C> {
         self.leader_state().map_or(0, |leader| leader.paused_jobs.len())
     }
 
-    /// The total [size](CommandHandler::response_size) of the responses that wait for a commit. A
-    /// [`Log`] can count it for [`is_full`](Log::is_full).
-    pub fn pending_response_bytes(&self) -> usize {
-        self.pending_responses.bytes()
-    }
-
     /// The controller.
     pub fn controller(&self) -> &C {
         &self.controller
@@ -456,12 +476,6 @@ impl<C: CommandHandler> Engine<C> {
             EngineRole::Elected { epoch, .. } => Some(epoch),
             _ => self.leader_state().map(|leader| leader.epoch),
         }
-    }
-
-    /// The latest high watermark that the engine has accepted.
-    #[cfg(feature = "raft")]
-    pub(crate) fn high_watermark(&self) -> Offset {
-        self.high_watermark
     }
 
     /// Steps down, and lets the next round tell the log.
@@ -582,6 +596,7 @@ impl<C: CommandHandler> Engine<C> {
             stats: &mut self.stats,
             now,
             wall_time,
+            confirmation: None,
         };
         if let Err(LeadershipLost) = round.run_round() {
             // The log and the engine must agree on who leads. Otherwise the cluster keeps a
@@ -602,34 +617,46 @@ impl<C: CommandHandler> Engine<C> {
             self.reported_stable_end = end;
             self.outputs.push_back(EngineOutput::Stable { end });
         }
+
         while let Some(ready) = self.pending_responses.pop_ready(end) {
-            self.outputs
-                .push_back(EngineOutput::Response { id: ready.id, result: Ok(ready.response) });
+            let PendingResponse { id, response, bytes, confirmation, .. } = ready;
+            match (confirmation, &mut self.role) {
+                (None, _) => self.respond(id, Ok(response)),
+                (Some(needed), EngineRole::Leader(leader)) => {
+                    leader.unconfirmed.push(self.now, id, response, bytes, needed)
+                }
+                (Some(_), _) => self.respond(id, Err(CommandError::NotActive)),
+            }
+        }
+
+        while let EngineRole::Leader(leader) = &mut self.role
+            && let Some((id, result)) = leader.unconfirmed.pop_ready(self.now, self.high_watermark)
+        {
+            self.respond(id, result);
         }
     }
 
     /// Drops the leader's state and rejects the commands that are not known to be committed.
     fn end_leadership(&mut self, leader: LeaderState<C>) {
         for id in self.pending_responses.take_uncommitted(self.high_watermark) {
-            self.respond_with_error(id, CommandError::OutcomeUnknown);
+            self.respond(id, Err(CommandError::OutcomeUnknown));
         }
 
         // The next leader does not continue a paused command, but may commit its earlier steps.
         for job in leader.paused_jobs {
             if let JobKind::Command(command) = job.kind {
-                self.respond_with_error(command.id, CommandError::OutcomeUnknown);
+                self.respond(command.id, Err(CommandError::OutcomeUnknown));
             }
         }
 
         // These commands have appended nothing, so it is safe to send them to the next leader.
         let queued: Vec<CommandId> = self.queue.drain().map(|command| command.id).collect();
-        for id in queued {
-            self.respond_with_error(id, CommandError::NotActive);
+        for id in leader.unconfirmed.ids().chain(queued) {
+            self.respond(id, Err(CommandError::NotActive));
         }
 
         if leader.is_active {
-            let epoch = leader.epoch;
-            self.outputs.push_back(EngineOutput::Inactive { epoch });
+            self.outputs.push_back(EngineOutput::Inactive { epoch: leader.epoch });
         }
     }
 
@@ -643,15 +670,13 @@ impl<C: CommandHandler> Engine<C> {
 
         // The stable state never advances again, so no pending response would become ready.
         for id in self.pending_responses.take_uncommitted(Offset::ZERO) {
-            self.respond_with_error(id, CommandError::OutcomeUnknown);
+            self.respond(id, Err(CommandError::OutcomeUnknown));
         }
 
-        let error = EngineError::Committed { cause };
-        self.outputs.push_back(EngineOutput::Error(error));
+        self.outputs.push_back(EngineOutput::Error(EngineError::Committed { cause }));
     }
 
-    fn respond_with_error(&mut self, id: CommandId, error: CommandError) {
-        let result = Err(error);
+    fn respond(&mut self, id: CommandId, result: Result<C::Response, CommandError>) {
         self.outputs.push_back(EngineOutput::Response { id, result });
     }
 }
@@ -661,7 +686,7 @@ impl<C: CommandHandler> fmt::Debug for Engine<C> {
         let role = match &self.role {
             EngineRole::Standby => "standby".to_string(),
             EngineRole::Elected { epoch, start } => {
-                format!("elected in epoch {epoch} from {start}")
+                format!("elected in epoch {epoch} at {start}")
             }
             EngineRole::Leader(leader) => format!("leader of epoch {}", leader.epoch),
             EngineRole::Failed => "failed".to_string(),

@@ -15,6 +15,7 @@ use quorate_types::{Epoch, MonoTime, Offset, WallTime};
 use crate::applied_state::AppliedState;
 use crate::controller::CommandHandler;
 use crate::round::Job;
+use crate::unconfirmed_responses::UnconfirmedResponses;
 
 /// For how long heartbeats may delay a task that is due.
 const TASK_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -29,6 +30,7 @@ pub(crate) struct LeaderState<C: CommandHandler> {
     /// The state with every appended record, and those of the current round.
     pub speculative: AppliedState<C>,
     pub soft: C::SoftState,
+    pub unconfirmed: UnconfirmedResponses<C::Response>,
     /// Whether the bootstrap records are appended.
     pub is_active: bool,
     /// The log was full; try again at this time, or when something was committed.
@@ -80,6 +82,7 @@ impl<C: CommandHandler> LeaderState<C> {
             epoch,
             speculative: committed.clone(),
             soft: controller.new_soft_state(committed.latest_state(), now),
+            unconfirmed: UnconfirmedResponses::new(),
             is_active: false,
             blocked_until: None,
             log_end: start,

@@ -123,8 +123,7 @@
 //! 3. Call [`Engine::process`] when the [`Engine::deadline`] is reached.
 //! 4. After each of these calls, call [`Engine::poll`] until it returns `None`. Execute each output
 //!    before the next one.
-//! 5. Pass the responses to commands of [`Priority::Admin`] through [`UnconfirmedResponses`], so
-//!    that a deposed leader does not respond from its stale state.
+//! 5. When a read from [`Log::confirm_leadership`] completes, call [`Engine::on_read_confirmed`].
 //!
 //! # Logging
 //! With the feature `tracing`, the engine logs when a command is queued, appended, applied and
@@ -134,6 +133,7 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod applied_state;
+mod background_job;
 mod command_queue;
 mod config;
 #[cfg(feature = "conformance")]
@@ -158,11 +158,12 @@ mod trace;
 mod unconfirmed_responses;
 
 pub use applied_state::{AppliedState, StateSnapshot};
+pub use background_job::BackgroundJob;
 pub use command_queue::Priority;
 pub use config::EngineConfig;
 pub use controller::CommandHandler;
 pub use engine::Engine;
-pub use log::{Log, LogAppendError};
+pub use log::{Confirmation, Log, LogAppendError};
 pub use memory_log::MemoryLog;
 pub use output::{CommandError, CommandId, EngineError, EngineOutput, ErrorCause};
 pub use proposal::{EarlyReturn, Proposal};
@@ -172,7 +173,6 @@ pub use raft_engine::RaftEngine;
 pub use single_node::SingleNode;
 pub use state_machine::{ApplyError, DecodedBatch, ReplicatedState, TransactionMarker};
 pub use stats::EngineStats;
-pub use unconfirmed_responses::UnconfirmedResponses;
 
 /// Runs the code in the README as a doctest.
 #[cfg(doctest)]

@@ -1,7 +1,7 @@
 //! The trait for the log below the engine. It only orders, replicates and commits batches of
 //! records.
 
-use quorate_types::{Epoch, Offset};
+use quorate_types::{Epoch, NodeId, Offset};
 
 /// A replicated log that this node may append to while it leads.
 ///
@@ -19,12 +19,29 @@ pub trait Log<R> {
     /// Whether too many records wait for the disk or the followers. While this returns `true`,
     /// commands stay in the engine's queue.
     ///
-    /// This is the only form of backpressure, and the engine checks it once before each round.
+    /// The engine checks this once before each round.
     /// After returning `false`, the log must accept all appends of that round, because a refusal
     /// makes the leader resign. A log with a hard limit buffers them until [`flush`](Self::flush).
     fn is_full(&self) -> bool {
         false
     }
+
+    /// The size of the records that wait for the disk or for a majority, if the log knows it. The
+    /// engine handles no command while these records and its waiting responses take 16 MiB.
+    fn backlog_bytes(&self) -> usize {
+        0
+    }
+
+    /// The current voters except this node; `None` if they are not known. A controller refuses a
+    /// change that all voters must support unless it knows them.
+    fn other_voters(&self) -> Option<Vec<NodeId>> {
+        None
+    }
+
+    /// Begins to check that this node still leads, because a deposed leader must neither respond
+    /// from its stale state nor renew a lease. The engine calls this at most once in a round, for
+    /// responses that no commit would confirm.
+    fn confirm_leadership(&mut self) -> Confirmation;
 
     /// Appends `batches`, none of them empty, at `base`, the log's end: all of them or none.
     ///
@@ -62,6 +79,18 @@ impl<R, L: Log<R> + ?Sized> Log<R> for &mut L {
         (**self).is_full()
     }
 
+    fn backlog_bytes(&self) -> usize {
+        (**self).backlog_bytes()
+    }
+
+    fn other_voters(&self) -> Option<Vec<NodeId>> {
+        (**self).other_voters()
+    }
+
+    fn confirm_leadership(&mut self) -> Confirmation {
+        (**self).confirm_leadership()
+    }
+
     fn append(
         &mut self,
         epoch: Epoch,
@@ -78,6 +107,24 @@ impl<R, L: Log<R> + ?Sized> Log<R> for &mut L {
     fn resign(&mut self, epoch: Epoch) {
         (**self).resign(epoch);
     }
+}
+
+/// When a [`Log`] has confirmed that this node still leads (Raft, section 8).
+///
+/// A response that is not confirmed within 5 s fails with
+/// [`NotActive`](crate::CommandError::NotActive).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Confirmation {
+    /// After a linearizable read (a *read index*) that begins now or later. Number the reads in
+    /// ascending order, and pass the number to
+    /// [`Engine::on_read_confirmed`](crate::Engine::on_read_confirmed) when a majority has
+    /// responded. The next commit confirms the leadership too.
+    AfterRead(u64),
+    /// After the commit of the next record. This suits a log without reads, if the controller
+    /// writes regularly.
+    AfterCommit,
+    /// At once. This is correct only if no other node can lead the log.
+    Immediate,
 }
 
 /// The reason why a log rejected an append.

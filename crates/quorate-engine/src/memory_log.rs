@@ -1,8 +1,8 @@
 //! A [`Log`] in memory.
 
-use quorate_types::{Epoch, Offset, WallTime};
+use quorate_types::{Epoch, NodeId, Offset, WallTime};
 
-use crate::log::{Log, LogAppendError};
+use crate::log::{Confirmation, Log, LogAppendError};
 use crate::state_machine::DecodedBatch;
 
 /// A log of a single node in memory, for tests and examples.
@@ -17,6 +17,8 @@ pub struct MemoryLog<R> {
     pub wall_time: WallTime,
     /// How many records one batch may have.
     pub max_batch_records: usize,
+    /// The result of [`Log::other_voters`]. By default this node is the only voter.
+    pub other_voters: Option<Vec<NodeId>>,
 }
 
 impl<R: Clone> MemoryLog<R> {
@@ -28,6 +30,7 @@ impl<R: Clone> MemoryLog<R> {
             is_leader: false,
             wall_time: WallTime(0),
             max_batch_records: usize::MAX,
+            other_voters: Some(Vec::new()),
         }
     }
 
@@ -116,6 +119,14 @@ impl<R: Clone> Log<R> for MemoryLog<R> {
             self.batches.push(batch);
         }
         Ok(())
+    }
+
+    fn other_voters(&self) -> Option<Vec<NodeId>> {
+        self.other_voters.clone()
+    }
+
+    fn confirm_leadership(&mut self) -> Confirmation {
+        Confirmation::Immediate
     }
 
     fn resign(&mut self, epoch: Epoch) {

@@ -2,6 +2,7 @@
 
 use quorate_types::{Epoch, Offset, Panic};
 
+use crate::BackgroundJob;
 use crate::state_machine::ApplyError;
 
 /// Identifies a submitted command and its one response.
@@ -40,6 +41,8 @@ pub enum EngineOutput<R, E> {
         /// The epoch that it led.
         epoch: Epoch,
     },
+    /// Work that you must run outside the event loop.
+    Job(BackgroundJob),
     /// An error that an operator should see.
     Error(EngineError<E>),
 }

@@ -10,12 +10,14 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_types::Offset;
 
 use crate::output::CommandId;
+use crate::unconfirmed_responses::NeededConfirmation;
 
 #[derive(Debug)]
 pub(crate) struct PendingResponse<R> {
     pub id: CommandId,
     pub response: R,
-    bytes: usize,
+    pub bytes: usize,
+    pub confirmation: Option<NeededConfirmation>,
     /// The response waits for everything before this offset.
     wait_for: Offset,
     /// The begin of the open transaction in which the response was made.
@@ -46,6 +48,7 @@ impl<R> PendingResponses<R> {
         bytes: usize,
         wait_for: Offset,
         transaction: Option<Offset>,
+        confirmation: Option<NeededConfirmation>,
     ) {
         debug_assert!(transaction < Some(wait_for), "a response can precede its transaction");
         debug_assert!(
@@ -58,6 +61,7 @@ impl<R> PendingResponses<R> {
             id,
             response,
             bytes,
+            confirmation,
             wait_for,
             transaction_start_offset: transaction,
         });

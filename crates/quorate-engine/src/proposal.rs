@@ -8,11 +8,12 @@
 use std::any::Any;
 use std::fmt::Display;
 
-use quorate_types::{Epoch, MonoTime, Offset, Panic, Rng, WallTime};
+use quorate_types::{Epoch, MonoTime, NodeId, Offset, Panic, Rng, WallTime};
 
 use crate::applied_state::AppliedState;
 use crate::controller::CommandHandler;
 use crate::state_machine::ApplyError;
+use crate::{BackgroundJob, Log};
 
 /// Ends a command early: it failed ([`Proposal::push`]) or continues in a later round
 /// ([`Proposal::pause`]). The proposal remembers the reason; the controller passes this on with
@@ -59,6 +60,7 @@ pub(crate) struct ProposalContext<'a, C: CommandHandler> {
     pub stable_state_behind_steps: Option<&'a C::State>,
     pub soft: &'a mut C::SoftState,
     pub rng: &'a mut Rng,
+    pub log: &'a dyn Log<C::Record>,
     pub now: MonoTime,
     pub wall_time: WallTime,
     pub epoch: Epoch,
@@ -79,6 +81,10 @@ pub(crate) struct ProposalResult<R, E> {
     pub dry_run: bool,
     /// Whether the response need not wait for earlier records.
     pub can_respond_early: bool,
+    pub needs_confirmation: bool,
+    pub background_jobs: Vec<BackgroundJob>,
+    /// A panic that the command has caught, and responds to.
+    pub caught_panic: Option<Panic>,
     pub early_return_reason: Option<EarlyReturnReason<E>>,
 }
 
@@ -90,6 +96,9 @@ impl<R, E> Default for ProposalResult<R, E> {
             allow_split: false,
             dry_run: false,
             can_respond_early: false,
+            needs_confirmation: false,
+            background_jobs: Vec::new(),
+            caught_panic: None,
             early_return_reason: None,
         }
     }
@@ -216,6 +225,31 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         if let Some(stable) = self.context.stable_state_behind_steps {
             self.result.can_respond_early = is_valid(stable, self.state());
         }
+    }
+
+    /// Holds the response back until the log has [confirmed](Log::confirm_leadership) that this
+    /// node still leads, for example because the response renews a lease. Commands of
+    /// [`Priority::Admin`](crate::Priority::Admin) always wait for that.
+    pub fn require_confirmation(&mut self) {
+        self.result.needs_confirmation = true;
+    }
+
+    /// Hands `work` to the driver as a [`BackgroundJob`], also if this proposal fails.
+    pub fn spawn(&mut self, work: impl FnOnce() + Send + 'static) {
+        self.result.background_jobs.push(BackgroundJob::new(Box::new(work)));
+    }
+
+    /// Reports a panic that this command has caught in order to tell its client. The engine drops
+    /// the records and outputs an error, as for any panic, but sends the command's response.
+    pub fn report_panic(&mut self, panic: Panic) {
+        self.result.dry_run = true;
+        self.result.early_return_reason = None;
+        self.result.caught_panic = Some(panic);
+    }
+
+    /// The [voters except this node](Log::other_voters), if the log knows them.
+    pub fn other_voters(&self) -> Option<Vec<NodeId>> {
+        self.context.log.other_voters()
     }
 
     /// Mutable access to the soft state. The engine does not undo such changes if the command

@@ -24,12 +24,17 @@ use crate::command_queue::{CommandQueue, Priority, QueuedCommand};
 use crate::config::EngineConfig;
 use crate::controller::CommandHandler;
 use crate::leader_state::LeaderState;
-use crate::log::{Log, LogAppendError};
+use crate::log::{Confirmation, Log, LogAppendError};
 use crate::output::{CommandError, CommandId, EngineError, EngineOutput, ErrorCause};
 use crate::pending_responses::PendingResponses;
 use crate::proposal::{EarlyReturnReason, Progress, Proposal, ProposalContext, ProposalResult};
 use crate::state_machine::{ReplicatedState, TransactionMarker};
 use crate::stats::EngineStats;
+use crate::unconfirmed_responses::NeededConfirmation;
+
+/// No command is handled while this many bytes of records and responses wait for the disk or for a
+/// majority. Followers fetch about 1 MiB at a time, so more would only delay the commits.
+const MAX_BACKLOG_BYTES: usize = 16 << 20;
 
 /// The largest initial capacity for the records of a step, whose limit may be `usize::MAX`.
 const MAX_RESERVED_RECORDS: usize = 10_000;
@@ -48,6 +53,8 @@ pub(crate) struct RoundContext<'a, C: CommandHandler> {
     pub stats: &'a mut EngineStats,
     pub now: MonoTime,
     pub wall_time: WallTime,
+    /// All responses of a round share one confirmation.
+    pub confirmation: Option<Confirmation>,
 }
 
 /// This node cannot continue as leader: the log rejected an append, or the controller failed.
@@ -57,6 +64,8 @@ pub(crate) struct LeadershipLost;
 pub(crate) struct Job<C: CommandHandler> {
     pub kind: JobKind<C>,
     progress: Option<Progress>,
+    /// The end of the log before the round of the first step. A command had arrived by then.
+    log_end: Offset,
 }
 
 pub(crate) enum JobKind<C: CommandHandler> {
@@ -115,12 +124,6 @@ impl<C: CommandHandler> RoundProgress<C> {
         if let Some(JobOutcome::Response(response)) = outcome {
             self.bytes += C::response_size(response);
         }
-    }
-}
-
-impl<C: CommandHandler> From<JobKind<C>> for Job<C> {
-    fn from(kind: JobKind<C>) -> Job<C> {
-        Job { kind, progress: None }
     }
 }
 
@@ -184,9 +187,11 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             return true;
         }
 
+        let response_bytes = self.pending_responses.bytes() + self.leader.unconfirmed.bytes();
+        let backlog_bytes = self.log.backlog_bytes().saturating_add(response_bytes);
         let until = &mut self.leader.blocked_until;
         if until.is_none_or(|until| until <= self.now) {
-            *until = if self.log.is_full() {
+            *until = if self.log.is_full() || backlog_bytes >= MAX_BACKLOG_BYTES {
                 Some(self.now + self.config.log_full_backoff)
             } else {
                 None
@@ -199,12 +204,13 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         // A command that starts in this round runs its second step in a later one.
         let can_run_step = self.leader.can_run_step(self.config.max_uncommitted_steps);
 
+        let log_end = self.leader.speculative.end();
         while let Some(kind) = self.next_job(round) {
             self.record_job_start(&kind);
             if let JobKind::Command(command) = &kind {
                 round.bytes += C::command_size(&command.command);
             }
-            self.run_controller_job(round, kind.into())?;
+            self.run_controller_job(round, Job { kind, progress: None, log_end })?;
         }
 
         if can_run_step && let Some(job) = self.leader.paused_jobs.pop_front() {
@@ -291,8 +297,16 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             Err(cause) => return self.fail_job(round, job.kind, cause),
         };
 
+        let has_panicked = proposal.caught_panic.is_some();
+        if let Some(cause) = proposal.caught_panic.take().map(ErrorCause::Panicked) {
+            let JobKind::Command(QueuedCommand { id, .. }) = job.kind else {
+                return self.fail_job(round, job.kind, cause);
+            };
+            self.report_error(EngineError::Command { epoch: self.leader.epoch, id, cause });
+        }
+
         // The records of a dry run were applied when they were pushed.
-        if proposal.dry_run && !proposal.records.is_empty() {
+        if has_panicked || (proposal.dry_run && !proposal.records.is_empty()) {
             self.undo_proposal(round);
             round.dry_run_records += proposal.records.len();
             proposal.records.clear();
@@ -343,6 +357,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             stable_state_behind_steps: has_uncommitted_steps.then_some(self.stable_state),
             soft: &mut self.leader.soft,
             rng: self.rng,
+            log: self.log,
             now: self.now,
             wall_time: self.wall_time,
             epoch: self.leader.epoch,
@@ -375,6 +390,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             Err(panic) => Err(proposal.fail_with_panic(panic)),
         };
 
+        self.outputs.extend(result.background_jobs.drain(..).map(EngineOutput::Job));
         round.add_result_sizes(&job.kind, &result.records, outcome.as_ref().ok());
 
         // The proposal's reason overrides the result, because the controller may have ignored a
@@ -569,13 +585,25 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         // A command always waits for its own records, which an earlier step may have appended.
         let responds_early = proposal.can_respond_early && !has_records && job.progress.is_none();
 
+        // The commit of a record that is newer than the command confirms the leadership anyway.
+        let awaits_newer_record = end > job.log_end && !responds_early;
+        let confirmation = match (&job.kind, &outcome) {
+            (JobKind::Command(command), JobOutcome::Response(_))
+                if !awaits_newer_record
+                    && (command.priority == Priority::Admin || proposal.needs_confirmation) =>
+            {
+                self.begin_confirmation(job.log_end)
+            }
+            _ => None,
+        };
+
         match (job.kind, outcome) {
             (kind, JobOutcome::Paused(progress)) => {
                 if has_records {
                     self.leader.on_step_appended(self.now, end);
                 }
                 let progress = Some(progress);
-                self.leader.paused_jobs.push_back(Job { kind, progress });
+                self.leader.paused_jobs.push_back(Job { kind, progress, log_end: job.log_end });
             }
 
             (_, JobOutcome::Bootstrapped) => {
@@ -588,18 +616,44 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             }
 
             (JobKind::Command(command), JobOutcome::Response(response)) if responds_early => {
-                let result = Ok(response);
-                self.outputs.push_back(EngineOutput::Response { id: command.id, result });
+                let id = command.id;
+                match confirmation {
+                    Some(needed) => {
+                        let bytes = C::response_size(&response);
+                        self.leader.unconfirmed.push(self.now, id, response, bytes, needed);
+                    }
+                    None => {
+                        self.outputs.push_back(EngineOutput::Response { id, result: Ok(response) })
+                    }
+                }
             }
             (JobKind::Command(command), JobOutcome::Response(response)) => {
                 // A command without records also waits for `end`: its response reveals the
                 // speculative state, which a change of leader can still discard.
                 let transaction = self.leader.speculative.transaction_start_offset();
                 let bytes = C::response_size(&response);
-                self.pending_responses.push(command.id, response, bytes, end, transaction);
+                let id = command.id;
+                self.pending_responses.push(id, response, bytes, end, transaction, confirmation);
             }
             _ => {}
         }
+    }
+
+    /// Returns `None` if the leadership is confirmed already.
+    fn begin_confirmation(&mut self, log_end: Offset) -> Option<NeededConfirmation> {
+        let begin = || match self.log.confirm_leadership() {
+            Confirmation::AfterRead(read) if !self.leader.unconfirmed.on_read_started(read) => {
+                Confirmation::AfterCommit
+            }
+            confirmation => confirmation,
+        };
+
+        let read = match *self.confirmation.get_or_insert_with(begin) {
+            Confirmation::AfterRead(read) => Some(read),
+            Confirmation::AfterCommit => None,
+            Confirmation::Immediate => return None,
+        };
+        Some(NeededConfirmation { log_end, read })
     }
 
     fn respond_with_error(&mut self, id: CommandId, error: CommandError) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_types::{MonoTime, Offset, Rng, WallTime};
 
+use crate::BackgroundJob;
 use crate::command_queue::Priority;
 use crate::config::EngineConfig;
 use crate::controller::CommandHandler;
@@ -12,8 +13,8 @@ use crate::engine::Engine;
 use crate::memory_log::MemoryLog;
 use crate::output::{CommandError, CommandId, EngineError, EngineOutput};
 
-/// An active [`Engine`] over a [`MemoryLog`] whose appends are committed at once. Needs the feature
-/// `test-util`.
+/// An active [`Engine`] over a [`MemoryLog`] whose appends are committed at once. It also runs
+/// each [`BackgroundJob`] at once. Needs the feature `test-util`.
 ///
 /// ```
 /// # use quorate_engine::{CommandHandler, EarlyReturn, Proposal, SingleNode, ReplicatedState};
@@ -76,6 +77,8 @@ pub struct SingleNode<C: CommandHandler> {
     /// Responses that were not taken yet.
     responses: BTreeMap<CommandId, Result<C::Response, CommandError>>,
     errors: Vec<EngineError<C::Error>>,
+    /// `None` while jobs run at once.
+    held_jobs: Option<Vec<BackgroundJob>>,
 }
 
 impl<C: CommandHandler> SingleNode<C> {
@@ -98,6 +101,7 @@ impl<C: CommandHandler> SingleNode<C> {
             last_id: 0,
             responses: BTreeMap::new(),
             errors: Vec::new(),
+            held_jobs: None,
         };
         node.become_leader();
         node
@@ -276,6 +280,17 @@ impl<C: CommandHandler> SingleNode<C> {
         &self.log
     }
 
+    /// The log, to change its limit or its voters.
+    pub fn log_mut(&mut self) -> &mut MemoryLog<C::Record> {
+        &mut self.log
+    }
+
+    /// From the first call on, jobs are added to the returned list instead of being run. A test can
+    /// then delay or drop them.
+    pub fn hold_jobs(&mut self) -> &mut Vec<BackgroundJob> {
+        self.held_jobs.get_or_insert_default()
+    }
+
     fn become_leader(&mut self) {
         let (epoch, start) = self.log.become_leader();
         let from = self.engine.next_apply_offset().unwrap_or(self.log.end());
@@ -302,6 +317,10 @@ impl<C: CommandHandler> SingleNode<C> {
                     self.responses.insert(id, result);
                 }
                 EngineOutput::Error(error) => self.errors.push(error),
+                EngineOutput::Job(job) => match &mut self.held_jobs {
+                    Some(held) => held.push(job),
+                    None => job.run(),
+                },
                 _ => {}
             }
         }

@@ -240,7 +240,7 @@ pub enum NodeOutput {
         conn: ConnId,
     },
     /// Run a computation on a thread of its own. Nothing is reported.
-    Compute(Computation),
+    Compute(quorate_engine::BackgroundJob),
     /// Execute a disk job.
     Disk(DiskJob),
     /// The node has stopped. No more outputs follow.
@@ -248,16 +248,6 @@ pub enum NodeOutput {
         /// The error that stopped it, if there was one.
         fault: Option<NodeFailure>,
     },
-}
-
-/// Work without I/O that takes too long for the event loop. It may be a user's code that never
-/// returns, so nothing may wait for its thread. It passes its result to the node by itself.
-pub struct Computation(pub Box<dyn FnOnce() + Send>);
-
-impl std::fmt::Debug for Computation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Computation")
-    }
 }
 
 /// An error that stops a node. Its text is for the operator.

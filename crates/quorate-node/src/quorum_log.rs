@@ -3,10 +3,10 @@
 use std::marker::PhantomData;
 use std::ops::Range;
 
-use quorate_engine::{Log, LogAppendError};
+use quorate_engine::{Confirmation, Log, LogAppendError};
 use quorate_protocol::batch::{MAX_BATCH_BYTES, data_batch_size};
 use quorate_protocol::codec::Writer;
-use quorate_types::{Epoch, Offset};
+use quorate_types::{Epoch, NodeId, Offset};
 
 use crate::io::Now;
 use crate::quorum::Quorum;
@@ -26,8 +26,8 @@ pub(crate) struct QuorumLog<'a, C> {
     /// The place of each record in `buffer`.
     records: Vec<Range<usize>>,
     batches: Vec<PendingBatch>,
-    /// Whether the replica holds so much in memory that no command may be handled.
-    pub(crate) is_backlog_full: bool,
+    /// The size of the earlier records that wait for the disk or for a majority.
+    pub(crate) backlog_bytes: usize,
     /// The size of the records that were appended to Raft.
     pub(crate) appended_bytes: usize,
     codec: PhantomData<C>,
@@ -50,7 +50,7 @@ impl<'a, C: Codec> QuorumLog<'a, C> {
             buffer: Writer::default(),
             records: Vec::new(),
             batches: Vec::new(),
-            is_backlog_full: false,
+            backlog_bytes: 0,
             appended_bytes: 0,
             codec: PhantomData,
         }
@@ -106,7 +106,23 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
     }
 
     fn is_full(&self) -> bool {
-        self.is_backlog_full || self.quorum.raft().is_full()
+        self.quorum.raft().is_full()
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        self.backlog_bytes
+    }
+
+    fn other_voters(&self) -> Option<Vec<NodeId>> {
+        let own_id = self.quorum.config().raft.local.id;
+        Some(self.quorum.raft().voters().ids().filter(|id| *id != own_id).collect())
+    }
+
+    fn confirm_leadership(&mut self) -> Confirmation {
+        match self.quorum.begin_linearizable_read(self.now) {
+            Some(read) => Confirmation::AfterRead(read.0),
+            None => Confirmation::AfterCommit,
+        }
     }
 
     fn append(
@@ -166,24 +182,24 @@ mod tests {
     use quorate_engine::{CommandHandler, DecodedBatch, EarlyReturn, Proposal, ReplicatedState};
     use quorate_protocol::batch::BatchView;
     use quorate_protocol::codec::Sink;
+    use quorate_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+    use quorate_protocol::messages::{Request, Response};
     use quorate_protocol::snapshot::SnapshotHeader;
     use quorate_raft::{Config, Role};
     use quorate_storage::vfs::MemVfs;
     use quorate_storage::{LogConfig, MetadataLog};
-    use quorate_types::{MonoTime, NodeId, OffsetAndEpoch, ReplicaKey, Rng, VoterSet, WallTime};
+    use quorate_types::{
+        MonoTime, NodeId, OffsetAndEpoch, ReplicaKey, Rng, Uuid, VoterSet, WallTime,
+    };
 
     use super::*;
     use crate::connection_pool::ConnIdAllocator;
     use crate::disk::{DiskJob, DiskWorker};
     use crate::io::{NodeInput, NodeOutput};
-    use crate::quorum::RequestInfo;
-    use crate::quorum::{CommittedRead, QuorumConfig, QuorumEvent};
+    use crate::quorum::{CommittedRead, QuorumConfig, QuorumEvent, RequestInfo};
     use crate::replica::{CodecError, LoadedState, decode_batches};
     use crate::snapshots::{SnapshotConfig, SnapshotContent};
     use crate::startup;
-    use quorate_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
-    use quorate_protocol::messages::{Request, Response};
-    use quorate_types::Uuid;
 
     quorate_engine::log_tests!(SingleVoter::new(1 << 20));
 

@@ -12,12 +12,11 @@
 //! The state is published before the responses that depend on it.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_engine::{
-    CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig, EngineError,
-    EngineOutput, Priority, ReplicatedState, UnconfirmedResponses,
+    BackgroundJob, CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig,
+    EngineError, EngineOutput, ReplicatedState,
 };
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::codec::Sink;
@@ -40,13 +39,6 @@ use crate::storage_monitor::StorageMonitor;
 
 /// Bytes of committed batches that are applied per round: some thousand records.
 const APPLY_BYTES: usize = 128 * 1024;
-
-/// No command is handled while this many bytes of records and responses wait for the disk or for a
-/// majority. Followers fetch 1 MiB at a time, so more would only delay the commits.
-const BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
-
-/// How long a response may wait for its confirmation while the backlog is full.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stores the records and snapshots of a state machine.
 pub trait Codec {
@@ -188,6 +180,8 @@ pub enum ReplicaEvent<C: CommandHandler> {
     Peer(NodeEvent),
     /// A problem that an operator should look at. The node continues.
     Warning(String),
+    /// The controller has work for another thread.
+    Job(BackgroundJob),
     /// The engine has reported an error.
     EngineError(EngineError<C::Error>),
     /// An error that stops the node.
@@ -200,9 +194,8 @@ pub enum ReplicaEvent<C: CommandHandler> {
 pub struct Replica<C: Codec> {
     /// The replica's part in the quorum.
     pub quorum: Quorum,
-    /// The engine, which runs the controller. Commands go through [`Replica::submit`].
+    /// The engine, which runs the controller.
     pub engine: Engine<C::Handler>,
-    unconfirmed_responses: UnconfirmedResponses<<C::Handler as CommandHandler>::Response>,
     storage_monitor: StorageMonitor,
     append_backlog: AppendBacklog,
     snapshot_loader: Option<C::SnapshotLoader>,
@@ -238,7 +231,6 @@ impl<C: Codec> Replica<C> {
             quorum: Quorum::new(quorum, recovered, rng.fork(), now, conn_ids)?,
             engine: Engine::new(controller, rng.fork(), engine),
             storage_monitor: StorageMonitor::new(now.mono),
-            unconfirmed_responses: UnconfirmedResponses::new(C::Handler::response_size),
             append_backlog: AppendBacklog::default(),
             snapshot_loader: None,
             published_end: Offset::ZERO,
@@ -249,32 +241,6 @@ impl<C: Codec> Replica<C> {
             is_state_unsupported: false,
             events: VecDeque::new(),
         })
-    }
-
-    /// Queues a command; see [`Engine::submit`]. Exactly one [`ReplicaEvent::CommandResponse`]
-    /// follows.
-    ///
-    /// With [`Priority::Admin`] the controller's responses are linearizable: one without records
-    /// waits until a majority has confirmed that this replica still leads. A [`CommandError`] and
-    /// the responses of other priorities do not wait, so they may come from a replaced leader.
-    pub fn submit(
-        &mut self,
-        id: CommandId,
-        priority: Priority,
-        command: <C::Handler as CommandHandler>::Command,
-        expires_at: Option<MonoTime>,
-    ) {
-        if priority == Priority::Admin {
-            self.require_confirmation(id);
-        }
-        self.engine.submit(id, priority, command, expires_at);
-    }
-
-    /// Lets the response to a command of any priority wait until a majority has confirmed that this
-    /// replica still leads. Call it before the command is submitted.
-    pub fn require_confirmation(&mut self, id: CommandId) {
-        // The caller and `submit` may both register the same command.
-        let _ = self.unconfirmed_responses.on_command(id, self.quorum.raft().log_end());
     }
 
     /// Handles the result of a disk job, or an input of a connection to a peer. Others are ignored.
@@ -319,7 +285,7 @@ impl<C: Codec> Replica<C> {
                 self.events.push_back(ReplicaEvent::Fatal(failure));
                 return true;
             }
-            has_progressed |= self.run_engine(now);
+            self.run_engine(now);
         }
         has_progressed |= self.process_engine_outputs(now);
 
@@ -362,36 +328,18 @@ impl<C: Codec> Replica<C> {
         C::check_state(self.engine.controller(), self.engine.state(), is_caught_up)
     }
 
-    /// Runs a round of the engine, in which it handles commands unless the backlog is full. Returns
-    /// whether responses have expired.
-    fn run_engine(&mut self, now: Now) -> bool {
+    /// Runs a round of the engine, in which it handles commands unless the backlog is full.
+    fn run_engine(&mut self, now: Now) {
         let raft = self.quorum.raft();
         let committed = raft.high_watermark().unwrap_or_default();
         self.append_backlog.remove_before(committed.min(raft.durable_end()));
 
-        // A leader that gets fetches but cannot connect to the voters confirms no read. Only a
-        // commit would confirm these responses then, so they must not block all commands for ever.
-        let event_count = self.events.len();
-        while self.is_backlog_full()
-            && let Some(id) = self.unconfirmed_responses.pop_expired(now.mono, CONFIRMATION_TIMEOUT)
-        {
-            let result = Err(CommandError::NotActive);
-            self.events.push_back(ReplicaEvent::CommandResponse { id, result });
-        }
-
-        let is_backlog_full = self.is_backlog_full();
         let mut log = QuorumLog::<C>::new(&mut self.quorum, now);
-        log.is_backlog_full = is_backlog_full;
+        log.backlog_bytes = self.append_backlog.bytes();
         self.engine.process(now.mono, now.wall, &mut log);
 
         let appended_bytes = log.appended_bytes;
         self.append_backlog.add(self.quorum.raft().log_end(), appended_bytes);
-        self.events.len() > event_count
-    }
-
-    fn is_backlog_full(&self) -> bool {
-        let responses = self.engine.pending_response_bytes() + self.unconfirmed_responses.bytes();
-        self.append_backlog.bytes() + responses >= BACKLOG_BYTES_MAX
     }
 
     /// Processes the events of the quorum. Returns whether there were any.
@@ -407,36 +355,21 @@ impl<C: Codec> Replica<C> {
                     self.engine.update_high_watermark(offset);
                     // Clients get their responses before the followers learn of the commit.
                     self.process_engine_outputs(now);
-                    self.push_confirmed_responses();
                     ReplicaEvent::HighWatermark(offset)
                 }
                 QuorumEvent::Leader { epoch, leader, epoch_start } => {
-                    // A leading engine takes each high watermark for the commit of its own records.
-                    // So it has to step down before it sees one of another leader.
-                    match epoch_start {
-                        // The engine waits until the first record of the epoch is committed, as in
-                        // Kafka. A data record thus proves that commit
-                        // (`EpochHistory::committed_end`).
-                        Some(start) => self.engine.become_leader(epoch, start + 1),
-                        None => self.engine.step_down(),
-                    }
+                    self.engine.on_leader_changed(epoch, epoch_start);
 
                     // Another leader may replace these records, and their offsets may never be
                     // committed.
                     self.append_backlog = AppendBacklog::default();
-
-                    // The reads that would confirm these responses have failed with the epoch.
-                    for id in self.unconfirmed_responses.drain() {
-                        let result = Err(CommandError::NotActive);
-                        self.events.push_back(ReplicaEvent::CommandResponse { id, result });
-                    }
                     ReplicaEvent::Leader { epoch, leader }
                 }
                 // `apply_committed` continues reading.
                 QuorumEvent::ReadReady => continue,
                 QuorumEvent::ReadConfirmed { upto, end } => {
-                    self.unconfirmed_responses.on_read_confirmed(upto.0);
-                    self.push_confirmed_responses();
+                    self.engine.on_read_confirmed(upto.0);
+                    self.process_engine_outputs(now);
                     ReplicaEvent::ReadConfirmed { upto, end }
                 }
                 QuorumEvent::SnapshotWritten(id) => ReplicaEvent::SnapshotWritten(id),
@@ -448,13 +381,6 @@ impl<C: Codec> Replica<C> {
             self.events.push_back(event);
         }
         any
-    }
-
-    fn push_confirmed_responses(&mut self) {
-        let stable_end = self.engine.stable_end();
-        while let Some((id, response)) = self.unconfirmed_responses.pop_confirmed(stable_end) {
-            self.events.push_back(ReplicaEvent::CommandResponse { id, result: Ok(response) });
-        }
     }
 
     /// Whether a standby has committed batches, and something to write or send first.
@@ -518,15 +444,9 @@ impl<C: Codec> Replica<C> {
                     if let Some(response) = self.engine.take_dropped_response(id) {
                         self.events.push_back(ReplicaEvent::ResponseDropped { id, response });
                     }
-
-                    let stable_end = self.engine.stable_end();
-                    let begin_read = || self.quorum.begin_linearizable_read(now).map(|id| id.0);
-                    let responses = &mut self.unconfirmed_responses;
-                    match responses.on_result(now.mono, id, result, stable_end, begin_read) {
-                        Some(result) => ReplicaEvent::CommandResponse { id, result },
-                        None => continue,
-                    }
+                    ReplicaEvent::CommandResponse { id, result }
                 }
+                EngineOutput::Job(job) => ReplicaEvent::Job(job),
                 EngineOutput::Active { epoch } => ReplicaEvent::Active { epoch },
                 EngineOutput::Inactive { .. } => ReplicaEvent::Inactive,
                 EngineOutput::Error(error) => ReplicaEvent::EngineError(error),

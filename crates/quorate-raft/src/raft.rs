@@ -214,6 +214,11 @@ impl<P> Raft<P> {
         self.deadline
     }
 
+    /// The id of this node.
+    pub fn id(&self) -> NodeId {
+        self.config.local.id
+    }
+
     /// The current epoch, which is the largest epoch that this node has accepted.
     pub fn epoch(&self) -> Epoch {
         self.election.epoch

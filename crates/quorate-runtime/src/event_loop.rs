@@ -235,9 +235,9 @@ impl<N: Node> EventLoop<N> {
                 }
 
                 // The thread is never joined, because a user's code may hang. If it cannot start,
-                // the node finds the computation dropped.
-                NodeOutput::Compute(computation) => {
-                    drop(spawn_thread("quorate-compute".to_owned(), computation.0));
+                // the node finds the job dropped.
+                NodeOutput::Compute(job) => {
+                    drop(spawn_thread("quorate-compute".to_owned(), || job.run()));
                 }
 
                 NodeOutput::Disk(job) => {

@@ -263,7 +263,7 @@ impl<S: StateMachine> ServiceMember<S> {
                 // A retry that waits for longer than its client could find its first attempt
                 // forgotten.
                 let expires_at = now.mono + REQUEST_TIMEOUT_MAX;
-                self.replica.submit(command, Priority::Admin, request, Some(expires_at));
+                self.replica.engine.submit(command, Priority::Admin, request, Some(expires_at));
             }
             Some(ClientRequest::Read) => match self.replica.quorum.begin_linearizable_read(now) {
                 Some(id) => drop(self.pending_reads.insert(id, to)),
@@ -360,6 +360,7 @@ impl<S: StateMachine> ServiceMember<S> {
 
                 ReplicaEvent::HighWatermark(_) | ReplicaEvent::ResponseDropped { .. } => {}
                 ReplicaEvent::Active { epoch } => self.report_event(NodeEvent::Active { epoch }),
+                ReplicaEvent::Job(job) => self.outputs.push_back(NodeOutput::Compute(job)),
                 ReplicaEvent::Inactive => self.report_event(NodeEvent::Inactive),
                 ReplicaEvent::SnapshotLoaded(id) => {
                     self.report_event(NodeEvent::SnapshotLoaded { id })

@@ -503,7 +503,7 @@ impl<C: SimulatedCluster> Simulation<C> {
             NodeOutput::Close { conn } => self.close(Socket { machine: id, pid, conn }),
 
             // The node sees the result at its next timer, so other inputs can come between.
-            NodeOutput::Compute(computation) => (computation.0)(),
+            NodeOutput::Compute(job) => job.run(),
 
             NodeOutput::Disk(job) => {
                 if self.history.is_traced()

@@ -10,6 +10,8 @@ use std::cell::RefCell;
 use std::fmt;
 use std::panic::{self, AssertUnwindSafe, PanicHookInfo};
 
+const BACKTRACE_HEADING: &str = "\nstack backtrace:\n";
+
 thread_local! {
     /// The panic that the hook has recorded, while this thread is in `catch_panic`.
     static CAUGHT_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
@@ -18,6 +20,13 @@ thread_local! {
 /// A caught panic: its message and, after [`silence_caught_panics`], its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Panic(String);
+
+impl Panic {
+    /// The text without a backtrace, which is for the operator and not for a client.
+    pub fn summary(&self) -> String {
+        format!("panicked{}", self.0.split(BACKTRACE_HEADING).next().unwrap_or_default())
+    }
+}
 
 impl fmt::Display for Panic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -74,7 +83,7 @@ fn describe_panic(info: &PanicHookInfo<'_>) -> String {
     let mut text = format!("{place}: {}", panic_message(info.payload()));
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
-        text.push_str(&format!("\n{backtrace}"));
+        text.push_str(&format!("{BACKTRACE_HEADING}{backtrace}"));
     }
     text
 }

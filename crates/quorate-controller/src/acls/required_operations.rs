@@ -1,10 +1,11 @@
 //! The permission on the cluster that each API needs.
 
 use quorate_metadata::AclOperation;
+use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_protocol::messages::ApiKey;
 use quorate_types::ErrorCode;
 
-use crate::ApiError;
+use crate::{ApiError, Plugins};
 
 /// The operation on the cluster that a client must be allowed before a controller handles its
 /// request.
@@ -51,6 +52,19 @@ pub fn required_cluster_operation(api: ApiKey) -> Option<AclOperation> {
 
         _ => return None,
     })
+}
+
+/// The operation on the cluster that an API needs, if the client is not allowed it.
+pub fn denied_cluster_operation(
+    plugins: &Plugins,
+    authorizer: &ClientAuthorizer<'_>,
+    api: ApiKey,
+) -> Option<AclOperation> {
+    let operation = required_cluster_operation(api)?;
+    let manager_topic = plugins.manager_acl_topic().filter(|_| api == ApiKey::CallManager);
+    let is_allowed = authorizer.allows_cluster(operation)
+        || manager_topic.is_some_and(|topic| authorizer.allows_topic(AclOperation::WRITE, topic));
+    if is_allowed { None } else { Some(operation) }
 }
 
 /// The error of a request without this permission on the cluster.

@@ -4,8 +4,7 @@
 //!
 //! 1. It does nothing unless workers have shards, a marked broker leads, or leaders are to be
 //!    returned. It also skips a plan if the last one was empty and nothing has changed.
-//! 2. It leaves a [`PlanJob`] with a clone of the image. The node takes it, and its driver runs it
-//!    on another thread.
+//! 2. It hands a [`PlanJob`] with a clone of the image to the driver, for another thread.
 //! 3. It polls for the result, checks each move against the present state, and starts those that
 //!    are still allowed.
 //!
@@ -38,8 +37,7 @@ use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_placement::balancer::MoveLimits;
 use quorate_types::{BrokerEpoch, MonoTime, NodeId};
 
-pub use self::plan::PlanJob;
-use self::plan::{CheckedPlan, Conditions, PlanInput};
+use self::plan::{CheckedPlan, Conditions, PlanInput, PlanJob};
 use self::recent_moves::RecentMoves;
 pub use self::status::{BalancerEvent, BalancerStatus};
 use self::steady_loads::SteadyLoads;
@@ -60,6 +58,9 @@ const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A thread cannot be stopped, and each plan that hangs holds one and an image.
 const RUNNING_PLANS_MAX: usize = 4;
 
+const DROPPED_JOB: &str = "the driver has dropped its job, or could not start a thread for it; \
+                           a driver must run each EngineOutput::Job";
+
 /// Events that nobody takes are dropped beyond this number.
 const EVENTS_MAX: usize = 16;
 
@@ -70,7 +71,6 @@ const IN_SYNC_PERCENT: usize = 90;
 /// What the active controller knows about its balancer. It is lost with the leadership.
 #[derive(Debug, Default)]
 pub struct BalancerState {
-    job: Option<PlanJob>,
     events: VecDeque<BalancerEvent>,
     running: Option<RunningPlan>,
     /// The input of the last plan, if that had no moves.
@@ -103,11 +103,6 @@ struct StartedMoves {
 }
 
 impl BalancerState {
-    /// The plan to compute, if one is due.
-    pub fn take_job(&mut self) -> Option<PlanJob> {
-        self.job.take()
-    }
-
     /// The next event for the log.
     pub fn take_event(&mut self) -> Option<BalancerEvent> {
         self.events.pop_front()
@@ -124,18 +119,23 @@ impl BalancerState {
         }
     }
 
-    /// The plan, if it has just been completed.
-    fn poll_plan(&mut self, now: MonoTime, interval: Duration) -> Option<CheckedPlan> {
+    /// The plan, or the reason of its failure, if the plan has just ended.
+    fn poll_plan(
+        &mut self,
+        now: MonoTime,
+        interval: Duration,
+    ) -> Option<Result<CheckedPlan, String>> {
         let running = self.running.as_ref()?;
         let elapsed = now.since(running.since);
         let result = match running.result.try_recv() {
             Err(TryRecvError::Empty) if elapsed < PLAN_TIMEOUT => return None,
-            Err(TryRecvError::Empty) => Err(format!("it has taken more than {PLAN_TIMEOUT:?}")),
-            Err(TryRecvError::Disconnected) => Err("its thread could not be started".to_owned()),
+            Err(TryRecvError::Empty) => {
+                Err(format!("it has taken more than {PLAN_TIMEOUT:?}, or its job was never run"))
+            }
+            Err(TryRecvError::Disconnected) => Err(DROPPED_JOB.to_owned()),
             Ok(result) => result,
         };
         let input = self.running.take()?.input;
-        self.job = None;
 
         // Plans take at most half of a processor.
         let has_moves = result.as_ref().is_ok_and(|plan| !plan.moves.is_empty());
@@ -155,11 +155,15 @@ impl BalancerState {
                 let mut obstacles = plan.obstacles.clone();
                 obstacles.extend(self.recent_moves.obstacles(now));
                 self.set_obstacles(obstacles);
-                Some(plan)
+                Some(Ok(plan))
             }
             Err(reason) => {
-                self.set_failure(Some(reason));
-                None
+                // The same failure is reported only once.
+                if self.status.failure.as_ref() == Some(&reason) {
+                    return None;
+                }
+                self.set_failure(Some(reason.clone()));
+                Some(Err(reason))
             }
         }
     }
@@ -242,10 +246,17 @@ pub(crate) fn run_task(
     let settings = proposal.state().balancer_settings();
     let now = proposal.now();
 
-    let progress = proposal.progress::<StartedMoves>().cloned().or_else(|| {
-        let plan = proposal.soft_state_mut().balancer.poll_plan(now, settings.interval)?;
-        Some(StartedMoves { plan: Arc::new(plan), next: 0, started: Vec::new() })
-    });
+    let mut progress = proposal.progress::<StartedMoves>().cloned();
+    if progress.is_none()
+        && let Some(result) = proposal.soft_state_mut().balancer.poll_plan(now, settings.interval)
+    {
+        // Every driver sees the errors of tasks. A demotion must not stay undone in silence.
+        let plan = result.map_err(|reason| {
+            proposal.abandon(format_args!("the balancer's plan has failed: {reason}"))
+        })?;
+        progress = Some(StartedMoves { plan: Arc::new(plan), next: 0, started: Vec::new() });
+    }
+
     match progress {
         // The pause may have come while the plan was computed.
         Some(_) if settings.is_paused => {}
@@ -319,8 +330,8 @@ fn begin_plan_if_due(
         return state.set_failure(Some(reason));
     }
     let (job, result) = PlanJob::new(controller, input.clone());
-    state.job = Some(job);
     state.running = Some(RunningPlan { input, since: now, result });
+    proposal.spawn(|| job.run());
 }
 
 /// Starts the moves of a plan that are still allowed, in steps.

@@ -1,7 +1,6 @@
 //! Computes one plan, away from the event loop: the view, the balancer's moves, and their check.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
@@ -67,7 +66,7 @@ pub(super) struct CheckedPlan {
 
 /// A plan to compute. It calls the balancer and the placer, so [run](Self::run) it on a thread that
 /// nothing waits for.
-pub struct PlanJob {
+pub(super) struct PlanJob {
     input: Arc<PlanInput>,
     plugins: Plugins,
     node: NodeId,
@@ -95,7 +94,7 @@ impl PlanJob {
     }
 
     /// Computes the plan, and passes it to the controller. A panic fails the plan.
-    pub fn run(self) {
+    pub(super) fn run(self) {
         let result =
             catch_panic(|| self.compute()).map_err(|panic| shorten(&format!("it {panic}")));
 
@@ -159,12 +158,6 @@ impl PlanJob {
             }
         }
         checked
-    }
-}
-
-impl fmt::Debug for PlanJob {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PlanJob").finish_non_exhaustive()
     }
 }
 

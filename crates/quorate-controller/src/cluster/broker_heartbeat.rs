@@ -12,6 +12,7 @@
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::{MetadataImage, SelectionPosition};
+use quorate_protocol::extensions::{Extension, ShardReports};
 use quorate_protocol::messages::{ApiKey, BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
@@ -62,8 +63,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// `received_at` is when this node received the heartbeat. The session is extended from then,
     /// because a heartbeat proves nothing about the time that it spent in the queue.
     ///
-    /// The response to a worker renews its lease. Send it only after a majority has confirmed,
-    /// since the heartbeat arrived, that this controller still leads.
+    /// The response to a worker renews its lease. So the engine holds the response back until
+    /// the log has confirmed that this controller still leads.
     pub fn handle_heartbeat(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -73,8 +74,16 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         proposal.allow_split();
         let received_at = received_at.min(proposal.now());
 
-        // Every step checks this, because a new process may have registered since the last one.
+        // A successor starts the worker's session without knowing of this renewal, so no successor
+        // may be active yet. A stale rejection would make the worker give up its shards.
         let id = NodeId(request.broker_id);
+        let tags = request.unknown_tags.as_slice();
+        let has_reports = tags.iter().any(|field| field.tag == ShardReports::TAG);
+        if has_reports || proposal.image().worker(id).is_some() {
+            proposal.require_confirmation();
+        }
+
+        // Every step checks this, because a new process may have registered since the last one.
         let epoch = BrokerEpoch(request.broker_epoch);
         let broker = match check_broker_epoch(proposal.image(), id, epoch) {
             Ok(broker) => broker,

@@ -38,6 +38,7 @@ pub(crate) fn incremental_alter_configs(
     context: &RequestContext,
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<IncrementalAlterConfigsResponse, EarlyReturn> {
+    let voters = proposal.other_voters().unwrap_or_default();
     if request.validate_only {
         proposal.set_dry_run();
     }
@@ -59,7 +60,7 @@ pub(crate) fn incremental_alter_configs(
                 &target.name,
             )?;
             let changes = parse_config_changes(named)?;
-            let existence = ResourceExistence::MustExist(context);
+            let existence = ResourceExistence::MustExist(context, &voters);
             check_config_changes(controller, image, target, &changes, existence)
         };
 
@@ -75,6 +76,7 @@ pub(crate) fn legacy_alter_configs(
     context: &RequestContext,
     authorizer: &ClientAuthorizer<'_>,
 ) -> Result<AlterConfigsResponse, EarlyReturn> {
+    let voters = proposal.other_voters().unwrap_or_default();
     if request.validate_only {
         proposal.set_dry_run();
     }
@@ -95,7 +97,7 @@ pub(crate) fn legacy_alter_configs(
 
         let topic_keys = controller.config().plugins.topic_config_keys();
         let (values, altered) = replaced_values(image, topic_keys, named, target);
-        let existence = ResourceExistence::MustExist(context);
+        let existence = ResourceExistence::MustExist(context, &voters);
         check_config_values(controller, image, target, &values, &altered, existence)?;
         Ok(values)
     };

@@ -25,8 +25,8 @@ use crate::{ApiError, QuorumController, RequestContext};
 pub(crate) enum ResourceExistence<'a> {
     /// No: it is being created, or the caller has checked.
     NotChecked,
-    /// Yes. A node can also be one of the voters in this context.
-    MustExist(&'a RequestContext),
+    /// Yes. A node can also be one of these voters.
+    MustExist(&'a RequestContext, &'a [NodeId]),
 }
 
 /// Checks the changes of one resource, all or nothing, and returns the new values.
@@ -57,7 +57,7 @@ pub(crate) fn check_config_values(
         value.as_deref().map_or(Ok(()), config_values::check_length)?;
     }
 
-    if let ResourceExistence::MustExist(context) = existence {
+    if let ResourceExistence::MustExist(context, _) = existence {
         check_cordoned_log_dirs(image, resource, values, context.is_forwarded)?;
     }
     check_resource_name(resource)?;
@@ -89,8 +89,8 @@ pub(crate) fn check_config_values(
     }
     reject_unloadable_values(image, resource, values)?;
 
-    if let ResourceExistence::MustExist(context) = existence {
-        check_resource_exists(controller, image, &context.voters, resource)?;
+    if let ResourceExistence::MustExist(_, voters) = existence {
+        check_resource_exists(controller, image, voters, resource)?;
     }
     reject_static_only_keys(image, resource, values)?;
 
@@ -98,7 +98,8 @@ pub(crate) fn check_config_values(
     match &controller.config().plugins.alter_config_policy {
         Some(policy) => {
             let changes = altered.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
-            policy.check(resource, &changes.collect()).map_err(policy_error)
+            let check = || policy.check(resource, &changes.collect());
+            controller.timer.time_plugin("alter_config_policy", check).map_err(policy_error)
         }
         None => Ok(()),
     }

@@ -9,7 +9,7 @@ pub use feature_levels::default_feature_levels;
 pub use program_feature::nodes_in_service;
 use quorate_metadata::MetadataVersion;
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
-pub use tables_feature::{TablesDisabled, check_tables_enabled, due_tables_upgrade};
+pub(crate) use tables_feature::{TablesDisabled, check_tables_enabled, enable_tables};
 pub use update_features::{
     DOWNGRADE_TO_NEWER_MESSAGE, FeatureSupportError, UNKNOWN_UPGRADE_TYPE_MESSAGE,
     UPGRADE_TO_OLDER_MESSAGE, check_feature_support, feature_upgrade, invalid_feature_update,

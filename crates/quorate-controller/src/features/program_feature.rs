@@ -5,6 +5,7 @@ use quorate_metadata::{Features, MetadataImage, NodeFeatures, ProgramLevels};
 use quorate_types::NodeId;
 
 use super::FeatureSupportError;
+use super::update_features::node_name;
 use crate::ControllerConfig;
 
 /// The largest number of nodes that a refusal names.
@@ -44,7 +45,7 @@ pub(super) fn check_program_support(
     let own = config.program_levels();
     let mut nodes = Vec::new();
     if !own.range().contains(level) {
-        nodes.push(format!("controller {} supports {own}", config.node_id));
+        nodes.push(format!("{} supports {own}", node_name("controller", config.node_id)));
     }
 
     let mut others = nodes_in_service(image, retired)

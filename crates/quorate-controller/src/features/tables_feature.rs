@@ -17,19 +17,25 @@
 //! Controllers that are not voters count too, because they may still follow the log. The exception
 //! is a retired controller, which no longer fetches. If it returns without the feature, it stops.
 
+use std::time::Duration;
+
+use quorate_engine::EarlyReturn;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
-use quorate_protocol::messages::UpdateFeaturesRequest;
 use quorate_types::{ErrorCode, NodeId};
 
 use super::program_feature::{check_program_support, first_program_level};
-use super::{FeatureSupportError, check_feature_support, feature_upgrade};
+use super::{FeatureSupportError, check_feature_support};
 use crate::manager::messages::TABLES_DISABLED;
+use crate::quorum_controller::Proposal;
+use crate::records::feature_level_record;
 use crate::{ApiError, ControllerConfig};
+
+/// How often the active controller checks whether all nodes support tables.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why users' tables cannot be written yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum TablesDisabled {
+pub(crate) enum TablesDisabled {
     /// Controllers do not register, so it is not known whether they can read tables.
     #[error(
         "tables need metadata.version {needed} or later, and the cluster has {0}; upgrade it first",
@@ -73,7 +79,7 @@ impl From<TablesDisabled> for ApiError {
 ///
 /// # Errors
 /// With what the feature waits for.
-pub fn check_tables_enabled(
+pub(crate) fn check_tables_enabled(
     config: &ControllerConfig,
     image: &MetadataImage,
 ) -> Result<(), TablesDisabled> {
@@ -85,26 +91,30 @@ pub fn check_tables_enabled(
     Err(TablesDisabled::NotFinalized)
 }
 
-/// The request that finalizes the feature for tables; `None` if it is finalized, or cannot be yet.
-/// The node of the active controller submits it.
-pub fn due_tables_upgrade(
+/// The periodic task that finalizes the feature. Returns the delay of its next run, if any.
+pub(crate) fn enable_tables(
     config: &ControllerConfig,
-    image: &MetadataImage,
-    voters: &[NodeId],
-    retired: &[NodeId],
-) -> Option<UpdateFeaturesRequest> {
-    if image.features().has_tables()
-        || check_tables_support(config, image, voters, retired).is_err()
-    {
-        return None;
+    proposal: &mut Proposal<'_>,
+) -> Result<Option<Duration>, EarlyReturn> {
+    if proposal.state().features().has_tables() {
+        return Ok(None);
+    }
+    let Some(voters) = proposal.other_voters() else {
+        return Err(proposal.abandon(FeatureSupportError::UnknownVoters));
+    };
+
+    let image = proposal.state();
+    let retired = &proposal.soft_state().retired_controllers;
+    if check_tables_support(config, image, &voters, retired).is_err() {
+        return Ok(Some(CHECK_INTERVAL));
     }
 
-    let mut feature_updates = vec![feature_upgrade(Features::TABLES, 1)];
     let program_level = first_program_level(config, image, retired);
     if program_level > 1 {
-        feature_updates.push(feature_upgrade(Features::PROGRAM, program_level));
+        proposal.push(feature_level_record(Features::PROGRAM, program_level))?;
     }
-    Some(UpdateFeaturesRequest { feature_updates, ..Default::default() })
+    proposal.push(feature_level_record(Features::TABLES, 1))?;
+    Ok(None)
 }
 
 fn check_tables_support(

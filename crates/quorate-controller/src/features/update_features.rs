@@ -64,7 +64,7 @@ pub(crate) fn update_features(
         proposal.set_dry_run();
     }
 
-    let levels = match check_feature_updates(controller, proposal.state(), request, context) {
+    let levels = match check_feature_updates(controller, proposal, request) {
         Ok(levels) => levels,
         Err(error) => {
             return Ok(UpdateFeaturesResponse {
@@ -126,10 +126,10 @@ pub(crate) fn unify_min_insync_replicas(
 /// Checks the request, and returns the new levels by name. The last update of a feature counts.
 fn check_feature_updates<'a>(
     controller: &QuorumController,
-    image: &MetadataImage,
+    proposal: &Proposal<'_>,
     request: &'a UpdateFeaturesRequest,
-    context: &RequestContext,
 ) -> Result<BTreeMap<&'a str, i16>, ApiError> {
+    let image = proposal.state();
     let by_name = |update: &'a FeatureUpdateKey| (update.feature.as_str(), update);
     let updates: BTreeMap<&str, &FeatureUpdateKey> =
         request.feature_updates.iter().map(by_name).collect();
@@ -143,18 +143,18 @@ fn check_feature_updates<'a>(
     proposed.extend(&levels);
 
     for update in updates.values() {
-        check_feature_update(controller, image, update, context, &proposed)?;
+        check_feature_update(controller, proposal, update, &proposed)?;
     }
     Ok(levels)
 }
 
 fn check_feature_update(
     controller: &QuorumController,
-    image: &MetadataImage,
+    proposal: &Proposal<'_>,
     update: &FeatureUpdateKey,
-    context: &RequestContext,
     proposed: &BTreeMap<&str, i16>,
 ) -> Result<(), ApiError> {
+    let image = proposal.state();
     let name = update.feature.as_str();
     let level = update.max_version_level;
     let reject = |reason: &str| Err(invalid_feature_update(name, level, reason));
@@ -166,9 +166,13 @@ fn check_feature_update(
         return reject("A feature version cannot be less than 0.");
     }
 
+    let Some(voters) = proposal.other_voters() else {
+        return reject(&FeatureSupportError::UnknownVoters.to_string());
+    };
+
     // Kafka counts every registered controller, and its features get the same verdict here.
     let retired: &[NodeId] = match name {
-        Features::PROGRAM | Features::TABLES => &context.retired_controllers,
+        Features::PROGRAM | Features::TABLES => &proposal.soft_state().retired_controllers,
         _ => &[],
     };
 
@@ -185,12 +189,12 @@ fn check_feature_update(
         if direction != UpgradeType::Upgrade && level > image.program_level() {
             return reject(DOWNGRADE_TO_NEWER_MESSAGE);
         }
-        return check_program_support(controller.config(), image, &context.voters, retired, level)
+        return check_program_support(controller.config(), image, &voters, retired, level)
             .or_else(|error| reject(&error.to_string()));
     }
 
     // A node that does not support the level could not read the log from then on.
-    check_feature_support(controller.config(), image, &context.voters, retired, name, level)
+    check_feature_support(controller.config(), image, &voters, retired, name, level)
         .or_else(|error| reject(&error.to_string()))?;
     if name == Features::KRAFT {
         return reject("This feature is finalized by the quorum, not by the controller.");
@@ -293,7 +297,7 @@ fn check_metadata_version(
 #[non_exhaustive]
 pub enum FeatureSupportError {
     /// A node does not have the feature.
-    #[error("{role} {id} does not support this feature.")]
+    #[error("{} does not support this feature.", node_name(role, *id))]
     UnknownFeature {
         /// `Local controller`, `Controller` or `Broker`.
         role: &'static str,
@@ -301,7 +305,7 @@ pub enum FeatureSupportError {
         id: NodeId,
     },
     /// A node supports only other levels.
-    #[error("{role} {id} only supports versions {}-{}", supported.min, supported.max)]
+    #[error("{} only supports versions {}-{}", node_name(role, *id), supported.min, supported.max)]
     UnsupportedLevel {
         /// `Local controller`, `Controller` or `Broker`.
         role: &'static str,
@@ -326,6 +330,16 @@ pub enum FeatureSupportError {
     /// The levels of a voter are not known.
     #[error("controller {0} has not registered, and may not support this feature")]
     UnregisteredVoter(NodeId),
+    /// The log does not name its voters.
+    #[error(
+        "The voters may not support this level, and are not known; implement Log::other_voters."
+    )]
+    UnknownVoters,
+}
+
+/// A controller from [`QuorumController::new`] does not know its own id.
+pub(super) fn node_name(role: &str, id: NodeId) -> String {
+    if id.0 < 0 { "The active controller".to_owned() } else { format!("{role} {id}") }
 }
 
 /// Checks that this controller and all other nodes support the level, except the `retired`

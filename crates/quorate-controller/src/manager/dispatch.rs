@@ -1,4 +1,4 @@
-//! Runs a user's manager for a request or a tick. The engine contains its panics.
+//! Runs a user's manager for a request or a tick.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::Principal;
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
-use quorate_types::ErrorCode;
+use quorate_types::{ErrorCode, catch_panic};
 
 use super::messages::check_payload_size;
 use super::{RawManager, Tx};
@@ -43,7 +43,14 @@ pub(crate) fn handle_call(
     request: &CallManagerRequest,
     principal: &Principal,
 ) -> CallManagerResponse {
-    match call_manager(controller, proposal, &request.payload, principal) {
+    let called = catch_panic(|| call_manager(controller, proposal, &request.payload, principal));
+    let result = called.unwrap_or_else(|panic| {
+        let message = format!("the manager {}", panic.summary());
+        proposal.report_panic(panic);
+        Err(ApiError::new(ErrorCode::UnknownServerError, message))
+    });
+
+    match result {
         Ok(payload) => CallManagerResponse { payload, ..Default::default() },
         Err(error) => {
             // The manager may have pushed records before it failed.
@@ -68,7 +75,8 @@ fn call_manager(
     check_payload_size("request", request)?;
 
     let mut tx = Tx::new(controller, proposal.reborrow(), Some(principal));
-    let response = installed.manager.handle_raw(&mut tx, request);
+    let response =
+        controller.timer.time_plugin("manager", || installed.manager.handle_raw(&mut tx, request));
     tx.check_entry_bytes()?;
 
     // The records are not appended yet, so a client that is refused here knows that nothing has
@@ -89,7 +97,7 @@ pub(crate) fn run_tick(
     proposal.soft_state_mut().user_state.on_tick_started();
 
     let mut tx = Tx::new(controller, proposal.reborrow(), None);
-    let result = installed.manager.tick_raw(&mut tx);
+    let result = controller.timer.time_plugin("manager", || installed.manager.tick_raw(&mut tx));
     match tx.check_entry_bytes().and(result) {
         Ok(()) => Ok(Some(installed.tick_interval)),
         Err(error) => Err(proposal.abandon(error)),

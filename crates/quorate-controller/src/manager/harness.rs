@@ -160,7 +160,7 @@ impl<M: Manager> ManagerHarness<M> {
     }
 
     /// Lets `time` pass while the balancer plans and the workers [follow](Self::run_workers) at
-    /// once. Returns the number of moves that it has started. The balancer runs only here.
+    /// once. Returns the number of moves that it has started.
     ///
     /// It plans once a second, and fills a new worker after three, so ten seconds are enough for
     /// most tests.
@@ -172,9 +172,6 @@ impl<M: Manager> ManagerHarness<M> {
 
         while self.node.now() < end {
             self.run_workers();
-            if let Some(job) = self.node.soft_state_mut().balancer.take_job() {
-                job.run();
-            }
             self.advance_time(BALANCER_STEP.min(end.since(self.node.now())));
         }
         self.run_workers();
@@ -245,7 +242,7 @@ impl<M: Manager> ManagerHarness<M> {
         self.principal = principal;
     }
 
-    /// Lets time pass, and runs the ticks that become due.
+    /// Lets time pass, and runs the ticks and the plans of the balancer that become due.
     pub fn advance_time(&mut self, time: Duration) {
         self.node.advance_time(time);
     }

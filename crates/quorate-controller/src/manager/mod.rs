@@ -6,8 +6,7 @@
 //! atomically. The tables are part of the image, so snapshots and brokers need no further code for
 //! them.
 //!
-//! The same manager runs in a [`QuorumController`](crate::QuorumController) and in the full node of
-//! the crate `quorate`. This example uses `SingleNode`, from the engine's feature `test-util`:
+//! This example uses `SingleNode`, from the engine's feature `test-util`:
 //!
 //! ```
 //! use std::time::Duration;
@@ -56,11 +55,10 @@
 //!   outside work, follow the published metadata, and remove the entry when the work is done.
 //! - **There are no hooks in the controller's own commands,** since a panic in one would stop
 //!   fencing. `tick` sees their results.
-//! - **The node decides who may call the manager.** If the full node has an authorizer, clients
-//!   need ALTER on the cluster, which also lets them change ACLs and passwords. So admit clients
-//!   that are not administrators with `Plugins::with_manager_acl_topic`. A `QuorumController`
-//!   admits everyone. Finer rules are up to the manager, which knows the
-//!   [principal](Tx::principal).
+//! - **The authorizer decides who may call the manager,** if there is one. Clients need ALTER on
+//!   the cluster, which also lets them change ACLs and passwords. So admit clients that are not
+//!   administrators with [`with_manager_acl_topic`](crate::Plugins::with_manager_acl_topic). Finer
+//!   rules are up to the manager, which knows the [principal](Tx::principal).
 //!
 //! # Errors of a manager
 //!
@@ -69,7 +67,7 @@
 //! | Cause | Error |
 //! |---|---|
 //! | the manager returns an error | that error |
-//! | the manager, its placer or its serde code panics | `UNKNOWN_SERVER_ERROR`; the controller logs the panic |
+//! | the manager, its placer or its serde code panics | `UNKNOWN_SERVER_ERROR` with the text of the panic, which the controller also logs |
 //! | more than 10,000 records, or entries of more than [`MAX_TX_ENTRY_BYTES`] | `POLICY_VIOLATION` |
 //! | a request or a response of more than [`MAX_PAYLOAD_BYTES`] | `MESSAGE_TOO_LARGE` |
 //! | the request cannot be decoded | `INVALID_REQUEST` |
@@ -100,8 +98,7 @@ pub use crate::ApiError;
 const DEFAULT_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The part of a control plane that is particular to your system; see the [module](self). Pass it
-/// to [`QuorumController::with_manager`](crate::QuorumController::with_manager), or to
-/// `Plugins::with_manager` of the full node.
+/// to [`Plugins::with_manager`](crate::Plugins::with_manager).
 ///
 /// Any controller can become active, so the value holds only settings. State belongs in
 /// [tables](Tx::put) or in the [leader state](Tx::leader_state).

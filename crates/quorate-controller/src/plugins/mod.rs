@@ -1,6 +1,7 @@
 //! The parts of a controller that users can replace.
 
 pub(crate) mod policy;
+pub(crate) mod timer;
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -53,7 +54,8 @@ impl Default for Plugins {
 }
 
 impl Plugins {
-    /// Places replicas with `placer`.
+    /// Chooses the replicas of new partitions with `placer` instead of the [`LabelPlacer`]. Its
+    /// [rules](ReplicaPlacer::check_rules) also apply to manual assignments and to reassignments.
     #[must_use]
     pub fn with_placer(self, placer: impl ReplicaPlacer + 'static) -> Plugins {
         Plugins { placer: Arc::new(placer), ..self }

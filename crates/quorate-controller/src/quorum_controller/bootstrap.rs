@@ -31,7 +31,9 @@ pub(crate) fn push_bootstrap_records(
     }
 
     if proposal.state().features().has_metadata_version() {
-        return Ok(());
+        // A version of the user's program must not act on data whose form it does not know.
+        let supported = controller.config().program_levels().check(proposal.state(), true);
+        return supported.map_err(|error| proposal.abandon(error));
     }
 
     let bootstrap = &controller.config().bootstrap_records;

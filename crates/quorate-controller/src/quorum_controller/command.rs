@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quorate_engine::{CommandError, Priority};
 use quorate_metadata::authorizer::Principal;
-use quorate_protocol::extensions::{Extension, ShardReports};
 use quorate_protocol::messages::{ApiKey, Request};
 use quorate_types::{ErrorCode, KRaftVersion, MonoTime, NodeId};
 
@@ -37,12 +36,9 @@ pub struct RequestContext {
     pub api_version: i16,
     /// The name of the listener that received the request.
     pub listener: String,
-    /// The voters of the quorum. A new feature level needs their registrations, and they can have
-    /// configurations.
-    pub voters: Vec<NodeId>,
-    /// The registered controllers that are not voters and no longer fetch. They need not support a
-    /// new level of quorate's own features. This is set only for UpdateFeatures.
-    pub retired_controllers: Vec<NodeId>,
+    /// Whether the server has already checked the permission on the cluster that the API needs.
+    /// Otherwise the controller checks it.
+    pub is_api_authorized: bool,
     /// The finalized kraft.version, which brokers must support.
     pub kraft_version: KRaftVersion,
     /// The host names in the request that have an address. Only
@@ -65,8 +61,7 @@ impl RequestContext {
             client_id: None,
             api_version,
             listener: "CONTROLLER".to_string(),
-            voters: Vec::new(),
-            retired_controllers: Vec::new(),
+            is_api_authorized: false,
             kraft_version: KRaftVersion::STATIC,
             resolved_hosts: BTreeSet::new(),
             request_bytes: 0,
@@ -85,12 +80,16 @@ impl ControllerCommand {
         let request = request.into();
         let api_version = request.key().versions().map_or(0, |versions| versions.max);
         let mut context = RequestContext::anonymous(api_version, received_at);
+
+        // An ACL for the local host must not admit a client whose address is not known.
+        context.host.clear();
         context.request_bytes = request.size(api_version).unwrap_or_default();
         ControllerCommand { context, request }
     }
 
     /// Sets the authenticated client, for the authorizer and for
-    /// [`Tx::principal`](crate::manager::Tx::principal).
+    /// [`Tx::principal`](crate::manager::Tx::principal). If your ACLs name hosts, also set
+    /// [`RequestContext::host`].
     #[must_use]
     pub fn with_principal(mut self, principal: Principal) -> ControllerCommand {
         self.context.principal = principal;
@@ -119,14 +118,6 @@ impl ControllerCommand {
     pub fn expires_at(&self) -> Option<MonoTime> {
         let timeout = request_timeout(&self.request).filter(|timeout| !timeout.is_zero())?;
         Some(self.context.received_at + timeout)
-    }
-
-    /// Whether the response can renew the lease of a worker. A replaced leader must not send it.
-    pub fn renews_lease(&self) -> bool {
-        let Request::BrokerHeartbeat(request) = &self.request else {
-            return false;
-        };
-        request.unknown_tags.as_slice().iter().any(|field| field.tag == ShardReports::TAG)
     }
 }
 

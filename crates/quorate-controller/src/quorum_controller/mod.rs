@@ -11,6 +11,7 @@ pub(crate) mod tasks;
 mod tests;
 pub(crate) mod topics;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +20,16 @@ use quorate_engine::{CommandHandler, EarlyReturn, ReplicatedState, TransactionMa
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::{Features, InvalidRecord, MetadataImage, MetadataStateMachine};
 use quorate_placement::ReplicaPlacer;
-use quorate_protocol::messages::{Request, Response};
+use quorate_protocol::messages::controller_registration::Feature;
+use quorate_protocol::messages::{ControllerRegistrationRequest, Request, Response};
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
-use quorate_types::{MonoTime, NodeId, Offset};
+use quorate_types::{IncarnationId, MonoTime, NodeId, Offset};
 
+use crate::acls::required_operations::{cluster_authorization_error, denied_cluster_operation};
 use crate::cluster::ClusterControlManager;
 use crate::configuration::TopicConfigResolver;
 use crate::manager::RawManager;
+use crate::plugins::timer::{Clock, PluginTime, PluginTimer, TimedPlacer};
 use crate::records::feature_level_record;
 use crate::replication::ReplicationControlManager;
 use crate::{
@@ -62,6 +66,17 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
 /// rejected request has an error code in it. Responses to brokers have no field for a message, so
 /// their reasons are logged, and kept in [`ManagerState::rejections`]. For any other API, the
 /// engine reports an error that names the API, and the command fails.
+///
+/// # What the driver does
+///
+/// | The driver | or else |
+/// |---|---|
+/// | runs each [`BackgroundJob`](quorate_engine::BackgroundJob) | the balancer moves nothing, and the engine reports an error |
+/// | sends the [registration](Self::registration) of each controller after its start | UpdateFeatures is refused |
+/// | passes a [clock](Self::with_clock) | slow plugins are not logged |
+///
+/// A log of your own must also name its [voters](quorate_engine::Log::other_voters), or
+/// UpdateFeatures is refused. `RaftEngine` does that.
 #[doc(
     alias = "ConfigurationControlManager",
     alias = "FeatureControlManager",
@@ -71,9 +86,10 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
     alias = "DelegationTokenControlManager",
     alias = "ProducerIdControlManager"
 )]
-#[derive(Clone)]
 pub struct QuorumController {
     config: ControllerConfig,
+    placer: TimedPlacer,
+    pub(crate) timer: Arc<PluginTimer>,
     /// Each plan that is being computed holds a clone, also if an earlier leadership has begun it.
     pub(crate) running_plans: Arc<()>,
 }
@@ -86,7 +102,13 @@ impl QuorumController {
 
     /// Creates a controller with other settings, such as a shorter session timeout.
     pub fn from_config(config: ControllerConfig) -> QuorumController {
-        QuorumController { config, running_plans: Arc::new(()) }
+        QuorumController::from_parts(config, None)
+    }
+
+    fn from_parts(config: ControllerConfig, clock: Option<Clock>) -> QuorumController {
+        let timer = Arc::new(PluginTimer::new(clock));
+        let placer = TimedPlacer { placer: config.plugins.placer.clone(), timer: timer.clone() };
+        QuorumController { config, placer, timer, running_plans: Arc::new(()) }
     }
 
     /// Replaces all plugins. The full node, `ManagerHarness` and the simulator's `TestCluster` take
@@ -112,7 +134,7 @@ impl QuorumController {
                 records.push(feature_level_record(Features::PROGRAM, program_level));
             }
         }
-        self
+        QuorumController::from_parts(self.config, self.timer.clock.clone())
     }
 
     /// Short for [`with_plugins`](Self::with_plugins) and [`Plugins::with_placer`]. The other
@@ -129,6 +151,39 @@ impl QuorumController {
     pub fn with_manager(self, manager: impl RawManager) -> QuorumController {
         let plugins = self.config.plugins.clone().with_manager(manager);
         self.with_plugins(plugins)
+    }
+
+    /// Measures the placer, the manager and the policies with `clock`, such as
+    /// `move || start.elapsed()`. A plugin that takes 200 ms for one request is logged as a
+    /// warning. No decision depends on this clock.
+    #[must_use]
+    pub fn with_clock(self, clock: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
+        QuorumController::from_parts(self.config, Some(Arc::new(clock)))
+    }
+
+    /// The [measured](Self::with_clock) times of the plugins that have run, by name: `placer`,
+    /// `manager`, `create_topic_policy` and `alter_config_policy`.
+    pub fn plugin_times(&self) -> BTreeMap<&'static str, PluginTime> {
+        self.timer.totals()
+    }
+
+    /// The request with which the controller `id` announces its supported feature levels (KIP-919).
+    /// After each start, send it to the active controller until it succeeds, with a new random
+    /// `incarnation`. An upgrade needs the registrations of all voters.
+    pub fn registration(
+        &self,
+        id: NodeId,
+        incarnation: IncarnationId,
+    ) -> ControllerRegistrationRequest {
+        let mut ranges = Vec::from_iter(self.config.feature_ranges());
+        Features::sort_supported_like_kafka(&mut ranges, |(name, _)| name);
+
+        ControllerRegistrationRequest {
+            controller_id: id.0,
+            incarnation_id: incarnation.0,
+            features: ranges.iter().map(|(name, levels)| Feature::new(name, *levels)).collect(),
+            ..Default::default()
+        }
     }
 
     /// The configuration of this controller.
@@ -193,7 +248,7 @@ impl ControllerContext for QuorumController {
     }
 
     fn placer(&self) -> &dyn ReplicaPlacer {
-        self.config.plugins.placer()
+        &self.placer
     }
 
     fn effective_topic_config(
@@ -249,13 +304,6 @@ impl CommandHandler for QuorumController {
 
         let context = &command.context;
 
-        // Only the full node confirms the leadership for a lease, and knows the voters.
-        let needs_full_node =
-            command.renews_lease() || matches!(command.request, Request::UpdateFeatures(_));
-        if needs_full_node && self.config.node_id == NodeId(-1) {
-            return Err(proposal.abandon("workers and upgrades need quorate::ControllerSpec"));
-        }
-
         // The command changes the state, so the authorizer gets a copy.
         let image = self.config.has_authorizer().then(|| proposal.state().clone());
         let authorizer = match &image {
@@ -263,11 +311,27 @@ impl CommandHandler for QuorumController {
             None => ClientAuthorizer::allow_all(),
         };
 
-        dispatch::handle_request(self, proposal, command, &authorizer)
+        let api = command.request.key();
+        if !context.is_api_authorized
+            && let Some(operation) =
+                denied_cluster_operation(&self.config.plugins, &authorizer, api)
+        {
+            return dispatch::reject(proposal, command, &cluster_authorization_error(operation));
+        }
+
+        let handle = || dispatch::handle_request(self, proposal, command, &authorizer);
+        self.timer.time_request(api, handle)
     }
 
     fn command_size(command: &ControllerCommand) -> usize {
         command.context.request_bytes
+    }
+
+    fn response_size(response: &Response) -> usize {
+        match response {
+            Response::CallManager(response) => response.payload.len(),
+            _ => 0,
+        }
     }
 
     fn received_at(command: &ControllerCommand) -> Option<MonoTime> {
@@ -283,7 +347,7 @@ impl CommandHandler for QuorumController {
         proposal: &mut Proposal<'_>,
         task: ControllerTask,
     ) -> Result<Option<Duration>, EarlyReturn> {
-        tasks::run(self, proposal, task)
+        self.timer.time_request(task, || tasks::run(self, proposal, task))
     }
 
     fn on_record_appended(
@@ -341,12 +405,21 @@ impl CommandHandler for QuorumController {
         soft: &mut ControllerSoftState,
         task: ControllerTask,
     ) -> Option<Duration> {
-        if task != ControllerTask::ManagerTick {
-            return None;
+        match task {
+            ControllerTask::ManagerTick => {
+                let interval = self.config.plugins.manager.as_ref()?.tick_interval;
+                Some(soft.user_state.on_tick_failed().max(interval))
+            }
+            ControllerTask::Balance => Some(crate::balancer::IDLE_INTERVAL),
+            _ => None,
         }
+    }
+}
 
-        let interval = self.config.plugins.manager.as_ref()?.tick_interval;
-        Some(soft.user_state.on_tick_failed().max(interval))
+/// A clone has the same settings, for another node.
+impl Clone for QuorumController {
+    fn clone(&self) -> QuorumController {
+        QuorumController::from_parts(self.config.clone(), self.timer.clock.clone())
     }
 }
 

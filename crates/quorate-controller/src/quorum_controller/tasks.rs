@@ -7,7 +7,7 @@ use quorate_protocol::records::NoOpRecord;
 
 use super::Proposal;
 use crate::records::version_0_record;
-use crate::{ControllerConfig, QuorumController, balancer, delegation_tokens, manager};
+use crate::{ControllerConfig, QuorumController, balancer, delegation_tokens, features, manager};
 
 /// The delay before a sweep continues that stopped at its limit.
 const TASK_CONTINUE_DELAY: Duration = Duration::from_millis(10);
@@ -32,6 +32,8 @@ pub enum ControllerTask {
     MaintainShards,
     /// Begins a plan of the balancer, or starts its moves.
     Balance,
+    /// Finalizes the feature for tables as soon as all nodes support it.
+    EnableTables,
 }
 
 /// The periodic tasks, each with the delay of its first run.
@@ -58,6 +60,7 @@ pub(super) fn first_runs(config: &ControllerConfig) -> Vec<(ControllerTask, Dura
     }
     if config.supports_tables() {
         tasks.push((ControllerTask::MaintainShards, Duration::ZERO));
+        tasks.push((ControllerTask::EnableTables, Duration::ZERO));
     }
     tasks
 }
@@ -98,6 +101,7 @@ pub(super) fn run(
         ControllerTask::MaintainShards => {
             controller.cluster().run_shard_maintenance(proposal).map(Some)
         }
+        ControllerTask::EnableTables => features::enable_tables(config, proposal),
         ControllerTask::Balance => balancer::run_task(controller, proposal).map(Some),
     }
 }

@@ -1,7 +1,10 @@
 //! The ready-made controller on a single node.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use quorate_engine::{CommandError, EngineConfig, Priority};
-use quorate_metadata::Partition;
+use quorate_metadata::authorizer::AuthorizerConfig;
+use quorate_metadata::{MetadataVersion, Partition};
 use quorate_placement::{
     PlacementError, PlacementSpec, RuleViolations, TopicDescriber, UsableBroker,
 };
@@ -16,7 +19,7 @@ use super::*;
 use crate::conformance::driver::Driver;
 use crate::conformance::{ContextSuite, ManagerRequest};
 use crate::manager::{Manager, Table, TopicSpec, Tx, decode_response, encode_request};
-use crate::{ApiError, ConfigKey, ConfigType, ControllerCommand};
+use crate::{ApiError, ConfigKey, ConfigType, ControllerCommand, feature_upgrade};
 
 const CLUSTER_ID: &str = "test";
 const TICKS: Table<String, u32> = Table::new("ticks");
@@ -41,6 +44,7 @@ impl Manager for Script {
             ["grow", topic] => tx.add_partitions(topic, 2),
             ["delete", topic] => tx.delete_topic(tx.image().topics().by_name(topic).unwrap().id()),
             ["weigh", weight] => tx.set_broker_weight(NodeId(1), weight.parse().unwrap()),
+            ["demote"] => tx.demote_broker(NodeId(1)),
             _ => panic!("an unknown request"),
         }
     }
@@ -186,13 +190,18 @@ fn invalid_values_and_faulty_plugins_change_nothing() {
         ("create b home 9", ErrorCode::UnknownServerError),
         ("create b min.insync.replicas 0", ErrorCode::InvalidConfig),
         ("set a min.insync.replicas two", ErrorCode::InvalidConfig),
-        (&format!("set a own {}", "x".repeat(32_768)), ErrorCode::InvalidConfig),
+        (&format!("set a home {}", "x".repeat(32_768)), ErrorCode::InvalidConfig),
+        ("set a min.insync.replica 2", ErrorCode::InvalidConfig),
         ("weigh 0", ErrorCode::InvalidConfig),
     ] {
         assert_eq!(call(&mut cluster, request).unwrap_err().code, code, "{request:.40}");
     }
-    for panics in ["create b home nowhere", "unknown"] {
-        assert_eq!(execute(&mut cluster, script_request(panics)), Err(CommandError::Failed));
+    for (request, text) in [("create b home nowhere", "InvalidDigit"), ("?", "an unknown request")]
+    {
+        let error = call(&mut cluster, request).unwrap_err();
+        assert_eq!(error.code, ErrorCode::UnknownServerError);
+        assert!(error.to_string().contains(text), "{error}");
+        assert!(cluster.node.errors().last().unwrap().to_string().contains(text));
     }
 
     assert_eq!(*cluster.image(), before);
@@ -237,4 +246,110 @@ fn a_command_expires_with_a_positive_timeout_of_its_request() {
     };
     assert_eq!(expiry(2_000), Some(MonoTime::ZERO + Duration::from_secs(7)));
     assert_eq!([expiry(0), expiry(-1)], [None, None]);
+}
+
+fn cluster_with_demoted_leader() -> Cluster {
+    let mut cluster = start(composed());
+    assert_eq!(error_code(&mut cluster, assigned_topic("a", &[1, 2])), ErrorCode::None);
+    call(&mut cluster, "demote").unwrap();
+    cluster
+}
+
+#[test]
+fn a_demoted_broker_gives_up_its_leaderships() {
+    let mut cluster = cluster_with_demoted_leader();
+    cluster.node.advance_time(Duration::from_secs(3));
+    assert_eq!(partition(&cluster, "a", 0).leader, Some(NodeId(2)));
+}
+
+#[test]
+fn a_driver_that_drops_a_job_is_told_so_and_can_recover() {
+    let mut cluster = cluster_with_demoted_leader();
+    for _ in 0..4 {
+        cluster.node.hold_jobs().clear();
+        cluster.node.advance_time(Duration::from_secs(1));
+    }
+    let [error] = cluster.node.errors() else { panic!("{:?}", cluster.node.errors()) };
+    assert!(error.to_string().contains("must run each EngineOutput::Job"), "{error}");
+
+    for _ in 0..4 {
+        cluster.node.hold_jobs().drain(..).for_each(|job| job.run());
+        cluster.node.advance_time(Duration::from_secs(1));
+    }
+    assert_eq!(partition(&cluster, "a", 0).leader, Some(NodeId(2)));
+}
+
+#[test]
+fn an_upgrade_needs_the_voters_and_their_registrations() {
+    let mut cluster = start(composed());
+    let level = MetadataVersion::DEFAULT.level() + 1;
+    let feature_updates = vec![feature_upgrade(MetadataVersion::FEATURE, level)];
+    let request = UpdateFeaturesRequest { feature_updates, ..Default::default() };
+
+    for (voters, reason) in
+        [(None, "other_voters"), (Some(vec![NodeId(7)]), "7 has not registered")]
+    {
+        cluster.node.log_mut().other_voters = voters;
+        let response = format!("{:?}", execute(&mut cluster, request.clone()));
+        assert!(response.contains(reason), "{response}");
+        assert_eq!(cluster.image().features().metadata_version(), MetadataVersion::DEFAULT);
+    }
+
+    register_voter(&mut cluster, 7);
+    let response = execute(&mut cluster, request);
+    assert_eq!(cluster.image().features().metadata_version().level(), level, "{response:?}");
+}
+
+fn register_voter(cluster: &mut Cluster, id: i32) {
+    let request = composed().registration(NodeId(id), IncarnationId(Rng::new(1).uuid()));
+    assert_eq!(error_code(cluster, request), ErrorCode::None);
+}
+
+#[test]
+fn an_existing_cluster_gets_tables_when_all_voters_have_the_manager() {
+    let controller = QuorumController::new(CLUSTER_ID);
+    let mut cluster = Driver::new(controller, EngineConfig::default(), CLUSTER_ID, to_command);
+    cluster.node.log_mut().other_voters = Some(vec![NodeId(7)]);
+    cluster.node.fail_over_to(composed());
+    cluster.node.advance_time(Duration::from_secs(3));
+    assert!(!cluster.image().features().has_tables());
+
+    register_voter(&mut cluster, 7);
+    cluster.node.advance_time(Duration::from_secs(10));
+    assert!(TICKS.get(cluster.image(), "count").unwrap().is_some());
+}
+
+#[test]
+fn an_authorizer_also_guards_the_apis_that_name_no_resource() {
+    let mut cluster = start(composed());
+    let mut config = composed().config;
+    config.authorizer = Some(AuthorizerConfig::default());
+    cluster.node.fail_over_to(QuorumController::from_config(config));
+
+    let requests: [Request; 3] = [
+        script_request("demote").into(),
+        UnregisterBrokerRequest { broker_id: 1, ..Default::default() }.into(),
+        cluster.registration(NodeId(4)).into(),
+    ];
+    for request in requests {
+        assert_eq!(error_code(&mut cluster, request), ErrorCode::ClusterAuthorizationFailed);
+    }
+}
+
+#[test]
+fn the_time_of_a_placer_does_not_count_for_the_manager_that_calls_it() {
+    // The clock advances by one second at each reading.
+    let seconds = AtomicU64::new(0);
+    let clock = move || Duration::from_secs(seconds.fetch_add(1, Ordering::Relaxed));
+    let controller = composed().with_clock(clock);
+    let timer = controller.timer.clone();
+    let mut cluster = start(controller);
+
+    // The manager runs before and after its placer, which panics.
+    for _ in 0..3 {
+        call(&mut cluster, "create a home nowhere").unwrap_err();
+    }
+    let times = timer.totals().into_iter();
+    let seconds = times.map(|(name, time)| (name, time.total.as_secs(), time.max.as_secs()));
+    assert_eq!(Vec::from_iter(seconds), [("manager", 6, 2), ("placer", 3, 1)]);
 }

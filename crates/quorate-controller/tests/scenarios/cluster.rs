@@ -97,8 +97,12 @@ impl TestController {
         config.max_idle_interval = None;
         config.leader_imbalance_check_interval = None;
         set(&mut config);
+
+        // The tests of the balancer decide when its plans run.
+        let mut node = SingleNode::with_config(QuorumController::from_config(config), 1, limits);
+        node.hold_jobs();
         TestController {
-            node: SingleNode::with_config(QuorumController::from_config(config), 1, limits),
+            node,
             broker_epochs: BTreeMap::new(),
             incarnation_count: 0,
             request_version: 0,

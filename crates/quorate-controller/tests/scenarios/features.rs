@@ -1,8 +1,10 @@
 //! UpdateFeatures and AllocateProducerIds.
 
-use quorate_controller::__private::{TablesDisabled, bootstrap_records, check_tables_enabled};
-use quorate_controller::ControllerConfig;
+use quorate_controller::__private::bootstrap_records;
+use quorate_controller::{ControllerConfig, QuorumController};
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{Features, MetadataVersion};
+use quorate_protocol::messages::create_topics::CreatableTopicConfig;
 use quorate_protocol::messages::update_features::FeatureUpdateKey;
 use quorate_protocol::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, ControllerRegistrationRequest,
@@ -12,7 +14,7 @@ use quorate_protocol::records::Feature;
 use quorate_types::ErrorCode::None as NoError;
 use quorate_types::{ErrorCode, NodeId};
 
-use crate::cluster::TestController;
+use crate::cluster::{TestController, placed_topic};
 
 const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
@@ -180,7 +182,7 @@ fn all_brokers_and_voters_must_support_a_level() {
     let mut cluster = TestController::with_config(|config| {
         config.bootstrap_records = bootstrap_records(MetadataVersion(25));
     });
-    cluster.request_context.voters = vec![NodeId(100), NodeId(101)];
+    cluster.node.log_mut().other_voters = Some(vec![NodeId(101)]);
     let bad = ErrorCode::InvalidUpdateVersion;
     // The other controller has not registered yet.
     assert_eq!(update_feature(&mut cluster, "metadata.version", 26, UPGRADE), bad);
@@ -223,10 +225,16 @@ fn cluster_that_supports_tables(version: MetadataVersion) -> TestController {
     })
 }
 
-fn check_tables(cluster: &TestController) -> Result<(), TablesDisabled> {
-    let mut config = ControllerConfig::new(NodeId(100), "cluster");
-    support_tables(&mut config);
-    check_tables_enabled(&config, cluster.image())
+/// The reason why a single-owner topic is refused, if it is.
+fn tables_refusal(cluster: &mut TestController) -> Option<String> {
+    let mut topic = placed_topic("shards", 1, 1);
+    topic.configs.push(CreatableTopicConfig {
+        name: SINGLE_OWNER_CONFIG.to_owned(),
+        value: Some("true".to_owned()),
+        ..Default::default()
+    });
+    let result = cluster.create_topic(topic);
+    result.error_message.filter(|_| !result.error_code.is_none())
 }
 
 #[test]
@@ -238,13 +246,18 @@ fn tables_need_a_manager_and_the_support_of_all_nodes() {
     let mut old = cluster_that_supports_tables(MetadataVersion::V3_6_IV2);
     let both = [(Features::TABLES, 1, UPGRADE), (MetadataVersion::FEATURE, 29, UPGRADE)];
     assert_eq!(update_features(&mut old, &both).error_code, bad);
-    assert!(matches!(check_tables(&old), Err(TablesDisabled::OldMetadataVersion(_))));
+    assert!(tables_refusal(&mut old).unwrap().contains("upgrade it first"));
 
-    let mut cluster = cluster_that_supports_tables(MetadataVersion::DEFAULT);
-    assert_eq!(check_tables(&cluster), Err(TablesDisabled::NotFinalized));
+    let mut cluster = TestController::new();
+    let mut config = ControllerConfig::new(NodeId(100), crate::cluster::CLUSTER_ID);
+    support_tables(&mut config);
+    cluster.node.log_mut().other_voters = Some(vec![NodeId(101)]);
+    cluster.node.fail_over_to(QuorumController::from_config(config));
+    assert!(tables_refusal(&mut cluster).unwrap().contains("not finalized yet"));
+
     cluster.register_broker(1);
     assert_eq!(update_feature(&mut cluster, Features::TABLES, 1, UPGRADE), bad);
-    let refusal = check_tables(&cluster).unwrap_err().to_string();
+    let refusal = tables_refusal(&mut cluster).unwrap();
     assert!(refusal.contains("Broker 1 does not support this feature"), "{refusal}");
 }
 
@@ -256,7 +269,7 @@ fn finalized_tables_cannot_be_lowered_and_keep_out_stock_controllers() {
         let error = update_feature(&mut cluster, Features::TABLES, 0, upgrade_type);
         assert_eq!(error, ErrorCode::InvalidUpdateVersion);
     }
-    assert_eq!(check_tables(&cluster), Ok(()));
+    assert_eq!(tables_refusal(&mut cluster), None);
 
     let mut request = ControllerRegistrationRequest { controller_id: 101, ..Default::default() };
     let response: ControllerRegistrationResponse = cluster.send_request(request.clone());

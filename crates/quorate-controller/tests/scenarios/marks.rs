@@ -46,7 +46,7 @@ fn run_balancer(cluster: &mut TestController, ms: u64) -> usize {
     let mut plans = 0;
     for _ in 0..ms / 50 {
         cluster.advance_time(50);
-        if let Some(job) = cluster.node.soft_state_mut().balancer.take_job() {
+        if let Some(job) = cluster.node.hold_jobs().pop() {
             job.run();
             plans += 1;
         }
@@ -102,7 +102,7 @@ fn a_planned_move_is_dropped_if_its_target_has_left_the_isr_or_the_balancer_is_p
         let mut cluster = cluster_with_leaders(2);
         set_mark(&mut cluster, 1, Some("demote"));
         cluster.advance_time(1100);
-        cluster.node.soft_state_mut().balancer.take_job().unwrap().run();
+        cluster.node.hold_jobs().pop().unwrap().run();
 
         change(&mut cluster);
         run_balancer(&mut cluster, 3000);
@@ -183,7 +183,7 @@ fn a_plan_for_a_million_partitions_delays_no_heartbeat() {
         let round = Instant::now();
         cluster.advance_time(10);
         cluster.unfence_broker(500);
-        if let Some(job) = cluster.node.soft_state_mut().balancer.take_job() {
+        if let Some(job) = cluster.node.hold_jobs().pop() {
             std::thread::spawn(|| job.run());
             has_planned = true;
         }

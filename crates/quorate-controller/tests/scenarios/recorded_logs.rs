@@ -85,6 +85,10 @@ struct RecordingLog {
 }
 
 impl Log<VersionedRecord> for RecordingLog {
+    fn confirm_leadership(&mut self) -> quorate_engine::Confirmation {
+        quorate_engine::Confirmation::Immediate
+    }
+
     fn end(&self) -> Offset {
         self.end
     }

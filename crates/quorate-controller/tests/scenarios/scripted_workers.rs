@@ -136,7 +136,7 @@ impl ScriptedWorkers {
     pub fn run(&mut self, time: Duration) {
         for _ in 0..time.as_millis() / ROUND.as_millis() {
             self.cluster.0.node.advance_time(ROUND);
-            if let Some(job) = self.cluster.0.node.soft_state_mut().balancer.take_job() {
+            if let Some(job) = self.cluster.0.node.hold_jobs().pop() {
                 job.run();
             }
 

@@ -564,7 +564,7 @@ fn the_balancer_tries_a_worker_that_cannot_prepare_or_open_ever_more_rarely() {
         for attempts in &mut attempts_by_minute {
             for _ in 0..600 {
                 cluster.run(STEP, &[1, 2]);
-                if let Some(job) = cluster.0.node.soft_state_mut().balancer.take_job() {
+                if let Some(job) = cluster.0.node.hold_jobs().pop() {
                     job.run();
                 }
 
@@ -598,7 +598,7 @@ fn plans_that_hang_are_given_up_and_their_number_is_limited() {
     let mut hanging = Vec::new();
     for _ in 0..300 {
         cluster.run(Duration::from_secs(1), &[1, 2]);
-        hanging.extend(cluster.0.node.soft_state_mut().balancer.take_job());
+        hanging.extend(cluster.0.node.hold_jobs().pop());
     }
     assert_eq!(hanging.len(), 4);
     assert!(cluster.0.node.soft_state().balancer.status().failure.is_some());
@@ -608,7 +608,7 @@ fn plans_that_hang_are_given_up_and_their_number_is_limited() {
     hanging.into_iter().for_each(|job| job.run());
     cluster.run(Duration::from_secs(2), &[1, 2]);
     assert_eq!(cluster.0.node.state().topics().broker_counts(NodeId(2)), end);
-    assert!(cluster.0.node.soft_state_mut().balancer.take_job().is_some());
+    assert!(cluster.0.node.hold_jobs().pop().is_some());
 }
 
 #[test]

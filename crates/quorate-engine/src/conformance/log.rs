@@ -13,6 +13,9 @@
 //! struct Careless(MemoryLog<u64>);
 //!
 //! impl Log<u64> for Careless {
+//! #   fn confirm_leadership(&mut self) -> quorate_engine::Confirmation {
+//! #       self.0.confirm_leadership()
+//! #   }
 //!     fn end(&self) -> Offset {
 //!         self.0.end()
 //!     }

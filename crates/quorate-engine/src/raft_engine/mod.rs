@@ -13,22 +13,11 @@ use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
 use self::raft_log::RaftLog;
 use crate::{
     ApplyError, CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig,
-    EngineError, EngineOutput, ErrorCause, Log, Priority, UnconfirmedResponses,
+    EngineError, EngineOutput, ErrorCause, Log, Priority,
 };
-
-/// A leader that receives fetches but cannot connect to the voters confirms no read, and does not
-/// resign either. Its unconfirmed responses fail after this time, at one of Raft's next ticks,
-/// because every command is promised a response.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An [`Omission`] that lasts this long is reported, at this interval.
 const OMISSION_REPORT_INTERVAL: Duration = Duration::from_secs(5);
-
-/// No command is handled while unconfirmed responses take this much memory.
-const MAX_UNCONFIRMED_BYTES: usize = 16 << 20;
-
-/// The memory that is assumed for a response besides its [size](CommandHandler::response_size).
-const RESPONSE_OVERHEAD_BYTES: usize = 256;
 
 /// An [`Engine`] whose log is a [`Raft`]. Needs the feature `raft`.
 ///
@@ -73,10 +62,11 @@ const RESPONSE_OVERHEAD_BYTES: usize = 256;
 ///         engine.process(now, wall_time, raft, |records| Some(records.to_vec()));
 ///     }
 ///
-///     // 4. Send the responses, and log the errors.
+///     // 4. Send the responses, run the jobs, and log the errors.
 ///     while let Some(output) = engine.poll() {
 ///         match output {
 ///             EngineOutput::Response { id, result } => println!("{id:?}: {}", result.is_ok()),
+///             EngineOutput::Job(job) => drop(std::thread::spawn(|| job.run())),
 ///             EngineOutput::Error(error) => eprintln!("{error}"),
 ///             _ => {}
 ///         }
@@ -88,9 +78,6 @@ pub struct RaftEngine<C: CommandHandler> {
     /// The time of the latest round.
     now: MonoTime,
     high_watermark: Offset,
-    /// The last high watermark that this node reached as the leader. The commits of a successor
-    /// confirm none of this node's responses.
-    own_high_watermark: Offset,
     /// The end of the latest snapshot that Raft has asked to load.
     snapshot_end: Offset,
     /// The latest epoch that Raft has reported.
@@ -99,10 +86,9 @@ pub struct RaftEngine<C: CommandHandler> {
     omission: Option<(Omission, MonoTime)>,
     /// The commands to which the engine has not responded yet.
     pending_commands: BTreeSet<CommandId>,
-    unconfirmed: UnconfirmedResponses<C::Response>,
+    /// The latest read for which a response waits, and the latest read that Raft has received.
     last_read: u64,
-    /// Whether a response waits for a read that the next round has to start.
-    is_read_due: bool,
+    started_read: u64,
     /// Whether the latest round has called Raft, whose outputs the driver has yet to take.
     has_called_raft: bool,
     outputs: VecDeque<EngineOutput<C::Response, C::Error>>,
@@ -124,16 +110,12 @@ impl<C: CommandHandler> RaftEngine<C> {
             engine: Engine::new(controller, rng, config),
             now: MonoTime::ZERO,
             high_watermark: Offset::ZERO,
-            own_high_watermark: Offset::ZERO,
             snapshot_end: Offset::ZERO,
             epoch: Epoch(0),
             omission: None,
             pending_commands: BTreeSet::new(),
-            unconfirmed: UnconfirmedResponses::new(|response| {
-                C::response_size(response).saturating_add(RESPONSE_OVERHEAD_BYTES)
-            }),
             last_read: 0,
-            is_read_due: false,
+            started_read: 0,
             has_called_raft: false,
             outputs: VecDeque::new(),
         }
@@ -145,23 +127,16 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// The command fails with [`CommandError::NotActive`] if this node does not lead, or if no
     /// majority confirms a response without records within 5 s. It fails with
     /// [`CommandError::Expired`] if it is still in the queue at `expires_at`.
-    pub fn submit<P>(
+    pub fn submit(
         &mut self,
-        raft: &Raft<P>,
         id: CommandId,
         priority: Priority,
         command: C::Command,
         expires_at: Option<MonoTime>,
     ) {
-        let registered = if !self.pending_commands.insert(id) {
-            Err(CommandError::DuplicateId)
-        } else if priority == Priority::Admin {
-            self.unconfirmed.on_command(id, raft.log_end())
-        } else {
-            Ok(())
-        };
-        if let Err(error) = registered {
-            self.outputs.push_back(EngineOutput::Response { id, result: Err(error) });
+        if !self.pending_commands.insert(id) {
+            let result = Err(CommandError::DuplicateId);
+            self.outputs.push_back(EngineOutput::Response { id, result });
             return;
         }
 
@@ -183,35 +158,35 @@ impl<C: CommandHandler> RaftEngine<C> {
             RaftOutput::HighWatermark(end) => {
                 self.high_watermark = self.high_watermark.max(end);
                 self.engine.update_high_watermark(end);
-                if self.engine.active_epoch().is_some() {
-                    self.own_high_watermark = self.engine.high_watermark();
-                }
             }
             RaftOutput::LoadSnapshot { snapshot } => {
                 self.snapshot_end = self.snapshot_end.max(snapshot.offset);
             }
             RaftOutput::Leader { epoch, .. } if epoch < self.epoch => return,
-            RaftOutput::Leader { epoch, epoch_start, .. } => self.on_leader(epoch, epoch_start),
+            RaftOutput::Leader { epoch, epoch_start, .. } => {
+                self.epoch = epoch;
+                self.engine.on_leader_changed(epoch, epoch_start);
+            }
             RaftOutput::Fatal { ref reason } => {
                 let reason = reason.to_string();
                 self.outputs.push_back(EngineOutput::Error(EngineError::Raft { reason }));
-                self.step_down();
+                self.engine.step_down();
             }
             RaftOutput::TruncationRefused { to, committed } => {
                 let reason = format!("the leader lacks the committed records {to}..{committed}");
                 self.outputs.push_back(EngineOutput::Error(EngineError::Raft { reason }));
             }
-            RaftOutput::Stopped => self.step_down(),
+            RaftOutput::Stopped => self.engine.step_down(),
             RaftOutput::Disk { op: DiskOp::Append(ref batches), .. } => {
                 for batch in batches.iter().filter(|batch| batch.epoch >= self.epoch) {
                     let is_control = !batch.control_records.is_empty();
                     self.engine.validate_leadership(batch.base..batch.end, batch.epoch, is_control);
                 }
             }
-            RaftOutput::ReadConfirmed { upto: ReadId(read), .. } if read > self.last_read => {
+            RaftOutput::ReadConfirmed { upto: ReadId(read), .. } if read > self.started_read => {
                 self.outputs.push_back(EngineOutput::Error(EngineError::UnknownRead { read }));
             }
-            RaftOutput::ReadConfirmed { upto, .. } => self.unconfirmed.on_read_confirmed(upto.0),
+            RaftOutput::ReadConfirmed { upto, .. } => self.engine.on_read_confirmed(upto.0),
             _ => return,
         }
         self.collect_outputs();
@@ -282,18 +257,15 @@ impl<C: CommandHandler> RaftEngine<C> {
         // The driver may not have reported the end of the leadership, or may have restarted Raft.
         let led_epoch = (raft.role() == Role::Leader).then(|| raft.epoch());
         if self.engine.leader_epoch().is_some_and(|epoch| Some(epoch) != led_epoch) {
-            self.step_down();
+            self.engine.step_down();
         }
         let omission = self.report_omission(led_epoch, raft.high_watermark());
 
         let mut log = RaftLog::new(raft, now, encode);
-        log.is_backlog_full = self.unconfirmed.bytes() >= MAX_UNCONFIRMED_BYTES;
-
-        // The round may accept a high watermark, and lose the leadership afterwards.
-        let was_active = self.engine.active_epoch().is_some();
+        log.next_read = self.last_read + 1;
         self.engine.process(now, wall_time, &mut log);
-        if was_active {
-            self.own_high_watermark = self.engine.high_watermark();
+        if log.is_read_due {
+            self.last_read = log.next_read;
         }
 
         // A leader that handles no command blocks the whole cluster.
@@ -305,18 +277,13 @@ impl<C: CommandHandler> RaftEngine<C> {
         self.has_called_raft = log.has_called_raft;
         self.collect_outputs();
 
-        // One read confirms all responses that have become ready since the previous read. It waits
+        // The latest read confirms the responses of all earlier rounds too. Its start waits
         // for a round without an append, because Raft's outputs must be taken between two calls. If
         // every round appends, the commits confirm the responses instead.
-        if self.is_read_due && !self.has_called_raft {
+        if self.started_read < self.last_read && !self.has_called_raft {
             self.has_called_raft = true;
-            self.is_read_due = false;
-            self.last_read += 1;
+            self.started_read = self.last_read;
             raft.handle(now, RaftInput::Read { id: ReadId(self.last_read) });
-        }
-
-        while let Some(id) = self.unconfirmed.pop_expired(now, CONFIRMATION_TIMEOUT) {
-            self.outputs.push_back(not_active(id));
         }
     }
 
@@ -327,7 +294,7 @@ impl<C: CommandHandler> RaftEngine<C> {
 
     /// The latest time for the next run of the event loop. A time in the past means at once.
     pub fn deadline(&self) -> Option<MonoTime> {
-        if self.is_read_due || self.has_called_raft || !self.outputs.is_empty() {
+        if self.started_read < self.last_read || self.has_called_raft || !self.outputs.is_empty() {
             return Some(MonoTime::ZERO);
         }
         self.engine.deadline()
@@ -337,21 +304,6 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// [snapshots](Engine::snapshot).
     pub fn engine(&self) -> &Engine<C> {
         &self.engine
-    }
-
-    fn on_leader(&mut self, epoch: Epoch, epoch_start: Option<Offset>) {
-        let is_repeated = epoch_start.is_some() && self.engine.leader_epoch() == Some(epoch);
-        if is_repeated {
-            return;
-        }
-        self.epoch = epoch;
-        self.step_down();
-
-        // The engine waits until the first record of the epoch is committed, as in Kafka. Readers
-        // of a stored log take any data record as proof of that commit.
-        if let Some(Offset(start)) = epoch_start {
-            self.engine.become_leader(epoch, Offset(start.saturating_add(1)));
-        }
     }
 
     /// Reports and returns an omission that has lasted too long. The driver would otherwise fail
@@ -388,39 +340,14 @@ impl<C: CommandHandler> RaftEngine<C> {
         Some(omission)
     }
 
-    /// Takes the outputs of the engine, and holds back the responses that need a confirmation.
     fn collect_outputs(&mut self) {
-        let committed = self.own_high_watermark;
         while let Some(output) = self.engine.poll() {
-            let EngineOutput::Response { id, result } = output else {
-                self.outputs.push_back(output);
-                continue;
-            };
-            self.pending_commands.remove(&id);
-
-            let begin_read = || {
-                self.engine.active_epoch()?;
-                self.is_read_due = true;
-                Some(self.last_read + 1)
-            };
-            let ready = self.unconfirmed.on_result(self.now, id, result, committed, begin_read);
-            self.outputs.extend(ready.map(|result| EngineOutput::Response { id, result }));
-        }
-
-        while let Some((id, response)) = self.unconfirmed.pop_confirmed(committed) {
-            self.outputs.push_back(EngineOutput::Response { id, result: Ok(response) });
+            if let EngineOutput::Response { id, .. } = &output {
+                self.pending_commands.remove(id);
+            }
+            self.outputs.push_back(output);
         }
     }
-
-    /// Steps down, and fails the responses whose reads have ended with their epoch.
-    fn step_down(&mut self) {
-        self.engine.step_down();
-        self.outputs.extend(self.unconfirmed.drain().map(not_active));
-    }
-}
-
-fn not_active<R, E>(id: CommandId) -> EngineOutput<R, E> {
-    EngineOutput::Response { id, result: Err(CommandError::NotActive) }
 }
 
 impl<C: CommandHandler> fmt::Debug for RaftEngine<C> {

@@ -3,9 +3,9 @@
 use std::mem;
 
 use quorate_raft::{Raft, RaftBatch, RaftInput};
-use quorate_types::{Epoch, MonoTime, Offset};
+use quorate_types::{Epoch, MonoTime, NodeId, Offset};
 
-use crate::log::{Log, LogAppendError};
+use crate::log::{Confirmation, Log, LogAppendError};
 
 /// The log for one round of the engine. `E` encodes the records of a batch.
 ///
@@ -16,8 +16,9 @@ pub(super) struct RaftLog<'a, P, E> {
     now: MonoTime,
     encode: E,
     buffered: Vec<RaftBatch<P>>,
-    /// Whether so many responses wait that no command may be handled.
-    pub(super) is_backlog_full: bool,
+    /// The number of the next read, and whether a response of this round waits for it.
+    pub(super) next_read: u64,
+    pub(super) is_read_due: bool,
     pub(super) has_called_raft: bool,
 }
 
@@ -28,7 +29,8 @@ impl<'a, P, E> RaftLog<'a, P, E> {
             now,
             encode,
             buffered: Vec::new(),
-            is_backlog_full: false,
+            next_read: 1,
+            is_read_due: false,
             has_called_raft: false,
         }
     }
@@ -40,7 +42,17 @@ impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
     }
 
     fn is_full(&self) -> bool {
-        self.is_backlog_full || self.raft.is_full()
+        self.raft.is_full()
+    }
+
+    fn other_voters(&self) -> Option<Vec<NodeId>> {
+        let own_id = self.raft.id();
+        Some(self.raft.voters().ids().filter(|id| *id != own_id).collect())
+    }
+
+    fn confirm_leadership(&mut self) -> Confirmation {
+        self.is_read_due = true;
+        Confirmation::AfterRead(self.next_read)
     }
 
     fn append(
@@ -85,7 +97,6 @@ impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
 #[cfg(test)]
 mod tests {
     use quorate_raft::{InMemoryCluster, RaftOutput};
-    use quorate_types::NodeId;
 
     use super::*;
     use crate::DecodedBatch;
@@ -133,6 +144,10 @@ mod tests {
 
         fn flush(&mut self, epoch: Epoch) -> Result<(), LogAppendError> {
             if self.1 == Some(Fault::Unbuffered) { Ok(()) } else { self.0.flush(epoch) }
+        }
+
+        fn confirm_leadership(&mut self) -> Confirmation {
+            self.0.confirm_leadership()
         }
 
         fn resign(&mut self, epoch: Epoch) {

@@ -190,6 +190,10 @@ fn a_leader_resigns_if_its_log_loses_records() {
     struct ForgetfulLog(Offset);
 
     impl Log<Record> for ForgetfulLog {
+        fn confirm_leadership(&mut self) -> quorate_engine::Confirmation {
+            quorate_engine::Confirmation::Immediate
+        }
+
         fn end(&self) -> Offset {
             self.0
         }
@@ -235,19 +239,4 @@ fn limits_of_zero_do_not_stall_a_leader() {
         node.commit();
     }
     assert!(node.engine.state().held.contains_key("a"));
-}
-
-#[test]
-fn a_confirmation_covers_no_future_read_and_is_not_undone_by_a_late_one() {
-    let (id, end) = (CommandId(1), Offset(7));
-    let mut responses = UnconfirmedResponses::new(|()| 0);
-    responses.on_read_confirmed(9);
-    responses.on_command(id, end).unwrap();
-    assert_eq!(responses.on_command(id, end), Err(CommandError::DuplicateId));
-    responses.on_result(MonoTime::ZERO, id, Ok(()), end, || Some(2));
-    assert_eq!(responses.pop_confirmed(end), None);
-
-    responses.on_read_confirmed(2);
-    responses.on_read_confirmed(1);
-    assert_eq!(responses.pop_confirmed(end), Some((id, ())));
 }

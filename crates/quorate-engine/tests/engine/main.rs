@@ -1,6 +1,7 @@
 //! Tests of the engine with a lease service as its controller.
 
 mod applied_state;
+mod confirmations;
 mod conformance;
 mod driver_inputs;
 mod leadership;

@@ -77,10 +77,9 @@ impl Cluster {
     /// Lets the leader handle a command, while disks and networks stand still.
     fn submit(&mut self, command: Command) {
         let leader = self.quorum.leader().unwrap();
-        let raft = self.quorum.raft(leader).unwrap();
         self.last_command += 1;
         let id = CommandId(self.last_command);
-        self.engines.get_mut(&leader).unwrap().submit(raft, id, Priority::Admin, command, None);
+        self.engines.get_mut(&leader).unwrap().submit(id, Priority::Admin, command, None);
         self.drive_engines();
     }
 
@@ -313,10 +312,9 @@ fn a_read_that_the_engine_has_not_started_confirms_nothing() {
 fn a_repeated_command_id_does_not_bypass_the_confirmation() {
     let mut cluster = Cluster::new();
     let leader = cluster.quorum.leader().unwrap();
-    let raft = cluster.quorum.raft(leader).unwrap();
     for priority in [Priority::Admin, Priority::Admin, Priority::Heartbeat] {
         let engine = cluster.engines.get_mut(&leader).unwrap();
-        engine.submit(raft, CommandId(1), priority, Command::Read, None);
+        engine.submit(CommandId(1), priority, Command::Read, None);
     }
     cluster.drive_engines();
     assert_eq!(cluster.results, [Err(CommandError::DuplicateId); 2]);

@@ -8,13 +8,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::lease::{Command, LeaseService, Leases, Record, Response};
 use proptest::prelude::*;
 use quorate_engine::{
     CommandError, CommandId, DecodedBatch, Engine, EngineConfig, EngineError, EngineOutput,
     MemoryLog, Priority, StateSnapshot,
 };
 use quorate_types::{Epoch, MonoTime, Offset, Rng, WallTime};
+
+use crate::lease::{Command, LeaseService, Leases, Record, Response};
 
 const NODES: usize = 3;
 
@@ -236,6 +237,7 @@ impl EnginesOnOneLog {
         let node = &mut self.nodes[node];
         while let Some(output) = node.engine.poll() {
             match output {
+                EngineOutput::Job(job) => job.run(),
                 EngineOutput::Stable { end } => {
                     assert!(end > node.stable_end, "stable went from {} to {end}", node.stable_end);
                     assert!(end <= self.high_watermark, "{end} is not committed");

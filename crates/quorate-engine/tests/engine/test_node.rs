@@ -1,11 +1,12 @@
 //! An engine of the lease service over a log that can fail.
 
-use crate::lease::{Command, LeaseError, LeaseService, Record, Response};
 use quorate_engine::{
-    CommandError, CommandId, Engine, EngineConfig, EngineOutput, Log, LogAppendError, MemoryLog,
-    Priority,
+    CommandError, CommandId, Confirmation, Engine, EngineConfig, EngineOutput, Log, LogAppendError,
+    MemoryLog, Priority,
 };
 use quorate_types::{Epoch, MonoTime, Offset, Rng, WallTime};
+
+use crate::lease::{Command, LeaseError, LeaseService, Record, Response};
 
 pub type TestOutput = EngineOutput<Response, LeaseError>;
 
@@ -15,6 +16,8 @@ pub struct TestLog {
     pub inner: MemoryLog<Record>,
     pub flushes: usize,
     pub is_full: bool,
+    /// `None` confirms at once.
+    pub confirmation: Option<Confirmation>,
     /// After this many appends the log loses the leadership.
     pub appends_before_leadership_loss: Option<usize>,
 }
@@ -22,6 +25,10 @@ pub struct TestLog {
 impl Log<Record> for TestLog {
     fn end(&self) -> Offset {
         self.inner.end()
+    }
+
+    fn confirm_leadership(&mut self) -> Confirmation {
+        self.confirmation.unwrap_or(Confirmation::Immediate)
     }
 
     fn is_full(&self) -> bool {

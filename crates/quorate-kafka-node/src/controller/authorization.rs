@@ -7,10 +7,10 @@
 //! an ACL that denies the request may not be loaded yet.
 
 use quorate_controller::__private::{
-    acl_operation_name, cluster_authorization_error, required_cluster_operation,
+    acl_operation_name, cluster_authorization_error, denied_cluster_operation,
+    required_cluster_operation,
 };
 use quorate_controller::{ApiError, RequestContext};
-use quorate_metadata::AclOperation;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_protocol::messages::describe_configs::DescribeConfigsResult;
 use quorate_protocol::messages::*;
@@ -50,8 +50,8 @@ impl<'a> Permissions<'a> {
 
         let is_loaded = view.replica.is_loaded() && view.image.features().has_metadata_version();
         let (error, reason) = if is_loaded {
-            let operation = required_cluster_operation(api);
-            let Some(operation) = operation.filter(|it| !authorizer.allows_cluster(*it)) else {
+            let plugins = &view.config().plugins;
+            let Some(operation) = denied_cluster_operation(plugins, authorizer, api) else {
                 return Ok(());
             };
             let alternative = NodePermission::for_api(api);
@@ -62,8 +62,7 @@ impl<'a> Permissions<'a> {
             let needed = acl_operation_name(operation);
             let error = cluster_authorization_error(operation);
 
-            match view.config().plugins.manager_acl_topic().filter(|_| api == ApiKey::CallManager) {
-                Some(topic) if authorizer.allows_topic(AclOperation::WRITE, topic) => return Ok(()),
+            match plugins.manager_acl_topic().filter(|_| api == ApiKey::CallManager) {
                 Some(topic) => {
                     let reason = format!(
                         "it requires WRITE on the topic {topic}, or {needed} on the cluster"

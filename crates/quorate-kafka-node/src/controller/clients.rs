@@ -26,7 +26,7 @@ use quorate_node::io::{AcceptedPeer, ConnId, Now};
 use quorate_node::responder::Responder;
 use quorate_protocol::codec::{DecodeErrorKind, Message, Reader};
 use quorate_protocol::messages::{ApiKey, EnvelopeRequest, Request, RequestHeader, Response};
-use quorate_types::{ErrorCode, MonoTime};
+use quorate_types::{ErrorCode, KRaftVersion, MonoTime};
 
 use super::audit::{PendingAudits, Rejection};
 use super::authentication::Authenticator;
@@ -286,7 +286,13 @@ impl Clients {
             host: self.host(conn),
             client_id: header.client_id.clone(),
             listener: self.listener_name(conn, view),
-            ..RequestContext::anonymous(header.api_version, now.mono)
+            api_version: header.api_version,
+            received_at: now.mono,
+            is_forwarded: false,
+            is_api_authorized: false,
+            kraft_version: KRaftVersion::STATIC,
+            resolved_hosts: Default::default(),
+            request_bytes: 0,
         })
     }
 

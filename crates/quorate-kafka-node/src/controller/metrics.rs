@@ -27,6 +27,7 @@ pub(super) fn controller_metrics(
         counts,
         overdue_shards: published.shard_timers.overdue(now.mono),
         balancer: engine.soft_state().map(|soft| soft.balancer.status().clone()),
+        plugin_times: engine.controller().plugin_times(),
         engine: *engine.stats(),
         paused_job_count: engine.paused_job_count(),
         ..ControllerMetrics::from_image(&published.image, |id| {

@@ -31,15 +31,14 @@ mod split_brain;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_controller::__private::due_tables_upgrade;
-use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
+use quorate_controller::{ControllerConfig, ControllerTask, QuorumController};
 use quorate_engine::{CommandId, EngineConfig, EngineError, ErrorCause};
 use quorate_metadata::authorizer::Principal;
 use quorate_metadata::{Features, InvalidRecord, MetadataImage};
 use quorate_node::bootstrap::{Handover, NodeStatus};
 use quorate_node::certificates::CertificateStatus;
 use quorate_node::events::NodeEvent;
-use quorate_node::io::{Computation, ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
+use quorate_node::io::{ConnId, Node, NodeFailure, NodeInput, NodeOutput, Now};
 use quorate_node::metrics::EventLoopMetrics;
 use quorate_node::quorum::{Quorum, QuorumConfig};
 use quorate_node::replica::{Replica, ReplicaEvent};
@@ -146,7 +145,7 @@ impl ControllerNode {
         let mut registration = ControllerRegistrationManager::new(
             config.registration,
             &quorum,
-            controller.config(),
+            &controller,
             conn_ids.clone(),
         );
         let mut split_brain = SplitBrainDetector::new(&quorum, conn_ids.clone());
@@ -298,6 +297,7 @@ impl ControllerNode {
                     self.events.push(NodeEvent::SnapshotWritten { id })
                 }
 
+                ReplicaEvent::Job(job) => self.outputs.push_back(NodeOutput::Compute(job)),
                 ReplicaEvent::Peer(event) => self.events.push(event),
                 ReplicaEvent::Warning(text) => self.events.push(NodeEvent::Warning(text)),
                 ReplicaEvent::EngineError(error) => self.handle_engine_error(&error),
@@ -315,16 +315,13 @@ impl ControllerNode {
         }
     }
 
-    /// Passes a due plan to the driver, and reports the balancer's events.
-    fn take_balancer_outputs(&mut self) {
+    /// Reports the balancer's events.
+    fn report_balancer_events(&mut self) {
         let Some(balancer) = self.replica.engine.soft_state_mut().map(|soft| &mut soft.balancer)
         else {
             return;
         };
 
-        if let Some(job) = balancer.take_job() {
-            self.outputs.push_back(NodeOutput::Compute(Computation(Box::new(|| job.run()))));
-        }
         while let Some(event) = balancer.take_event() {
             self.events.push(KafkaEvent::Balancer(event));
         }
@@ -339,8 +336,12 @@ impl ControllerNode {
     fn handle_engine_error(&mut self, error: &EngineError<InvalidRecord>) {
         // The tick of a manager has returned an error. That is no bug: brokers may be down, for
         // example.
-        if let EngineError::Task { cause: ErrorCause::Abandoned(_), .. } = error {
-            return self.events.push(NodeEvent::Warning(error.to_string()));
+        if let EngineError::Task { cause: ErrorCause::Abandoned(_), task, .. } = error {
+            // A failed plan has an event of its own.
+            if *task != format!("{:?}", ControllerTask::Balance) {
+                self.events.push(NodeEvent::Warning(error.to_string()));
+            }
+            return;
         }
 
         self.events.counts.metadata_errors += 1;
@@ -352,7 +353,6 @@ impl ControllerNode {
                 // Only the commands of this node itself have no pending request.
                 let api = match pending {
                     Some(pending) => pending.to.api(),
-                    None if self.pending.tables_upgrade == Some(*id) => ApiKey::UpdateFeatures,
                     None => ApiKey::ControllerRegistration,
                 };
                 self.events.report_failed_request(api, cause);
@@ -403,11 +403,9 @@ impl ControllerNode {
         self.check_tables_feature(now);
     }
 
-    /// Finalizes the feature for users' tables, or stops a controller that does not support it.
+    /// Checks at once whether tables can be enabled, or stops a controller without tables.
     /// Called when the published metadata or the retired controllers change, and when this
     /// controller becomes active.
-    ///
-    /// The node does this and not the engine, because only the node knows the voters.
     fn check_tables_feature(&mut self, now: Now) {
         if self.is_stopping {
             return;
@@ -421,33 +419,20 @@ impl ControllerNode {
                  cluster has none",
                 Features::TABLES
             ))),
-            (false, true) if self.is_active() && self.pending.tables_upgrade.is_none() => {
-                self.submit_tables_upgrade(now);
+            (false, true) if self.is_active() => {
+                self.report_retired_controllers(now);
+                self.replica.engine.make_task_due(ControllerTask::EnableTables);
             }
             _ => {}
         }
     }
 
-    /// The engine checks the request again. It refuses it only because of newer records, whose
-    /// publication leads to the next attempt.
-    fn submit_tables_upgrade(&mut self, now: Now) {
-        let voters = self.view().voter_ids();
-        let retired_controllers = self.retired.find(now.mono, self.view());
-        let Some(request) =
-            due_tables_upgrade(self.config(), &self.published.image, &voters, &retired_controllers)
-        else {
-            return;
-        };
-
-        let id = CommandId(self.pending.next_id());
-        let context = RequestContext {
-            voters,
-            retired_controllers,
-            ..RequestContext::anonymous(1, now.mono)
-        };
-        let command = ControllerCommand { context, request: request.into() };
-        self.pending.tables_upgrade = Some(id);
-        self.replica.submit(id, command.priority(), command, None);
+    /// Only the node sees which controllers still fetch.
+    fn report_retired_controllers(&mut self, now: Now) {
+        let retired = self.retired.find(now.mono, self.view());
+        if let Some(soft) = self.replica.engine.soft_state_mut() {
+            soft.retired_controllers = retired;
+        }
     }
 
     fn detect_crashes(&mut self, now: MonoTime) {
@@ -547,7 +532,7 @@ impl Node for ControllerNode {
             self.replica.quorum.add_to_next_fetch(&report);
         }
 
-        self.take_balancer_outputs();
+        self.report_balancer_events();
         self.run_health_checks(now);
         self.registration.send_if_due(now, self.is_stopping, &mut self.replica, &mut self.pending);
         self.split_brain.drive(now, self.published.view(&self.replica), &mut self.events);

@@ -27,8 +27,6 @@ pub(super) struct PendingRequests {
     pub(super) commands: BTreeMap<CommandId, PendingCommand>,
     /// Commands that wait for a lookup of the host names in them.
     pub(super) resolving_commands: BTreeMap<CommandId, ControllerCommand>,
-    /// The command that finalizes the feature for users' tables.
-    pub(super) tables_upgrade: Option<CommandId>,
     last_id: u64,
 }
 

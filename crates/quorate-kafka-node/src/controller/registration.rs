@@ -11,14 +11,14 @@
 
 use std::time::Duration;
 
-use quorate_controller::{ControllerCommand, ControllerConfig, RequestContext};
+use quorate_controller::{ControllerCommand, QuorumController, RequestContext};
 use quorate_engine::{CommandId, Priority};
-use quorate_metadata::{ControllerRegistration, Features, MetadataImage};
+use quorate_metadata::{ControllerRegistration, MetadataImage};
 use quorate_node::connection_pool::{ConnIdAllocator, ConnectionPool, PoolEvent};
 use quorate_node::io::Now;
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::replica::Replica;
-use quorate_protocol::messages::controller_registration::{Feature, Listener};
+use quorate_protocol::messages::controller_registration::Listener;
 use quorate_protocol::messages::{
     ControllerRegistrationRequest, ControllerRegistrationResponse, Request,
 };
@@ -87,30 +87,22 @@ impl ControllerRegistrationManager {
     pub(super) fn new(
         identity: ControllerRegistrationConfig,
         quorum: &QuorumConfig,
-        controller: &ControllerConfig,
+        controller: &QuorumController,
         conn_ids: ConnIdAllocator,
     ) -> ControllerRegistrationManager {
         let node = quorum.raft.local.id;
-        let mut features: Vec<_> = controller.feature_ranges().into_iter().collect();
-        Features::sort_supported_like_kafka(&mut features, |(name, _)| name);
 
         // A registration names no cluster. Without a manager or shards, controllers still send only
         // Kafka's bytes.
         let mut pool = ConnectionPool::new(node.to_string(), Duration::from_millis(50), conn_ids);
-        if controller.supports_tables() {
+        if controller.config().supports_tables() {
             pool = pool.with_cluster_id(&quorum.cluster_id);
         }
 
         ControllerRegistrationManager {
             request: ControllerRegistrationRequest {
-                controller_id: node.0,
-                incarnation_id: identity.incarnation.0,
                 listeners: identity.listeners,
-                features: features
-                    .into_iter()
-                    .map(|(name, levels)| Feature::new(&name, levels))
-                    .collect(),
-                ..Default::default()
+                ..controller.registration(node, identity.incarnation)
             },
             endpoints: quorum.raft.endpoints.clone(),
             pool,
@@ -303,10 +295,11 @@ impl ControllerRegistrationManager {
         let request = self.request.clone();
         if replica.engine.active_epoch().is_some() {
             let id = CommandId(pending.next_id());
-            let context = RequestContext::anonymous(0, now.mono);
+            let mut context = RequestContext::anonymous(0, now.mono);
+            context.is_api_authorized = true;
             let command = ControllerCommand { context, request: request.into() };
             self.state = RegistrationState::Submitted { id };
-            replica.submit(id, Priority::Cluster, command, None);
+            replica.engine.submit(id, Priority::Cluster, command, None);
         } else if let Some((leader, address)) = replica.quorum.leader_address()
             && leader != replica.quorum.config().raft.local.id
         {

@@ -200,9 +200,9 @@ impl ControllerNode {
         to: Responder,
         body: Bytes,
         mut request: UpdateFeaturesRequest,
-        mut context: RequestContext,
+        context: RequestContext,
     ) {
-        context.retired_controllers = self.retired.find(now.mono, self.view());
+        self.report_retired_controllers(now);
 
         let id = CommandId(self.pending.next_id());
         match self.kraft_version_upgrades.begin(now, id, &mut request, &mut self.replica) {
@@ -260,7 +260,7 @@ impl ControllerNode {
 
         context.request_bytes = body.len();
         context.kraft_version = self.replica.quorum.raft().kraft_version();
-        context.voters = self.view().voter_ids();
+        context.is_api_authorized = true;
         let command = ControllerCommand { context, request: operation };
         self.pending.commands.insert(id, PendingCommand { to, request_body: body });
 
@@ -288,13 +288,7 @@ impl ControllerNode {
     fn submit_command(&mut self, id: CommandId, command: ControllerCommand) {
         let priority = command.priority();
         let expires = queue_deadline(&command, self.config());
-
-        // A successor starts the worker's session without knowing of this renewal. It must not be
-        // active yet.
-        if command.renews_lease() {
-            self.replica.require_confirmation(id);
-        }
-        self.replica.submit(id, priority, command, expires);
+        self.replica.engine.submit(id, priority, command, expires);
     }
 
     /// Handles the response of the engine to a command.
@@ -304,9 +298,6 @@ impl ControllerNode {
         id: CommandId,
         result: Result<Response, CommandError>,
     ) {
-        if self.pending.tables_upgrade.take_if(|upgrade| *upgrade == id).is_some() {
-            return;
-        }
         if self.registration.is_registration_command(id) {
             let response = result.ok().and_then(|response| response.try_into().ok());
             return self.registration.on_response(now.mono, response);

@@ -50,6 +50,8 @@ pub const CONTROLLER_METRICS: &[MetricDefinition<ControllerMetrics>] = &[
     MetricDefinition::new("–", "quorate_balancer_failed_plans_total", Counter, "The number of times that the balancer has panicked or taken too long while computing a plan, since this controller became active.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.failed_plan_count as f64))),
     MetricDefinition::new("–", "quorate_balancer_plan_seconds", Gauge, "The time that the balancer took to compute its last plan, in seconds, with a resolution of about 10 ms.", OptionalNumber(|c| c.balancer.as_ref().map(|b| b.last_plan_time.as_secs_f64()))),
     MetricDefinition::new("–", "quorate_balancer_obstacles", Gauge, "The number of obstacles in the balancer's last plan. An obstacle is a reason why the balancer cannot make a needed move, for example that a shard is in backoff after a failed move. Run quorate health to list the obstacles.", OptionalNumber(|c| c.balancer.as_ref().map(|b| count_to_f64(b.obstacles.len())))),
+    MetricDefinition::new("–", "quorate_plugin_seconds_total", Counter, "The time that each placer, manager or policy has taken on the event loop since the start, in seconds. The label plugin names it.", Samples(write_total_plugin_times)),
+    MetricDefinition::new("–", "quorate_plugin_max_seconds", Gauge, "The longest time that each plugin has taken for one request or periodic task since the start, in seconds. A time near the fetch timeout causes an election.", Samples(write_max_plugin_times)),
     MetricDefinition::new("–", "quorate_unfinished_decisions", Gauge, "The number of long operations, such as fencing a broker, that the controller has split into steps and has not finished yet.", Number(|c| count_to_f64(c.paused_job_count))),
 ];
 
@@ -100,6 +102,18 @@ fn write_heartbeat_ages(metrics: &ControllerMetrics, text: &mut PrometheusText) 
         if let Some(since) = broker.since_heartbeat {
             text.write_sample("", &[("broker", &broker.id)], since.as_millis() as f64);
         }
+    }
+}
+
+fn write_total_plugin_times(metrics: &ControllerMetrics, text: &mut PrometheusText) {
+    for (plugin, time) in &metrics.plugin_times {
+        text.write_sample("", &[("plugin", plugin)], time.total.as_secs_f64());
+    }
+}
+
+fn write_max_plugin_times(metrics: &ControllerMetrics, text: &mut PrometheusText) {
+    for (plugin, time) in &metrics.plugin_times {
+        text.write_sample("", &[("plugin", plugin)], time.max.as_secs_f64());
     }
 }
 

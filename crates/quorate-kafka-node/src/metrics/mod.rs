@@ -22,9 +22,10 @@
 
 mod definitions;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_controller::BalancerStatus;
+use quorate_controller::{BalancerStatus, PluginTime};
 use quorate_engine::EngineStats;
 use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::shards::EjectionCause;
@@ -113,6 +114,8 @@ pub struct ControllerMetrics {
     pub is_balancer_paused: bool,
     /// The state of the balancer; only on the active controller.
     pub balancer: Option<BalancerStatus>,
+    /// The time that each plugin has taken on the event loop, by name.
+    pub plugin_times: BTreeMap<&'static str, PluginTime>,
     /// The registered controllers that are not voters and no longer fetch; only on the active
     /// controller.
     pub retired_controllers: Vec<NodeId>,

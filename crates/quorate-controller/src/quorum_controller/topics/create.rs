@@ -217,7 +217,8 @@ fn check_new_topic(
     } else {
         NewTopicReplicas::Manual(plan.replicas())
     };
-    policy.check(&NewTopic { name: &topic.name, replicas, configs }).map_err(policy_error)
+    let check = || policy.check(&NewTopic { name: &topic.name, replicas, configs });
+    controller.timer.time_plugin("create_topic_policy", check).map_err(policy_error)
 }
 
 /// The configurations that the response lists for a topic that was created with `configs`.

@@ -70,6 +70,10 @@ impl FaultyLog {
 }
 
 impl Log<u64> for FaultyLog {
+    fn confirm_leadership(&mut self) -> quorate_engine::Confirmation {
+        quorate_engine::Confirmation::Immediate
+    }
+
     fn end(&self) -> Offset {
         match self.fault {
             Fault::EndMovesInTheFlush => self.inner.end() - self.unflushed,

@@ -395,7 +395,10 @@ impl ControllerParts {
         let incarnation = IncarnationId(rng.uuid());
         let config = ControllerNodeConfig {
             quorum: self.quorum,
-            controller: QuorumController::from_config(self.settings),
+            controller: {
+                let start = std::time::Instant::now();
+                QuorumController::from_config(self.settings).with_clock(move || start.elapsed())
+            },
             engine: EngineConfig::default(),
             registration: ControllerRegistrationConfig { incarnation, listeners: self.listeners },
             security: self.security,
