@@ -121,8 +121,8 @@ pub use quorate_types::Address;
 #[cfg(feature = "transport")]
 pub use transport::{
     Client, ClientError, ClusterConnector, Connection, ConnectionConfig, HedgedAttempts,
-    PartitionLeader, Resolver, RetryPolicy, TransferProgress, blocking, check_one_cluster,
-    connect_tcp, hedging_delay,
+    PartitionLeader, Resolver, RetryBudget, RetryPolicy, TransferProgress, blocking,
+    check_one_cluster, connect_tcp, hedging_delay,
 };
 
 /// Runs the code in the README as a doctest.

@@ -82,7 +82,9 @@ impl<M: Manager> ManagerClient<M> {
     /// committed.
     ///
     /// The request is retried while controllers are down or elect a leader, for 30 s by default. So
-    /// the manager can get it more than once.
+    /// the manager can get it more than once. When three leaders have each received the request and
+    /// never responded, for example because the manager blocks, the call ends early with
+    /// [`ClientError::OutcomeUnknown`].
     ///
     /// # Errors
     /// See [`ManagerCallError`].
@@ -153,8 +155,9 @@ pub enum ManagerCallError {
     /// The request has taken effect, but its response does not fit the manager's type.
     #[error("{0}")]
     InvalidResponse(ApiError),
-    /// The login failed, the server has no manager, or no active controller responded in time. In
-    /// the last case the request may have taken effect.
+    /// The login failed, the server has no manager, no active controller responded in time, or the
+    /// request was [given up](ClientError::OutcomeUnknown). In the last two cases the request may
+    /// have taken effect.
     #[error(transparent)]
     Client(#[from] ClientError),
 }

@@ -29,7 +29,7 @@ use clap::Args;
 use quorate::ClientSecurity;
 use quorate::admin::{AdminClient, AdminError};
 use quorate::client::blocking::Client;
-use quorate::client::{ClientError, ConnectionConfig, RetryPolicy};
+use quorate::client::{ClientError, ConnectionConfig, RetryBudget, RetryPolicy};
 use quorate::metadata::MetadataImage;
 use quorate::protocol::messages::{ApiRequest, DescribeClusterRequest, DescribeClusterResponse};
 use quorate::settings::{self, SettingsError};
@@ -129,9 +129,10 @@ impl ClientArgs {
         request: &R,
         error: impl Fn(&R::Response) -> ErrorCode,
     ) -> anyhow::Result<R::Response> {
+        let budget = RetryBudget::default();
         self.retry_until_success(|client| {
             // A broker forwards the requests that only the active controller can handle.
-            let response = client.send_to_controller(request)?;
+            let response = client.send_with_budget(request, &budget)?;
             reject_retriable_error(error(&response))?;
             Ok(response)
         })

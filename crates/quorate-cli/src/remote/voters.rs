@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use quorate::client::ClientError;
+use quorate::client::{ClientError, RetryBudget};
 use quorate::protocol::control::VoterEndpoint;
 use quorate::protocol::messages::{
     AddRaftVoterRequest, ApiKey, ApiRequest, RemoveRaftVoterRequest,
@@ -123,8 +123,9 @@ fn send_voter_change<R: ApiRequest>(
 ) -> anyhow::Result<Outcome> {
     // A refusal of the last attempt says nothing about the attempts before it.
     let may_take_effect = Cell::new(false);
+    let budget = RetryBudget::default();
     let result = client.retry_until_success(|client| {
-        let response = client.send_to_controller(request).inspect_err(|error| {
+        let response = client.send_with_budget(request, &budget).inspect_err(|error| {
             may_take_effect.set(may_take_effect.get() || may_have_been_handled(error));
         })?;
         let response = convert(response);
@@ -143,7 +144,7 @@ fn may_have_been_handled(error: &ClientError) -> bool {
         ClientError::Disconnected { api, .. } | ClientError::TimedOut { api, .. } => {
             matches!(api, ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter)
         }
-        ClientError::Protocol { .. } => true,
+        ClientError::Protocol { .. } | ClientError::OutcomeUnknown { .. } => true,
         _ => false,
     }
 }

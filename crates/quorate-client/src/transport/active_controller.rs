@@ -11,9 +11,11 @@
 //! 3. It sends the request. Only a response that says "not the active controller" makes it go on to
 //!    the next server. CreateDelegationToken must not run twice, so a request without an effect
 //!    gets that response in its place.
+//! 4. It gives up a request at which three leaders have failed (`retry_budget.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_protocol::messages::{
     ApiKey, ApiRequest, ApiVersionsRequest, DescribeClusterRequest, RenewDelegationTokenRequest,
@@ -26,6 +28,7 @@ use super::box_future::BoxFuture;
 use super::client::ClientInner;
 use super::connection::connect_timeout_error;
 use super::probe::{PROBE_INTERVAL, PROBE_TIMEOUT, unless_frozen};
+use super::retry_budget::{FailedAttempt, LATE_AFTER, RetryBudget};
 use super::server_search::ServerSearch;
 use super::{ClientError, Connection};
 
@@ -48,6 +51,7 @@ impl ClientInner {
     pub(super) async fn send_to_active_controller<R: ApiRequest>(
         &self,
         request: &R,
+        budget: &RetryBudget,
     ) -> Result<R::Response, ClientError> {
         // A leader that resigns during a voter change responds like one that never led, although
         // the change may take effect. So it is never retried, and its receiver is always looked up.
@@ -61,10 +65,11 @@ impl ClientInner {
         let mut named = BTreeSet::new();
         let mut refusal = None;
         loop {
-            let check = |address: Address| {
-                let is_remembered = remembered.as_ref() == Some(&address) && !is_voter_change;
-                self.check_candidate(is_remembered || named.contains(&address), address)
+            let is_presumed_active = |address: &Address| {
+                let is_remembered = remembered.as_ref() == Some(address) && !is_voter_change;
+                is_remembered || named.contains(address)
             };
+            let check = |address| self.check_candidate(is_presumed_active(&address), address);
             let Some((address, (server, described))) = search.next_response(check).await else {
                 return refusal.ok_or_else(|| search.into_error());
             };
@@ -81,7 +86,9 @@ impl ClientInner {
                 let reason = "it is not the active controller".to_owned();
                 search.record_error(ClientError::NoController { server: address.clone(), reason });
             } else {
-                let response = self.send_unless_frozen(&server, request).await?;
+                let response = self
+                    .send_attempt(&server, request, is_presumed_active(&address), budget)
+                    .await?;
                 if !is_not_controller_response(&response) {
                     self.remember_active_controller(address);
                     return server.convert_response::<R>(response);
@@ -105,6 +112,36 @@ impl ClientInner {
                 search.prefer(active);
             }
         }
+    }
+
+    /// Steps 3 and 4 at one server.
+    async fn send_attempt<R: ApiRequest>(
+        &self,
+        server: &Connection,
+        request: &R,
+        is_presumed_active: bool,
+        budget: &RetryBudget,
+    ) -> Result<Response, ClientError> {
+        let sent_at = Instant::now();
+        let result = self.send_unless_frozen(server, request).await;
+
+        // On a slow link, even a standby needs a long time to receive and refuse a large request.
+        let is_transferring = server.progress().postponed_until(Duration::MAX).is_some();
+        let is_late = sent_at.elapsed() >= LATE_AFTER && !is_transferring;
+        let attempt = match &result {
+            Ok(response) if is_not_controller_response(response) => {
+                FailedAttempt::NotController { is_late }
+            }
+            Err(ClientError::TimedOut { .. }) => FailedAttempt::TimedOut,
+            Err(ClientError::Disconnected { .. }) => {
+                FailedAttempt::Disconnected { is_late, is_presumed_active }
+            }
+            _ => return result,
+        };
+
+        budget.record(server.server(), attempt);
+        budget.check(request.api())?;
+        result
     }
 
     /// All servers that may be the active controller, the most likely one first.

@@ -7,7 +7,7 @@ use quorate_protocol::messages::{ApiKey, ApiRequest};
 use quorate_types::{ErrorCode, NodeId, OffsetAndEpoch, VersionRange};
 use tokio::runtime::{Builder, Runtime};
 
-use super::{ClientError, ConnectionConfig, PartitionLeader};
+use super::{ClientError, ConnectionConfig, PartitionLeader, RetryBudget};
 use crate::ClusterSnapshot;
 
 /// A thread of its own notices that a server has closed a connection while no method is called.
@@ -94,6 +94,15 @@ impl Client {
         request: &R,
     ) -> Result<R::Response, ClientError> {
         self.runtime.block_on(self.client.send_to_controller(request))
+    }
+
+    /// See [`Client::send_with_budget`](super::Client::send_with_budget).
+    pub fn send_with_budget<R: ApiRequest>(
+        &self,
+        request: &R,
+        budget: &RetryBudget,
+    ) -> Result<R::Response, ClientError> {
+        self.runtime.block_on(self.client.send_with_budget(request, budget))
     }
 }
 

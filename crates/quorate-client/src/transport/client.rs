@@ -14,6 +14,7 @@ use super::active_controller::KnownControllers;
 use super::box_future::BoxFuture;
 use super::connection::{connect_timeout_error, wait_for_address};
 use super::progress::timeout_unless_postponed;
+use super::retry_budget::RetryBudget;
 use super::server_search::{FailedServers, ServerSearch};
 use super::{ClientError, ClusterConnector, Connection, ConnectionConfig, RetryPolicy};
 use crate::{
@@ -275,14 +276,30 @@ impl Client {
         &self,
         request: &R,
     ) -> Result<R::Response, ClientError> {
+        self.send_with_budget(request, &RetryBudget::default()).await
+    }
+
+    /// Like [`send_to_controller`](Self::send_to_controller), for one attempt of your own retry
+    /// loop. Pass the same `budget` to all attempts of a request. Attempts through a broker do not
+    /// count, because the client cannot see which controllers receive them.
+    ///
+    /// # Errors
+    /// Also [`ClientError::OutcomeUnknown`] when the budget is used up.
+    pub async fn send_with_budget<R: ApiRequest>(
+        &self,
+        request: &R,
+        budget: &RetryBudget,
+    ) -> Result<R::Response, ClientError> {
+        budget.check(request.api())?;
+
         // The remembered controller may have outlived all bootstrap servers.
         if self.shared.knows_controllers() {
-            return self.shared.send_to_active_controller(request).await;
+            return self.shared.send_to_active_controller(request, budget).await;
         }
 
         let server = self.shared.connect_to_any().await?;
         if is_controller(&server) {
-            self.shared.send_to_active_controller(request).await
+            self.shared.send_to_active_controller(request, budget).await
         } else {
             self.shared.send(&server, request).await
         }
@@ -325,6 +342,7 @@ impl Client {
     ///
     /// # Errors
     /// At once after a [permanent](ClientError::is_permanent) error, such as a failed login.
+    /// [`ClientError::OutcomeUnknown`] after [three leaders have failed](RetryBudget) to respond.
     /// Otherwise [`ClientError::ControllerTimedOut`].
     pub async fn send_with_retries<R: ApiRequest>(
         &self,
@@ -333,9 +351,10 @@ impl Client {
     ) -> Result<R::Response, ClientError> {
         let limit = self.shared.config.request_timeout;
         let last = Mutex::new(None);
+        let budget = RetryBudget::default();
 
         let attempt = || async {
-            let result = self.send_to_controller(request).await;
+            let result = self.send_with_budget(request, &budget).await;
             if !result.as_ref().map_or_else(ClientError::is_transient, &is_transient) {
                 return Some(result);
             }

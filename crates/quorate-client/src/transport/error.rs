@@ -143,6 +143,22 @@ pub enum ClientError {
         /// The error of the last attempt.
         reason: String,
     },
+    /// Three leaders in different epochs have each received the request and never returned its
+    /// result, so the client has [given it up](super::RetryBudget). The request may have taken
+    /// effect. Find the cause before you send it again, because each attempt can cause an election.
+    #[error(
+        "outcome unknown: {} leaders in a row ({}) received {api} and then stopped responding or lost the \
+         leadership, so it is not sent again; the request may have taken effect; look for a slow manager, \
+         placer or policy in the logs of those controllers",
+        .leaders.len(),
+        Vec::from_iter(.leaders.iter().map(Address::to_string)).join(", ")
+    )]
+    OutcomeUnknown {
+        /// The API.
+        api: ApiKey,
+        /// The leaders, in the order in which they received the request.
+        leaders: Vec<Address>,
+    },
     /// Two controllers with the same cluster id have each committed a record as the leader.
     #[error(
         "both {one} and {other} lead the cluster, so each may lack changes of the other; if that lasts, \
@@ -178,7 +194,7 @@ fn clusters_text(clusters: &BTreeMap<String, Vec<Address>>) -> String {
 
 impl ClientError {
     /// Whether every attempt fails until the credentials, the addresses or the cluster id are
-    /// corrected.
+    /// corrected, or the request was [given up](Self::OutcomeUnknown). Do not retry such an error.
     pub fn is_permanent(&self) -> bool {
         use ClientError::{Authentication, OtherCluster, SeveralClusters, Unsupported};
         matches!(
@@ -187,6 +203,7 @@ impl ClientError {
                 | Unsupported { .. }
                 | OtherCluster { .. }
                 | SeveralClusters { .. }
+                | ClientError::OutcomeUnknown { .. }
         )
     }
 

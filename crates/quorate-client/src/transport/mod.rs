@@ -13,6 +13,7 @@ mod probe;
 mod progress;
 mod resolver;
 mod retry;
+mod retry_budget;
 mod server_search;
 mod stream;
 mod tcp;
@@ -30,6 +31,7 @@ pub use self::hedging::{HedgedAttempts, hedging_delay};
 pub use self::progress::TransferProgress;
 pub use self::resolver::Resolver;
 pub use self::retry::RetryPolicy;
+pub use self::retry_budget::RetryBudget;
 pub use self::tcp::connect_tcp;
 
 /// How to connect to servers. By default, connections are neither encrypted nor authenticated.

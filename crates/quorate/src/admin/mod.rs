@@ -228,8 +228,8 @@ pub enum AdminError {
         /// The API of the request.
         api: ApiKey,
     },
-    /// The login failed, or no active controller responded in time. In the second case the request
-    /// may have taken effect.
+    /// The login failed, no active controller responded in time, or the request was
+    /// [given up](ClientError::OutcomeUnknown). In the last two cases it may have taken effect.
     #[error(transparent)]
     Client(#[from] ClientError),
 }

@@ -23,5 +23,6 @@ mod routes;
 mod shard_status;
 mod shards;
 mod silent_servers;
+mod slow_plugins;
 mod specs;
 mod tls;
