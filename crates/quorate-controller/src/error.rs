@@ -32,7 +32,7 @@ impl ApiError {
 
     /// An error with Kafka's default message for the code. In contrast, `ApiError::from(code)` has
     /// no message.
-    pub fn with_default_message(code: ErrorCode) -> ApiError {
+    pub(crate) fn with_default_message(code: ErrorCode) -> ApiError {
         ApiError::new(code, code.message())
     }
 
@@ -107,7 +107,7 @@ impl From<EarlyReturn> for ItemError {
 ///
 /// # Errors
 /// The [`EarlyReturn`], which the caller passes on with `?`.
-pub fn error_code_and_message(
+pub(crate) fn error_code_and_message(
     result: Result<(), ItemError>,
 ) -> Result<(ErrorCode, Option<String>), EarlyReturn> {
     Ok(match ItemError::separate(result)? {

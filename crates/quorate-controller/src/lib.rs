@@ -34,26 +34,30 @@
 //! # The built-in managers
 //!
 //! As in Kafka, the logic is divided into *managers*. Their modules describe the states and rules.
-//! You need the rest of this page only for a controller with record types of your own.
 //!
-//! | Manager | Owns | Calls |
+//! | Manager | Module | Owns |
 //! |---|---|---|
-//! | [`heartbeat`] | sessions and their expiry; whether a broker is fenced, unfenced, in controlled shutdown, or allowed to stop | no other manager |
-//! | [`replication`] | topics, partitions, leaders, in-sync replicas (ISR), eligible leader replicas (ELR), reassignments, directories | the controller's [placer](ControllerContext::placer); the shard manager |
-//! | [`cluster`] | registrations, broker epochs, fencing, controlled shutdown | the other managers |
-//! | [`shards`] | the owners of the shards of single-owner topics; the health of workers and shards | the heartbeat manager |
+//! | `ClusterControlManager` | [`cluster`] | registrations, broker epochs, fencing, controlled shutdown |
+//! | `BrokerHeartbeatManager` | [`heartbeat`] | sessions and their expiry; the state that each broker should have |
+//! | `ReplicationControlManager` | [`replication`] | topics, leaders, in-sync replicas (ISR), eligible leader replicas (ELR), reassignments, directories |
+//! | `ConfigurationControlManager` | `configuration` | dynamic configurations and their validation |
+//! | `FeatureControlManager` | `features` | `metadata.version` and the other feature levels |
+//! | `AclControlManager` | `acls` | access control lists |
+//! | `ClientQuotaControlManager` | `client_quotas` | the quotas of users, clients and addresses |
+//! | `ScramControlManager` | `scram` | SCRAM credentials |
+//! | `DelegationTokenControlManager` | `delegation_tokens` | delegation tokens and their expiry |
+//! | `ProducerIdControlManager` | `producer_ids` | blocks of producer ids |
+//! | the shard manager (not in Kafka) | [`shards`] | the owners of shards; the health of workers and shards |
+//! | the balancer (not in Kafka) | `balancer` | gradual moves of shards and leaders |
 //!
-//! Such a controller implements the engine's trait
-//! [`CommandHandler`](quorate_engine::CommandHandler), with its own commands, records and state.
-//! The managers access your controller through the trait [`ControllerContext`], whose documentation
-//! lists the requirements. The feature `conformance` adds the module `conformance`, which contains
-//! a test suite for such controllers and the sandbox that the examples here run in.
+//! # A controller with its own record types
 //!
-//! The managers accept and return Kafka's messages, and never access the log or the network. Your
-//! controller is responsible for authorization, quotas, policies and the validation of
-//! configurations.
-//!
-//! # Commands, tasks and building blocks
+//! If your state does not fit into tables, build a controller from the first three managers. It
+//! implements the engine's [`CommandHandler`](quorate_engine::CommandHandler), and
+//! [`ControllerContext`], whose documentation lists the requirements. The feature `conformance`
+//! adds a test suite for those requirements, and `tests/own_records` in this crate is a complete
+//! example. Such a controller is itself responsible for authorization, quotas, policies, feature
+//! upgrades and the validation of configurations.
 //!
 //! Work that grows with the size of the cluster runs in steps: a command saves its progress and
 //! pauses ([`Proposal::pause`](quorate_engine::Proposal::pause)). The engine stores only one
@@ -63,36 +67,9 @@
 //! - A method named `handle_…` is a **whole command**, and a method named `run_…` is a **whole
 //!   task**. Such a method may pause, and may allow its records to be split into several batches.
 //!   Call only one such method per command, and do not push other records in that command.
-//! - All other methods are **building blocks**, which never pause and never allow a split. Combine
-//!   any number of building blocks with your own records. If a building block can need several
-//!   steps, it accepts and returns a cursor, which you store in your own progress value.
-//!
-//! ```
-//! use quorate_controller::ItemError;
-//! use quorate_controller::conformance::ManagerSandbox;
-//! use quorate_controller::replication::ReplicationControlManager;
-//! use quorate_protocol::messages::create_topics::CreatableTopic;
-//!
-//! let mut sandbox = ManagerSandbox::with_brokers(3);
-//!
-//! // The body of a command that creates two topics in one batch.
-//! let created = sandbox.run(|controller, proposal| {
-//!     let replication = ReplicationControlManager::new(controller).with_topic_defaults(4, 3);
-//!     ["books", "books-archive"].into_iter().map(|name| {
-//!         let topic = CreatableTopic {
-//!             name: name.into(),
-//!             num_partitions: -1,
-//!             replication_factor: -1,
-//!             ..Default::default()
-//!         };
-//!         ItemError::separate(replication.create_topic(proposal, &topic))
-//!     }).collect::<Result<Vec<_>, _>>()
-//! })?;
-//!
-//! assert!(created.iter().all(Result::is_ok));
-//! assert_eq!(sandbox.image().topics().by_name("books").unwrap().partition_count(), 4);
-//! # Ok::<(), quorate_engine::CommandError>(())
-//! ```
+//! - All other methods are **building blocks**, which never pause and never allow a split. For
+//!   example, [`create_topic`](replication::ReplicationControlManager::create_topic) and a record
+//!   of your own in the same command are committed atomically.
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -123,7 +100,8 @@ pub mod shards;
 pub use balancer::{BalancerEvent, BalancerState, BalancerStatus};
 pub use configuration::{LogLevel, Loggers, NodeSetting, TopicConfigKeys};
 pub use context::{ControllerContext, TopicRules, check_broker_epoch};
-pub use error::{ApiError, ItemError, error_code_and_message};
+pub(crate) use error::error_code_and_message;
+pub use error::{ApiError, ItemError};
 pub use features::feature_upgrade;
 pub use manager_state::ManagerState;
 pub use plugins::Plugins;
@@ -165,5 +143,6 @@ pub mod __private {
     pub use crate::quorum_controller::error_responses::{
         error_response, no_authorizer_error, response_if_empty,
     };
+    pub use crate::shards::candidates::{NoOwner, OwnerCandidates};
     pub use crate::shards::successors::{SuccessorSearch, describe_topic};
 }

@@ -8,8 +8,8 @@ use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 
 use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
+use crate::partitions::isr_removals::IsrRemovals;
 use crate::rejection_log::RejectionLog;
-use crate::replication::IsrRemovals;
 use crate::shards::{ReportedLoads, ShardLeaderState, WorkerRank, is_revocation};
 
 /// The state of the managers that only the active controller has. It is lost with the leadership.
@@ -19,11 +19,11 @@ pub struct ManagerState {
     /// The sessions of brokers, and the offsets that they have applied.
     pub sessions: BrokerHeartbeatManager,
     /// The brokers and directories that are being taken out of service.
-    pub isr_removals: IsrRemovals,
+    pub(crate) isr_removals: IsrRemovals,
     /// The reasons why requests of nodes were rejected.
     pub rejections: RejectionLog,
     /// The loads of shards.
-    pub loads: ReportedLoads,
+    pub(crate) loads: ReportedLoads,
     pub(crate) shards: ShardLeaderState,
 }
 
@@ -47,7 +47,12 @@ impl ManagerState {
 
     /// Whether a balancer may move a shard to the worker now: it is trusted, or is probing and has
     /// no trial yet.
-    pub fn accepts_shard_moves(&self, image: &MetadataImage, id: NodeId, now: MonoTime) -> bool {
+    pub(crate) fn accepts_shard_moves(
+        &self,
+        image: &MetadataImage,
+        id: NodeId,
+        now: MonoTime,
+    ) -> bool {
         // A worker that may be dead would hold up each move until its session ends.
         self.shards.accepts_move(image, id)
             && image.worker_ejection(id).is_none()
@@ -56,7 +61,7 @@ impl ManagerState {
 
     /// Whether unowned shards wait for more workers, because the first one has just started. That
     /// takes up to three seconds.
-    pub fn is_waiting_for_workers(&self) -> bool {
+    pub(crate) fn is_waiting_for_workers(&self) -> bool {
         self.shards.is_cold_start()
     }
 

@@ -14,7 +14,7 @@ use quorate_types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, TopicId, Uuid
 
 /// Wraps a record whose type has only version 0, and which is therefore the same in every
 /// metadata.version.
-pub fn version_0_record(data: impl Into<MetadataRecord>) -> VersionedRecord {
+pub(crate) fn version_0_record(data: impl Into<MetadataRecord>) -> VersionedRecord {
     VersionedRecord::new(0, data)
 }
 

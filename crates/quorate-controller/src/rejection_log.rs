@@ -29,27 +29,7 @@ const NODES_MAX: usize = 128;
 ///
 /// Read the reasons inside a command, or through
 /// [`Engine::soft_state`](quorate_engine::Engine::soft_state). They are not replicated.
-///
-/// ```
-/// use quorate_controller::cluster::ClusterControlManager;
-/// use quorate_controller::conformance::ManagerSandbox;
-/// use quorate_protocol::messages::ApiKey;
-/// use quorate_types::{KRaftVersion, NodeId};
-///
-/// let mut sandbox = ManagerSandbox::with_brokers(0);
-/// let mut request = sandbox.registration_request(NodeId(1));
-/// request.log_dirs.clear();
-///
-/// let reason = sandbox.run(move |controller, proposal| {
-///     let cluster = ClusterControlManager::new(controller, ManagerSandbox::CLUSTER_ID);
-///     cluster.handle_broker_registration(proposal, &request, 4, KRaftVersion::STATIC)?;
-///
-///     let rejections = &proposal.soft_state().rejections;
-///     Ok(rejections.latest(ApiKey::BrokerRegistration, NodeId(1)).map(ToString::to_string))
-/// })?;
-/// assert_eq!(reason.unwrap(), "INVALID_REGISTRATION: the registration has no log directory");
-/// # Ok::<(), quorate_engine::CommandError>(())
-/// ```
+/// The [crate's front page](crate) has an example.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RejectionLog {
     /// Each API has its own limits, so that a flood of stale heartbeats hides no registration.

@@ -17,7 +17,7 @@ use quorate_placement::balancer::{
 };
 use quorate_types::{NodeId, catch_panic};
 
-use crate::replication::describe_broker;
+use crate::partitions::placement_rules::describe_broker;
 use crate::shards::ReportedLoads;
 use crate::shards::successors::describe_topic;
 use crate::{Plugins, QuorumController};

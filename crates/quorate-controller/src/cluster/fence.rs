@@ -28,7 +28,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     ///
     /// From the first step on, the broker is not elected. A broker that is alive does not stay
     /// fenced: its next heartbeat cancels the fencing, or unfences it.
-    pub fn fence_broker(
+    pub(crate) fn fence_broker(
         &self,
         proposal: &mut Proposal<'_, C>,
         id: NodeId,

@@ -37,43 +37,6 @@
 //!   session.** It serves reads from its memory until then.
 //! - **After an unclean shutdown a broker also leaves the ELRs.** It may have lost records that it
 //!   had acknowledged (KIP-966).
-//!
-//! ```
-//! use std::time::Duration;
-//!
-//! use quorate_controller::cluster::ClusterControlManager;
-//! use quorate_controller::conformance::ManagerSandbox;
-//! use quorate_protocol::messages::BrokerHeartbeatRequest;
-//! use quorate_types::{KRaftVersion, NodeId};
-//!
-//! let mut sandbox = ManagerSandbox::with_brokers(0);
-//! let is_fenced = |sandbox: &ManagerSandbox| sandbox.image().broker(NodeId(1)).unwrap().fenced;
-//!
-//! let request = sandbox.registration_request(NodeId(1));
-//! let registered = sandbox.run(move |controller, proposal| {
-//!     let cluster = ClusterControlManager::new(controller, ManagerSandbox::CLUSTER_ID);
-//!     cluster.handle_broker_registration(proposal, &request, 4, KRaftVersion::STATIC)
-//! })?;
-//! assert!(is_fenced(&sandbox));
-//!
-//! // The epoch of this broker is the offset of its registration, which it reports as applied.
-//! let request = BrokerHeartbeatRequest {
-//!     broker_id: 1,
-//!     broker_epoch: registered.broker_epoch,
-//!     current_metadata_offset: registered.broker_epoch,
-//!     ..Default::default()
-//! };
-//! sandbox.run(move |controller, proposal| {
-//!     let cluster = ClusterControlManager::new(controller, ManagerSandbox::CLUSTER_ID);
-//!     cluster.handle_heartbeat(proposal, &request, proposal.now())
-//! })?;
-//! assert!(!is_fenced(&sandbox));
-//!
-//! // A periodic task of the sandbox calls `run_session_expiry`.
-//! sandbox.advance_time(Duration::from_secs(10));
-//! assert!(is_fenced(&sandbox));
-//! # Ok::<(), quorate_engine::CommandError>(())
-//! ```
 
 mod broker_heartbeat;
 mod broker_registration;

@@ -1,27 +1,15 @@
-//! A conformance suite for implementations of [`ControllerContext`], and a simple one.
+//! A conformance suite for implementations of [`ControllerContext`].
 //!
 //! [`ContextSuite`] runs your controller on a [`SingleNode`](quorate_engine::SingleNode), plays
 //! three brokers, and names the first violated [`ContextProperty`]. It needs a function that turns
 //! a [`ManagerRequest`] into your command. It looks only at the state, never at your responses.
 //!
-//! [`ManagerSandbox`] runs any calls of the managers as a command, for tests and examples.
-//!
-//! ```
-//! use quorate_controller::conformance::{ContextSuite, ManagerSandbox, SandboxController};
-//!
-//! let suite = ContextSuite::new(
-//!     ManagerSandbox::CLUSTER_ID,
-//!     || SandboxController,
-//!     |request, received_at| Some(SandboxController::command(request, received_at)),
-//! );
-//! suite.check().unwrap();
-//! ```
+//! `tests/own_records` in this crate runs the suite on a small controller.
 
 pub(crate) mod driver;
 mod properties;
-mod sandbox;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use quorate_engine::EngineConfig;
 use quorate_protocol::messages::create_topics::CreatableTopic;
@@ -30,7 +18,6 @@ pub use quorate_types::Violation;
 use quorate_types::{MonoTime, catch_panic};
 
 use self::driver::{Driver, ToCommand};
-pub use self::sandbox::{ManagerSandbox, SandboxCommand, SandboxController, SandboxTask};
 use crate::context::ControllerContext;
 
 /// What the suite asks of a controller.

@@ -7,7 +7,7 @@ use quorate_types::Offset;
 
 /// The state of a broker as the controller sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum BrokerControlState {
+pub(crate) enum BrokerControlState {
     /// It cannot lead partitions or join ISRs.
     Fenced,
     /// It can lead partitions and join ISRs.
@@ -20,7 +20,7 @@ pub enum BrokerControlState {
 
 impl BrokerControlState {
     /// Whether a broker in this state is fenced.
-    pub fn is_fenced(self) -> bool {
+    pub(crate) fn is_fenced(self) -> bool {
         matches!(self, BrokerControlState::Fenced | BrokerControlState::ShutdownNow)
     }
 }

@@ -61,8 +61,7 @@ mod broker_control_state;
 mod log_progress;
 mod sessions;
 
-pub use broker_control_state::BrokerControlState;
-pub(crate) use broker_control_state::has_applied_registration;
+pub(crate) use broker_control_state::{BrokerControlState, has_applied_registration};
 pub use sessions::{
     BrokerHeartbeatManager, BrokerHeartbeatState, BrokerSessionConfig, FenceReason,
 };

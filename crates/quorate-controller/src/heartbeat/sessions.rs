@@ -182,7 +182,7 @@ impl BrokerHeartbeatManager {
     }
 
     /// The timing of the sessions.
-    pub fn config(&self) -> BrokerSessionConfig {
+    pub(crate) fn config(&self) -> BrokerSessionConfig {
         self.config
     }
 
@@ -379,11 +379,6 @@ impl BrokerHeartbeatManager {
     pub(crate) fn has_heartbeat_after(&self, id: NodeId, time: MonoTime) -> bool {
         let last_heartbeat = self.get(id).and_then(|state| state.last_heartbeat);
         last_heartbeat.is_some_and(|at| at > time)
-    }
-
-    /// The states of all brokers, by id.
-    pub fn iter(&self) -> impl Iterator<Item = (NodeId, &BrokerHeartbeatState)> {
-        self.brokers.iter().map(|(id, state)| (*id, state))
     }
 
     /// Whether that registration has a session that has not expired.

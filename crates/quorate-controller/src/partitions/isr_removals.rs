@@ -11,7 +11,7 @@ use quorate_types::{DirectoryId, NodeId};
 
 /// The brokers and the failed directories whose replicas are being removed from the ISRs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct IsrRemovals {
+pub(crate) struct IsrRemovals {
     brokers: BTreeMap<NodeId, BrokerIsrRemoval>,
     failed_directories: BTreeMap<DirectoryId, NodeId>,
     last_removal_number: u64,

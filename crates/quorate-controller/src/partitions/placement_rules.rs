@@ -22,7 +22,10 @@ use crate::records::NewPartition;
 
 /// Describes a broker or worker as the input of a placer or balancer, together with its drain or
 /// demotion mark. An unregistered broker is described as fenced.
-pub fn describe_broker(image: &MetadataImage, id: NodeId) -> (UsableBroker, Option<BrokerMark>) {
+pub(crate) fn describe_broker(
+    image: &MetadataImage,
+    id: NodeId,
+) -> (UsableBroker, Option<BrokerMark>) {
     let registered = image.broker(id);
     let settings = image.broker_settings(id);
     let counts = image.topics().broker_counts(id);

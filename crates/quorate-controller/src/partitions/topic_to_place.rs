@@ -1,7 +1,6 @@
 //! A topic as a placer sees it.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use quorate_metadata::{MetadataImage, Topic};
 use quorate_placement::TopicDescriber;
@@ -11,7 +10,7 @@ use crate::context::ControllerContext;
 
 /// A topic as the placer sees it: its configuration and its replicas in an image.
 #[derive(Clone, Copy)]
-pub struct TopicToPlace<'a, F> {
+pub(crate) struct TopicToPlace<'a, F> {
     image: &'a MetadataImage,
     name: &'a str,
     /// The configuration of a topic that is being created, and so is not in the image yet.
@@ -23,7 +22,7 @@ pub struct TopicToPlace<'a, F> {
 impl<'a, F: Fn(&str, Option<&str>) -> Option<String>> TopicToPlace<'a, F> {
     /// The topic with this name. `effective_config` gets a key and the topic's own value, and
     /// applies the defaults like [`ControllerContext::effective_topic_config`].
-    pub fn in_image(image: &'a MetadataImage, name: &'a str, effective_config: F) -> Self {
+    pub(crate) fn in_image(image: &'a MetadataImage, name: &'a str, effective_config: F) -> Self {
         let existing_topic = image.topics().by_name(name);
         TopicToPlace { image, name, new_configs: None, existing_topic, effective_config }
     }
@@ -79,11 +78,5 @@ impl<F: Fn(&str, Option<&str>) -> Option<String>> TopicDescriber for TopicToPlac
         let partition = self.existing_topic?.partition(partition)?;
         let stays = |node: &&NodeId| !partition.removing.contains(node);
         Some(partition.replicas.iter().filter(stays).copied().collect())
-    }
-}
-
-impl<F> fmt::Debug for TopicToPlace<'_, F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TopicToPlace").field("name", &self.name).finish_non_exhaustive()
     }
 }

@@ -21,7 +21,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// active and has no mark. A shard must not violate more rules of the placer afterwards, and
     /// its target must [accept moves](crate::ManagerState::accepts_shard_moves). A leader must be
     /// in the ISR.
-    pub fn start_move(
+    pub(crate) fn start_move(
         &self,
         proposal: &mut Proposal<'_, C>,
         planned: &Move,

@@ -36,8 +36,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// lists them.
     ///
     /// # Errors
-    /// Those of [`count_new_partitions`]. Also if the listed replicas are invalid, there are too
-    /// few brokers, or the placer returns an invalid assignment.
+    /// If the topic does not exist, the count or the listed replicas are invalid, there are too few
+    /// brokers, or the placer returns an invalid assignment.
     pub fn create_partitions(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -100,7 +100,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 /// # Errors
 /// If the topic does not exist, the request adds no partitions or too many, or it lists the
 /// replicas of another number of partitions.
-pub fn count_new_partitions(
+pub(crate) fn count_new_partitions(
     image: &MetadataImage,
     request: &CreatePartitionsTopic,
 ) -> Result<usize, ApiError> {

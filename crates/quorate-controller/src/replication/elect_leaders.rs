@@ -210,7 +210,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
 /// The response to an ElectLeaders request that fails as a whole, for example for lack of
 /// permission. The error is repeated for each partition that the request names.
-pub fn elect_leaders_error_response(
+pub(crate) fn elect_leaders_error_response(
     request: &ElectLeadersRequest,
     error: &ApiError,
 ) -> ElectLeadersResponse {

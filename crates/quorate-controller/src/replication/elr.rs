@@ -60,7 +60,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Call it before the record that turns ELR off, without which no ISR may be empty. The ELR
     /// replaces each empty ISR, so that the partition gets a leader as soon as one of these
     /// replicas is back.
-    pub fn move_elr_to_empty_isrs(
+    pub(crate) fn move_elr_to_empty_isrs(
         &self,
         proposal: &mut Proposal<'_, C>,
     ) -> Result<(), EarlyReturn> {

@@ -28,7 +28,7 @@ pub(crate) enum IsrRemovalReason {
 /// The progress of removing a broker from its partitions. Pass the default in the first step. A
 /// cursor that belongs to another broker also starts from the beginning.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct IsrRemovalCursor {
+pub(crate) struct IsrRemovalCursor {
     broker: Option<NodeId>,
     /// Whether `position` is in the broker's ELRs, which follow its ISRs.
     has_left_isrs: bool,

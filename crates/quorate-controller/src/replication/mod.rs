@@ -1,10 +1,10 @@
 //! The replication manager creates topics and decides the replicas, the leader and the ISR of every
 //! partition.
 //!
-//! A broker is *active* if it is unfenced, not shutting down and not [leaving the
-//! ISRs](IsrRemovals). Only active brokers are elected or join an ISR. The *ELR* (eligible leader
-//! replicas, KIP-966) are those that have left an ISR below its minimum size. They still have all
-//! committed records, because the leader of such an ISR commits nothing.
+//! A broker is *active* if it is unfenced, not shutting down and not leaving the ISRs. Only active
+//! brokers are elected or join an ISR. The *ELR* (eligible leader replicas, KIP-966) are those that
+//! have left an ISR below its minimum size. They still have all committed records, because the
+//! leader of such an ISR commits nothing.
 //!
 //! The partitions of a *single-owner topic* have no replicas. Requests for them are passed on to
 //! the [shard manager](crate::shards).
@@ -41,36 +41,6 @@
 //!   stay in the log.
 //! - **The rules of a placer also hold for replicas that a request names.** Otherwise the first
 //!   reassignment would undo what the placer has decided.
-//!
-//! ```
-//! use quorate_controller::ItemError;
-//! use quorate_controller::conformance::ManagerSandbox;
-//! use quorate_controller::replication::ReplicationControlManager;
-//! use quorate_metadata::PartitionId;
-//! use quorate_protocol::messages::create_topics::CreatableTopic;
-//!
-//! let mut sandbox = ManagerSandbox::with_brokers(3);
-//! let topic = CreatableTopic {
-//!     name: "books".into(),
-//!     num_partitions: 1,
-//!     replication_factor: 3,
-//!     ..Default::default()
-//! };
-//! let topic_id = sandbox.run(move |controller, proposal| {
-//!     let replication = ReplicationControlManager::new(controller);
-//!     ItemError::separate(replication.create_topic(proposal, &topic))
-//! })??;
-//!
-//! // When the leader is fenced, another member of the ISR takes over.
-//! let id = PartitionId::new(topic_id, 0);
-//! let before = sandbox.image().topics().partition(id).unwrap();
-//! sandbox.fence_broker(before.leader.unwrap())?;
-//!
-//! let after = sandbox.image().topics().partition(id).unwrap();
-//! assert_eq!(after.isr[..], before.isr[1..]);
-//! assert_eq!(after.leader, Some(before.isr[1]));
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
 
 mod alter_partition;
 mod balancer_moves;
@@ -88,24 +58,19 @@ mod replica_assignment;
 mod tests;
 mod topics;
 
-pub use create_partitions::count_new_partitions;
-pub use elect_leaders::elect_leaders_error_response;
-pub use leader_and_isr::IsrRemovalCursor;
-pub(crate) use leader_and_isr::IsrRemovalReason;
+pub(crate) use create_partitions::count_new_partitions;
+pub(crate) use elect_leaders::elect_leaders_error_response;
+pub(crate) use leader_and_isr::{IsrRemovalCursor, IsrRemovalReason};
 pub(crate) use log_directories::FailedDirectoriesCursor;
 pub use reassign::list_reassignments;
-pub(crate) use topics::new_topic_configs;
-pub use topics::{TopicPlan, check_new_topic_name};
+pub(crate) use topics::{TopicPlan, check_new_topic_name, new_topic_configs};
 
 use crate::context::ControllerContext;
-pub use crate::partitions::isr_removals::IsrRemovals;
-pub use crate::partitions::placement_rules::describe_broker;
-pub use crate::partitions::topic_to_place::TopicToPlace;
 use crate::shards::ShardControlManager;
 
 /// The maximum number of partitions that one call creates, which is limited by the number of
 /// records in a batch.
-pub const MAX_NEW_PARTITIONS: i32 = 10_000;
+pub(crate) const MAX_NEW_PARTITIONS: i32 = 10_000;
 
 /// The replication manager of the controller `C`; see the [module](self). It has no state of its
 /// own, so create one where you need it.

@@ -7,7 +7,7 @@ use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, TopicId};
 
 use super::{IsrRemovalCursor, IsrRemovalReason, ReplicationControlManager};
 use crate::cluster::ClusterControlManager;
-use crate::conformance::ManagerSandbox;
+use crate::conformance::tests::sandbox::ManagerSandbox;
 use crate::partitions::active_brokers::{ActiveBrokers, BrokerCache};
 use crate::{ApiError, ItemError};
 

@@ -25,7 +25,7 @@ use crate::shards::{check_single_owner_topic, take_single_owner_config};
 
 /// A new topic whose replicas are chosen, but which is not written yet.
 #[derive(Debug)]
-pub struct TopicPlan {
+pub(crate) struct TopicPlan {
     name: String,
     configs: BTreeMap<String, String>,
     partitions: Vec<NewPartition>,
@@ -34,12 +34,12 @@ pub struct TopicPlan {
 
 impl TopicPlan {
     /// The number of partitions.
-    pub fn partition_count(&self) -> usize {
+    pub(crate) fn partition_count(&self) -> usize {
         self.partitions.len()
     }
 
     /// The number of replicas of each partition.
-    pub fn replication_factor(&self) -> usize {
+    pub(crate) fn replication_factor(&self) -> usize {
         if self.is_single_owner {
             return 1;
         }
@@ -48,7 +48,7 @@ impl TopicPlan {
 
     /// The replicas of each partition, beginning with the preferred leader. A shard has its first
     /// owner, or none.
-    pub fn replicas(&self) -> Vec<Vec<NodeId>> {
+    pub(crate) fn replicas(&self) -> Vec<Vec<NodeId>> {
         self.partitions.iter().map(|partition| node_ids_from_wire(&partition.replicas)).collect()
     }
 
@@ -70,10 +70,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// [`SINGLE_OWNER_CONFIG`](quorate_metadata::shards::SINGLE_OWNER_CONFIG) the partitions are
     /// shards.
     ///
-    /// To decide on the topic after its replicas are known, use [`plan_topic`](Self::plan_topic).
-    ///
     /// # Errors
-    /// Those of [`check_new_topic_name`] and [`plan_topic`](Self::plan_topic).
+    /// If the name is taken or invalid, a configuration has no value, the numbers or the listed
+    /// replicas are invalid or violate a rule of the placer, there are too few brokers, or the
+    /// placer refuses or returns an invalid assignment.
     pub fn create_topic(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -88,12 +88,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// policies and quotas, before it calls [`write_topic`](Self::write_topic).
     ///
     /// It does not look for similar names; [`check_new_topic_name`] does.
-    ///
-    /// # Errors
-    /// If the name is taken or invalid, a configuration has no value, the numbers or the listed
-    /// replicas are invalid or violate a rule of the placer, there are too few brokers, or the
-    /// placer refuses or returns an invalid assignment.
-    pub fn plan_topic(
+    pub(crate) fn plan_topic(
         &self,
         proposal: &mut Proposal<'_, C>,
         topic: &CreatableTopic,
@@ -130,7 +125,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ///
     /// Call it in the step that made the plan, before other changes of brokers: the plan has chosen
     /// leaders among the brokers that were active then.
-    pub fn write_topic(
+    pub(crate) fn write_topic(
         &self,
         proposal: &mut Proposal<'_, C>,
         plan: TopicPlan,
@@ -224,7 +219,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 /// # Errors
 /// If the name is taken or invalid, or differs from that of a topic only in `.` and `_`. The
 /// metrics of the two would have the same names.
-pub fn check_new_topic_name(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
+pub(crate) fn check_new_topic_name(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
     check_name_is_available(image, name)?;
 
     if let Some(other) = image.topics().find_name_collision(name) {

@@ -29,7 +29,7 @@ const NAMED_WORKERS_MAX: usize = 3;
 
 /// A shard that needs an owner.
 #[derive(Clone, Copy)]
-pub struct ShardToPlace<'a> {
+pub(crate) struct ShardToPlace<'a> {
     /// The controller's placer.
     pub placer: &'a dyn ReplicaPlacer,
     /// The shard's topic.
@@ -248,7 +248,7 @@ impl OwnerCandidates {
     ///
     /// # Errors
     /// If no other worker may own the shard. A panic of the placer is an error too.
-    pub fn choose_successor(
+    pub(crate) fn choose_successor(
         &mut self,
         rng: &mut Rng,
         shard: ShardToPlace<'_>,
@@ -410,7 +410,7 @@ impl OwnerCandidates {
     }
 
     /// Counts a shard that was just given to the worker.
-    pub fn add_shard(&mut self, id: NodeId) {
+    pub(crate) fn add_shard(&mut self, id: NodeId) {
         if let Some(at) = self.position(id) {
             self.workers[at].replica_count += 1;
             self.workers[at].leader_count += 1;
@@ -428,7 +428,7 @@ impl OwnerCandidates {
     }
 
     /// Counts a shard that the worker has just given up.
-    pub fn remove_shard(&mut self, id: NodeId) {
+    pub(crate) fn remove_shard(&mut self, id: NodeId) {
         if let Some(at) = self.position(id) {
             let worker = &mut self.workers[at];
             worker.replica_count = worker.replica_count.saturating_sub(1);

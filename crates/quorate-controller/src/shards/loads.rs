@@ -49,7 +49,7 @@ struct LoadHistory {
 
 /// The average load of each shard. A clone copies a pointer for each topic.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ReportedLoads {
+pub(crate) struct ReportedLoads {
     by_topic: BTreeMap<TopicId, Arc<Vec<Option<LoadHistory>>>>,
     /// How many loads each worker has sent until its first round was complete; `None` from then on.
     first_rounds: BTreeMap<NodeId, Option<usize>>,
@@ -58,24 +58,24 @@ pub struct ReportedLoads {
 
 impl ReportedLoads {
     /// The load of a shard, in thousandths of the application's unit.
-    pub fn get(&self, shard: PartitionId) -> Option<u64> {
+    pub(crate) fn get(&self, shard: PartitionId) -> Option<u64> {
         let history = self.by_topic.get(&shard.topic)?.get(usize::try_from(shard.index).ok()?)?;
         Some(history.as_ref()?.average.load)
     }
 
     /// The sum of all loads. It visits every shard.
-    pub fn sum(&self) -> u128 {
+    pub(crate) fn sum(&self) -> u128 {
         let histories = self.by_topic.values().flat_map(|topic| topic.iter().flatten());
         histories.map(|history| u128::from(history.average.load)).sum()
     }
 
     /// Whether the worker has reported each of its loads to this controller, or that it has none.
-    pub fn has_all_of(&self, worker: NodeId) -> bool {
+    pub(crate) fn has_all_of(&self, worker: NodeId) -> bool {
         self.first_rounds.get(&worker) == Some(&None)
     }
 
     /// A number that grows whenever a load changes.
-    pub fn change_count(&self) -> u64 {
+    pub(crate) fn change_count(&self) -> u64 {
         self.change_count
     }
 

@@ -35,7 +35,7 @@
 //! - **Every step is in the log,** so a new active controller continues all moves.
 
 mod assignment;
-mod candidates;
+pub(crate) mod candidates;
 mod cold_start;
 mod crashes;
 mod drain;
@@ -62,13 +62,13 @@ use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{MonoTime, NodeId, TopicId};
 
 use self::assignment::Backlog;
-pub use self::candidates::{ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace};
+pub(crate) use self::candidates::{ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace};
 use self::cold_start::ColdStart;
 use self::health::crash_loop::SessionLosses;
 use self::health::shard::ShardHealth;
 use self::health::timeline::CrashTimeline;
 pub use self::health::worker::WorkerRank;
-pub use self::loads::ReportedLoads;
+pub(crate) use self::loads::ReportedLoads;
 pub(crate) use self::maintenance::{end_recovery_lease_wait, find_overdue_workers};
 use self::phases::{ShardEvent, next_phase};
 pub(crate) use self::topics::{

@@ -9,7 +9,7 @@ use quorate_placement::TopicDescriber;
 use quorate_types::{NodeId, Rng};
 
 use crate::configuration::TopicConfigResolver;
-use crate::replication::TopicToPlace;
+use crate::partitions::topic_to_place::TopicToPlace;
 use crate::shards::{ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace};
 use crate::{ControllerConfig, Plugins};
 

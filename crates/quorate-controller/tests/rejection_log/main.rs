@@ -6,18 +6,17 @@
 use std::io::{Read, Seek};
 use std::time::Duration;
 
-use quorate_controller::cluster::ClusterControlManager;
-use quorate_controller::conformance::{ManagerSandbox, SandboxController};
-use quorate_controller::replication::ReplicationControlManager;
-use quorate_controller::{ApiError, RejectionLog};
-use quorate_engine::Proposal;
+use quorate_controller::{ApiError, ControllerCommand, QuorumController, RejectionLog};
+use quorate_engine::SingleNode;
+use quorate_metadata::Features;
 use quorate_protocol::messages::alter_partition::{RequestPartitionData, RequestTopicData};
+use quorate_protocol::messages::broker_registration::{Feature, Listener};
+use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
     AlterPartitionRequest, ApiKey, AssignReplicasToDirsRequest, BrokerHeartbeatRequest,
-    ControllerRegistrationRequest,
+    BrokerRegistrationRequest, ControllerRegistrationRequest, CreateTopicsRequest, Request,
 };
-use quorate_protocol::records::{BrokerRegistrationChangeRecord, VersionedRecord};
-use quorate_types::{ErrorCode, KRaftVersion, MonoTime, NodeId};
+use quorate_types::{ErrorCode, MonoTime, NodeId, Rng};
 
 /// The lines that the scenario logs at the default level.
 fn log_lines(scenario: impl FnOnce()) -> Vec<String> {
@@ -43,11 +42,37 @@ fn invalid(message: &str) -> ApiError {
     ApiError::new(ErrorCode::InvalidRegistration, message)
 }
 
+fn send(node: &mut SingleNode<QuorumController>, request: impl Into<Request>) {
+    node.execute(ControllerCommand::new(request, node.now())).unwrap();
+}
+
+/// A valid registration, which is the same for each call with this id.
+fn registration(broker_id: i32) -> BrokerRegistrationRequest {
+    let mut rng = Rng::new(broker_id as u64);
+    let supported = Features::supported();
+    let listener = Listener {
+        name: "PLAINTEXT".into(),
+        host: "localhost".into(),
+        port: 9092,
+        ..Default::default()
+    };
+    BrokerRegistrationRequest {
+        broker_id,
+        cluster_id: "test".into(),
+        incarnation_id: rng.uuid(),
+        listeners: vec![listener],
+        features: supported.iter().map(|(name, levels)| Feature::new(name, *levels)).collect(),
+        log_dirs: vec![rng.uuid()],
+        ..Default::default()
+    }
+}
+
 #[test]
 fn each_request_of_a_node_is_logged_with_the_reason_for_its_rejection() {
     let lines = log_lines(|| {
-        let mut sandbox = ManagerSandbox::with_brokers(1);
-        let mut registration = sandbox.registration_request(NodeId(2));
+        let mut node = SingleNode::new(QuorumController::new("test"), 1);
+        send(&mut node, registration(1));
+        let mut registration = registration(2);
         registration.log_dirs.clear();
 
         let voter = ControllerRegistrationRequest { controller_id: -3, ..Default::default() };
@@ -56,23 +81,16 @@ fn each_request_of_a_node_is_logged_with_the_reason_for_its_rejection() {
         let partitions = vec![RequestPartitionData::default()];
         let isr_change = AlterPartitionRequest {
             broker_id: 1,
-            broker_epoch: sandbox.image().broker(NodeId(1)).unwrap().epoch.0,
+            broker_epoch: node.state().broker(NodeId(1)).unwrap().epoch.0,
             topics: vec![RequestTopicData { partitions, ..Default::default() }],
             ..Default::default()
         };
 
-        // These requests can share a command, because none of them pauses.
-        let handled = sandbox.run(move |controller, proposal| {
-            let cluster = ClusterControlManager::new(controller, ManagerSandbox::CLUSTER_ID);
-            cluster.handle_broker_registration(proposal, &registration, 4, KRaftVersion::STATIC)?;
-            cluster.handle_controller_registration(proposal, &voter)?;
-            cluster.handle_heartbeat(proposal, &heartbeat, proposal.now())?;
-
-            let replication = ReplicationControlManager::new(controller);
-            replication.handle_assign_replicas_to_dirs(proposal, &assignment)?;
-            replication.handle_alter_partition(proposal, &isr_change, 3)
-        });
-        handled.unwrap();
+        send(&mut node, registration);
+        send(&mut node, voter);
+        send(&mut node, heartbeat);
+        send(&mut node, assignment);
+        send(&mut node, isr_change);
     });
 
     let expected = [
@@ -88,26 +106,32 @@ fn each_request_of_a_node_is_logged_with_the_reason_for_its_rejection() {
 #[test]
 fn an_incarnation_id_that_is_reused_after_a_shutdown_is_accepted_with_a_warning() {
     let lines = log_lines(|| {
-        let mut sandbox = ManagerSandbox::with_brokers(0);
-        let request = sandbox.registration_request(NodeId(1));
-        let register = move |controller: &_, proposal: &mut Proposal<'_, SandboxController>| {
-            let cluster = ClusterControlManager::new(controller, ManagerSandbox::CLUSTER_ID);
-            cluster.handle_broker_registration(proposal, &request, 4, KRaftVersion::STATIC)
-        };
+        let mut node = SingleNode::new(QuorumController::new("test"), 1);
 
         // A retry before the shutdown is routine.
-        sandbox.run(register.clone()).unwrap();
-        let broker_epoch = sandbox.run(register.clone()).unwrap().broker_epoch;
+        send(&mut node, registration(1));
+        send(&mut node, registration(1));
+        let broker_epoch = node.state().broker(NodeId(1)).unwrap().epoch.0;
 
-        let shutdown = BrokerRegistrationChangeRecord {
+        // Only the leader of a partition needs a controlled shutdown.
+        let heartbeat = BrokerHeartbeatRequest {
             broker_id: 1,
             broker_epoch,
-            in_controlled_shutdown: 1,
+            current_metadata_offset: node.end().0 - 1,
             ..Default::default()
         };
-        let shutdown = VersionedRecord::new(1, shutdown);
-        sandbox.run(move |_, proposal| proposal.push(shutdown.clone())).unwrap();
-        assert_eq!(sandbox.run(register).unwrap().broker_epoch, broker_epoch);
+        let topic = CreatableTopic {
+            name: "a".into(),
+            num_partitions: 1,
+            replication_factor: 1,
+            ..Default::default()
+        };
+        send(&mut node, heartbeat.clone());
+        send(&mut node, CreateTopicsRequest { topics: vec![topic], ..Default::default() });
+        send(&mut node, BrokerHeartbeatRequest { want_shut_down: true, ..heartbeat });
+
+        send(&mut node, registration(1));
+        assert_eq!(node.state().broker(NodeId(1)).unwrap().epoch.0, broker_epoch);
     });
     assert_lines_contain(&lines, &["restart it with a new id"]);
 }

@@ -14,9 +14,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_controller::__private::SuccessorSearch;
+use quorate_controller::__private::{OwnerCandidates, SuccessorSearch};
 use quorate_controller::RequestContext;
-use quorate_controller::shards::{OwnerCandidates, WorkerRank};
+use quorate_controller::shards::WorkerRank;
 use quorate_metadata::{AclOperation, MetadataImage};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::certificates::CertificateStatus;

@@ -22,8 +22,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_controller::__private::SuccessorSearch;
-use quorate_controller::shards::{NoOwner, OwnerCandidates, WorkerRank};
+use quorate_controller::__private::{NoOwner, OwnerCandidates, SuccessorSearch};
+use quorate_controller::shards::WorkerRank;
 use quorate_metadata::shards::{EjectionCause, ShardPhase};
 use quorate_metadata::{Delta, MetadataImage, Partition, PartitionId, Topic};
 use quorate_types::{MonoTime, NodeId, TopicId};

@@ -2,8 +2,8 @@
 
 mod shards;
 
-use quorate_controller::__private::SuccessorSearch;
-use quorate_controller::shards::{OwnerCandidates, WorkerRank};
+use quorate_controller::__private::{OwnerCandidates, SuccessorSearch};
+use quorate_controller::shards::WorkerRank;
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{ConfigKind, MetadataStateMachine, MetadataVersion};
 use quorate_node::certificates::LoadedCertificate;

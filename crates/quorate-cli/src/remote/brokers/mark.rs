@@ -13,8 +13,8 @@ use quorate::metadata::MetadataImage;
 use quorate::metadata::balancing::BrokerMark;
 use quorate::metadata::shards::ShardPhase;
 use quorate::types::NodeId;
-use quorate_controller::__private::SuccessorSearch;
-use quorate_controller::shards::{OwnerCandidates, WorkerRank};
+use quorate_controller::__private::{OwnerCandidates, SuccessorSearch};
+use quorate_controller::shards::WorkerRank;
 
 use super::super::controller_args::ControllerArgs;
 use super::super::rebalance::{drain_obstacles, name_partitions};

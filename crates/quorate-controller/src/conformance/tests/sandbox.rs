@@ -1,6 +1,7 @@
-//! The simplest controller that conforms, and a node that runs calls of the managers on it.
+//! A controller for unit tests, and a node that runs calls of the managers on it.
 
 use std::any::Any;
+use std::cell::Cell;
 use std::time::Duration;
 
 use quorate_config::MIN_INSYNC_REPLICAS;
@@ -8,20 +9,20 @@ use quorate_engine::{
     CommandError, CommandHandler, EarlyReturn, EngineConfig, Proposal, ReplicatedState,
 };
 use quorate_metadata::{
-    Features, InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion,
+    ConfigResource, Features, InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion,
 };
-use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
-use quorate_protocol::records::VersionedRecord;
+use quorate_protocol::records::{MetadataRecord, VersionedRecord};
 use quorate_types::{KRaftVersion, MonoTime, NodeId, Offset};
 
-use super::ManagerRequest;
-use super::driver::Driver;
 use crate::cluster::ClusterControlManager;
-use crate::context::{ControllerContext, ManagerProposal};
+use crate::conformance::ContextProperty::{self, *};
+use crate::conformance::ManagerRequest;
+use crate::conformance::driver::Driver;
+use crate::context::{ControllerContext, ManagerProposal, TopicRules};
 use crate::error::ItemError;
 use crate::heartbeat::BrokerSessionConfig;
 use crate::manager_state::ManagerState;
-use crate::records::feature_level_record;
+use crate::records::{config_record, feature_level_record};
 use crate::replication::ReplicationControlManager;
 
 /// A cluster in memory whose commands are closures. Records are committed at once, ELR is on, and
@@ -36,7 +37,6 @@ impl ManagerSandbox {
 
     /// A cluster whose brokers 1 to `count` are unfenced.
     pub fn with_brokers(count: i32) -> ManagerSandbox {
-        let to_command = |request, at| Some(SandboxController::command(request, at));
         let limits = EngineConfig::default();
         let mut driver = Driver::new(SandboxController, limits, Self::CLUSTER_ID, to_command);
         driver.start_brokers(count).expect("the controller of the sandbox accepts its brokers");
@@ -57,28 +57,13 @@ impl ManagerSandbox {
     ) -> Result<T, CommandError> {
         let body: CommandBody =
             Box::new(move |controller, proposal| Ok(Box::new(body(controller, proposal)?)));
-        let response = self.driver.node.execute(SandboxCommand(CommandKind::Run(body)))?;
+        let response = self.driver.node.execute(SandboxCommand::Run(body))?;
         Ok(*response.downcast().expect("the response is the result of the body"))
     }
 
-    /// A valid registration of a new process of the broker.
-    pub fn registration_request(&mut self, id: NodeId) -> BrokerRegistrationRequest {
-        self.driver.registration(id)
-    }
-
     /// Sends the heartbeat with which a broker requests to be fenced.
-    ///
-    /// # Errors
-    /// If the engine rejects it.
-    pub fn fence_broker(&mut self, id: NodeId) -> Result<(), CommandError> {
-        let request = self.driver.fence_request(id);
-        self.driver.node.execute(SandboxController::command(request, self.driver.node.now()))?;
-        Ok(())
-    }
-
-    /// Lets time pass without heartbeats, and runs the periodic tasks.
-    pub fn advance_time(&mut self, time: Duration) {
-        self.driver.node.advance_time(time);
+    pub fn fence_broker(&mut self, id: NodeId) -> Result<(), String> {
+        self.driver.send(self.driver.fence_request(id))
     }
 
     /// The metadata.
@@ -87,14 +72,7 @@ impl ManagerSandbox {
     }
 }
 
-/// A controller with nothing but the managers.
-#[derive(Debug, Clone, Copy)]
-pub struct SandboxController;
-
-/// A command of the [`SandboxController`].
-pub struct SandboxCommand(CommandKind);
-
-enum CommandKind {
+pub enum SandboxCommand {
     Request(ManagerRequest, MonoTime),
     Run(CommandBody),
 }
@@ -106,20 +84,8 @@ type CommandBody = Box<
     ) -> Result<Box<dyn Any>, EarlyReturn>,
 >;
 
-impl SandboxController {
-    /// The command for a request that was received at this time.
-    pub fn command(request: ManagerRequest, received_at: MonoTime) -> SandboxCommand {
-        SandboxCommand(CommandKind::Request(request, received_at))
-    }
-}
-
-impl SandboxCommand {
-    fn heartbeat(&self) -> Option<(&BrokerHeartbeatRequest, MonoTime)> {
-        match &self.0 {
-            CommandKind::Request(ManagerRequest::Heartbeat(request), at) => Some((request, *at)),
-            _ => None,
-        }
-    }
+pub(super) fn to_command(request: ManagerRequest, at: MonoTime) -> Option<SandboxCommand> {
+    Some(SandboxCommand::Request(request, at))
 }
 
 /// Passes a request to its manager, and returns the manager's result.
@@ -167,6 +133,18 @@ pub(super) fn finalize_features<C: ControllerContext>(
     proposal.push_metadata(feature_level_record(Features::ELR, 1))
 }
 
+thread_local! {
+    /// It is no field of the controller, because some functions of the traits have no `self`.
+    pub(super) static VIOLATED: Cell<Option<ContextProperty>> = const { Cell::new(None) };
+}
+
+fn violates(property: ContextProperty) -> bool {
+    VIOLATED.get() == Some(property)
+}
+
+/// A controller with nothing but the managers, and a switch for one mistake in each method.
+pub struct SandboxController;
+
 impl ControllerContext for SandboxController {
     fn image(state: &MetadataImage) -> &MetadataImage {
         state
@@ -176,12 +154,17 @@ impl ControllerContext for SandboxController {
         record
     }
 
-    fn manager_state(soft: &ManagerState) -> &ManagerState {
-        soft
+    fn manager_state(soft: &[ManagerState; 2]) -> &ManagerState {
+        &soft[usize::from(violates(OneManagerState))]
     }
 
-    fn manager_state_mut(soft: &mut ManagerState) -> &mut ManagerState {
-        soft
+    fn manager_state_mut(soft: &mut [ManagerState; 2]) -> &mut ManagerState {
+        &mut soft[0]
+    }
+
+    fn topic_rules(&self, image: &MetadataImage, topic: &str) -> TopicRules {
+        let rules = TopicRules::from_image(image, topic);
+        if violates(MinIsrOfBrokers) { TopicRules { min_isr: 2, ..rules } } else { rules }
     }
 }
 
@@ -195,6 +178,9 @@ impl ReplicatedState for SandboxController {
         record: &VersionedRecord,
         at: Offset,
     ) -> Result<(), InvalidRecord> {
+        if violates(RecordsReachImage) && matches!(record.data, MetadataRecord::Config(_)) {
+            return Ok(());
+        }
         MetadataStateMachine::apply(image, record, at)
     }
 }
@@ -202,15 +188,16 @@ impl ReplicatedState for SandboxController {
 impl CommandHandler for SandboxController {
     type Command = SandboxCommand;
     type Response = Box<dyn Any>;
-    type SoftState = ManagerState;
+    type SoftState = [ManagerState; 2];
     type Task = SandboxTask;
 
-    fn new_soft_state(&self, image: &MetadataImage, now: MonoTime) -> ManagerState {
-        ManagerState::new(image, BrokerSessionConfig::default(), now)
+    fn new_soft_state(&self, image: &MetadataImage, now: MonoTime) -> [ManagerState; 2] {
+        let image = if violates(SessionsAfterFailOver) { &MetadataImage::default() } else { image };
+        std::array::from_fn(|_| ManagerState::new(image, BrokerSessionConfig::default(), now))
     }
 
     fn bootstrap(&self, proposal: &mut Proposal<'_, Self>) -> Result<(), EarlyReturn> {
-        finalize_features(proposal)
+        if violates(Bootstrap) { Ok(()) } else { finalize_features(proposal) }
     }
 
     fn handle(
@@ -218,14 +205,28 @@ impl CommandHandler for SandboxController {
         proposal: &mut Proposal<'_, Self>,
         command: &SandboxCommand,
     ) -> Result<Box<dyn Any>, EarlyReturn> {
-        match &command.0 {
-            CommandKind::Request(request, at) => handle_request(self, proposal, request, *at),
-            CommandKind::Run(body) => body(self, proposal),
+        let (request, received_at) = match command {
+            SandboxCommand::Request(request, received_at) => (request, received_at),
+            SandboxCommand::Run(body) => return body(self, proposal),
+        };
+
+        if violates(MinIsrChangeClearsElr)
+            && let ManagerRequest::SetMinIsr { topic, min_isr } = request
+        {
+            let topic = ConfigResource::topic(topic.as_str());
+            let value = min_isr.to_string();
+            proposal.push(config_record(&topic, MIN_INSYNC_REPLICAS, Some(&value)))?;
+            return Ok(Box::new(()));
         }
+        handle_request(self, proposal, request, *received_at)
     }
 
     fn tasks(&self) -> Vec<(SandboxTask, Duration)> {
-        SandboxTask::first_runs()
+        let mut tasks = SandboxTask::first_runs();
+        if violates(MissingLeaders) {
+            tasks.retain(|(task, _)| *task != SandboxTask::ElectMissingLeaders);
+        }
+        tasks
     }
 
     fn run_task(
@@ -233,28 +234,33 @@ impl CommandHandler for SandboxController {
         proposal: &mut Proposal<'_, Self>,
         task: SandboxTask,
     ) -> Result<Option<Duration>, EarlyReturn> {
-        task.run(self, proposal)
+        let next_run = task.run(self, proposal)?;
+        Ok(next_run.filter(|_| !violates(SessionsExpire)))
     }
 
     fn on_record_appended(
         &self,
-        soft: &mut ManagerState,
+        [soft, _]: &mut [ManagerState; 2],
         _: &MetadataImage,
         record: &VersionedRecord,
         _: Offset,
         now: MonoTime,
     ) {
-        soft.on_record_appended(record, now);
+        if !violates(AppendedRecords) {
+            soft.on_record_appended(record, now);
+        }
     }
 
     fn on_command_appended(
         &self,
-        soft: &mut ManagerState,
+        [soft, _]: &mut [ManagerState; 2],
         command: &SandboxCommand,
         response: &Box<dyn Any>,
         end: Offset,
     ) {
-        if let (Some((request, _)), Some(response)) = (command.heartbeat(), response.downcast_ref())
+        if !violates(ControlledShutdown)
+            && let SandboxCommand::Request(ManagerRequest::Heartbeat(request), _) = command
+            && let Some(response) = response.downcast_ref()
         {
             soft.on_heartbeat_appended(request, response, end);
         }
@@ -262,12 +268,15 @@ impl CommandHandler for SandboxController {
 
     fn on_command_expired(
         &self,
-        soft: &mut ManagerState,
+        [soft, _]: &mut [ManagerState; 2],
         image: &MetadataImage,
         command: &SandboxCommand,
     ) {
-        if let Some((request, received_at)) = command.heartbeat() {
-            soft.on_heartbeat_expired(image, request, received_at);
+        if !violates(ExpiredHeartbeats)
+            && let SandboxCommand::Request(ManagerRequest::Heartbeat(request), received_at) =
+                command
+        {
+            soft.on_heartbeat_expired(image, request, *received_at);
         }
     }
 }
