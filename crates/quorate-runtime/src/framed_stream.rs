@@ -160,7 +160,7 @@ impl FramedStream {
                 return Ok(None);
             }
             self.progress.record(received, self.buffer.len());
-            self.account.record_activity();
+            self.account.record_activity(received);
             self.count_buffer();
         }
     }
@@ -191,7 +191,7 @@ impl FramedStream {
         // A peer that does not read must not hold up the requests of others. The caller may still
         // hold its request, so that counts for the stream again, which can be closed.
         let bytes = frame.len() + self.request.take().map_or(0, |request| request.num_permits());
-        self.account.record_activity();
+        self.account.record_activity(0);
         self.account.add_memory(bytes);
 
         let mut unsent = Buf::chain(&prefix[..], frame);
@@ -201,7 +201,7 @@ impl FramedStream {
                 return Err(io::ErrorKind::WriteZero.into());
             }
             self.progress.record(written, bytes);
-            self.account.record_activity();
+            self.account.record_activity(written);
         }
         unless_closed(&self.account, self.stream.flush()).await?;
         self.account.release_memory(bytes);

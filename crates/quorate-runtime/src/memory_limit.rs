@@ -1,8 +1,9 @@
 //! Limits the memory that accepted connections hold in their buffers.
 //!
 //! - If all connections together hold too much memory, those are closed that have held most for
-//!   longest without progress. A peer that reads its responses makes progress. One that holds less
-//!   than an equal share is never closed, and protected ones are closed last.
+//!   longest without progress. A peer that reads its responses makes progress, unless it only
+//!   trickles. A connection that holds less than an equal share is never closed, and protected ones
+//!   are closed last.
 //! - A connection frees its memory only when its task runs again. Until then no large frame is read
 //!   further.
 
@@ -17,6 +18,10 @@ use tokio::sync::Notify;
 
 use crate::clock::Clock;
 use crate::request_memory::SMALL_REQUEST_BYTES_MAX;
+
+/// So many transferred bytes are progress. If each byte counted, a peer could hold its memory with
+/// a trickle, and healthy peers would be closed in its place.
+const PROGRESS_BYTES: usize = 16 << 10;
 
 /// The memory that some connections share.
 pub(crate) struct MemoryLimit {
@@ -47,6 +52,8 @@ struct LimitedConnection {
 
 struct ConnectionUsage {
     last_active: MonoTime,
+    last_progress: MonoTime,
+    bytes_since_progress: usize,
     memory_bytes: usize,
     /// What it held when it had to be closed to free memory.
     closing_bytes: usize,
@@ -78,6 +85,8 @@ impl MemoryLimit {
     pub(crate) fn add_connection(self: &Arc<Self>, is_protected: bool) -> MemoryAccount {
         let usage = ConnectionUsage {
             last_active: self.clock.mono(),
+            last_progress: self.clock.mono(),
+            bytes_since_progress: 0,
             memory_bytes: 0,
             closing_bytes: 0,
             close_reason: None,
@@ -127,8 +136,15 @@ impl MemoryLimit {
 
 impl MemoryAccount {
     /// Records that bytes were sent or received.
-    pub(crate) fn record_activity(&self) {
-        self.connection.usage.lock().last_active = self.limit.clock.mono();
+    pub(crate) fn record_activity(&self, bytes: usize) {
+        let mut usage = self.connection.usage.lock();
+        usage.last_active = self.limit.clock.mono();
+
+        usage.bytes_since_progress += bytes;
+        if usage.bytes_since_progress >= PROGRESS_BYTES || usage.memory_bytes < PROGRESS_BYTES {
+            usage.last_progress = usage.last_active;
+            usage.bytes_since_progress = 0;
+        }
     }
 
     /// The time when bytes were last sent or received.
@@ -225,9 +241,9 @@ impl ConnectionUsage {
         total_bytes.fetch_sub(released, Ordering::Relaxed);
     }
 
-    /// The memory of the connection multiplied by the microseconds since its last activity.
+    /// The memory of the connection multiplied by the microseconds since its last progress.
     fn memory_times_idle_time(&self, now: MonoTime) -> u128 {
-        let idle = now.since(self.last_active).as_micros().max(1);
+        let idle = now.since(self.last_progress).as_micros().max(1);
         self.memory_bytes as u128 * idle
     }
 }
@@ -250,7 +266,7 @@ mod tests {
         stuck.add_memory(40);
         active.add_memory(59);
         tokio::time::sleep(SHORT_TIME).await;
-        active.record_activity();
+        active.record_activity(1);
         active.add_memory(1);
         assert_eq!(stuck.wait_for_close_request().await, ExceededLimit::TooMuchMemory);
         // What the closed connection held, or holds from now on, does not count.
@@ -261,6 +277,23 @@ mod tests {
         assert!(!small.is_closing());
         drop((stuck, active, small));
         assert_eq!(limit.held_bytes.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn a_trickle_is_no_progress() {
+        let limit = MemoryLimit::new(Clock::new(), 2_000_000);
+        let trickling = limit.add_connection(false);
+        let healthy = limit.add_connection(false);
+        trickling.add_memory(1_000_000);
+        healthy.add_memory(1_000_000);
+
+        std::thread::sleep(SHORT_TIME);
+        healthy.record_activity(64 << 10);
+        std::thread::sleep(SHORT_TIME);
+        trickling.record_activity(1);
+
+        healthy.add_memory(1);
+        assert!(trickling.is_closing() && !healthy.is_closing());
     }
 
     #[tokio::test]

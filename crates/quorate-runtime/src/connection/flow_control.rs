@@ -179,7 +179,7 @@ impl FlowControl {
     pub(crate) fn record_received_bytes(&self, bytes: usize) {
         self.permit.add_memory(bytes);
         if self.state.lock().unsent_bytes == 0 {
-            self.permit.record_activity();
+            self.permit.record_activity(bytes);
         }
     }
 
@@ -215,14 +215,14 @@ impl FlowControl {
                 released += request.bytes;
             }
         }
-        self.permit.record_activity();
+        self.permit.record_activity(queued_bytes);
         self.permit.release_memory(released);
         self.progress.notify_one();
     }
 
     /// Notes that a part of a response was written.
-    pub(crate) fn record_activity(&self) {
-        self.permit.record_activity();
+    pub(crate) fn record_activity(&self, bytes: usize) {
+        self.permit.record_activity(bytes);
     }
 
     /// Counts no request as unanswered, since the node sends no more responses on this connection.

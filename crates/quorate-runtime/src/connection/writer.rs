@@ -251,7 +251,7 @@ impl FrameWriter {
 
             bytes = bytes.get(written..).unwrap_or_default();
             if let Some(flow) = &self.flow {
-                flow.record_activity();
+                flow.record_activity(written);
             }
         }
 
@@ -264,10 +264,11 @@ impl FrameWriter {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use tokio::io::AsyncReadExt;
     use tokio::net::{TcpListener, TcpStream};
     use tokio_util::sync::CancellationToken;
+
+    use super::*;
 
     /// A sender whose writer runs, and the peer's socket.
     async fn connect_frame_sender() -> (FrameSender, TcpStream) {
