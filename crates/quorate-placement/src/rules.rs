@@ -27,6 +27,10 @@ pub struct RuleViolations {
     /// allow. If not, the rules replace the planner's rule about racks. It must be the same for all
     /// partitions of a topic.
     pub keeps_rack_spread: bool,
+    /// For each level of failure domains, such as regions and zones, the number of domains that
+    /// have a replica. The planner lowers none of these numbers merely for a better balance. Drains,
+    /// repairs and manual reassignments may lower them.
+    pub domain_counts: Vec<usize>,
 }
 
 impl RuleViolations {

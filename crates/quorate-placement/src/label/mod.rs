@@ -146,6 +146,7 @@ fn count_violations(
     violations: &mut RuleViolations,
 ) {
     violations.keeps_rack_spread = settings.spread.is_empty();
+    violations.domain_counts = vec![0; settings.spread.len()];
 
     for (at, broker) in replicas.iter().enumerate() {
         let id = broker.id;
@@ -166,7 +167,9 @@ fn count_violations(
                 let mut levels = settings.spread[..=depth].iter();
                 levels.all(|level| other.label(&level.label) == broker.label(&level.label))
             };
-            if replicas[..at].iter().filter(shares_domain).count() >= max {
+            let neighbours = replicas[..at].iter().filter(shares_domain).count();
+            violations.domain_counts[depth] += usize::from(neighbours == 0);
+            if neighbours >= max {
                 violations.add(format_args!(
                     "{config} permits {max} replica(s) with {label}={value}, and broker {id} is one more."
                 ));

@@ -7,7 +7,8 @@
 //! 2. No partition violates a placer's [rules](PlacementRules) more often than before, and it does
 //!    so less often if one move at a time can achieve that.
 //! 3. The replicas of a partition are distributed evenly among racks, unless a placer's rules
-//!    replace this one.
+//!    replace this one. A move for the balance never leaves a partition in fewer of the placer's
+//!    [failure domains](crate::RuleViolations::domain_counts).
 //! 4. All brokers have the same number of replicas, or of bytes, for each unit of their weight.
 //!    Rules can divide a cluster into pools, each of which is then balanced by itself.
 //! 5. Likewise, all brokers are the preferred leader of the same number of partitions, or of bytes,

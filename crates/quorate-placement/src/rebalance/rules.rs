@@ -102,6 +102,28 @@ impl<'a> RuleCounter<'a> {
         }
     }
 
+    /// Whether a move of the replica in `slot` leaves as many failure domains at every level.
+    pub(super) fn keeps_domains(
+        &self,
+        topic: usize,
+        replicas: &[usize],
+        slot: usize,
+        to: usize,
+    ) -> bool {
+        if replicas.len() == 1 {
+            return true;
+        }
+        let before = self.check(topic, replicas).domain_counts;
+        if before.is_empty() {
+            return true;
+        }
+
+        let mut moved = replicas.to_vec();
+        moved[slot] = to;
+        let after = self.check(topic, &moved).domain_counts;
+        before.iter().zip(&after).all(|(before, after)| after >= before)
+    }
+
     /// Changes the preferred leader if another one has fewer violations, and returns the
     /// violations.
     pub(super) fn choose_leader(&self, topic: usize, replicas: &mut [usize]) -> u32 {

@@ -1,10 +1,12 @@
 //! Plans with a placer's rules, with weights, and for the bytes of leaders.
 
+use std::collections::BTreeSet;
+
 use quorate_placement::rebalance::{
     AssignedPartition, Goal, Measure, PlacementRules, RebalanceError, RebalanceOptions, rebalance,
 };
 use quorate_placement::{
-    LabelPlacer, ReplicaPlacer, TopicDescriber, TopicDescription, UsableBroker,
+    LabelPlacer, PlacementSpec, ReplicaPlacer, TopicDescriber, TopicDescription, UsableBroker,
 };
 use quorate_types::{NodeId, Rng};
 
@@ -186,4 +188,67 @@ fn no_plan_for_a_random_cluster_raises_the_violations_and_planning_again_changes
         }
         assert_eq!(plan(&brokers, removed, &topics, &next, kind), Ok(planned), "seed {seed}");
     }
+}
+
+/// The partitions that the built-in placer creates; none if it refuses.
+fn place(
+    rng: &mut Rng,
+    topic: &TopicDescription,
+    replication_factor: i16,
+    brokers: &[UsableBroker],
+) -> Vec<AssignedPartition> {
+    let spec = PlacementSpec { start_partition: 0, partitions: 24, replication_factor };
+    let placed = LabelPlacer.place(rng, topic, spec, brokers).unwrap_or_default();
+    placed
+        .into_iter()
+        .map(|replicas| AssignedPartition { replicas, ..partition(0, &[], rng.below(1000)) })
+        .collect()
+}
+
+#[test]
+fn three_racks_that_grow_keep_one_replica_each() {
+    let brokers =
+        Vec::from_iter((0..9).map(|id| UsableBroker::new(id, Some(&(id % 3).to_string()))));
+    let topics = [topic(LabelPlacer::SPREAD_CONFIG, "rack:2")];
+    let partitions = place(&mut Rng::new(1), &topics[0], 3, &brokers[..6]);
+
+    let planned = plan(&brokers, 0, &topics, &partitions, COUNTS).unwrap();
+    assert_eq!(counts::<9>(&planned)[0], [8; 9]);
+    for replicas in planned {
+        assert_eq!(BTreeSet::from_iter(replicas.iter().map(|id| id.0 % 3)).len(), 3);
+    }
+}
+
+#[test]
+fn no_move_for_the_balance_lowers_the_number_of_domains_at_any_level() {
+    let mut moved_count = 0;
+    for seed in 0..150 {
+        let mut rng = Rng::new(seed);
+        let brokers = Vec::from_iter((0..12).map(|id| {
+            UsableBroker::new(id, Some(&rng.below(3).to_string()))
+                .with_label("region", &rng.below(3).to_string())
+                .with_weight(50 << rng.below(3))
+        }));
+        let spread = format!("region:{},rack:{}", 2 + rng.below(3), 1 + rng.below(3));
+        let topics = [topic(LabelPlacer::SPREAD_CONFIG, &spread)];
+        let replicas = 2 + rng.below(4) as i16;
+        let partitions = place(&mut rng, &topics[0], replicas, &brokers[..8]);
+
+        let measure = [Measure::Replicas, Measure::Bytes][rng.index(2)];
+        let goal = [Goal::Totals, Goal::EachTopic][rng.index(2)];
+        let planned = plan(&brokers, 0, &topics, &partitions, (measure, goal)).unwrap();
+
+        for (before, after) in partitions.iter().zip(&planned) {
+            moved_count += usize::from(after.iter().any(|id| id.0 >= 8));
+            for labels in [["region", "region"], ["region", "rack"]] {
+                let domain = |id: &NodeId| labels.map(|label| brokers[id.0 as usize].label(label));
+                let count = |ids: &[NodeId]| BTreeSet::from_iter(ids.iter().map(domain)).len();
+                assert!(
+                    count(after) >= count(&before.replicas),
+                    "seed {seed}: {before:?} to {after:?}"
+                );
+            }
+        }
+    }
+    assert!(moved_count > 1_000, "{moved_count}");
 }

@@ -381,8 +381,8 @@ impl<'a> ReplicaBalancer<'a> {
         }
     }
 
-    /// Whether a replica may move without more violations, and without making the distribution
-    /// among racks less even, nor that of a topic that has to stay spread.
+    /// Whether a replica may move without more violations or fewer failure domains, and without
+    /// making the distribution among racks less even, nor that of a topic that has to stay spread.
     fn is_movable(&self, number: usize, from: usize, to: usize) -> bool {
         let PlannedPartition { topic_number, replica_bytes, ref replicas, .. } =
             self.partitions[number];
@@ -406,7 +406,8 @@ impl<'a> ReplicaBalancer<'a> {
         }
         let slot = replicas.iter().position(|broker| *broker == from).unwrap_or(0);
         let after = self.violations_after(number, slot, to);
-        after == 0 || after <= self.violations(number)
+        (after == 0 || after <= self.violations(number))
+            && rules.keeps_domains(topic_number, replicas, slot, to)
     }
 
     fn keeps_racks_even(&self, replicas: &[usize], from: usize, to: usize) -> bool {
