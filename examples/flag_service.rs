@@ -85,7 +85,7 @@ impl Cluster {
     /// Sets a flag. The command goes to all nodes until the leader accepts it.
     fn set_flag(&mut self, name: &'static str, is_on: bool) -> Offset {
         loop {
-            for (id, engine) in &mut self.engines {
+            for engine in self.engines.values_mut() {
                 engine.submit(CommandId(0), Priority::Admin, SetFlag { name, is_on }, None);
             }
 

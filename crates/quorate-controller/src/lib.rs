@@ -115,6 +115,7 @@ pub use quorum_controller::soft_state::ControllerSoftState;
 pub use quorum_controller::tasks::ControllerTask;
 pub use quorum_controller::topics::protected_topics::ProtectedTopics;
 pub use rejection_log::RejectionLog;
+pub use replication::replica_assignment::usable_brokers;
 
 /// For quorate's own nodes, which serve reads and reject requests without the engine. This module
 /// can change in any release.
@@ -134,8 +135,9 @@ pub mod __private {
     pub use crate::delegation_tokens::token_secret;
     pub use crate::features::{
         DOWNGRADE_TO_NEWER_MESSAGE, UNKNOWN_UPGRADE_TYPE_MESSAGE, UPGRADE_TO_OLDER_MESSAGE,
-        bootstrap_feature_level, bootstrap_records, check_feature_support, default_feature_levels,
-        invalid_feature_update, nodes_in_service, take_kraft_version_update,
+        bootstrap_feature_level, bootstrap_records, check_feature_support, check_finalized_levels,
+        check_finalized_tables, default_feature_levels, invalid_feature_update, nodes_in_service,
+        take_kraft_version_update,
     };
     pub use crate::quorum_controller::command::{
         command_api_error, is_command, not_controller_error, queue_deadline,

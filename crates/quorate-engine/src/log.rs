@@ -121,7 +121,7 @@ pub enum Confirmation {
     /// responded. The next commit confirms the leadership too.
     AfterRead(u64),
     /// After the commit of the next record. This suits a log without reads, if the controller
-    /// writes regularly.
+    /// writes regularly. Also return it if this node no longer leads, because nothing follows then.
     AfterCommit,
     /// At once. This is correct only if no other node can lead the log.
     Immediate,

@@ -1,9 +1,10 @@
 //! How Kafka's metadata is stored.
 
 use bytes::Bytes;
-use quorate_controller::{ControllerConfig, QuorumController};
+use quorate_controller::__private::check_finalized_levels;
+use quorate_controller::QuorumController;
 use quorate_engine::DecodedBatch;
-use quorate_metadata::{Features, MetadataImage, SnapshotBatches, SnapshotLoader, decode_batch};
+use quorate_metadata::{MetadataImage, SnapshotBatches, SnapshotLoader, decode_batch};
 use quorate_node::io::NodeFailure;
 use quorate_node::replica::{Codec, CodecError, LoadedState};
 use quorate_node::snapshots::SnapshotContent;
@@ -67,29 +68,7 @@ impl Codec for KafkaCodec {
         image: &MetadataImage,
         is_caught_up: bool,
     ) -> Result<(), NodeFailure> {
-        let config = controller.config();
-        check_kafka_features(config, image)?;
-
-        let checked = config.program_levels().check(image, is_caught_up);
+        let checked = check_finalized_levels(controller.config(), image, is_caught_up);
         checked.map_err(|error| NodeFailure::CannotApply(error.to_string()))
     }
-}
-
-/// A controller must not vote or lead at a level whose rules it does not know. Kafka's controller
-/// stops too. The levels of quorate's own format are checked when their records are decoded.
-fn check_kafka_features(
-    config: &ControllerConfig,
-    image: &MetadataImage,
-) -> Result<(), NodeFailure> {
-    let is_kafkas = |(name, _): &(&str, i16)| ![Features::TABLES, Features::PROGRAM].contains(name);
-    for (name, level) in image.features().iter().filter(is_kafkas) {
-        let max = config.supported_features.get(name).map_or(0, |range| range.max);
-        if level > max {
-            return Err(NodeFailure::CannotApply(format!(
-                "the cluster has finalized {name} at level {level}, and this controller supports it up to level \
-                 {max}; start a later version of quorate that supports that level"
-            )));
-        }
-    }
-    Ok(())
 }

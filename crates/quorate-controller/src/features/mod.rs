@@ -2,6 +2,7 @@
 
 mod feature_levels;
 mod program_feature;
+mod supported_levels;
 mod tables_feature;
 mod update_features;
 
@@ -9,7 +10,10 @@ pub use feature_levels::default_feature_levels;
 pub use program_feature::nodes_in_service;
 use quorate_metadata::MetadataVersion;
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
-pub(crate) use tables_feature::{TablesDisabled, check_tables_enabled, enable_tables};
+pub use supported_levels::{check_finalized_levels, check_finalized_tables};
+pub(crate) use tables_feature::{
+    TablesDisabled, check_tables_enabled, enable_tables, push_first_levels,
+};
 pub use update_features::{
     DOWNGRADE_TO_NEWER_MESSAGE, FeatureSupportError, UNKNOWN_UPGRADE_TYPE_MESSAGE,
     UPGRADE_TO_OLDER_MESSAGE, check_feature_support, feature_upgrade, invalid_feature_update,

@@ -109,12 +109,21 @@ pub(crate) fn enable_tables(
         return Ok(Some(CHECK_INTERVAL));
     }
 
-    let program_level = first_program_level(config, image, retired);
+    push_first_levels(config, proposal)?;
+    Ok(None)
+}
+
+/// Enables tables, at the highest program level that all registered nodes support.
+pub(crate) fn push_first_levels(
+    config: &ControllerConfig,
+    proposal: &mut Proposal<'_>,
+) -> Result<(), EarlyReturn> {
+    let retired = &proposal.soft_state().retired_controllers;
+    let program_level = first_program_level(config, proposal.state(), retired);
     if program_level > 1 {
         proposal.push(feature_level_record(Features::PROGRAM, program_level))?;
     }
-    proposal.push(feature_level_record(Features::TABLES, 1))?;
-    Ok(None)
+    proposal.push(feature_level_record(Features::TABLES, 1))
 }
 
 fn check_tables_support(

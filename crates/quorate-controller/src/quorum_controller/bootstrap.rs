@@ -30,13 +30,14 @@ pub(crate) fn push_bootstrap_records(
         proposal.push(version_0_record(AbortTransactionRecord { reason, ..Default::default() }))?;
     }
 
+    let config = controller.config();
     if proposal.state().features().has_metadata_version() {
-        // A version of the user's program must not act on data whose form it does not know.
-        let supported = controller.config().program_levels().check(proposal.state(), true);
+        let supported = features::check_finalized_levels(config, proposal.state(), true)
+            .and_then(|()| features::check_finalized_tables(config, proposal.state()));
         return supported.map_err(|error| proposal.abandon(error));
     }
 
-    let bootstrap = &controller.config().bootstrap_records;
+    let bootstrap = &config.bootstrap_records;
     let level = |feature| features::bootstrap_feature_level(bootstrap, feature);
     let version = level(MetadataVersion::FEATURE).and_then(MetadataVersion::from_level);
 
@@ -55,6 +56,9 @@ pub(crate) fn push_bootstrap_records(
     }
     for record in bootstrap {
         proposal.push(record.clone())?;
+    }
+    if config.starts_with_tables && config.supports_tables() && level(Features::TABLES).is_none() {
+        features::push_first_levels(config, proposal)?;
     }
     if level(Features::ELR).is_some_and(|level| level > 0) {
         features::unify_min_insync_replicas(controller, proposal)?;

@@ -39,7 +39,8 @@ pub struct RequestContext {
     /// Whether the server has already checked the permission on the cluster that the API needs.
     /// Otherwise the controller checks it.
     pub is_api_authorized: bool,
-    /// The finalized kraft.version, which brokers must support.
+    /// The finalized kraft.version, which brokers must support. Set it if your brokers run a Raft
+    /// observer, and your voters can change.
     pub kraft_version: KRaftVersion,
     /// The host names in the request that have an address. Only
     /// AlterClientQuotas has host names, and the active controller looks up all of them first.

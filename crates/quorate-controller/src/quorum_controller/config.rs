@@ -47,7 +47,8 @@ pub struct ControllerConfig {
     /// `broker.heartbeat.interval.ms`: a heartbeat may wait in the queue for half of it.
     pub broker_heartbeat_interval: Duration,
     /// `quorate.fence.crashed.brokers`: whether the active controller connects to the listeners of
-    /// brokers, and fences a broker whose process is gone before its session ends.
+    /// brokers, and fences a broker whose process is gone before its session ends. This needs
+    /// sockets, so only the full node does it.
     pub fence_crashed_brokers: bool,
     /// `metadata.max.idle.interval.ms`: the interval of NoOp records; `None` for never.
     pub max_idle_interval: Option<Duration>,
@@ -74,6 +75,8 @@ pub struct ControllerConfig {
     pub loggers: Option<Arc<dyn Loggers>>,
     /// The placer, the policies, the authorizer and the manager.
     pub plugins: Plugins,
+    /// Whether a new log gets tables at once, instead of after the registrations of all voters.
+    pub(crate) starts_with_tables: bool,
 }
 
 impl ControllerConfig {
@@ -105,6 +108,7 @@ impl ControllerConfig {
             described_settings: Vec::new(),
             loggers: None,
             plugins: Plugins::default(),
+            starts_with_tables: false,
         }
     }
 

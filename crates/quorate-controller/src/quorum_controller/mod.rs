@@ -30,11 +30,10 @@ use crate::cluster::ClusterControlManager;
 use crate::configuration::TopicConfigResolver;
 use crate::manager::RawManager;
 use crate::plugins::timer::{Clock, PluginTime, PluginTimer, TimedPlacer};
-use crate::records::feature_level_record;
 use crate::replication::ReplicationControlManager;
 use crate::{
-    ControllerCommand, ControllerConfig, ControllerContext, ControllerSoftState, ControllerTask,
-    ManagerState, Plugins, RequestContext, TopicRules,
+    ApiError, ControllerCommand, ControllerConfig, ControllerContext, ControllerSoftState,
+    ControllerTask, ManagerState, Plugins, RequestContext, TopicRules,
 };
 
 /// A proposal of this controller.
@@ -115,25 +114,13 @@ impl QuorumController {
     /// the same value.
     ///
     /// If there is a manager, a new cluster starts with tables, and at the highest of the
-    /// [program levels](Plugins::with_program_levels).
+    /// [program levels](Plugins::with_program_levels). Like the first `metadata.version`, these
+    /// levels are a choice for the new log, and a controller without them never becomes active. An
+    /// existing cluster enables tables when all its nodes have [registered](Self::registration).
     #[must_use]
     pub fn with_plugins(mut self, plugins: Plugins) -> QuorumController {
         self.config.plugins = plugins;
-
-        let is_for_plugins = |name: &str| name == Features::TABLES || name == Features::PROGRAM;
-        self.config.bootstrap_records.retain(|record| match &record.data {
-            MetadataRecord::FeatureLevel(level) => !is_for_plugins(&level.name),
-            _ => true,
-        });
-
-        if self.config.supports_tables() {
-            let program_level = self.config.program_levels().range().max;
-            let records = &mut self.config.bootstrap_records;
-            records.push(feature_level_record(Features::TABLES, 1));
-            if program_level > 1 {
-                records.push(feature_level_record(Features::PROGRAM, program_level));
-            }
-        }
+        self.config.starts_with_tables = true;
         QuorumController::from_parts(self.config, self.timer.clock.clone())
     }
 
@@ -168,8 +155,8 @@ impl QuorumController {
     }
 
     /// The request with which the controller `id` announces its supported feature levels (KIP-919).
-    /// After each start, send it to the active controller until it succeeds, with a new random
-    /// `incarnation`. An upgrade needs the registrations of all voters.
+    /// Draw a random `incarnation` at each start, and keep sending the request to the active
+    /// controller while the image lacks that incarnation. An upgrade needs all voters to register.
     pub fn registration(
         &self,
         id: NodeId,
@@ -208,6 +195,20 @@ impl QuorumController {
         let config = self.config.authorizer.as_ref();
         let plugin = self.config.plugins.authorizer();
         ClientAuthorizer::new(config, plugin, image, &context.principal, &context.host)
+    }
+
+    /// Checks the permission on the cluster that the API needs, unless the server has done that.
+    fn authorize_api(
+        &self,
+        command: &ControllerCommand,
+        authorizer: &ClientAuthorizer<'_>,
+    ) -> Result<(), ApiError> {
+        if command.context.is_api_authorized {
+            return Ok(());
+        }
+        let denied =
+            denied_cluster_operation(&self.config.plugins, authorizer, command.request.key());
+        denied.map_or(Ok(()), |operation| Err(cluster_authorization_error(operation)))
     }
 
     pub(crate) fn cluster(&self) -> ClusterControlManager<'_, QuorumController> {
@@ -311,16 +312,12 @@ impl CommandHandler for QuorumController {
             None => ClientAuthorizer::allow_all(),
         };
 
-        let api = command.request.key();
-        if !context.is_api_authorized
-            && let Some(operation) =
-                denied_cluster_operation(&self.config.plugins, &authorizer, api)
-        {
-            return dispatch::reject(proposal, command, &cluster_authorization_error(operation));
+        if let Err(error) = self.authorize_api(command, &authorizer) {
+            return dispatch::reject(proposal, command, &error);
         }
 
         let handle = || dispatch::handle_request(self, proposal, command, &authorizer);
-        self.timer.time_request(api, handle)
+        self.timer.time_request(command.request.key(), handle)
     }
 
     fn command_size(command: &ControllerCommand) -> usize {
@@ -376,7 +373,11 @@ impl CommandHandler for QuorumController {
         state: &MetadataImage,
         command: &ControllerCommand,
     ) {
-        if let Request::BrokerHeartbeat(request) = &command.request {
+        // A client without the permission must not keep a dead broker alive.
+        let authorizer = self.authorizer_for(state, &command.context);
+        if let Request::BrokerHeartbeat(request) = &command.request
+            && self.authorize_api(command, &authorizer).is_ok()
+        {
             soft.managers.on_heartbeat_expired(state, request, command.context.received_at);
         }
     }

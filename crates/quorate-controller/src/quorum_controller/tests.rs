@@ -281,7 +281,7 @@ fn a_driver_that_drops_a_job_is_told_so_and_can_recover() {
 
 #[test]
 fn an_upgrade_needs_the_voters_and_their_registrations() {
-    let mut cluster = start(composed());
+    let mut cluster = Driver::new(composed(), EngineConfig::default(), CLUSTER_ID, to_command);
     let level = MetadataVersion::DEFAULT.level() + 1;
     let feature_updates = vec![feature_upgrade(MetadataVersion::FEATURE, level)];
     let request = UpdateFeaturesRequest { feature_updates, ..Default::default() };
@@ -352,4 +352,22 @@ fn the_time_of_a_placer_does_not_count_for_the_manager_that_calls_it() {
     let times = timer.totals().into_iter();
     let seconds = times.map(|(name, time)| (name, time.total.as_secs(), time.max.as_secs()));
     assert_eq!(Vec::from_iter(seconds), [("manager", 6, 2), ("placer", 3, 1)]);
+}
+
+#[test]
+fn a_controller_does_not_lead_at_a_level_that_it_does_not_support() {
+    let mut older = composed().config;
+    older.supported_features.remove(Features::ELR);
+    let newer = Plugins::default().with_manager(Script).with_program_levels(2..=3);
+
+    for (successor, reason) in [
+        (QuorumController::new(CLUSTER_ID), "has no manager"),
+        (QuorumController::from_config(older), Features::ELR),
+        (composed().with_plugins(newer), "level"),
+    ] {
+        let mut cluster = start(composed());
+        cluster.node.fail_over_to(successor);
+        assert!(!cluster.node.log().is_leader(), "{reason}");
+        assert!(cluster.node.errors()[0].to_string().contains(reason), "{reason}");
+    }
 }

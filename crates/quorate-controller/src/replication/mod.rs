@@ -53,7 +53,7 @@ mod leader_and_isr;
 mod log_directories;
 mod multi_step_requests;
 mod reassign;
-mod replica_assignment;
+pub(crate) mod replica_assignment;
 #[cfg(test)]
 mod tests;
 mod topics;

@@ -18,6 +18,14 @@ use crate::partitions::placement_rules::{check_placer_result, describe_broker};
 use crate::partitions::topic_to_place::TopicToPlace;
 use crate::records::NewPartition;
 
+/// The brokers that a controller offers to its placer for a replicated topic, with their racks,
+/// labels, weights and loads. Pass them to `PlacerSuite::cluster` to test a placer on your cluster.
+///
+/// The list omits workers, and brokers that are shutting down, cordoned, draining or demoted.
+pub fn usable_brokers(image: &MetadataImage) -> Vec<UsableBroker> {
+    OfferedBrokers::new(image, |_| false).brokers
+}
+
 /// Rejects more partitions than one batch can have, before a placer allocates memory for them.
 pub(super) fn check_partition_count(count: i32) -> Result<(), ApiError> {
     if count > MAX_NEW_PARTITIONS {
@@ -113,8 +121,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let message = format!("Unable to replicate the partition {factor} time(s): {why}");
             ApiError::new(ErrorCode::InvalidReplicationFactor, message)
         };
+        let active = ActiveBrokers::from_proposal(proposal);
         let OfferedBrokers { mut brokers, demoted, cordoned, draining } =
-            OfferedBrokers::new(ActiveBrokers::from_proposal(proposal));
+            OfferedBrokers::new(active.image, |id| active.isr_removals.is_leaving_isrs(id));
 
         let (rng, state) = proposal.rng_and_state();
         let described = TopicToPlace::new(self.controller, state, topic, new_configs);
@@ -169,9 +178,9 @@ struct OfferedBrokers {
 }
 
 impl OfferedBrokers {
-    fn new(active: ActiveBrokers<'_>) -> OfferedBrokers {
+    fn new(image: &MetadataImage, is_leaving: impl Fn(NodeId) -> bool) -> OfferedBrokers {
         let mut offered = OfferedBrokers::default();
-        for broker in active.image.brokers().filter(|broker| broker.worker.is_none()) {
+        for broker in image.brokers().filter(|broker| broker.worker.is_none()) {
             // A fenced broker can get replicas, so that topics can be created while it restarts.
             if broker.in_controlled_shutdown && !broker.fenced {
                 continue;
@@ -181,8 +190,8 @@ impl OfferedBrokers {
                 continue;
             }
 
-            let (mut usable, mark) = describe_broker(active.image, broker.id);
-            usable.fenced |= active.isr_removals.is_leaving_isrs(broker.id);
+            let (mut usable, mark) = describe_broker(image, broker.id);
+            usable.fenced |= is_leaving(broker.id);
             match mark {
                 None => offered.brokers.push(usable),
                 Some(BrokerMark::Demote) => offered.demoted.push(usable),

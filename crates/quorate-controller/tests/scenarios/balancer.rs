@@ -263,7 +263,10 @@ fn a_balancer_that_panics_or_proposes_nonsense_costs_only_its_plan() {
         let end = cluster.log_end();
         assert_eq!(cluster.run_balancer(3 * SECOND), 0);
         assert!(cluster.balancer_status().failure.as_ref().unwrap().contains(reason));
-        assert!(cluster.log_end() == end && cluster.errors().is_empty());
+        assert_eq!(cluster.log_end(), end);
+
+        // The panic is reported to the driver once.
+        assert_eq!(cluster.errors().len(), usize::from(reason == "a bug"));
 
         cluster.fence_broker(NodeId(1));
         assert_eq!(shards(&cluster, 2), 4);

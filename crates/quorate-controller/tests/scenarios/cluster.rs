@@ -220,7 +220,11 @@ impl TestController {
 
     /// Registers a new process of the broker and returns its epoch.
     pub fn register_broker(&mut self, id: i32) -> i64 {
-        let request = self.registration_request(id);
+        let mut request = self.registration_request(id);
+        if self.image().features().has_tables() {
+            request.features.push(Feature::new(Features::TABLES, Features::TABLES_LEVELS));
+        }
+
         let response = self.send_registration(&request);
         assert_eq!(response.error_code, ErrorCode::None, "broker {id} registers");
         response.broker_epoch

@@ -11,7 +11,7 @@ use quorate_controller::__private::{DescribeConfigsContext, describe_configs};
 use quorate_controller::manager::*;
 use quorate_controller::{
     AlterConfigPolicy, ConfigKey, ConfigType, CreateTopicPolicy, NewTopic, Plugins,
-    TopicConfigKeys, Validator,
+    QuorumController, TopicConfigKeys, Validator,
 };
 use quorate_metadata::ConfigResource;
 use quorate_metadata::authorizer::ClientAuthorizer;
@@ -24,7 +24,7 @@ use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse, Descri
 use quorate_types::{NodeId, Rng, TopicId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::cluster::*;
+use crate::cluster::{CLUSTER_ID, *};
 
 const NOTES: Table<String, String> = Table::new("notes");
 const NUMBERS: Table<usize, usize> = Table::new("numbers");
@@ -240,6 +240,14 @@ fn a_panic_in_serde_costs_one_request() {
     assert_eq!(cluster.call(&Fragile(5)).unwrap().0, 4);
 }
 
+/// A cluster whose second voter has not registered yet.
+fn cluster_without_tables(plugins: Plugins) -> TestController {
+    let mut cluster = TestController::new();
+    cluster.node.log_mut().other_voters = Some(vec![NodeId(101)]);
+    cluster.node.fail_over_to(QuorumController::new(CLUSTER_ID).with_plugins(plugins));
+    cluster
+}
+
 fn call_raw(cluster: &mut TestController, payload: impl Into<Bytes>) -> CallManagerResponse {
     cluster.send_request(CallManagerRequest { payload: payload.into(), ..Default::default() })
 }
@@ -260,7 +268,7 @@ fn invalid_requests_do_not_reach_the_manager() {
 
 #[test]
 fn clients_retry_a_request_until_tables_are_enabled() {
-    let mut cluster = TestController::with_plugins(Plugins::default().with_manager(Predecessor));
+    let mut cluster = cluster_without_tables(Plugins::default().with_manager(Predecessor));
     let response = call_raw(&mut cluster, "5");
     assert!(is_transient(response.error_code), "{response:?}");
     assert!(response.error_message.unwrap().contains("not finalized yet"));
@@ -402,7 +410,7 @@ fn the_policy_for_configurations_and_the_gate_for_shards_apply_to_a_manager() {
     });
     let plugins =
         Plugins::default().with_manager(manager).with_alter_config_policy(NoConfigChanges);
-    let mut cluster = TestController::with_plugins(plugins);
+    let mut cluster = cluster_without_tables(plugins);
     cluster.start_brokers(1);
     cluster.create_assigned_topic("orders", &[&[1]]);
 

@@ -24,8 +24,9 @@ const OMISSION_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// You keep the `Raft`, and run its network and disk. This type takes care of the rest:
 ///
 /// - **Leadership and commits** reach the engine in the order in which they happened.
-/// - **Backpressure.** While Raft waits for a slow disk, commands stay in the queue, and the node
-///   remains the leader. Raft itself resigns only if the disk hangs for several seconds.
+/// - **Backpressure.** While Raft waits for a slow disk, or about 130,000 records are uncommitted,
+///   commands stay in the queue, and the node remains the leader. Raft itself resigns only if the
+///   disk hangs for several seconds.
 /// - **Linearizable responses.** If a command of [`Priority::Admin`] writes no records, its
 ///   response waits until a majority has confirmed that this node still leads. This uses Raft's
 ///   [reads](RaftInput::Read), so do not start any yourself: submit a command that writes nothing.
@@ -304,6 +305,11 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// [snapshots](Engine::snapshot).
     pub fn engine(&self) -> &Engine<C> {
         &self.engine
+    }
+
+    /// See [`Engine::soft_state_mut`].
+    pub fn soft_state_mut(&mut self) -> Option<&mut C::SoftState> {
+        self.engine.soft_state_mut()
     }
 
     /// Reports and returns an omission that has lasted too long. The driver would otherwise fail

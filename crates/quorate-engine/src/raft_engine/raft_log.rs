@@ -7,6 +7,9 @@ use quorate_types::{Epoch, MonoTime, NodeId, Offset};
 
 use crate::log::{Confirmation, Log, LogAppendError};
 
+/// The size of a typical metadata record. Only the driver knows the true size of a payload.
+const ASSUMED_RECORD_BYTES: usize = 128;
+
 /// The log for one round of the engine. `E` encodes the records of a batch.
 ///
 /// It passes all batches of the round to Raft in one append. Raft could otherwise become full in
@@ -43,6 +46,12 @@ impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
 
     fn is_full(&self) -> bool {
         self.raft.is_full()
+    }
+
+    fn backlog_bytes(&self) -> usize {
+        let end = self.raft.log_end();
+        let uncommitted = end.0 - self.raft.high_watermark().unwrap_or(end).0;
+        usize::try_from(uncommitted).unwrap_or(0).saturating_mul(ASSUMED_RECORD_BYTES)
     }
 
     fn other_voters(&self) -> Option<Vec<NodeId>> {

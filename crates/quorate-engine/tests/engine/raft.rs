@@ -35,8 +35,9 @@ impl CommandHandler for Ids {
     type Task = ();
 
     /// Sixteen responses reach the limit for unconfirmed ones.
-    fn response_size(_: &u64) -> usize {
-        1 << 20
+    /// Only the reads before the first draw are large.
+    fn response_size(id: &u64) -> usize {
+        if *id == 0 { 1 << 20 } else { 0 }
     }
 
     fn new_soft_state(&self, _: &u64, _: MonoTime) {}

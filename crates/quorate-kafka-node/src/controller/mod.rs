@@ -31,10 +31,11 @@ mod split_brain;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorate_controller::__private::check_finalized_tables;
 use quorate_controller::{ControllerConfig, ControllerTask, QuorumController};
 use quorate_engine::{CommandId, EngineConfig, EngineError, ErrorCause};
 use quorate_metadata::authorizer::Principal;
-use quorate_metadata::{Features, InvalidRecord, MetadataImage};
+use quorate_metadata::{InvalidRecord, MetadataImage};
 use quorate_node::bootstrap::{Handover, NodeStatus};
 use quorate_node::certificates::CertificateStatus;
 use quorate_node::events::NodeEvent;
@@ -357,6 +358,10 @@ impl ControllerNode {
                 };
                 self.events.report_failed_request(api, cause);
             }
+            // This controller does not support a finalized level.
+            EngineError::Bootstrap { cause: ErrorCause::Abandoned(reason), .. } => {
+                self.stop_with_fault(NodeFailure::InvalidConfig(reason.clone()))
+            }
             // The next attempt would fail for the same reason, after another election.
             EngineError::Bootstrap { cause, .. } if !matches!(cause, ErrorCause::Panicked(_)) => self
                 .stop_with_fault(NodeFailure::InvalidConfig(format!(
@@ -411,19 +416,14 @@ impl ControllerNode {
             return;
         }
 
-        match (self.published.image.features().has_tables(), self.config().supports_tables()) {
-            // As the leader it would refuse all requests to the manager, and run none of its tasks.
-            (true, false) => self.stop_with_fault(NodeFailure::InvalidConfig(format!(
-                "this cluster has the tables of a manager or shards (the feature {} is finalized), and this \
-                 controller has no manager; start the program that has it, or set quorate.shards.enable if the \
-                 cluster has none",
-                Features::TABLES
-            ))),
-            (false, true) if self.is_active() => {
-                self.report_retired_controllers(now);
-                self.replica.engine.make_task_due(ControllerTask::EnableTables);
-            }
-            _ => {}
+        let image = &self.published.image;
+        if let Err(error) = check_finalized_tables(self.config(), image) {
+            return self.stop_with_fault(NodeFailure::InvalidConfig(error.to_string()));
+        }
+
+        if self.config().supports_tables() && !image.features().has_tables() && self.is_active() {
+            self.report_retired_controllers(now);
+            self.replica.engine.make_task_due(ControllerTask::EnableTables);
         }
     }
 

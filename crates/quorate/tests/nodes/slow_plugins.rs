@@ -166,6 +166,13 @@ fn a_call_that_blocks_three_leaders_is_given_up() {
 
     // The limit applies to one call, so the client remains usable.
     cluster.run(client.call(&false)).unwrap();
+
+    let has_measured_block = |node: &RunningController| {
+        let metrics = cluster.quorum.runtime.block_on(node.metrics().read());
+        let times = metrics.and_then(|metrics| metrics.controller).unwrap().plugin_times;
+        times.get("manager").is_some_and(|time| time.max >= LONG_BLOCK)
+    };
+    assert!(eventually(|| cluster.nodes.iter().any(has_measured_block)));
 }
 
 #[test]
