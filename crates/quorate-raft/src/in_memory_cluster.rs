@@ -1,15 +1,16 @@
 //! A quorum in memory, for the tests and examples of state machines on Raft.
 //!
-//! It is also an example of a driver. Disks are fast and reliable, messages arrive in order, time
-//! jumps to the next deadline, and nodes can crash and restart. It does not test Raft itself,
-//! because no message is lost, late or repeated.
+//! It is also an example of a driver. Disks are fast and reliable, time jumps to the next deadline,
+//! and nodes can crash and restart. Messages arrive at once and in order, unless a test changes a
+//! link.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::time::Duration;
 
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, ReplicaKey, Rng, VoterSet};
 
-use crate::rpc::{self, PeerResponse, Response};
+use crate::rpc::{self, Response};
 use crate::{
     Config, Destination, DiskOp, ElectionState, LogSummary, OutboundId, PersistentState,
     PersistentStateError, Raft, RaftAppendError, RaftBatch, RaftInput, RaftOutput, RequestId, Role,
@@ -36,6 +37,7 @@ struct PendingRequest {
 
 #[derive(Debug)]
 struct Message<R> {
+    arrives_at: MonoTime,
     to: NodeId,
     input: RaftInput<Vec<R>>,
 }
@@ -73,7 +75,9 @@ pub struct InMemoryCluster<R> {
     rng: Rng,
     voters: VoterSet,
     nodes: BTreeMap<NodeId, InMemoryNode<R>>,
+    /// In the order of their arrival.
     messages: VecDeque<Message<R>>,
+    links: BTreeMap<(NodeId, NodeId), Vec<Duration>>,
     pending_requests: BTreeMap<RequestId, PendingRequest>,
     last_request: u64,
 }
@@ -95,6 +99,7 @@ impl<R: Clone> InMemoryCluster<R> {
             voters: VoterSet::of_ids(ids.iter().copied()),
             nodes: BTreeMap::new(),
             messages: VecDeque::new(),
+            links: BTreeMap::new(),
             pending_requests: BTreeMap::new(),
             last_request: 0,
         };
@@ -112,7 +117,7 @@ impl<R: Clone> InMemoryCluster<R> {
         Ok(quorum)
     }
 
-    /// Delivers one message. If no message is waiting, advances the time to the next deadline of
+    /// Delivers one message. If no message is due, advances the time to the next deadline of
     /// any node. Pass your own next deadline as `until`, so that the time does not skip it.
     pub fn step(&mut self, until: Option<MonoTime>) {
         let ids: Vec<NodeId> = self.running_nodes().collect();
@@ -121,16 +126,20 @@ impl<R: Clone> InMemoryCluster<R> {
             has_outputs |= self.process_outputs(*id);
         }
 
-        // No time passes before the state machines have seen the results of their own calls.
-        if has_outputs && self.messages.is_empty() {
-            return;
+        let next_arrival = self.messages.front().map(|message| message.arrives_at);
+        if next_arrival.is_some_and(|at| at <= self.now)
+            && let Some(message) = self.messages.pop_front()
+        {
+            return self.deliver_input(message.to, message.input);
         }
-        if let Some(Message { to, input }) = self.messages.pop_front() {
-            return self.deliver_input(to, input);
+
+        // No time passes before the state machines have seen the results of their own calls.
+        if has_outputs {
+            return;
         }
 
         let running = self.nodes.values().filter_map(|node| node.raft.as_ref());
-        let due = running.filter_map(Raft::deadline).chain(until).min();
+        let due = running.filter_map(Raft::deadline).chain(next_arrival).chain(until).min();
         self.now = due.unwrap_or(self.now).max(self.now);
 
         for id in ids {
@@ -178,6 +187,13 @@ impl<R: Clone> InMemoryCluster<R> {
         self.deliver_input(id, RaftInput::Resign { epoch });
     }
 
+    /// Sets how the network treats future messages in one direction: one copy arrives after each of
+    /// the `delays`. An empty list cuts the link, two delays duplicate messages, and a shorter
+    /// delay than before reorders them. The default is `[Duration::ZERO]`.
+    pub fn set_link(&mut self, from: NodeId, to: NodeId, delays: Vec<Duration>) {
+        self.links.insert((from, to), delays);
+    }
+
     /// Crashes a node. Its disk is kept.
     pub fn crash(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get_mut(&id) else {
@@ -191,14 +207,15 @@ impl<R: Clone> InMemoryCluster<R> {
         self.pending_requests.retain(|_, pending| pending.caller != id);
         for (request, pending) in std::mem::take(&mut self.pending_requests) {
             if pending.to == id {
-                self.queue_response(pending.caller, pending.call, Err(RpcError::Disconnected));
+                let result = Err(RpcError::Disconnected);
+                self.send(id, pending.caller, RaftInput::Response { call: pending.call, result });
             } else {
                 self.pending_requests.insert(request, pending);
             }
         }
 
         for peer in self.running_nodes().collect::<Vec<_>>() {
-            self.queue_input(peer, RaftInput::PeerDown { node: id });
+            self.send(id, peer, RaftInput::PeerDown { node: id });
         }
     }
 
@@ -280,7 +297,7 @@ impl<R: Clone> InMemoryCluster<R> {
                     if let Some(node) = self.nodes.get_mut(&id) {
                         node.write_to_disk(op);
                     }
-                    self.queue_input(id, RaftInput::Durable { upto: seq });
+                    self.queue_input(id, Duration::ZERO, RaftInput::Durable { upto: seq });
                 }
 
                 RaftOutput::SendRequest { call, to, body, .. } => {
@@ -298,17 +315,20 @@ impl<R: Clone> InMemoryCluster<R> {
         has_outputs
     }
 
-    fn queue_input(&mut self, to: NodeId, input: RaftInput<Vec<R>>) {
-        self.messages.push_back(Message { to, input });
+    fn queue_input(&mut self, to: NodeId, delay: Duration, input: RaftInput<Vec<R>>) {
+        let arrives_at = self.now + delay;
+        let index = self.messages.partition_point(|message| message.arrives_at <= arrives_at);
+        self.messages.insert(index, Message { arrives_at, to, input });
     }
 
-    fn queue_response(
-        &mut self,
-        to: NodeId,
-        call: OutboundId,
-        result: Result<PeerResponse<Vec<R>>, RpcError>,
-    ) {
-        self.queue_input(to, RaftInput::Response { call, result });
+    fn delays(&self, from: NodeId, to: NodeId) -> Vec<Duration> {
+        self.links.get(&(from, to)).cloned().unwrap_or_else(|| vec![Duration::ZERO])
+    }
+
+    fn send(&mut self, from: NodeId, to: NodeId, input: RaftInput<Vec<R>>) {
+        for delay in self.delays(from, to) {
+            self.queue_input(to, delay, input.clone());
+        }
     }
 
     fn send_request(
@@ -318,15 +338,19 @@ impl<R: Clone> InMemoryCluster<R> {
         to: &Destination,
         body: rpc::Request,
     ) {
-        match to {
-            Destination::Node { id: to, .. } if self.raft(*to).is_some() => {
-                let to = *to;
-                self.last_request += 1;
-                let from = RequestId(self.last_request);
-                self.pending_requests.insert(from, PendingRequest { caller, call, to });
-                self.queue_input(to, RaftInput::Request { from, body });
+        let to = match *to {
+            Destination::Node { id, .. } if self.raft(id).is_some() => id,
+            _ => {
+                let refusal = RaftInput::Response { call, result: Err(RpcError::Disconnected) };
+                return self.queue_input(caller, Duration::ZERO, refusal);
             }
-            _ => self.queue_response(caller, call, Err(RpcError::Disconnected)),
+        };
+
+        for delay in self.delays(caller, to) {
+            self.last_request += 1;
+            let from = RequestId(self.last_request);
+            self.pending_requests.insert(from, PendingRequest { caller, call, to });
+            self.queue_input(to, delay, RaftInput::Request { from, body: body.clone() });
         }
     }
 
@@ -345,7 +369,8 @@ impl<R: Clone> InMemoryCluster<R> {
         let read_snapshot = |_: &_| (0, Vec::new());
 
         let result = response.into_peer_response(read_log, read_snapshot);
-        self.queue_response(caller, call, result.ok_or(RpcError::Unsupported));
+        let result = result.ok_or(RpcError::Unsupported);
+        self.send(id, caller, RaftInput::Response { call, result });
     }
 }
 
