@@ -11,7 +11,7 @@ use quorate_broker::replicas::{
 use quorate_broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId, LifecycleConfig};
 use quorate_engine::CommandId;
 use quorate_metadata::{Delta, Loader, MetadataImage, PartitionId};
-use quorate_types::{DirectoryId, IncarnationId, MonoTime, NodeId, Offset, Rng};
+use quorate_types::{IncarnationId, MonoTime, NodeId, Offset, Rng};
 
 use crate::controllers::Controllers;
 use crate::search::CLUSTER_ID;
@@ -28,8 +28,8 @@ impl BrokerNode {
         let mut config = LifecycleConfig::new(id, CLUSTER_ID, IncarnationId(rng.uuid()));
         config.labels.insert("disk".to_owned(), disk.to_owned());
 
-        // A real broker stores this id in the directory, and uses it again after a restart.
-        let storage = ReplicaStorageConfig::new(vec![(DirectoryId(rng.uuid()), "memory".into())]);
+        // This id follows from the node id. A real broker stores a random id on each disk.
+        let storage = ReplicaStorageConfig::new(vec![(config.directories[0], "memory".into())]);
         let mut broker = Broker::with_storage(config, Default::default(), storage);
         broker.handle(now, BrokerInput::Start);
 
@@ -64,9 +64,7 @@ impl BrokerNode {
         while let Some(output) = self.broker.poll() {
             match output {
                 BrokerOutput::Send { id, request } => {
-                    if let Some(command) = controllers.send(request) {
-                        self.pending_requests.insert(command, id);
-                    }
+                    self.pending_requests.insert(controllers.send(request), id);
                 }
                 BrokerOutput::Warning(warning) => eprintln!("  {warning}"),
                 BrokerOutput::Lifecycle(LifecycleOutput::Stopped(reason)) => {

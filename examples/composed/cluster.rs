@@ -4,10 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use quorate_controller::feature_upgrade;
 use quorate_controller::manager::{decode_response, encode_request};
-use quorate_metadata::{Delta, Loader, MetadataImage};
-use quorate_protocol::messages::Response;
-use quorate_types::{MonoTime, NodeId, Rng};
+use quorate_metadata::{ConfigKind, Delta, Loader, MetadataImage, MetadataVersion};
+use quorate_protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
+use quorate_protocol::messages::{
+    IncrementalAlterConfigsRequest, Request, Response, UpdateFeaturesRequest,
+};
+use quorate_types::{ErrorCode, MonoTime, NodeId, Rng};
 
 use crate::broker::BrokerNode;
 use crate::controllers::Controllers;
@@ -40,40 +46,63 @@ impl Cluster {
     pub fn run_for(&mut self, seconds: u64) -> anyhow::Result<()> {
         let end = self.now + Duration::from_secs(seconds);
         while self.now < end {
-            self.now = self.now + STEP;
-            self.controllers.run_until(self.now);
-            for broker in self.brokers.values_mut() {
-                broker.run(self.now, &mut self.controllers)?;
-            }
-            for follower in self.brokers.values() {
-                self.brokers.values().for_each(|leader| follower.report_to(leader, self.now));
-            }
-
-            if let Some((batches, high_watermark)) = self.controllers.fetch(self.loader.end()) {
-                self.loader.apply_committed(&batches)?;
-                self.loader.update_high_watermark(high_watermark);
-            }
-            self.loader.publish(&mut |delta: &Delta, image: &MetadataImage, _| {
-                print_delta(delta);
-                self.image = image.clone();
-            });
+            self.step()?;
         }
         Ok(())
     }
 
-    /// Calls the manager, and retries until a controller responds.
+    pub fn step(&mut self) -> anyhow::Result<()> {
+        self.now = self.now + STEP;
+        self.controllers.run_until(self.now)?;
+        for broker in self.brokers.values_mut() {
+            broker.run(self.now, &mut self.controllers)?;
+        }
+        for follower in self.brokers.values() {
+            self.brokers.values().for_each(|leader| follower.report_to(leader, self.now));
+        }
+
+        if let Some((batches, high_watermark)) = self.controllers.fetch(self.loader.end()) {
+            self.loader.apply_committed(&batches)?;
+            self.loader.update_high_watermark(high_watermark);
+        }
+        self.loader.publish(&mut |delta: &Delta, image: &MetadataImage, _| {
+            print_delta(delta);
+            self.image = image.clone();
+        });
+        Ok(())
+    }
+
     pub fn create_index(&mut self, name: &str, schema: &str) -> anyhow::Result<()> {
         let request = encode_request::<Search>(&(name.into(), schema.into()), Duration::MAX)?;
+        match self.call(request.into())? {
+            Response::CallManager(response) => Ok(decode_response::<Search>(response)?),
+            other => bail!("an unexpected response: {other:?}"),
+        }
+    }
+
+    /// Sends one of Kafka's admin requests, and fails if the controller rejects it.
+    pub fn execute(&mut self, request: Request) -> anyhow::Result<()> {
+        let response = self.call(request)?;
+        ensure!(error_code(&response) == ErrorCode::None, "the request failed: {response:?}");
+        Ok(())
+    }
+
+    /// Retries a request until a controller responds.
+    fn call(&mut self, request: Request) -> anyhow::Result<Response> {
         for _ in 0..10 {
-            let command = self.controllers.send(request.clone().into());
+            let command = self.controllers.send(request.clone());
             self.run_for(1)?;
 
-            let result = command.and_then(|id| self.controllers.responses.remove(&id));
-            if let Some(Ok(Response::CallManager(response))) = result {
-                return Ok(decode_response::<Search>(response)?);
+            if let Some(Ok(response)) = self.controllers.responses.remove(&command) {
+                return Ok(response);
             }
         }
         bail!("no controller has responded")
+    }
+
+    /// The number of partitions that a broker leads.
+    pub fn leader_count(&self, broker: i32) -> usize {
+        self.image.topics().broker_counts(NodeId(broker)).leaders
     }
 
     /// Checks that every partition has exactly these in-sync replicas, and that one of them leads.
@@ -86,6 +115,34 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+pub fn set_config_request(kind: ConfigKind, name: &str, key: &str, value: &str) -> Request {
+    let config =
+        AlterableConfig { name: key.into(), value: Some(value.into()), ..Default::default() };
+    let resource = AlterConfigsResource {
+        resource_type: kind.0,
+        resource_name: name.into(),
+        configs: vec![config],
+        ..Default::default()
+    };
+    IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() }.into()
+}
+
+pub fn upgrade_request(level: i16) -> Request {
+    let feature_updates = vec![feature_upgrade(MetadataVersion::FEATURE, level)];
+    UpdateFeaturesRequest { feature_updates, ..Default::default() }.into()
+}
+
+/// The first error in the response to an admin request.
+pub fn error_code(response: &Response) -> ErrorCode {
+    let mut first = ErrorCode::None;
+    response.for_each_error_code(|code| {
+        if first == ErrorCode::None {
+            first = code;
+        }
+    });
+    first
 }
 
 fn print_delta(delta: &Delta) {

@@ -1,8 +1,10 @@
 //! Three controllers: `quorate-controller` decides, and `quorate-raft` replicates.
 
 use std::collections::BTreeMap;
+use std::mem;
+use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::bail;
 use quorate_controller::{ControllerCommand, QuorumController};
 use quorate_engine::{
     CommandError, CommandId, DecodedBatch, EngineConfig, EngineOutput, RaftEngine,
@@ -10,37 +12,79 @@ use quorate_engine::{
 use quorate_protocol::messages::{Request, Response};
 use quorate_protocol::records::VersionedRecord;
 use quorate_raft::InMemoryCluster;
-use quorate_types::{MonoTime, NodeId, Offset, Rng, WallTime};
+use quorate_types::{IncarnationId, MonoTime, NodeId, Offset, Rng, WallTime};
 
 use crate::search;
 
+const REGISTRATION_INTERVAL: Duration = Duration::from_secs(1);
+
 pub struct Controllers {
     /// The Raft nodes, with a network and disks in memory.
-    quorum: InMemoryCluster<VersionedRecord>,
-    engines: BTreeMap<NodeId, RaftEngine<QuorumController>>,
+    pub quorum: InMemoryCluster<VersionedRecord>,
+    pub engines: BTreeMap<NodeId, RaftEngine<QuorumController>>,
+    /// The id of each controller's current process.
+    pub incarnations: BTreeMap<NodeId, IncarnationId>,
+    next_registration: MonoTime,
+    rng: Rng,
     last_command: CommandId,
+    /// The requests on their way to the leader, and the responses on their way back.
+    pub requests: Vec<(CommandId, Request)>,
     pub responses: BTreeMap<CommandId, Result<Response, CommandError>>,
 }
 
 impl Controllers {
     pub fn start(seed: u64) -> anyhow::Result<Controllers> {
-        let quorum = InMemoryCluster::new([1, 2, 3], seed)?;
-        let engine =
-            || RaftEngine::new(search::controller(), Rng::new(seed), EngineConfig::default());
-        let engines = quorum.running_nodes().map(|id| (id, engine())).collect();
-        Ok(Controllers { quorum, engines, last_command: CommandId(0), responses: BTreeMap::new() })
+        let voters = [1, 2, 3];
+        let mut controllers = Controllers {
+            quorum: InMemoryCluster::new(voters, seed)?,
+            engines: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
+            next_registration: MonoTime::ZERO,
+            rng: Rng::new(seed),
+            last_command: CommandId(0),
+            requests: Vec::new(),
+            responses: BTreeMap::new(),
+        };
+        for id in voters {
+            controllers.start_node(NodeId(id))?;
+        }
+        Ok(controllers)
+    }
+
+    /// Starts a controller, for the first time or after a crash.
+    #[allow(clippy::disallowed_methods, reason = "no decision depends on the real clock")]
+    pub fn start_node(&mut self, node: NodeId) -> anyhow::Result<()> {
+        self.quorum.restart(node)?;
+
+        // With a clock, the controller logs a placer or manager that blocks the event loop.
+        let started_at = Instant::now();
+        let controller = search::controller().with_clock(move || started_at.elapsed());
+        let engine = RaftEngine::new(controller, self.rng.fork(), EngineConfig::default());
+        self.engines.insert(node, engine);
+        self.incarnations.insert(node, IncarnationId(self.rng.uuid()));
+        Ok(())
+    }
+
+    pub fn crash(&mut self, node: NodeId) {
+        self.quorum.crash(node);
+        self.engines.remove(&node);
+        self.incarnations.remove(&node);
     }
 
     /// Sends a request to the leader. Without a leader it is lost, and its sender has to retry.
-    pub fn send(&mut self, request: Request) -> Option<CommandId> {
-        let leader = self.quorum.leader()?;
-        let engine = self.engines.get_mut(&leader)?;
-
+    pub fn send(&mut self, request: Request) -> CommandId {
         self.last_command.0 += 1;
+        self.requests.push((self.last_command, request));
+        self.last_command
+    }
+
+    /// Handles a request that has arrived at a controller.
+    pub fn submit(&mut self, node: NodeId, id: CommandId, request: Request) {
+        let Some(engine) = self.engines.get_mut(&node) else { return };
+
         let command = ControllerCommand::new(request, self.quorum.now());
         let expires_at = command.expires_at();
-        engine.submit(self.last_command, command.priority(), command, expires_at);
-        Some(self.last_command)
+        engine.submit(id, command.priority(), command, expires_at);
     }
 
     /// Returns the leader's committed batches from an offset on, and its high watermark.
@@ -50,22 +94,40 @@ impl Controllers {
         Some((batches.collect(), self.quorum.high_watermark(leader)))
     }
 
-    pub fn crash_leader(&mut self) -> anyhow::Result<()> {
-        let leader = self.quorum.leader().context("there is no leader")?;
-        self.quorum.crash(leader);
-        self.engines.remove(&leader);
-        Ok(())
-    }
+    pub fn run_until(&mut self, end: MonoTime) -> anyhow::Result<()> {
+        for (id, request) in mem::take(&mut self.requests) {
+            if let Some(leader) = self.quorum.leader() {
+                self.submit(leader, id, request);
+            }
+        }
 
-    pub fn run_until(&mut self, end: MonoTime) {
         while self.quorum.now() < end {
             let deadlines = self.engines.values().filter_map(RaftEngine::deadline);
             self.quorum.step(deadlines.chain([end]).min());
-            self.run_engines();
+            self.run_engines()?;
+        }
+
+        if end >= self.next_registration {
+            self.next_registration = end + REGISTRATION_INTERVAL;
+            self.send_registrations();
+        }
+        Ok(())
+    }
+
+    /// Each controller announces the feature levels that it supports, until it finds its
+    /// registration in the metadata. An upgrade needs the registrations of all voters.
+    fn send_registrations(&mut self) {
+        for (node, incarnation) in self.incarnations.clone() {
+            let engine = self.engines[&node].engine();
+            let registered = engine.state().controller(node);
+            if registered.is_none_or(|registered| registered.incarnation != incarnation) {
+                let request = engine.controller().registration(node, incarnation);
+                self.send(request.into());
+            }
         }
     }
 
-    fn run_engines(&mut self) {
+    fn run_engines(&mut self) -> anyhow::Result<()> {
         let now = self.quorum.now();
         let wall_time = WallTime(now.since(MonoTime::ZERO).as_millis() as i64);
 
@@ -94,10 +156,12 @@ impl Controllers {
                     // In real time, give each job a thread of its own.
                     EngineOutput::Job(job) => job.run(),
                     EngineOutput::Active { .. } => println!("  controller {node} is active"),
-                    EngineOutput::Error(error) => eprintln!("  controller {node}: {error}"),
+                    // A server logs the error, and continues.
+                    EngineOutput::Error(error) => bail!("controller {node}: {error}"),
                     EngineOutput::Inactive { .. } | EngineOutput::Stable { .. } => {}
                 }
             }
         }
+        Ok(())
     }
 }

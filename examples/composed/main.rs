@@ -7,9 +7,14 @@ mod broker;
 mod cluster;
 mod controllers;
 mod search;
+#[cfg(test)]
+mod tests;
 
 use anyhow::{Context, ensure};
 use quorate_broker::{BrokerInput, BrokerState};
+use quorate_metadata::{ConfigKind, MetadataVersion};
+
+use crate::cluster::{Cluster, set_config_request, upgrade_request};
 
 fn main() -> anyhow::Result<()> {
     // The controllers log why they reject a request of a broker.
@@ -19,7 +24,7 @@ fn main() -> anyhow::Result<()> {
 
 fn run(seed: u64) -> anyhow::Result<()> {
     println!("Four brokers register. Broker 14 has no SSD.");
-    let mut cluster = cluster::Cluster::start(seed)?;
+    let mut cluster = Cluster::start(seed)?;
     cluster.run_for(15)?;
 
     println!("The manager creates an index, and the placer chooses its replicas.");
@@ -27,13 +32,25 @@ fn run(seed: u64) -> anyhow::Result<()> {
     cluster.check_isrs(&[11, 12, 13])?;
 
     println!("The active controller crashes. Its successor creates another index.");
-    cluster.controllers.crash_leader()?;
+    let leader = cluster.controllers.quorum.leader().context("there is no leader")?;
+    cluster.controllers.crash(leader);
     cluster.create_index("films", "title, year")?;
     cluster.check_isrs(&[11, 12, 13])?;
     for node in cluster.brokers.values() {
         let schemas = search::SCHEMAS.iter(node.broker.metadata_cache().image());
         ensure!(schemas.count() == 2, "a broker lacks a schema");
     }
+
+    println!("The crashed controller restarts, and an administrator raises metadata.version.");
+    cluster.controllers.start_node(leader)?;
+    cluster.run_for(2)?;
+    let level = MetadataVersion::DEFAULT.level() + 1;
+    cluster.execute(upgrade_request(level))?;
+    ensure!(cluster.image.features().metadata_version().level() == level);
+
+    println!("The administrator changes the configuration of a topic.");
+    cluster.execute(set_config_request(ConfigKind::TOPIC, "books", "min.insync.replicas", "2"))?;
+    ensure!(cluster.image.configs().topic_config("books", "min.insync.replicas") == Some("2"));
 
     println!("Broker 11 freezes, and its session expires.");
     let frozen = cluster.brokers.remove(&11).context("no such broker")?;
@@ -45,15 +62,16 @@ fn run(seed: u64) -> anyhow::Result<()> {
     cluster.run_for(5)?;
     cluster.check_isrs(&[11, 12, 13])?;
 
+    println!("Broker 13 is demoted, and the balancer moves its leaderships.");
+    ensure!(cluster.leader_count(13) > 0);
+    cluster.execute(set_config_request(ConfigKind::BROKER, "13", "quorate.mark", "demote"))?;
+    cluster.run_for(5)?;
+    ensure!(cluster.leader_count(13) == 0);
+
     println!("Broker 12 hands over its leaderships, and shuts down.");
     let leaving = cluster.brokers.get_mut(&12).context("no such broker")?;
     leaving.broker.handle(cluster.now, BrokerInput::BeginControlledShutdown);
     cluster.run_for(5)?;
     ensure!(cluster.brokers[&12].broker.lifecycle().state() == BrokerState::ShuttingDown);
     cluster.check_isrs(&[11, 13])
-}
-
-#[test]
-fn every_partition_has_the_expected_leader_and_isr_after_each_step() -> anyhow::Result<()> {
-    (1..=5).try_for_each(run)
 }

@@ -1,6 +1,7 @@
 //! Three controllers on raft-rs, in place of the file of this name in `examples/composed`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_controller::ControllerCommand;
 use quorate_engine::{CommandError, CommandId, DecodedBatch};
@@ -11,9 +12,11 @@ use quorate_types::{MonoTime, Offset};
 use crate::node::{Disk, Node};
 
 const VOTERS: [u64; 3] = [1, 2, 3];
+const REGISTRATION_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Controllers {
     now: MonoTime,
+    next_registration: MonoTime,
     pub nodes: BTreeMap<u64, Node>,
     last_command: CommandId,
     pub responses: BTreeMap<CommandId, Result<Response, CommandError>>,
@@ -26,7 +29,13 @@ impl Controllers {
             nodes.insert(id, Node::start(id, Disk::new(&VOTERS), seed)?);
         }
         let responses = BTreeMap::new();
-        Ok(Controllers { now: MonoTime::ZERO, nodes, last_command: CommandId(0), responses })
+        Ok(Controllers {
+            now: MonoTime::ZERO,
+            next_registration: MonoTime::ZERO,
+            nodes,
+            last_command: CommandId(0),
+            responses,
+        })
     }
 
     pub fn leader(&self) -> Option<u64> {
@@ -35,11 +44,12 @@ impl Controllers {
         active.max().map(|(_, id)| id)
     }
 
-    pub fn send(&mut self, request: Request) -> Option<CommandId> {
-        let leader = self.nodes.get_mut(&self.leader()?)?;
+    pub fn send(&mut self, request: Request) -> CommandId {
         self.last_command.0 += 1;
-        leader.submit(self.last_command, ControllerCommand::new(request, self.now));
-        Some(self.last_command)
+        if let Some(leader) = self.leader().and_then(|id| self.nodes.get_mut(&id)) {
+            leader.submit(self.last_command, ControllerCommand::new(request, self.now));
+        }
+        self.last_command
     }
 
     pub fn fetch(&self, from: Offset) -> Option<(Vec<DecodedBatch<VersionedRecord>>, Offset)> {
@@ -49,20 +59,30 @@ impl Controllers {
     }
 
     /// Each call is one tick of raft-rs, and a message needs one tick to arrive.
-    pub fn run_until(&mut self, now: MonoTime) {
+    pub fn run_until(&mut self, now: MonoTime) -> anyhow::Result<()> {
         self.now = now;
         let mut messages = Vec::new();
         for node in self.nodes.values_mut() {
             node.log.node.tick();
-            messages.extend(node.run_raft(now).expect("the log is valid"));
-            node.run_engine(now).expect("all committed records can be applied");
+            messages.extend(node.run_raft()?);
+            node.run_engine(now)?;
             self.responses.extend(node.responses.drain(..));
         }
 
         for message in messages {
             if let Some(receiver) = self.nodes.get_mut(&message.to) {
-                receiver.log.node.step(message).expect("the sender is a voter");
+                receiver.log.node.step(message)?;
             }
         }
+
+        if now >= self.next_registration {
+            self.next_registration = now + REGISTRATION_INTERVAL;
+            let requests: Vec<_> =
+                self.nodes.values().filter_map(Node::missing_registration).collect();
+            for request in requests {
+                self.send(request);
+            }
+        }
+        Ok(())
     }
 }

@@ -6,9 +6,9 @@
 
 use std::mem;
 
-use quorate_engine::{DecodedBatch, Log, LogAppendError};
+use quorate_engine::{Confirmation, DecodedBatch, Log, LogAppendError};
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{Epoch, Offset, WallTime};
+use quorate_types::{Epoch, NodeId, Offset, WallTime};
 use raft::prelude::Entry;
 use raft::storage::MemStorage;
 use raft::{INVALID_ID, RawNode, StateRole};
@@ -21,11 +21,12 @@ pub struct RaftRsLog {
     pub proposed_end: Offset,
     /// The encoded records of this round. They become one entry, so they are committed together.
     buffered: Vec<Vec<u8>>,
+    last_read: u64,
 }
 
 impl RaftRsLog {
     pub fn new(node: RawNode<MemStorage>) -> RaftRsLog {
-        RaftRsLog { node, proposed_end: Offset::ZERO, buffered: Vec::new() }
+        RaftRsLog { node, proposed_end: Offset::ZERO, buffered: Vec::new(), last_read: 0 }
     }
 
     /// The epoch that this node leads, if it is the leader.
@@ -44,6 +45,21 @@ impl Log<VersionedRecord> for RaftRsLog {
         let raft = &self.node.raft;
         let uncommitted = raft.raft_log.last_index() - raft.raft_log.committed;
         uncommitted >= MAX_UNCOMMITTED_ENTRIES || raft.lead_transferee.is_some()
+    }
+
+    fn other_voters(&self) -> Option<Vec<NodeId>> {
+        let raft = &self.node.raft;
+        let voters = raft.prs().conf().voters().ids();
+        Some(voters.iter().filter(|id| *id != raft.id).map(node_id).collect())
+    }
+
+    /// A follower of raft-rs would forward the read, and another leader would confirm it.
+    fn confirm_leadership(&mut self) -> Confirmation {
+        self.last_read += 1;
+        if self.leader_epoch().is_some() {
+            self.node.read_index(self.last_read.to_be_bytes().into());
+        }
+        Confirmation::AfterRead(self.last_read)
     }
 
     fn append(
@@ -82,6 +98,10 @@ impl Log<VersionedRecord> for RaftRsLog {
             self.node.raft.become_follower(term, INVALID_ID);
         }
     }
+}
+
+pub fn node_id(id: u64) -> NodeId {
+    NodeId(id.try_into().expect("the ids are below 2^31"))
 }
 
 pub fn epoch_of(term: u64) -> Epoch {

@@ -14,9 +14,11 @@ use quorate_controller::manager::encode_request;
 use quorate_controller::records::feature_level_record;
 use quorate_engine::conformance::log::{LogUnderTest, check};
 use quorate_engine::{CommandError, DecodedBatch, Log};
+use quorate_metadata::{ConfigKind, MetadataVersion};
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{Epoch, MonoTime, Offset};
+use quorate_types::{Epoch, Offset};
 
+use crate::cluster::{set_config_request, upgrade_request};
 use crate::node::{Disk, Node};
 
 /// All nodes have the same seed, also after a restart.
@@ -48,6 +50,15 @@ fn main() -> anyhow::Result<()> {
     cluster.run_for(2)?;
     ensure!(cluster.controllers.leader() == Some(first));
 
+    println!("It raises metadata.version, and moves the leaderships of a demoted broker.");
+    let level = MetadataVersion::DEFAULT.level() + 1;
+    cluster.execute(upgrade_request(level))?;
+    ensure!(cluster.image.features().metadata_version().level() == level);
+    ensure!(cluster.leader_count(13) > 0);
+    cluster.execute(set_config_request(ConfigKind::BROKER, "13", "quorate.mark", "demote"))?;
+    cluster.run_for(5)?;
+    ensure!(cluster.leader_count(13) == 0);
+
     println!("It recognizes a retry, creates an index, and fences a dead broker.");
     cluster.create_index("books", "title, author")?;
     cluster.create_index("songs", "title, artist")?;
@@ -61,7 +72,7 @@ fn main() -> anyhow::Result<()> {
     cluster.controllers.nodes.retain(|id, _| *id == first);
     let retry = ("books".to_owned(), "title, author".to_owned());
     let request = encode_request::<search::Search>(&retry, std::time::Duration::MAX)?;
-    let command = cluster.controllers.send(request.into()).context("no leader")?;
+    let command = cluster.controllers.send(request.into());
     cluster.run_for(2)?;
     ensure!(cluster.controllers.responses.remove(&command) == Some(Err(CommandError::NotActive)));
     Ok(())
@@ -90,7 +101,7 @@ impl LogUnderTest for Node {
 
     fn commit(&mut self) -> Vec<DecodedBatch<VersionedRecord>> {
         while self.log.node.has_ready() {
-            self.run_raft(MonoTime::ZERO).unwrap();
+            self.run_raft().unwrap();
         }
         self.committed.clone()
     }

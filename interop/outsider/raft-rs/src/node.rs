@@ -1,17 +1,15 @@
 //! One controller: a node of raft-rs, and the engine that it drives.
 
+use std::hash::{BuildHasher, RandomState};
 use std::mem;
 
 use anyhow::{Context, bail, ensure};
 use quorate_controller::{ControllerCommand, QuorumController};
-use quorate_engine::{
-    CommandError, CommandId, DecodedBatch, Engine, EngineConfig, EngineError, EngineOutput, Log,
-    Priority, UnconfirmedResponses,
-};
+use quorate_engine::{CommandError, CommandId, DecodedBatch, Engine, EngineConfig, EngineOutput};
 use quorate_metadata::{SnapshotBatches, SnapshotLoader};
-use quorate_protocol::messages::Response;
+use quorate_protocol::messages::{Request, Response};
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
+use quorate_types::{Epoch, IncarnationId, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
 use raft::prelude::{Config, Entry, Message, RawNode};
 use raft::storage::MemStorage;
 
@@ -48,8 +46,7 @@ pub struct Node {
     pub committed: Vec<DecodedBatch<VersionedRecord>>,
     pub high_watermark: Offset,
     leader_epoch: Option<Epoch>,
-    unconfirmed: UnconfirmedResponses<Response>,
-    last_read: u64,
+    incarnation: IncarnationId,
     pub responses: Vec<(CommandId, Result<Response, CommandError>)>,
 }
 
@@ -73,8 +70,7 @@ impl Node {
             high_watermark: engine.stable_end(),
             engine,
             leader_epoch: None,
-            unconfirmed: UnconfirmedResponses::new(|_| 0),
-            last_read: 0,
+            incarnation: IncarnationId(Rng::new(RandomState::new().hash_one(id)).uuid()),
             responses: Vec::new(),
         })
     }
@@ -95,25 +91,26 @@ impl Node {
         Ok(self.disk.log.wl().compact(index)?)
     }
 
-    pub fn submit(&mut self, id: CommandId, command: ControllerCommand) {
-        if command.priority() == Priority::Admin
-            && let Err(error) = self.unconfirmed.on_command(id, self.log.end())
-        {
-            self.responses.push((id, Err(error)));
-            return;
+    /// The registration of this process, unless the metadata already contains it.
+    pub fn missing_registration(&self) -> Option<Request> {
+        let id = log::node_id(self.log.node.raft.id);
+        let registered = self.engine.state().controller(id);
+        if registered.is_some_and(|registered| registered.incarnation == self.incarnation) {
+            return None;
         }
+        Some(self.engine.controller().registration(id, self.incarnation).into())
+    }
+
+    pub fn submit(&mut self, id: CommandId, command: ControllerCommand) {
         let expires_at = command.expires_at();
         self.engine.submit(id, command.priority(), command, expires_at);
     }
 
     /// Does the work of raft-rs, and returns the messages to send.
-    pub fn run_raft(&mut self, now: MonoTime) -> anyhow::Result<Vec<Message>> {
+    pub fn run_raft(&mut self) -> anyhow::Result<Vec<Message>> {
         // The engine must step down before it sees the commits of another leader.
         if mem::replace(&mut self.leader_epoch, self.log.leader_epoch()) != self.leader_epoch {
             self.engine.step_down();
-            self.collect_responses(now)?;
-            let failed = self.unconfirmed.drain().map(|id| (id, Err(CommandError::NotActive)));
-            self.responses.extend(failed);
         }
 
         let mut ready = self.log.node.ready();
@@ -123,8 +120,7 @@ impl Node {
             self.disk.log.wl().set_hardstate(state.clone());
         }
         for read in ready.take_read_states() {
-            self.unconfirmed
-                .on_read_confirmed(u64::from_be_bytes(read.request_ctx[..].try_into()?));
+            self.engine.on_read_confirmed(u64::from_be_bytes(read.request_ctx[..].try_into()?));
         }
         let mut messages = [ready.take_messages(), ready.take_persisted_messages()].concat();
         self.apply(ready.take_committed_entries())?;
@@ -141,7 +137,20 @@ impl Node {
 
     pub fn run_engine(&mut self, now: MonoTime) -> anyhow::Result<()> {
         self.engine.process(now, WallTime(0), &mut self.log);
-        self.collect_responses(now)
+
+        while let Some(output) = self.engine.poll() {
+            match output {
+                EngineOutput::Response { id, result } => self.responses.push((id, result)),
+                // In real time, give each job a thread of its own.
+                EngineOutput::Job(job) => job.run(),
+                EngineOutput::Active { .. } => {
+                    println!("  controller {} is active", self.log.node.raft.id)
+                }
+                EngineOutput::Error(error) => bail!(error),
+                EngineOutput::Inactive { .. } | EngineOutput::Stable { .. } => {}
+            }
+        }
+        Ok(())
     }
 
     fn apply(&mut self, entries: Vec<Entry>) -> anyhow::Result<()> {
@@ -159,36 +168,6 @@ impl Node {
                 self.log.proposed_end = self.high_watermark;
                 self.engine.become_leader(epoch, self.high_watermark);
             }
-        }
-        Ok(())
-    }
-
-    /// A response without records waits for a read index, which proves that this node still leads.
-    fn collect_responses(&mut self, now: MonoTime) -> anyhow::Result<()> {
-        let committed = self.high_watermark;
-        while let Some(output) = self.engine.poll() {
-            match output {
-                EngineOutput::Response { id, result } => {
-                    let begin_read = || {
-                        self.engine.active_epoch()?;
-                        self.last_read += 1;
-                        self.log.node.read_index(self.last_read.to_be_bytes().into());
-                        Some(self.last_read)
-                    };
-                    let ready = self.unconfirmed.on_result(now, id, result, committed, begin_read);
-                    self.responses.extend(ready.map(|result| (id, result)));
-                }
-                EngineOutput::Active { .. } => {
-                    println!("  controller {} is active", self.log.node.raft.id)
-                }
-                EngineOutput::Error(error @ EngineError::Committed { .. }) => bail!(error),
-                EngineOutput::Error(error) => eprintln!("  {error}"),
-                EngineOutput::Inactive { .. } | EngineOutput::Stable { .. } => {}
-            }
-        }
-
-        while let Some((id, response)) = self.unconfirmed.pop_confirmed(committed) {
-            self.responses.push((id, Ok(response)));
         }
         Ok(())
     }

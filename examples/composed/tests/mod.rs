@@ -1,0 +1,10 @@
+//! Tests of the example: its own scenario, random faults, and the lease of a worker.
+
+mod faults;
+mod leases;
+mod network;
+
+#[test]
+fn every_partition_has_the_expected_leader_and_isr_after_each_step() -> anyhow::Result<()> {
+    (1..=5).try_for_each(crate::run)
+}
