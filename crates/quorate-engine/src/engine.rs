@@ -685,9 +685,7 @@ impl<C: CommandHandler> fmt::Debug for Engine<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let role = match &self.role {
             EngineRole::Standby => "standby".to_string(),
-            EngineRole::Elected { epoch, start } => {
-                format!("elected in epoch {epoch} at {start}")
-            }
+            EngineRole::Elected { epoch, start } => format!("elected in epoch {epoch} at {start}"),
             EngineRole::Leader(leader) => format!("leader of epoch {}", leader.epoch),
             EngineRole::Failed => "failed".to_string(),
         };

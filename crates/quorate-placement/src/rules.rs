@@ -28,8 +28,8 @@ pub struct RuleViolations {
     /// partitions of a topic.
     pub keeps_rack_spread: bool,
     /// For each level of failure domains, such as regions and zones, the number of domains that
-    /// have a replica. The planner lowers none of these numbers merely for a better balance. Drains,
-    /// repairs and manual reassignments may lower them.
+    /// have a replica. The planner lowers none of these numbers merely for a better balance.
+    /// Drains, repairs and manual reassignments may lower them.
     pub domain_counts: Vec<usize>,
 }
 

@@ -138,7 +138,7 @@ fn no_crate_below_the_runtimes_depends_on_them() {
 #[test]
 fn the_simulator_runs_nodes_without_kafkas_crates() {
     let manifest = tree::read(&tree::root().join("crates/quorate-sim/Cargo.toml"));
-    for dependency in ["metadata", "kafka", "broker", "kafka-node"] {
+    for dependency in ["metadata", "controller", "broker", "kafka-node"] {
         let name = format!("quorate-{dependency}");
         assert!(is_optional(&manifest, &name), "{name}");
     }

@@ -221,6 +221,7 @@ fn every_metric_of_a_leader_is_written_once_with_its_header() {
     controller.unserved_shard_count = Some(0);
     controller.quarantined_shard_count = Some(0);
     controller.stuck_shard_count = Some(0);
+    controller.plugin_times.insert("placer", Default::default());
     controller.brokers[0].ejection = Some(quorate_metadata::shards::EjectionCause::CrashLoop);
     metrics.node.storage.available_bytes = Some(1);
     metrics.node.quorum.slow_link = Some("responses arrive at 310 KB/s".into());

@@ -313,8 +313,8 @@ impl BrokerSpec {
     /// [`with_authorizer_config`](Self::with_authorizer_config) or of the properties file.
     ///
     /// Controllers check the forwarded requests, so give them the same authorizer with
-    /// [`Plugins::with_authorizer`](quorate_controller::Plugins::with_authorizer). A controller in this
-    /// process that has no plugin gets this one.
+    /// [`Plugins::with_authorizer`](quorate_controller::Plugins::with_authorizer). A controller in
+    /// this process that has no plugin gets this one.
     pub fn with_authorizer(mut self, authorizer: impl Authorizer + 'static) -> BrokerSpec {
         self.router.authorizer_plugin = Some(AuthorizerPlugin::new(authorizer));
         self
