@@ -26,10 +26,13 @@ const DETERMINISTIC_CRATES: [&str; 14] = [
     "quorate-kafka-node",
 ];
 
-/// The only I/O in these crates: the operating system's file system behind the `Vfs` trait, and the
-/// client's connections behind a feature.
-const EXEMPT_PATHS: [&str; 2] =
-    ["crates/quorate-storage/src/vfs/os.rs", "crates/quorate-client/src/transport/"];
+/// The only I/O in these crates: the operating system's file system behind the `Vfs` trait, the
+/// client's connections behind a feature, and the timing of placers in their test suite.
+const EXEMPT_PATHS: [&str; 3] = [
+    "crates/quorate-placement/src/conformance/timing.rs",
+    "crates/quorate-storage/src/vfs/os.rs",
+    "crates/quorate-client/src/transport/",
+];
 
 /// Identifiers that would make a run differ from its replay, with the reason.
 const BANNED_IDENTIFIERS: [(&str, &str); 17] = [

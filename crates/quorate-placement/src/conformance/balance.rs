@@ -1,275 +1,335 @@
 //! The properties that only many partitions show: each broker gets its share of them.
 //!
-//! Shares are defined only if all racks are alike, so these properties have clusters of their own.
-//! Placers may be random or use hashes, so each tolerance is at least five standard deviations of a
-//! random placement.
+//! Whether a broker in a small rack, or an empty broker, deserves more than another is a matter of
+//! policy, and rules can force any distribution. So the suite expects no share of a broker alone.
+//! It puts the brokers that are *alike* into a pool, and each pool must divide fairly what it got:
+//!
+//! - The rules must treat the brokers alike: they lead and follow in equally many of the placements
+//!   with the fewest violations.
+//! - In an [even](super::scenarios::Scenario::is_even) cluster, their racks must have the same
+//!   total weight of allowed brokers. The pool then divides by weight.
+//! - In any other cluster, they must have the same labels, weight and load, and so must the brokers
+//!   in their racks.
+//!
+//! Placers may be random, so a difference counts only if it is both large and improbable.
 
-use quorate_types::{NodeId, Rng};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
-use super::call::{Checked, PlacerCall, without_panic};
-use super::cases::add_partition_load;
-use super::property::{BrokerCounts, check_follower_spread};
-use super::{PlacerProperty, PlacerSuite, Violation};
-use crate::placer::{PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
+use quorate_types::Violation;
 
-/// A cluster with racks of the same size, whose brokers have ids from 0, and the replication factor
-/// of its topics.
-#[derive(Clone, Copy)]
-pub(super) struct BalanceCluster {
-    racks: usize,
-    rack_size: usize,
-    replication_factor: i16,
-    fenced: &'static [i32],
+use super::call::{Checked, PlacerCall};
+use super::{PlacerProperty, PlacerSuite};
+use crate::placer::UsableBroker;
+
+/// A broker may differ from its share by this fraction.
+const TOLERANCE: f64 = 0.25;
+
+/// A fair random placer exceeds this [`surprise`] about once in a billion comparisons.
+const MAX_SURPRISE: f64 = 18.0;
+
+/// Of the partitions of each leader, a broker must follow this fraction of its share.
+const MIN_FOLLOWER_FRACTION: f64 = 0.25;
+
+/// The replicas of many partitions. A broker is an index into `brokers`.
+pub(super) struct Distribution<'a> {
+    suite: &'a PlacerSuite,
+    brokers: &'a [UsableBroker],
+    is_even: bool,
+    partition_count: usize,
+    pub placed: RoleCounts,
+    /// The roles in all placements that the rules allow; `None` without rules.
+    pub allowed: Option<RoleCounts>,
 }
 
-const fn cluster(racks: usize, rack_size: usize, replication_factor: i16) -> BalanceCluster {
-    BalanceCluster { racks, rack_size, replication_factor, fenced: &[] }
+/// How often each broker leads and follows.
+pub(super) struct RoleCounts {
+    pub leaders: Vec<usize>,
+    pub replicas: Vec<usize>,
+    /// By leader, and then by follower.
+    followers: Vec<Vec<usize>>,
 }
 
-const CLUSTERS: &[BalanceCluster] = &[
-    cluster(1, 1, 1),
-    cluster(1, 4, 1),
-    cluster(1, 4, 3),
-    cluster(2, 2, 2),
-    cluster(3, 1, 3),
-    cluster(3, 2, 2),
-    cluster(4, 3, 3),
-];
-
-/// Each leader has more brokers to choose from than it needs followers.
-const FOLLOWER_CLUSTERS: &[BalanceCluster] =
-    &[cluster(1, 6, 2), cluster(1, 6, 3), cluster(3, 2, 3), cluster(4, 1, 2)];
-
-/// These are small, because a placer may read all existing partitions for each new one.
-const GROWTH_CLUSTERS: &[BalanceCluster] = &[cluster(1, 4, 1), cluster(1, 4, 2), cluster(2, 2, 2)];
-
-/// All unfenced brokers are in the same situation. Otherwise an even share for each rack would be
-/// as right as one for each broker.
-const FENCED_CLUSTERS: &[BalanceCluster] = &[
-    BalanceCluster { fenced: &[1], ..cluster(1, 4, 1) },
-    BalanceCluster { fenced: &[0], ..cluster(1, 4, 3) },
-    BalanceCluster { fenced: &[3], ..cluster(1, 4, 4) },
-    BalanceCluster { fenced: &[1], ..cluster(3, 1, 3) },
-    BalanceCluster { fenced: &[2], ..cluster(4, 1, 2) },
-    BalanceCluster { fenced: &[0, 4], ..cluster(2, 3, 2) },
-];
-
-/// For a suite with labels or weights. Each broker stands for one broker with each combination of
-/// them.
-const LABELED_CLUSTERS: &[BalanceCluster] = &[cluster(1, 2, 1), cluster(1, 2, 3), cluster(2, 1, 2)];
-
-const LABELED_FENCED_CLUSTERS: &[BalanceCluster] =
-    &[BalanceCluster { fenced: &[0], ..cluster(1, 3, 2) }];
-
-/// The number of partitions for each broker, and the allowed difference from its share.
-const SAMPLE: (usize, f64) = (400, 0.25);
-
-/// The same for a growing topic.
-const GROWTH_SAMPLE: (usize, f64) = (100, 0.5);
-
-impl PlacerSuite {
-    /// The clusters for a property. There are none if one call of a placer shows the property.
-    pub(super) fn balance_clusters(&self, property: PlacerProperty) -> &'static [BalanceCluster] {
-        let is_labeled = !self.labels.is_empty() || !self.weights.is_empty();
-        match property {
-            _ if property < PlacerProperty::AllRacksUsed => &[],
-            PlacerProperty::FencedLeaderBalance if is_labeled => LABELED_FENCED_CLUSTERS,
-            _ if is_labeled => LABELED_CLUSTERS,
-            PlacerProperty::FollowerSpread => FOLLOWER_CLUSTERS,
-            PlacerProperty::GrowthBalance => GROWTH_CLUSTERS,
-            PlacerProperty::FencedLeaderBalance => FENCED_CLUSTERS,
-            _ => CLUSTERS,
+impl RoleCounts {
+    fn new(brokers: usize) -> RoleCounts {
+        let zeros = vec![0; brokers];
+        RoleCounts {
+            leaders: zeros.clone(),
+            replicas: zeros.clone(),
+            followers: vec![zeros; brokers],
         }
     }
 
-    fn balance_brokers(&self, cluster: BalanceCluster) -> Vec<UsableBroker> {
-        let rack = |index: usize| format!("rack-{}", index / cluster.rack_size);
-        let indexes = 0..cluster.racks * cluster.rack_size;
-        let mut brokers: Vec<_> = indexes.map(|at| UsableBroker::new(0, Some(&rack(at)))).collect();
-
-        for (name, values) in &self.labels {
-            let with_values = |it: UsableBroker| {
-                values.iter().map(move |value| it.clone().with_label(name, value))
-            };
-            brokers = brokers.into_iter().flat_map(with_values).collect();
+    fn add(&mut self, replicas: &[usize]) {
+        let leader = replicas[0];
+        self.leaders[leader] += 1;
+        self.replicas[leader] += 1;
+        for &follower in &replicas[1..] {
+            self.replicas[follower] += 1;
+            self.followers[leader][follower] += 1;
         }
-        if !self.weights.is_empty() {
-            let with_weights = |it: UsableBroker| {
-                self.weights.iter().map(move |weight| it.clone().with_weight(*weight))
-            };
-            brokers = brokers.into_iter().flat_map(with_weights).collect();
-        }
-
-        for (id, broker) in (0..).zip(&mut brokers) {
-            broker.id = NodeId(id);
-            broker.fenced = cluster.fenced.contains(&id);
-        }
-        brokers
     }
 
-    /// Checks the first `count` clusters that the placer accepts, and fails if it accepts none.
-    pub(super) fn check_balance(
-        &self,
-        property: PlacerProperty,
-        placer: &dyn ReplicaPlacer,
-        seed: u64,
-        clusters: &[BalanceCluster],
-        count: usize,
-    ) -> Checked {
-        let mut checked = 0;
-        let mut last_refusal = None;
-        for cluster in clusters {
-            match self.check_cluster_balance(property, placer, seed, *cluster)? {
-                None => checked += 1,
-                refusal => last_refusal = refusal,
-            }
-            if checked == count {
-                break;
-            }
-        }
+    /// Counts the placements with the fewest violations. The brokers are sorted by id.
+    fn of_allowed_placements(mut call: PlacerCall<'_>) -> Option<RoleCounts> {
+        call.placer.check_rules(call.topic, &[])?;
 
-        if checked == 0
-            && let Some(error) = last_refusal
-        {
-            let details = format!(
-                "the placer refused all clusters for this property, the last one with \"{error}\"; \
-                 add values with PlacerSuite::label, or skip the property with PlacerSuite::without"
-            );
-            return Err(Violation::unchecked(property, details));
+        // A large cluster has too many placements, so its rules are tried with fewer replicas.
+        let max_replicas = match call.brokers.len() {
+            ..=12 => 4,
+            13..=24 => 3,
+            _ => 2,
+        };
+        call.spec.replication_factor = call.spec.replication_factor.min(max_replicas);
+
+        let mut counts = RoleCounts::new(call.brokers.len());
+        let mut fewest = u32::MAX;
+        call.for_each_placement(|replicas| {
+            let violations = call.violation_count(replicas);
+            if violations < fewest {
+                fewest = violations;
+                counts = RoleCounts::new(call.brokers.len());
+            }
+            if violations == fewest {
+                let index = |replica: &&UsableBroker| {
+                    call.brokers.partition_point(|broker| broker.id < replica.id)
+                };
+                counts.add(&Vec::from_iter(replicas.iter().map(index)));
+            }
+            ControlFlow::Continue(())
+        });
+        Some(counts)
+    }
+}
+
+impl<'a> Distribution<'a> {
+    /// `call` has the brokers as they were before the `partitions` were placed.
+    pub fn new(
+        suite: &'a PlacerSuite,
+        call: PlacerCall<'a>,
+        partitions: &[Vec<usize>],
+        is_even: bool,
+    ) -> Distribution<'a> {
+        let mut placed = RoleCounts::new(call.brokers.len());
+        partitions.iter().for_each(|replicas| placed.add(replicas));
+
+        let allowed = RoleCounts::of_allowed_placements(call);
+        let partition_count = partitions.len();
+        Distribution { suite, brokers: call.brokers, is_even, partition_count, placed, allowed }
+    }
+
+    pub fn check(&self, properties: &[PlacerProperty]) -> Checked {
+        let pools = self.pools();
+        for &property in properties {
+            let problem = match property {
+                PlacerProperty::AllRacksUsed => self.find_unused_rack(),
+                _ => pools.iter().find_map(|pool| self.find_imbalance(property, pool)),
+            };
+            if let Some(details) = problem {
+                return Err(Violation::new(property, details));
+            }
         }
         Ok(())
     }
 
-    /// Places many partitions on a cluster, and checks their distribution. Returns the placer's
-    /// error if there was nothing to check because the placer refused.
-    fn check_cluster_balance(
-        &self,
-        property: PlacerProperty,
-        placer: &dyn ReplicaPlacer,
-        seed: u64,
-        cluster: BalanceCluster,
-    ) -> Checked<Option<PlacementError>> {
-        let brokers = self.balance_brokers(cluster);
-        let replication_factor = cluster.replication_factor;
-        let (per_broker, tolerance) = match property {
-            PlacerProperty::GrowthBalance => GROWTH_SAMPLE,
-            // In Kafka's stripes one broker may lead all partitions of its rack in a round. So
-            // leaders vary more than random ones, and need a larger sample.
-            PlacerProperty::LeaderBalance | PlacerProperty::FencedLeaderBalance
-                if cluster.racks > 1 =>
-            {
-                (SAMPLE.0 * brokers.len() / cluster.racks, SAMPLE.1)
-            }
-            _ => SAMPLE,
-        };
-        let total = per_broker * brokers.len();
-        let (calls, partitions) = match property {
-            PlacerProperty::TopicBalance | PlacerProperty::GrowthBalance => (total, 1),
-            _ => (1, total as i32),
+    fn find_imbalance(&self, property: PlacerProperty, pool: &[usize]) -> Option<String> {
+        let weights = self.weights(pool);
+        let held = Vec::from_iter(pool.iter().map(|at| self.placed.replicas[*at] as f64));
+        let shares = divide_by_weight(held.iter().sum(), &weights, self.partition_count as f64);
+        let of_replicas = || self.find_outlier(pool, "has", &self.placed.replicas, &shares, 1.0);
+
+        // Leaders may follow the weights or the replicas. The two differ if a heavy broker has a
+        // replica of every partition, and both are reasonable then.
+        let of_leaders = |replicas: &[f64], run_length| {
+            self.find_leader_outlier(pool, &weights, run_length)?;
+            self.find_leader_outlier(pool, replicas, run_length)
         };
 
-        let mut rng = Rng::new(seed);
-        let mut call_seed = seed;
-        let mut topic = self.new_topic(rng.next_u64());
-        let mut spec = PlacementSpec { start_partition: 0, partitions, replication_factor };
-        let mut placed = Vec::with_capacity(total);
-        // Each call gets the numbers of replicas after the previous one.
-        let mut loaded = brokers.clone();
-        for _ in 0..calls {
-            match property {
-                PlacerProperty::TopicBalance => topic.name = self.topic_name(rng.next_u64()),
-                PlacerProperty::GrowthBalance => {
-                    topic.partitions.extend_from_slice(&placed[topic.partitions.len()..]);
-                    spec.start_partition = placed.len() as i32;
-                }
-                _ => {}
-            }
-            call_seed = rng.next_u64();
-            let call =
-                PlacerCall { placer, seed: call_seed, topic: &topic, spec, brokers: &loaded };
-            let result = call.place(&loaded).map_err(|failure| call.with_case(failure))?;
-            // Other properties check errors and refusals.
-            if matches!(result, Err(PlacementError::Refused { .. })) {
-                return Ok(result.err());
-            }
-            let partitions = result.unwrap_or_default();
-            add_partition_load(&mut loaded, &partitions);
-            placed.extend(partitions);
-        }
-
-        let call = PlacerCall { placer, seed: call_seed, topic: &topic, spec, brokers: &brokers };
-        let checked = without_panic(|| {
-            if placer.check_rules(&topic, &[]).is_some() || !self.weights.is_empty() {
-                return self.check_pools(property, &call, &placed, tolerance);
-            }
-            let requested = (total, replication_factor);
-            self.check_distribution(property, &brokers, &placed, requested, tolerance)
-        });
-        checked.and_then(|checked| checked).map_err(|mut failure| {
-            if property == PlacerProperty::TopicBalance && !self.topic.contains('*') {
-                failure.details += "; all topics have the same name, unless it contains a *";
-            }
-            call.with_case(failure)
-        })?;
-        Ok(None)
-    }
-
-    /// Checks the result of requests for `total` partitions with `factor` replicas.
-    fn check_distribution(
-        &self,
-        property: PlacerProperty,
-        brokers: &[UsableBroker],
-        placed: &[Vec<NodeId>],
-        (total, factor): (usize, i16),
-        tolerance: f64,
-    ) -> Result<(), Violation<PlacerProperty>> {
-        let unfenced = brokers.iter().filter(|broker| !broker.fenced).cloned();
-        let brokers: &[UsableBroker] = &unfenced.collect::<Vec<_>>();
-        let leaders = placed.iter().filter_map(|replicas| replicas.first());
-        let led = BrokerCounts::from_ids(brokers, leaders);
-        let held = BrokerCounts::from_ids(brokers, placed.iter().flatten());
-        let shares = self.replica_shares(brokers, total as f64, f64::from(factor));
-
-        let check_replicas = || held.check_shares(property, "has", &shares, tolerance);
-        // A broker leads in proportion to its number of replicas.
-        let check_leaders = |replicas: &[f64]| {
-            let weight = |broker| f64::from((self.leader_weight)(broker));
-            let weighted = replicas.iter().zip(brokers).map(|(count, it)| count * weight(it));
-            let sum = weighted.clone().sum::<f64>().max(1.0);
-            let shares: Vec<f64> = weighted.map(|part| part / sum * total as f64).collect();
-            led.check_shares(property, "leads", &shares, tolerance)
-        };
-        let replicas: Vec<f64> = held.counts().collect();
         match property {
-            PlacerProperty::AllRacksUsed => held.check_all_racks_used(&shares),
-            PlacerProperty::LeaderBalance => check_leaders(&replicas),
-            PlacerProperty::ReplicaBalance => check_replicas(),
-            PlacerProperty::FollowerSpread => check_follower_spread(brokers, brokers, placed),
-            // The expected replicas count, since a broker may also get the replicas of the fenced
-            // one.
-            PlacerProperty::FencedLeaderBalance => check_leaders(&shares),
-            _ => check_replicas().and_then(|()| check_leaders(&replicas)),
+            PlacerProperty::ReplicaBalance => of_replicas(),
+            PlacerProperty::LeaderBalance => of_leaders(&held, self.run_length()),
+            // The expected replicas count, since a broker may also get those of the fenced broker.
+            PlacerProperty::FencedLeaderBalance => of_leaders(&shares, self.run_length()),
+            PlacerProperty::FollowerSpread => {
+                (0..self.brokers.len()).find_map(|leader| self.find_rare_follower(leader, pool))
+            }
+            _ => of_replicas().or_else(|| of_leaders(&held, 1.0)),
         }
     }
 
-    /// The expected number of replicas on each broker. A broker cannot have more than one of each
-    /// partition.
-    fn replica_shares(&self, brokers: &[UsableBroker], partitions: f64, factor: f64) -> Vec<f64> {
-        let racks: std::collections::BTreeSet<_> =
-            brokers.iter().map(|broker| &broker.rack).collect();
-        let in_rack = partitions * factor / racks.len() as f64;
+    /// The usable brokers, in groups of brokers that are alike.
+    fn pools(&self) -> Vec<Vec<usize>> {
+        let traits = |at: usize| {
+            let broker = &self.brokers[at];
+            let weights = (broker.weight, self.weight(at), (self.suite.leader_weight)(broker));
+            (self.roles(at), &broker.labels, weights, broker.replica_count, broker.fenced)
+        };
 
-        let mut shares = vec![0.0; brokers.len()];
-        for rack in racks {
-            let members = (0..brokers.len()).filter(|at| brokers[*at].rack == *rack);
-            let weight = |at: usize| f64::from((self.replica_weight)(&brokers[at]));
-            let weights: Vec<f64> = members.clone().map(weight).collect();
-            for (at, share) in members.zip(divide_by_weight(in_rack, &weights, partitions)) {
-                shares[at] = share;
+        let mut pools = Vec::new();
+        let racks = self.racks();
+        if self.is_even {
+            let usable_weight = |rack: &Vec<usize>| {
+                self.usable(rack).map(|at| u64::from(self.weight(at))).sum::<u64>()
+            };
+            for equal_racks in group_by(racks, usable_weight) {
+                pools.extend(group_by(self.usable(&equal_racks.concat()), |at| self.roles(*at)));
+            }
+        } else {
+            let members = |rack: &Vec<usize>| {
+                let mut members = Vec::from_iter(rack.iter().map(|at| traits(*at)));
+                members.sort();
+                members
+            };
+            for equal_racks in group_by(racks, members) {
+                pools.extend(group_by(self.usable(&equal_racks.concat()), |at| traits(*at)));
             }
         }
-        shares
+        pools
     }
+
+    fn find_unused_rack(&self) -> Option<String> {
+        // Without followers, the checks of the shares name the fault better.
+        if !self.is_even || self.placed.replicas == self.placed.leaders {
+            return None;
+        }
+
+        let rack = self.racks().into_iter().find(|rack| {
+            let has_share = self.usable(rack).any(|at| self.weight(at) > 0);
+            has_share && rack.iter().all(|at| self.placed.replicas[*at] == 0)
+        })?;
+
+        let name = self.brokers[rack[0]].rack.as_deref().unwrap_or("(none)");
+        Some(format!("rack {name} has no replica of {} partitions", self.partition_count))
+    }
+
+    /// The shares of the leaders are in proportion to `amounts`.
+    fn find_leader_outlier(
+        &self,
+        pool: &[usize],
+        amounts: &[f64],
+        run_length: f64,
+    ) -> Option<String> {
+        let weight = |at: usize| f64::from((self.suite.leader_weight)(&self.brokers[at]));
+        let weights =
+            Vec::from_iter(pool.iter().zip(amounts).map(|(at, amount)| amount * weight(*at)));
+
+        // The pool cannot be blamed for its total, even if none of its brokers should lead.
+        if weights.iter().all(|weight| *weight == 0.0) {
+            return None;
+        }
+        let total: usize = pool.iter().map(|at| self.placed.leaders[*at]).sum();
+        let shares = divide_by_weight(total as f64, &weights, f64::INFINITY);
+        self.find_outlier(pool, "leads", &self.placed.leaders, &shares, run_length)
+    }
+
+    /// Describes the broker that is furthest from its share, among those that are too far.
+    fn find_outlier(
+        &self,
+        pool: &[usize],
+        verb: &str,
+        counts: &[usize],
+        shares: &[f64],
+        run_length: f64,
+    ) -> Option<String> {
+        let total = self.partition_count;
+        let distance = |(at, share): (&usize, &f64)| (counts[*at] as f64 - share).abs();
+        let outliers = pool.iter().zip(shares).filter(|&(at, share)| {
+            distance((at, share)) > TOLERANCE * share
+                && surprise(counts[*at] as f64, *share, total as f64) > MAX_SURPRISE * run_length
+        });
+
+        let (&at, share) =
+            outliers.max_by(|one, other| distance(*one).total_cmp(&distance(*other)))?;
+        Some(format!(
+            "broker {} {verb} {} of {total} partitions; its share among {} brokers that are alike is {share:.0}",
+            self.brokers[at].id,
+            counts[at],
+            pool.len()
+        ))
+    }
+
+    fn find_rare_follower(&self, leader: usize, pool: &[usize]) -> Option<String> {
+        let followers = &self.placed.followers[leader];
+        if followers.iter().all(|count| *count == 0) {
+            return None;
+        }
+
+        // A placer avoids the leader's failure domains, which any label may name. Heavy brokers may
+        // need a replica of every partition, which leaves light ones no partition in common.
+        let relation = |at: &usize| {
+            let broker = &self.brokers[*at];
+            let allowed = self.allowed.as_ref().map(|allowed| allowed.followers[leader][*at]);
+            (allowed, broker.rack == self.brokers[leader].rack, &broker.labels, self.weight(*at))
+        };
+
+        let led = self.placed.leaders[leader];
+        for candidates in group_by(pool.iter().copied().filter(|at| *at != leader), relation) {
+            let total: usize = candidates.iter().map(|at| followers[*at]).sum();
+            let share = total as f64 / candidates.len() as f64;
+            let rarest = *candidates.iter().min_by_key(|at| followers[**at])?;
+
+            let count = followers[rarest] as f64;
+            if count < MIN_FOLLOWER_FRACTION * share
+                && surprise(count, share, led as f64) > MAX_SURPRISE * self.run_length()
+            {
+                return Some(format!(
+                    "broker {} follows {count} of the {led} partitions that broker {} leads; its share is {share:.0}",
+                    self.brokers[rarest].id, self.brokers[leader].id
+                ));
+            }
+        }
+        None
+    }
+
+    /// How often Kafka's stripes can choose the same leader between two shuffles. The leaders of
+    /// such a placer vary more than independent random choices do.
+    fn run_length(&self) -> f64 {
+        let racks = self.racks();
+        let largest = racks.iter().map(Vec::len).max().unwrap_or(1);
+        racks.len().min(largest) as f64
+    }
+
+    pub fn racks(&self) -> Vec<Vec<usize>> {
+        group_by(0..self.brokers.len(), |at| &self.brokers[*at].rack)
+    }
+
+    /// The unfenced brokers that the rules allow.
+    fn usable(&self, brokers: &[usize]) -> impl Iterator<Item = usize> {
+        brokers
+            .iter()
+            .copied()
+            .filter(|at| !self.brokers[*at].fenced && self.roles(*at) != Some((0, 0)))
+    }
+
+    fn roles(&self, at: usize) -> Option<(usize, usize)> {
+        self.allowed.as_ref().map(|allowed| (allowed.leaders[at], allowed.replicas[at]))
+    }
+
+    fn weight(&self, at: usize) -> u32 {
+        (self.suite.replica_weight)(&self.brokers[at])
+    }
+
+    /// Brokers with weight 0 share equally what the other brokers cannot take.
+    pub fn weights(&self, brokers: &[usize]) -> Vec<f64> {
+        brokers.iter().map(|at| f64::from(self.weight(*at)).max(1e-9)).collect()
+    }
+}
+
+fn group_by<T, K: Ord>(items: impl IntoIterator<Item = T>, key: impl Fn(&T) -> K) -> Vec<Vec<T>> {
+    let mut groups: BTreeMap<K, Vec<T>> = BTreeMap::new();
+    for item in items {
+        groups.entry(key(&item)).or_default().push(item);
+    }
+    groups.into_values().collect()
+}
+
+/// If `trials` independent choices select a broker `share` times on average, the probability of a
+/// result as extreme as `count` is at most `exp(-surprise)` (the Chernoff bound).
+fn surprise(count: f64, share: f64, trials: f64) -> f64 {
+    let term = |seen: f64, expected: f64| {
+        if seen > 0.0 { seen * (seen / expected.max(0.5)).ln() } else { 0.0 }
+    };
+    term(count, share) + term(trials - count, trials - share)
 }
 
 /// Divides `total` in proportion to `weights`. The excess of a share above `share_max` goes to the
@@ -279,7 +339,7 @@ pub(super) fn divide_by_weight(total: f64, weights: &[f64], share_max: f64) -> V
     let mut rest = total;
     let mut open: Vec<usize> = (0..weights.len()).collect();
     loop {
-        let sum = open.iter().map(|at| weights[*at]).sum::<f64>().max(1.0);
+        let sum = open.iter().map(|at| weights[*at]).sum::<f64>().max(f64::MIN_POSITIVE);
         let share = |at: &usize| rest * weights[*at] / sum;
         let (full, fitting): (Vec<usize>, Vec<usize>) =
             open.iter().copied().partition(|at| share(at) > share_max);

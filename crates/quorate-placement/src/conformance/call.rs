@@ -7,8 +7,9 @@ use super::{PlacerProperty, PlacerSuite};
 use crate::placer::{PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
 
-/// How many brokers the message of a violation lists.
-const MAX_LISTED_BROKERS: usize = 15;
+/// The choice of brokers is checked for so many combinations of a partition and a broker. Of a
+/// larger result, a sample is checked.
+const MAX_CHECKED_CHOICES: usize = 1_200;
 
 /// A valid result of a placer with its arguments, for a
 /// [property of your own](PlacerSuite::property).
@@ -52,39 +53,47 @@ impl PlacerCall<'_> {
         })
     }
 
-    /// Calls the placer, checks one property, and returns the placer's result.
-    pub fn check(&self, suite: &PlacerSuite, property: PlacerProperty) -> Checked<PlacementResult> {
-        let checked = self.place(self.brokers).and_then(|result| {
-            without_panic(|| self.check_result(suite, property, &result))??;
-            Ok(result)
-        });
-        checked.map_err(|violation| self.with_case(violation))
-    }
-
-    fn check_result(
-        &self,
-        suite: &PlacerSuite,
-        property: PlacerProperty,
-        result: &PlacementResult,
-    ) -> Checked {
+    /// Calls the placer, and checks properties in their order.
+    pub fn check(&self, suite: &PlacerSuite, properties: &[PlacerProperty]) -> Checked {
+        let result = self.place(self.brokers)?;
         let is_possible = self.spec.validate(self.brokers).is_ok();
-        match (property, result) {
-            (PlacerProperty::Errors, _) => self.check_error(result.as_ref().err()),
-            (PlacerProperty::Deterministic, _) => self.check_deterministic(result),
-            (PlacerProperty::StableRules, _) => self.check_stable_rules(),
-            (PlacerProperty::JustifiedRefusal, Err(error)) if is_possible => {
+        let validated =
+            result.as_ref().ok().filter(|_| is_possible).map(|placed| {
+                self.spec.check_placement(self.brokers, placed).map_err(Violation::from)
+            });
+
+        properties.iter().try_for_each(|&property| match (property, &result, &validated) {
+            (PlacerProperty::Errors, ..) => self.check_error(result.as_ref().err()),
+            (PlacerProperty::Deterministic, ..) => self.check_deterministic(&result),
+            (PlacerProperty::StableRules, ..) => self.check_stable_rules(),
+            (PlacerProperty::JustifiedRefusal, Err(error), _) if is_possible => {
                 self.check_refusal(error)
             }
-            (_, Ok(placed)) if is_possible => {
-                match self.spec.check_placement(self.brokers, placed).map_err(Violation::from) {
-                    Ok(()) => self.check_valid_result(suite, property, placed),
-                    Err(violation) if violation.property == property => Err(violation),
-                    // Another property is violated.
-                    Err(_) => Ok(()),
-                }
-            }
+            (_, Ok(placed), Some(Ok(()))) => self.check_valid_result(suite, property, placed),
+            (.., Some(Err(violation))) if violation.property == property => Err(violation.clone()),
             _ => Ok(()),
+        })
+    }
+
+    /// Validates a result, and replaces its ids by indexes into the brokers, which are sorted by id.
+    /// An invalid result counts as a refusal if the suite lacks the violated property.
+    pub fn to_indexes(
+        self,
+        suite: &PlacerSuite,
+        result: PlacementResult,
+    ) -> Checked<Result<Vec<Vec<usize>>, PlacementError>> {
+        let validated = self.check_error(result.as_ref().err()).and_then(|()| match &result {
+            Ok(placed) => Ok(self.spec.check_placement(self.brokers, placed)?),
+            Err(_) => Ok(()),
+        });
+        match validated {
+            Err(violation) if suite.has_property(violation.property) => return Err(violation),
+            Err(violation) => return Ok(Err(PlacementError::refused(violation.details))),
+            Ok(()) => {}
         }
+
+        let index = |id: &NodeId| self.brokers.partition_point(|broker| broker.id < *id);
+        Ok(result.map(|placed| placed.iter().map(|ids| ids.iter().map(index).collect()).collect()))
     }
 
     fn check_error(&self, error: Option<&PlacementError>) -> Checked {
@@ -129,12 +138,15 @@ impl PlacerCall<'_> {
         placed: &[Vec<NodeId>],
     ) -> Checked {
         let find = |id: &NodeId| self.brokers.iter().find(|broker| broker.id == *id);
-        let mut partitions =
-            placed.iter().map(|ids| ids.iter().filter_map(find).collect::<Vec<_>>());
+        let partitions = placed.iter().map(|ids| ids.iter().filter_map(find).collect::<Vec<_>>());
         match property {
             PlacerProperty::ObeysRules => self.check_obeys_rules(partitions),
             PlacerProperty::RackSpread | PlacerProperty::UnfencedFirst => {
-                partitions.try_for_each(|replicas| self.check_choice(property, &replicas))
+                // A fixed step could always miss a periodic fault.
+                let one_in = (placed.len() * self.brokers.len()).div_ceil(MAX_CHECKED_CHOICES);
+                let mut rng = Rng::new(self.seed);
+                let mut sample = partitions.filter(|_| rng.one_in(one_in as u64));
+                sample.try_for_each(|replicas| self.check_choice(property, &replicas))
             }
             PlacerProperty::Custom => {
                 let PlacerCall { topic, spec, brokers, .. } = *self;
@@ -178,45 +190,4 @@ impl PlacerCall<'_> {
             check_partition(property, &alike, &ids)
         })
     }
-
-    /// Adds the arguments of this call to a violation.
-    pub fn with_case(&self, violation: Violation<PlacerProperty>) -> Violation<PlacerProperty> {
-        let case = describe_arguments(self.seed, self.topic, self.spec, self.brokers);
-        Violation { case, ..violation }
-    }
-}
-
-/// The arguments of a call, with one line for each broker.
-pub(super) fn describe_arguments(
-    seed: u64,
-    topic: &TopicDescription,
-    spec: PlacementSpec,
-    brokers: &[UsableBroker],
-) -> String {
-    let mut case = format!("seed {seed}, topic {}, {spec:?}, on\n", topic.name);
-
-    for broker in brokers.iter().take(MAX_LISTED_BROKERS) {
-        let rack = broker.rack.as_deref().unwrap_or("(none)");
-        case += &format!("  broker {} in rack {rack}", broker.id);
-        for (name, value) in broker.labels.iter() {
-            case += &format!(", {name}={value}");
-        }
-        if broker.weight != UsableBroker::DEFAULT_WEIGHT {
-            case += &format!(", weight {}", broker.weight);
-        }
-        if broker.fenced {
-            case += ", fenced";
-        }
-        if broker.replica_count > 0 {
-            let replicas = broker.replica_count;
-            let leaders = broker.leader_count;
-            case += &format!(", with {replicas} replicas and {leaders} leaders");
-        }
-        case += "\n";
-    }
-    if brokers.len() > MAX_LISTED_BROKERS {
-        case += &format!("  and {} more\n", brokers.len() - MAX_LISTED_BROKERS);
-    }
-
-    case
 }

@@ -1,10 +1,11 @@
 //! Random cases for placers, and how a failed one is shrunk.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_types::{DirectoryId, NodeId, Rng, Violation};
 
-use super::call::PlacerCall;
+use super::call::{Checked, PlacerCall};
 use super::{PlacerProperty, PlacerSuite};
 use crate::placer::{PlacementSpec, ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
@@ -16,13 +17,29 @@ const MISSING_BROKER: NodeId = NodeId(i32::MAX);
 /// by chance.
 const SHRINK_SEEDS: u64 = 8;
 
+/// Shrinking ends when its attempts have had so many brokers and partitions in total.
+const MAX_SHRINK_WORK: usize = 200_000;
+
+/// How many brokers the message of a violation lists.
+const MAX_LISTED_BROKERS: usize = 16;
+
+/// One case in so many is as large as in production.
+pub(super) const LARGE_CASE_INTERVAL: u32 = 12;
+
+/// Each cluster has its ids below one of these. Placers that choose brokers by id usually expect
+/// small ids, and ids that are derived from addresses are huge.
+const ID_ENDS: [u64; 4] = [20, 20, 1000, MISSING_BROKER.0 as u64];
+
+/// Each cluster has its loads below one of these.
+pub(super) const LOAD_ENDS: [usize; 4] = [1, 20, 5_000, 200_000];
+
 /// The arguments of a placer.
 #[derive(Clone, PartialEq)]
 pub(super) struct Case {
-    seed: u64,
-    topic: TopicDescription,
-    spec: PlacementSpec,
-    brokers: Vec<UsableBroker>,
+    pub seed: u64,
+    pub topic: TopicDescription,
+    pub spec: PlacementSpec,
+    pub brokers: Vec<UsableBroker>,
 }
 
 impl Case {
@@ -36,81 +53,208 @@ impl Case {
         self.spec.partitions > 0 && self.spec.validate(&self.brokers).is_ok()
     }
 
-    /// The cases that are simpler by one step. No step adds anything, so shrinking ends.
-    fn simplifications(&self) -> Vec<Case> {
-        let mut simpler = Vec::new();
-        let mut add = |change: &dyn Fn(&mut Case)| {
-            let mut case = self.clone();
-            change(&mut case);
-            if case != *self {
-                simpler.push(case);
-            }
-        };
-        let remove_replica = |case: &mut Case| {
-            case.spec.replication_factor -= i16::from(case.spec.replication_factor > 1);
-        };
+    /// Adds these arguments to a violation.
+    pub(super) fn add_to(&self, violation: Violation<PlacerProperty>) -> Violation<PlacerProperty> {
+        Violation { case: self.describe(MAX_LISTED_BROKERS), ..violation }
+    }
 
-        add(&|case| case.spec.partitions = case.spec.partitions.min(1));
-        add(&|case| case.spec.partitions -= i32::from(case.spec.partitions > 1));
-        add(&remove_replica);
-        add(&|case| {
+    /// The arguments, with one line for each broker.
+    pub(super) fn describe(&self, max_brokers: usize) -> String {
+        let Case { seed, topic, spec, brokers } = self;
+        let mut case = format!("seed {seed}, topic {}, {spec:?}, on\n", topic.name);
+
+        for broker in brokers.iter().take(max_brokers) {
+            let rack = broker.rack.as_deref().unwrap_or("(none)");
+            case += &format!("  broker {} in rack {rack}", broker.id);
+            for (name, value) in broker.labels.iter() {
+                case += &format!(", {name}={value}");
+            }
+            if broker.weight != UsableBroker::DEFAULT_WEIGHT {
+                case += &format!(", weight {}", broker.weight);
+            }
+            if broker.fenced {
+                case += ", fenced";
+            }
+            if broker.replica_count > 0 {
+                let replicas = broker.replica_count;
+                let leaders = broker.leader_count;
+                case += &format!(", with {replicas} replicas and {leaders} leaders");
+            }
+            case += "\n";
+        }
+        if brokers.len() > max_brokers {
+            case += &format!("  and {} more\n", brokers.len() - max_brokers);
+        }
+
+        case
+    }
+
+    /// Simplifies a case that has failed `check`, while it still violates the same property.
+    pub(super) fn shrink(
+        mut self: Arc<Case>,
+        mut violation: Violation<PlacerProperty>,
+        check: impl Fn(&Arc<Case>) -> Checked,
+    ) -> Violation<PlacerProperty> {
+        let mut work = 0;
+        'simplify: loop {
+            for change in simplifications(self.brokers.len()) {
+                let mut simpler = self.clone();
+                change(Arc::make_mut(&mut simpler));
+                if simpler == self {
+                    continue;
+                }
+
+                for seed in [self.seed].into_iter().chain(1..SHRINK_SEEDS) {
+                    work += simpler.brokers.len() + simpler.spec.partitions.max(0) as usize;
+                    if work > MAX_SHRINK_WORK {
+                        return violation;
+                    }
+
+                    Arc::make_mut(&mut simpler).seed = seed;
+                    if let Err(found) = check(&simpler)
+                        && found.property == violation.property
+                    {
+                        (self, violation) = (simpler, found);
+                        continue 'simplify;
+                    }
+                }
+            }
+            return violation;
+        }
+    }
+}
+
+type Change = Box<dyn Fn(&mut Case)>;
+
+/// The changes that make a case simpler, the largest first. None adds anything, so shrinking ends.
+fn simplifications(brokers: usize) -> Vec<Change> {
+    let remove_replica = |case: &mut Case| {
+        case.spec.replication_factor -= i16::from(case.spec.replication_factor > 1);
+    };
+    let resets: [fn(&mut UsableBroker); 5] = [
+        |broker| broker.fenced = false,
+        |broker| broker.rack = None,
+        |broker| broker.weight = UsableBroker::DEFAULT_WEIGHT,
+        |broker| broker.directories.clear(),
+        |broker| (broker.replica_count, broker.leader_count) = (0, 0),
+    ];
+
+    let mut changes: Vec<Change> = vec![
+        Box::new(|case| case.spec.partitions = case.spec.partitions.min(1)),
+        Box::new(move |case| case.brokers.truncate(brokers * 3 / 4)),
+        Box::new(remove_replica),
+        Box::new(|case| {
             case.spec.start_partition = 0;
             case.topic.partitions.clear();
-        });
-        for at in 0..self.brokers.len() {
-            add(&|case| drop(case.brokers.remove(at)));
-            add(&|case| {
-                case.brokers.remove(at);
-                remove_replica(case);
-            });
-            add(&|case| case.brokers[at].fenced = false);
-            add(&|case| case.brokers[at].rack = None);
-            add(&|case| case.brokers[at].weight = UsableBroker::DEFAULT_WEIGHT);
-            add(&|case| case.brokers[at].directories.clear());
-            add(&|case| (case.brokers[at].replica_count, case.brokers[at].leader_count) = (0, 0));
-        }
-        simpler
+        }),
+        Box::new(|case| case.spec.partitions -= case.spec.partitions / 4),
+    ];
+    for reset in resets {
+        changes.push(Box::new(move |case| case.brokers.iter_mut().for_each(reset)));
     }
+    changes.push(Box::new(|case| case.spec.partitions -= i32::from(case.spec.partitions > 1)));
+
+    for at in 0..brokers {
+        changes.push(Box::new(move |case| drop(case.brokers.remove(at))));
+        changes.push(Box::new(move |case| {
+            case.brokers.remove(at);
+            remove_replica(case);
+        }));
+        for reset in resets {
+            changes.push(Box::new(move |case| reset(&mut case.brokers[at])));
+        }
+    }
+    changes
 }
 
 impl PlacerSuite {
     /// The random cases of a seed. They grow, because a small cluster often shows a violation.
-    pub(super) fn random_cases(&self, seed: u64) -> impl Iterator<Item = Case> {
+    pub(super) fn random_cases(&self, seed: u64) -> impl Iterator<Item = Arc<Case>> {
         let mut rng = Rng::new(seed);
         let count = self.cases as u64;
-        (0..count).map(move |number| self.random_case(&mut rng, 1 + 9 * number / count, number))
+        let small_count = count - count / u64::from(LARGE_CASE_INTERVAL);
+        (0..count).map(move |number| {
+            let (spec, brokers) = if number < small_count {
+                self.small_request(&mut rng, 1 + 9 * number / small_count)
+            } else {
+                self.large_request(&mut rng)
+            };
+            Arc::new(self.new_case(rng.next_u64(), number, spec, brokers))
+        })
     }
 
-    /// A cluster with up to `size` brokers in up to four racks, and partitions to place, which may
-    /// be impossible.
-    fn random_case(&self, rng: &mut Rng, size: u64, topic_number: u64) -> Case {
-        let racks = rng.below(5);
-        let fenced_one_in = rng.below(5);
-        // Placers that choose brokers by id usually expect small ids.
-        let id_end = if rng.one_in(2) { 20 } else { 1000 };
-        let brokers = (0..rng.below(size + 1)).map(|_| {
-            let rack = rng.below(racks + 1);
-            let broker = UsableBroker {
-                rack: (rack > 0).then(|| format!("rack-{rack}").into()),
-                fenced: rng.one_in(fenced_one_in),
-                directories: (0..rng.below(3)).map(|_| DirectoryId(rng.uuid())).collect(),
-                replica_count: rng.index(20),
-                ..UsableBroker::new(rng.below(id_end) as i32, None)
-            };
-            self.with_random_labels(rng, broker)
-        });
-        let by_id: BTreeMap<NodeId, UsableBroker> = brokers.map(|it| (it.id, it)).collect();
-        let mut brokers: Vec<UsableBroker> = by_id.into_values().collect();
-        rng.shuffle(&mut brokers);
+    pub(super) fn new_case(
+        &self,
+        seed: u64,
+        topic_number: u64,
+        spec: PlacementSpec,
+        mut brokers: Vec<UsableBroker>,
+    ) -> Case {
+        let partitions = existing_partitions(spec, &mut brokers);
+        let topic = TopicDescription { partitions, ..self.new_topic(topic_number) };
+        Case { seed, topic, spec, brokers }
+    }
 
+    /// Up to `size` brokers in up to four racks, and a request that may be impossible.
+    fn small_request(&self, rng: &mut Rng, size: u64) -> (PlacementSpec, Vec<UsableBroker>) {
         let spec = PlacementSpec {
             start_partition: rng.below(3) as i32,
             partitions: rng.below(4 * size) as i32,
             replication_factor: rng.below(6) as i16,
         };
-        let partitions = existing_partitions(spec, &mut brokers);
-        let topic = TopicDescription { partitions, ..self.new_topic(topic_number) };
-        Case { seed: rng.next_u64(), topic, spec, brokers }
+        let count = rng.below(size + 1);
+        let racks = rng.below(5);
+        (spec, self.random_brokers(rng, count, racks))
+    }
+
+    /// A request on the user's own brokers, on hundreds of brokers, or for a long topic.
+    pub(super) fn large_request(&self, rng: &mut Rng) -> (PlacementSpec, Vec<UsableBroker>) {
+        let mut spec = PlacementSpec {
+            start_partition: 0,
+            partitions: 1 + rng.below(8) as i32,
+            replication_factor: 1 + rng.below(5) as i16,
+        };
+        if !self.cluster.is_empty() && rng.one_in(3) {
+            return (spec, self.cluster.clone());
+        }
+
+        if rng.one_in(3) {
+            spec.start_partition = [0, 300][rng.index(2)];
+            spec.partitions = 300 + rng.below(1_200) as i32;
+            return (spec, self.random_brokers(rng, 12, 3));
+        }
+
+        let count = 100 + rng.below(500);
+        let racks = [0, 3, 100][rng.index(3)];
+        (spec, self.random_brokers(rng, count, racks))
+    }
+
+    /// Up to `count` brokers. Some are fenced, have no rack, or are new and empty.
+    fn random_brokers(&self, rng: &mut Rng, count: u64, racks: u64) -> Vec<UsableBroker> {
+        let fenced_one_in = if count < 10 { rng.below(5) } else { 5 * rng.below(3) };
+        let id_end = ID_ENDS[rng.index(ID_ENDS.len())].max(2 * count);
+        let load_end = LOAD_ENDS[rng.index(LOAD_ENDS.len())];
+
+        let mut by_id = BTreeMap::new();
+        for _ in 0..count {
+            let rack = rng.below(racks + 1);
+            let fenced = rng.one_in(fenced_one_in);
+            let replica_count = if rng.one_in(5) { 0 } else { rng.index(load_end) };
+            let mut broker = UsableBroker {
+                rack: (rack > 0).then(|| format!("rack-{rack}").into()),
+                fenced,
+                directories: (0..rng.below(3)).map(|_| DirectoryId(rng.uuid())).collect(),
+                replica_count,
+                leader_count: if fenced { 0 } else { rng.index(replica_count + 1) },
+                ..UsableBroker::new(rng.below(id_end) as i32, None)
+            };
+            broker.directories.sort_unstable();
+            by_id.insert(broker.id, self.with_random_labels(rng, broker));
+        }
+
+        let mut brokers = Vec::from_iter(by_id.into_values());
+        rng.shuffle(&mut brokers);
+        brokers
     }
 
     pub(super) fn with_random_labels(
@@ -118,6 +262,9 @@ impl PlacerSuite {
         rng: &mut Rng,
         mut broker: UsableBroker,
     ) -> UsableBroker {
+        if self.takes_labels_from_cluster() && !rng.one_in(12) {
+            broker.labels = self.cluster[rng.index(self.cluster.len())].labels.clone();
+        }
         for (name, values) in &self.labels {
             if !rng.one_in(12) {
                 broker = broker.with_label(name, values[rng.index(values.len())]);
@@ -128,36 +275,11 @@ impl PlacerSuite {
         }
         broker
     }
-
-    /// Simplifies a case that failed the check of `property` while it still fails in the same way.
-    pub(super) fn shrink(
-        &self,
-        property: PlacerProperty,
-        placer: &dyn ReplicaPlacer,
-        mut case: Case,
-        mut violation: Violation<PlacerProperty>,
-    ) -> Violation<PlacerProperty> {
-        let violated = violation.property;
-        let find_failure = |simpler: Case| {
-            [simpler.seed].into_iter().chain(1..SHRINK_SEEDS).find_map(|seed| {
-                let case = Case { seed, ..simpler.clone() };
-                let violation = case.call(placer).check(self, property).err()?;
-                (violation.property == violated).then_some((case, violation))
-            })
-        };
-        while let Some(failure) = case.simplifications().into_iter().find_map(find_failure) {
-            (case, violation) = failure;
-        }
-        violation
-    }
 }
 
 /// The replicas of the partitions before the new ones: on the brokers in turn, and on a missing
 /// one. They are added to the load of the brokers.
-pub(super) fn existing_partitions(
-    spec: PlacementSpec,
-    brokers: &mut [UsableBroker],
-) -> Vec<Vec<NodeId>> {
+fn existing_partitions(spec: PlacementSpec, brokers: &mut [UsableBroker]) -> Vec<Vec<NodeId>> {
     let ids: Vec<NodeId> = brokers.iter().map(|broker| broker.id).chain([MISSING_BROKER]).collect();
     let factor = usize::try_from(spec.replication_factor).unwrap_or(0).clamp(1, ids.len());
     let replicas = |partition| {
@@ -171,7 +293,7 @@ pub(super) fn existing_partitions(
 }
 
 /// Adds the replicas and leaders of partitions to those of the brokers.
-pub(super) fn add_partition_load(brokers: &mut [UsableBroker], partitions: &[Vec<NodeId>]) {
+fn add_partition_load(brokers: &mut [UsableBroker], partitions: &[Vec<NodeId>]) {
     for replicas in partitions {
         for (index, id) in replicas.iter().enumerate() {
             if let Some(broker) = brokers.iter_mut().find(|broker| broker.id == *id) {

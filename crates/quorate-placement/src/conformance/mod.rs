@@ -1,9 +1,12 @@
 //! A conformance suite for placers.
 //!
-//! [`check`] tests a placer with many small random clusters and with a few large topics, and names
-//! the first violated [`PlacerProperty`]. [`placer_tests!`](crate::placer_tests) expands to one
-//! test for each property. A placer with other goals than an even distribution describes them with
-//! a [`PlacerSuite`]. [`check_cluster`] checks replicas that exist, for example after
+//! [`check`] tests a placer on 300 random clusters, and with thousands of partitions on clusters
+//! with even and uneven racks and loads. It names the first violated [`PlacerProperty`].
+//! [`placer_tests!`](crate::placer_tests) expands to one test for each property. A placer with
+//! other goals than an even distribution describes them with a [`PlacerSuite`].
+//!
+//! [`PlacerSuite::report`] compares placers on [your own cluster](PlacerSuite::cluster).
+//! [`check_cluster`] checks replicas that exist, for example after
 //! [`rebalance`](crate::rebalance::rebalance).
 //!
 //! The suite learns from a placer's [rules](ReplicaPlacer::check_rules) which brokers it may use. A
@@ -32,21 +35,28 @@
 mod balance;
 mod call;
 mod cases;
-mod pool_balance;
+mod cost;
 mod property;
+mod report;
 mod rules;
+mod runner;
+mod scenarios;
 #[cfg(feature = "proptest")]
 mod strategies;
+mod timing;
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use quorate_types::Violation;
 
+use self::call::Checked;
 pub use self::call::Placement;
-use self::call::{Checked, without_panic};
 pub use self::property::{PlacerProperty, check_cluster};
+pub use self::report::{BrokerShare, LeaderIncrease, PlacementReport, PlacerReport};
+use self::runner::Runner;
 #[cfg(feature = "proptest")]
 pub use self::strategies::PlacerCase;
 use crate::placer::{ReplicaPlacer, UsableBroker};
@@ -68,6 +78,9 @@ pub struct PlacerSuite {
     configs: &'static [(&'static str, &'static str)],
     labels: Vec<(&'static str, &'static [&'static str])>,
     weights: &'static [u32],
+    /// The user's own brokers, sorted by id.
+    cluster: Vec<UsableBroker>,
+    time_limit: Duration,
     seed: u64,
     seeds: u64,
     cases: usize,
@@ -105,6 +118,8 @@ impl PlacerSuite {
             configs: &[],
             labels: Vec::new(),
             weights: &[],
+            cluster: Vec::new(),
+            time_limit: Duration::from_secs(10),
             seed: 1,
             seeds: 1,
             cases: 300,
@@ -147,8 +162,7 @@ impl PlacerSuite {
 
     /// Gives brokers a label with one of these values. In random clusters, some brokers lack it.
     ///
-    /// The clusters that show the balance have brokers for each combination of labels and weights,
-    /// so list few values.
+    /// Some clusters have brokers for each combination of labels and weights, so list few values.
     #[must_use]
     pub fn label(mut self, name: &'static str, values: &'static [&'static str]) -> PlacerSuite {
         if !values.is_empty() {
@@ -189,6 +203,28 @@ impl PlacerSuite {
         self
     }
 
+    /// Also checks placers on your own brokers, and uses them for the [report](Self::report). Of
+    /// several brokers with the same id, the first counts.
+    ///
+    /// Unless you call [`label`](Self::label), the generated clusters get the labels of these
+    /// brokers. `quorate_controller::usable_brokers` lists the brokers of a `MetadataImage`.
+    #[must_use]
+    pub fn cluster(mut self, brokers: impl IntoIterator<Item = UsableBroker>) -> PlacerSuite {
+        self.cluster = brokers.into_iter().collect();
+        self.cluster.sort_by_key(|broker| broker.id);
+        self.cluster.dedup_by_key(|broker| broker.id);
+        self
+    }
+
+    /// The time after which a placer counts as hanging: 10 s by default, and up to twelve times as
+    /// much for large inputs. The suite then prints the input and **ends the process** with exit
+    /// code 101, because Rust cannot stop a thread.
+    #[must_use]
+    pub fn time_limit(mut self, limit: Duration) -> PlacerSuite {
+        self.time_limit = limit;
+        self
+    }
+
     /// The seed of the random clusters.
     #[must_use]
     pub fn seed(mut self, seed: u64) -> PlacerSuite {
@@ -203,16 +239,15 @@ impl PlacerSuite {
         self
     }
 
-    /// The number of random clusters.
+    /// The number of random clusters; 300 by default.
     #[must_use]
     pub fn cases(mut self, cases: usize) -> PlacerSuite {
         self.cases = cases;
         self
     }
 
-    /// The expected number of replicas of a broker, relative to others in its rack. All racks have
-    /// the same share. The default is the broker's weight. Without labels and weights, the clusters
-    /// have up to 12 brokers with ids from 0 in racks `rack-0` to `rack-3`.
+    /// The expected number of replicas of a broker, relative to others in its rack. The default is
+    /// the broker's weight. Most clusters have ids from 0, and racks from `rack-0`.
     #[must_use]
     pub fn replica_weight(mut self, weight: fn(&UsableBroker) -> u32) -> PlacerSuite {
         self.replica_weight = weight;
@@ -231,9 +266,7 @@ impl PlacerSuite {
     /// # Errors
     /// The first property that is violated, or that no case has exercised.
     pub fn check(&self, placer: &dyn ReplicaPlacer) -> Result<(), Violation<PlacerProperty>> {
-        self.enabled_properties()?
-            .into_iter()
-            .try_for_each(|property| self.check_property(property, placer))
+        self.check_properties(&self.enabled_properties()?, placer)
     }
 
     /// Checks one property, if it belongs to the suite.
@@ -249,83 +282,22 @@ impl PlacerSuite {
             return Ok(());
         }
 
-        let clusters = self.balance_clusters(property);
-        for offset in 0..self.seeds {
-            let seed = self.seed.wrapping_add(offset);
-            if clusters.is_empty() {
-                self.check_random_cases(property, placer, seed)?;
-            } else {
-                self.check_balance(property, placer, seed, clusters, clusters.len())?;
-            }
-        }
-        Ok(())
+        self.check_properties(&[property], placer)
     }
 
-    fn check_random_cases(
+    fn check_properties(
         &self,
-        property: PlacerProperty,
+        properties: &[PlacerProperty],
         placer: &dyn ReplicaPlacer,
-        seed: u64,
     ) -> Checked {
-        for case in self.random_cases(seed) {
-            if let Err(violation) = case.call(placer).check(self, property) {
-                return Err(self.shrink(property, placer, case, violation));
+        Runner::run(self, placer, |runner| {
+            for offset in 0..self.seeds {
+                let seed = self.seed.wrapping_add(offset);
+                runner.check_random_cases(properties, seed)?;
+                runner.check_scenarios(properties, seed)?;
             }
-        }
-
-        // A refusal is as good a test for panics as a placement.
-        if property == PlacerProperty::NoPanic && self.cases > 0 {
-            return Ok(());
-        }
-        self.require_placement(property, placer, seed)?;
-
-        if property == PlacerProperty::ObeysRules {
-            self.require_effective_rules(placer, seed)?;
-        }
-        Ok(())
-    }
-
-    /// Fails if the placer has rules, but no random case lets it choose between obeying and
-    /// violating them. A placer that ignores its rules would pass in such cases.
-    fn require_effective_rules(&self, placer: &dyn ReplicaPlacer, seed: u64) -> Checked {
-        if without_panic(|| placer.check_rules(&self.new_topic(0), &[]))?.is_none() {
-            return Ok(());
-        }
-
-        let mut cases = self.random_cases(seed).filter(|case| case.needs_placement());
-        if without_panic(|| cases.any(|case| case.call(placer).can_obey_and_violate_rules()))? {
-            return Ok(());
-        }
-
-        let details = "in each case, check_rules allows either all placements or none; give the \
-                       brokers both allowed and forbidden values with PlacerSuite::label, or choose \
-                       a topic that the rules apply to with PlacerSuite::topic";
-        Err(Violation::unchecked(PlacerProperty::ObeysRules, details))
-    }
-
-    /// Fails unless the placer places a partition in at least one of the random cases.
-    fn require_placement(
-        &self,
-        property: PlacerProperty,
-        placer: &dyn ReplicaPlacer,
-        seed: u64,
-    ) -> Checked {
-        let mut refusal = None;
-        for case in self.random_cases(seed).filter(|case| case.needs_placement()) {
-            match case.call(placer).check(self, PlacerProperty::NoPanic)? {
-                Ok(_) => return Ok(()),
-                Err(error) => refusal = Some(error),
-            }
-        }
-
-        let details = match refusal {
-            Some(error) => format!(
-                "the placer refused every case, the last one with \"{error}\"; if it needs labels \
-                 or configurations, set them with PlacerSuite::label and PlacerSuite::topic"
-            ),
-            None => "no case has a partition to place; raise PlacerSuite::cases".to_owned(),
-        };
-        Err(Violation::unchecked(property, details))
+            Ok(())
+        })
     }
 
     fn enabled_properties(&self) -> Checked<Vec<PlacerProperty>> {
@@ -386,6 +358,7 @@ macro_rules! placer_tests {
             justified_refusal JustifiedRefusal,
             rack_spread RackSpread,
             unfenced_first UnfencedFirst,
+            linear_cost LinearCost,
             all_racks_used AllRacksUsed,
             leader_balance LeaderBalance,
             replica_balance ReplicaBalance,

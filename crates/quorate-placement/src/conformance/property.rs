@@ -14,7 +14,9 @@ use crate::placer::{InvalidPlacement, UsableBroker};
 ///
 /// If a placer has [rules](crate::ReplicaPlacer::check_rules), the recommended properties apply as
 /// far as the rules permit. Shares are then compared only between brokers that the rules treat
-/// alike.
+/// alike. In a cluster with uneven racks or loads, the brokers must also have the same labels,
+/// weight and load, and equal racks. A broker may differ from its share by 25 %, and by as much as
+/// chance explains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum PlacerProperty {
@@ -48,6 +50,10 @@ pub enum PlacerProperty {
     RackSpread,
     /// Recommended: a fenced broker is used only if all unfenced ones of its rack are used.
     UnfencedFirst,
+    /// Recommended: the CPU time of a call does not grow quadratically with the brokers or with the
+    /// partitions. A placer runs on Raft's thread, so a call of seconds deposes the leader. Sorting
+    /// all brokers for each partition is fine.
+    LinearCost,
     /// Recommended: every rack has replicas, if there are many partitions.
     AllRacksUsed,
     /// Recommended: of many partitions, each broker leads its share of those that it has replicas
@@ -73,7 +79,7 @@ pub enum PlacerProperty {
 impl PlacerProperty {
     /// All properties, in the order in which they are checked. The violation of a property often
     /// causes that of a later one.
-    pub const ALL: [PlacerProperty; 20] = [
+    pub const ALL: [PlacerProperty; 21] = [
         PlacerProperty::NoPanic,
         PlacerProperty::Errors,
         PlacerProperty::Counts,
@@ -87,6 +93,7 @@ impl PlacerProperty {
         PlacerProperty::JustifiedRefusal,
         PlacerProperty::RackSpread,
         PlacerProperty::UnfencedFirst,
+        PlacerProperty::LinearCost,
         PlacerProperty::AllRacksUsed,
         PlacerProperty::LeaderBalance,
         PlacerProperty::ReplicaBalance,
@@ -95,6 +102,11 @@ impl PlacerProperty {
         PlacerProperty::GrowthBalance,
         PlacerProperty::FencedLeaderBalance,
     ];
+
+    /// Whether a single call shows the property. The other properties have scenarios.
+    pub(super) fn is_of_one_call(self) -> bool {
+        self < PlacerProperty::LinearCost
+    }
 }
 
 impl From<InvalidPlacement> for Violation<PlacerProperty> {
@@ -154,13 +166,36 @@ pub fn check_cluster(
         return Ok(());
     }
 
-    let held = BrokerCounts::from_ids(brokers, partitions.iter().flatten());
-    let led =
-        BrokerCounts::from_ids(brokers, partitions.iter().filter_map(|replicas| replicas.first()));
-    let equal =
-        |counts: &BrokerCounts| vec![counts.total_count() / brokers.len() as f64; brokers.len()];
-    held.check_shares(PlacerProperty::ReplicaBalance, "has", &equal(&held), 0.0)?;
-    led.check_shares(PlacerProperty::LeaderBalance, "leads", &equal(&led), 0.0)
+    check_equal_counts(
+        PlacerProperty::ReplicaBalance,
+        "has",
+        brokers,
+        partitions.iter().flatten(),
+    )?;
+    let leaders = partitions.iter().filter_map(|replicas| replicas.first());
+    check_equal_counts(PlacerProperty::LeaderBalance, "leads", brokers, leaders)
+}
+
+/// Checks that each broker occurs in `ids` as often as the others, as far as integers permit.
+fn check_equal_counts<'a>(
+    property: PlacerProperty,
+    verb: &str,
+    brokers: &[UsableBroker],
+    ids: impl Iterator<Item = &'a NodeId>,
+) -> Result<(), Violation<PlacerProperty>> {
+    let mut counts = BTreeMap::from_iter(brokers.iter().map(|broker| (broker.id, 0)));
+    ids.for_each(|id| *counts.entry(*id).or_default() += 1);
+
+    let total: usize = counts.values().sum();
+    let share = total / counts.len()..=total.div_ceil(counts.len());
+    match counts.iter().find(|(_, count)| !share.contains(count)) {
+        Some((id, count)) => {
+            let details =
+                format!("broker {id} {verb} {count} partitions; its share is {}", share.start());
+            Err(Violation::new(property, details))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Checks [`PlacerProperty::RackSpread`] or [`PlacerProperty::UnfencedFirst`] for one partition.
@@ -219,128 +254,4 @@ pub(super) fn check_partition(
         return Err(Violation::new(property, details));
     }
     Ok(())
-}
-
-/// Checks [`PlacerProperty::FollowerSpread`] for many partitions: the followers of `leaders` among
-/// `brokers`.
-pub(super) fn check_follower_spread(
-    leaders: &[UsableBroker],
-    brokers: &[UsableBroker],
-    partitions: &[Vec<NodeId>],
-) -> Result<(), Violation<PlacerProperty>> {
-    /// A smaller share could be missed by chance.
-    const SHARE_MIN: f64 = 60.0;
-    /// A broker must have this fraction of its share.
-    const FRACTION_MIN: f64 = 0.25;
-
-    let followers_of = |leader: Option<NodeId>| {
-        let all = partitions.iter().filter_map(|replicas| replicas.split_first());
-        let led = all.filter(|(first, _)| leader.is_none_or(|leader| **first == leader));
-        BrokerCounts::from_ids(brokers, led.flat_map(|(_, followers)| followers))
-    };
-    let all = followers_of(None);
-    let is_one_rack = brokers.windows(2).all(|pair| pair[0].rack == pair[1].rack);
-    for leader in leaders {
-        let own = followers_of(Some(leader.id));
-        let candidates = (0..brokers.len()).filter(|at| {
-            brokers[*at].id != leader.id && (is_one_rack || brokers[*at].rack != leader.rack)
-        });
-
-        // A broker that follows more partitions in total has a larger share. So weights do not
-        // matter here.
-        let sum: usize = candidates.clone().map(|at| all.counts[at]).sum();
-        for at in candidates {
-            let share = own.total_count() * all.counts[at] as f64 / sum.max(1) as f64;
-            if share >= SHARE_MIN && (own.counts[at] as f64) < share * FRACTION_MIN {
-                let details = format!(
-                    "broker {} follows {} of the partitions that broker {} leads; its share is {share:.0}",
-                    brokers[at].id, own.counts[at], leader.id
-                );
-                return Err(Violation::new(PlacerProperty::FollowerSpread, details));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// How often each broker occurs.
-pub(super) struct BrokerCounts<'a> {
-    brokers: &'a [UsableBroker],
-    counts: Vec<usize>,
-}
-
-impl<'a> BrokerCounts<'a> {
-    pub(super) fn from_ids<'b>(
-        brokers: &'a [UsableBroker],
-        ids: impl Iterator<Item = &'b NodeId>,
-    ) -> BrokerCounts<'a> {
-        let mut by_id: BTreeMap<NodeId, usize> = BTreeMap::new();
-        ids.for_each(|id| *by_id.entry(*id).or_default() += 1);
-        let count = |broker: &UsableBroker| by_id.get(&broker.id).copied().unwrap_or(0);
-        BrokerCounts { brokers, counts: brokers.iter().map(count).collect() }
-    }
-
-    pub(super) fn counts(&self) -> impl Iterator<Item = f64> {
-        self.counts.iter().map(|count| *count as f64)
-    }
-
-    pub(super) fn total_count(&self) -> f64 {
-        self.counts().sum()
-    }
-
-    /// Checks that each broker has its share. A difference below 1 is allowed, since shares are not
-    /// integers, and so is this fraction of the share.
-    pub(super) fn check_shares(
-        &self,
-        property: PlacerProperty,
-        verb: &str,
-        shares: &[f64],
-        tolerance: f64,
-    ) -> Result<(), Violation<PlacerProperty>> {
-        let mut worst: Option<(f64, usize)> = None;
-        for (at, (count, share)) in self.counts().zip(shares).enumerate() {
-            let difference = (count - share).abs();
-            // Tolerates rounding errors.
-            let is_wrong = difference > 1.0 - 1e-6 && difference > share * tolerance;
-            if is_wrong && worst.is_none_or(|(most, _)| difference > most) {
-                worst = Some((difference, at));
-            }
-        }
-
-        let Some((_, wrong)) = worst else {
-            return Ok(());
-        };
-        let details = format!(
-            "broker {} {verb} {} of {} partitions; its share is {:.0}",
-            self.brokers[wrong].id,
-            self.counts[wrong],
-            self.total_count(),
-            shares[wrong]
-        );
-        Err(Violation::new(property, details))
-    }
-
-    /// Checks that a rack is used if one of its brokers has a share.
-    pub(super) fn check_all_racks_used(
-        &self,
-        shares: &[f64],
-    ) -> Result<(), Violation<PlacerProperty>> {
-        let mut racks: BTreeMap<Option<&str>, (usize, f64, Vec<i32>)> = BTreeMap::new();
-        for ((broker, count), share) in self.brokers.iter().zip(&self.counts).zip(shares) {
-            let rack = racks.entry(broker.rack.as_deref()).or_default();
-            rack.0 += count;
-            rack.1 += share;
-            rack.2.push(broker.id.0);
-        }
-        match racks.iter().find(|(_, (count, share, _))| *count == 0 && *share >= 1.0) {
-            Some((name, (_, share, ids))) => {
-                let name = name.unwrap_or("(none)");
-                let details = format!(
-                    "rack {name} with brokers {ids:?} has no replicas; its share is {share:.0}"
-                );
-                Err(Violation::new(PlacerProperty::AllRacksUsed, details))
-            }
-            None => Ok(()),
-        }
-    }
 }

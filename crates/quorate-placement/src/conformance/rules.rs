@@ -1,4 +1,4 @@
-//! The properties of a placer's rules. The clusters are small, so the suite finds out what the
+//! The properties of a placer's rules. Most clusters are small, so the suite finds out what the
 //! rules permit by trying the placements.
 
 use std::ops::ControlFlow;
@@ -9,9 +9,12 @@ use super::PlacerProperty;
 use super::call::{Checked, PlacerCall};
 use crate::placer::{PlacementError, UsableBroker};
 
-/// How many placements a search tries. It is enough for the suite's own random clusters. In a
+/// How many placements a search tries. It is enough for the small random clusters. In a
 /// larger one a fault may be missed, but none is invented.
 const SEARCH_STEPS_MAX: usize = 3000;
+
+/// The longest list of replicas whose rules are checked.
+const MAX_REPLICAS: usize = 20;
 
 impl<'a> PlacerCall<'a> {
     pub fn violation_count(&self, replicas: &[&UsableBroker]) -> u32 {
@@ -33,7 +36,7 @@ impl<'a> PlacerCall<'a> {
         };
         let kind = check(&[]).map(|rules| rules.keeps_rack_spread);
 
-        for length in 1..=self.brokers.len() {
+        for length in 1..=self.brokers.len().min(MAX_REPLICAS) {
             let before = check(&self.brokers[..length]);
             let after = check(&changed[..length]);
             let problem = if before.as_ref().map(|rules| rules.keeps_rack_spread) != kind {

@@ -3,6 +3,8 @@
 mod faulty;
 mod label_placer;
 mod regions;
+mod report;
+mod sound;
 mod ssd_pool;
 
 use proptest::test_runner::{Config, TestError, TestRng, TestRunner};

@@ -1,0 +1,120 @@
+//! Checks [`PlacerProperty::LinearCost`]: how the CPU time of a call grows with its input.
+//!
+//! Only the ratio of two times counts, so the verdict is the same on slow and fast machines. With
+//! four times the input, a linear placer takes 4 times as long, a placer that sorts about 5.5 times,
+//! and a quadratic placer up to 16 times.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_types::{Rng, Violation};
+
+use super::PlacerProperty;
+use super::call::Checked;
+use super::cases::Case;
+use super::runner::Runner;
+use super::scenarios::Workload;
+use super::timing::cpu_time;
+use crate::placer::PlacementError;
+
+/// The largest input is divided by these. A quadratic placer usually fails before the last.
+const DIVISORS: [usize; 4] = [64, 16, 4, 1];
+
+const MAX_RATIO: f64 = 10.0;
+
+/// Above this ratio, a quick measurement is followed by careful ones.
+const SUSPICIOUS_RATIO: f64 = 7.0;
+
+const QUICK_TIME: Duration = Duration::from_millis(2);
+const CAREFUL_TIME: Duration = Duration::from_millis(20);
+const CAREFUL_ROUNDS: usize = 5;
+
+impl Runner<'_> {
+    /// Returns the placer's refusal if there were no two sizes to compare.
+    pub fn check_cost(
+        &self,
+        workload: Workload,
+        largest: &Case,
+    ) -> Checked<Option<PlacementError>> {
+        let mut refusal = None;
+        let mut has_compared = false;
+        let mut previous = None;
+        for divisor in DIVISORS {
+            let mut case = Arc::new(reduce(workload, largest, divisor));
+
+            // This call also warms up the caches and the allocator.
+            if let Err(error) = self.place(&case)? {
+                refusal = Some(error);
+                previous = None;
+                continue;
+            }
+
+            let time = self.measure(&mut case, QUICK_TIME)?;
+            if let Some((smaller, smaller_time)) = previous.replace((case.clone(), time)) {
+                has_compared = true;
+                if time.div_duration_f64(smaller_time) > SUSPICIOUS_RATIO {
+                    self.compare_carefully(smaller, case)?;
+                }
+            }
+        }
+        Ok(refusal.filter(|_| !has_compared))
+    }
+
+    fn compare_carefully(&self, mut small: Arc<Case>, mut large: Arc<Case>) -> Checked {
+        // Other programs can only add time, so the shortest measurement is the best.
+        let mut small_time = Duration::MAX;
+        let mut large_time = Duration::MAX;
+        for _ in 0..CAREFUL_ROUNDS {
+            small_time = small_time.min(self.measure(&mut small, CAREFUL_TIME)?);
+            large_time = large_time.min(self.measure(&mut large, CAREFUL_TIME)?);
+        }
+
+        let ratio = large_time.div_duration_f64(small_time);
+        if ratio <= MAX_RATIO {
+            return Ok(());
+        }
+
+        let size = |case: &Case| {
+            format!("{} partitions on {} brokers", case.spec.partitions, case.brokers.len())
+        };
+        let details = format!(
+            "four times the input takes {ratio:.0} times as long: {small_time:.1?} for {}, and \
+             {large_time:.1?} for {}; look for nested loops over the brokers or the partitions",
+            size(&small),
+            size(&large)
+        );
+        Err(large.add_to(Violation::new(PlacerProperty::LinearCost, details)))
+    }
+
+    /// The mean CPU time of the calls that fit into `duration`, and of at least one.
+    fn measure(&self, case: &mut Arc<Case>, duration: Duration) -> Checked<Duration> {
+        let start = cpu_time();
+        let mut calls = 0;
+        loop {
+            // A processor learns the branches of a small input that never changes.
+            let next = Arc::make_mut(case);
+            next.seed = Rng::new(next.seed).next_u64();
+            next.topic.name = self.suite.topic_name(next.seed);
+
+            drop(self.call(case, |call| call.place(call.brokers))?);
+            calls += 1;
+            let elapsed = cpu_time() - start;
+            if elapsed >= duration {
+                return Ok(elapsed / calls);
+            }
+        }
+    }
+}
+
+fn reduce(workload: Workload, largest: &Case, divisor: usize) -> Case {
+    let mut case = Case { brokers: Vec::new(), topic: largest.topic.clone(), ..*largest };
+    if workload == Workload::MorePartitions {
+        case.spec.partitions /= divisor as i32;
+        case.brokers.clone_from(&largest.brokers);
+    } else {
+        for rack in largest.brokers.chunk_by(|one, other| one.rack == other.rack) {
+            case.brokers.extend_from_slice(&rack[..rack.len() / divisor]);
+        }
+    }
+    case
+}

@@ -1,0 +1,326 @@
+//! Compares placers on a user's own cluster: balance, failover, the risk of data loss, and time.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_types::{NodeId, Violation};
+
+use super::balance::{Distribution, divide_by_weight};
+use super::call::Checked;
+use super::cases::Case;
+use super::runner::Runner;
+use super::scenarios::Workload;
+use super::timing::cpu_time;
+use super::{PlacerProperty, PlacerSuite};
+use crate::placer::{PlacementSpec, ReplicaPlacer, UsableBroker};
+
+const BAR_WIDTH: usize = 16;
+
+/// The result of [`PlacerSuite::report`]. Its `Display` shows the placers side by side.
+///
+/// All figures are about the new partitions. The placers see the brokers' existing loads, but the
+/// report does not count them.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct PlacementReport {
+    /// The number of topics that each placer has placed, one after the other.
+    pub topics: usize,
+    /// The size of each topic.
+    pub spec: PlacementSpec,
+    /// The placers, in the given order.
+    pub placers: Vec<PlacerReport>,
+}
+
+/// How good the placement of one placer is.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct PlacerReport {
+    /// The given name of the placer.
+    pub name: String,
+    /// The replicas of each partition, beginning with the leader.
+    pub partitions: Vec<Vec<NodeId>>,
+    /// All brokers, sorted by id.
+    pub brokers: Vec<BrokerShare>,
+    /// The worst effect of the failure of one broker; `None` if no leadership could move.
+    pub broker_failure: Option<LeaderIncrease>,
+    /// The same for the failure of one rack. The brokers without a rack count as one rack.
+    pub rack_failure: Option<LeaderIncrease>,
+    /// The number of different sets of replicas (*copysets*).
+    pub replica_sets: usize,
+    /// The probability, from 0 to 1, that a partition loses all its replicas if as many random
+    /// brokers as there are replicas are lost at once (Cidon et al., "Copysets", USENIX ATC 2013).
+    pub loss_probability: f64,
+    /// The mean CPU time of a call. It depends on the machine and the build, so assert nothing
+    /// about it.
+    pub call_time: Duration,
+}
+
+/// What one broker has got, and its fair share. The fair shares follow the weights of the unfenced
+/// brokers that the placer's rules allow. They ignore racks, so they show what uneven racks cost.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct BrokerShare {
+    /// The broker's id.
+    pub id: NodeId,
+    /// The broker's rack.
+    pub rack: Option<Arc<str>>,
+    /// The number of its replicas, including the leaders.
+    pub replicas: usize,
+    /// Its fair share of the replicas, which is at most one of each partition.
+    pub fair_replicas: f64,
+    /// The number of partitions that it leads.
+    pub leaders: usize,
+    /// Its fair share of the leaders.
+    pub fair_leaders: f64,
+}
+
+/// The largest number of leaderships that one broker gains by a failure. As in a controller, the
+/// first remaining unfenced replica of each partition takes over.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LeaderIncrease {
+    /// The brokers that fail.
+    pub failed: Vec<NodeId>,
+    /// The broker that gains the most.
+    pub broker: NodeId,
+    /// The number of partitions that this broker has led before.
+    pub before: usize,
+    /// The number of partitions that it takes over.
+    pub added: usize,
+}
+
+impl PlacerSuite {
+    /// Lets each of the named placers create `topics` topics on [your cluster](Self::cluster), and
+    /// measures the results. Each topic has `partitions` partitions of `replication_factor`
+    /// replicas.
+    ///
+    /// ```
+    /// use quorate_placement::conformance::PlacerSuite;
+    /// use quorate_placement::{StripedPlacer, UsableBroker};
+    ///
+    /// let racks = ["a", "b", "b", "c", "c"];
+    /// let brokers = (1..).zip(racks).map(|(id, rack)| UsableBroker::new(id, Some(rack)));
+    /// let suite = PlacerSuite::new().cluster(brokers);
+    /// let report = suite.report(&[("Kafka", &StripedPlacer)], 10, 12, 3)?;
+    /// println!("{report}");
+    ///
+    /// // Broker 1 is alone in its rack, so it has a replica of every partition.
+    /// let alone = &report.placers[0].brokers[0];
+    /// assert_eq!((alone.replicas, alone.fair_replicas), (120, 72.0));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// If the suite has no cluster, there is nothing to place, or a placer refuses, panics or
+    /// returns an invalid result. The details name the placer.
+    pub fn report(
+        &self,
+        placers: &[(&str, &dyn ReplicaPlacer)],
+        topics: usize,
+        partitions: i32,
+        replication_factor: i16,
+    ) -> Result<PlacementReport, Violation<PlacerProperty>> {
+        if self.cluster.is_empty() || placers.is_empty() || topics == 0 || partitions <= 0 {
+            let details =
+                "a report needs a placer, a partition, and brokers from PlacerSuite::cluster";
+            return Err(Violation::unchecked(PlacerProperty::Counts, details));
+        }
+
+        let spec = PlacementSpec { start_partition: 0, partitions, replication_factor };
+        let case = Arc::new(self.new_case(self.seed, self.seed, spec, self.cluster.clone()));
+        let mut report = PlacementReport { topics, spec, placers: Vec::new() };
+        for (name, placer) in placers {
+            let measured =
+                Runner::run(self, *placer, |runner| measure(runner, name, &case, topics));
+            report.placers.push(measured.map_err(|violation| Violation {
+                details: format!("{name}: {}", violation.details),
+                ..violation
+            })?);
+        }
+        Ok(report)
+    }
+}
+
+fn measure(
+    runner: &Runner<'_>,
+    name: &str,
+    case: &Arc<Case>,
+    topics: usize,
+) -> Checked<PlacerReport> {
+    let mut time = Duration::ZERO;
+    let placed = runner.place_repeatedly(case.clone(), Workload::SmallTopics, topics, |case| {
+        runner.call(case, |call| {
+            let start = cpu_time();
+            let result = call.place(call.brokers)?;
+            time += cpu_time() - start;
+            call.to_indexes(runner.suite, result)
+        })
+    })?;
+    let partitions = placed.map_err(|error| {
+        Violation::unchecked(PlacerProperty::Counts, format!("the placer refused with \"{error}\""))
+    })?;
+
+    let brokers = &case.brokers;
+    let (shares, racks) = runner.call(case, |call| {
+        let distribution = Distribution::new(runner.suite, call, &partitions, false);
+        Ok((broker_shares(runner.suite, &distribution), distribution.racks()))
+    })?;
+    let worst = |failures: Vec<Vec<usize>>| {
+        let increases =
+            failures.iter().filter_map(|failed| fail_over(brokers, &partitions, failed));
+        increases.max_by_key(|increase| increase.added)
+    };
+
+    // A partition is lost exactly if the failed brokers are its set of replicas.
+    let replica_sets = BTreeSet::from_iter(partitions.iter().map(BTreeSet::from_iter)).len();
+    let replicas = case.spec.replication_factor as usize;
+    let possible_sets: f64 =
+        (0..replicas).map(|at| (brokers.len() - at) as f64 / (at + 1) as f64).product();
+
+    let ids = |replicas: &Vec<usize>| replicas.iter().map(|at| brokers[*at].id).collect();
+    Ok(PlacerReport {
+        name: name.to_owned(),
+        partitions: partitions.iter().map(ids).collect(),
+        brokers: shares,
+        broker_failure: worst((0..brokers.len()).map(|at| vec![at]).collect()),
+        rack_failure: worst(racks),
+        replica_sets,
+        loss_probability: replica_sets as f64 / possible_sets.round(),
+        call_time: time.div_f64(topics as f64),
+    })
+}
+
+fn broker_shares(suite: &PlacerSuite, distribution: &Distribution<'_>) -> Vec<BrokerShare> {
+    let Distribution { placed, allowed, .. } = distribution;
+    let brokers = &suite.cluster;
+    let mut replica_weights = distribution.weights(&Vec::from_iter(0..brokers.len()));
+    let mut leader_weights = replica_weights.clone();
+    for (at, broker) in brokers.iter().enumerate() {
+        leader_weights[at] *= f64::from((suite.leader_weight)(broker));
+        if broker.fenced || allowed.as_ref().is_some_and(|allowed| allowed.replicas[at] == 0) {
+            replica_weights[at] = 0.0;
+        }
+        if broker.fenced || allowed.as_ref().is_some_and(|allowed| allowed.leaders[at] == 0) {
+            leader_weights[at] = 0.0;
+        }
+    }
+
+    let partitions = placed.leaders.iter().sum::<usize>() as f64;
+    let replicas = placed.replicas.iter().sum::<usize>() as f64;
+    let fair_replicas = divide_by_weight(replicas, &replica_weights, partitions);
+    let fair_leaders = divide_by_weight(partitions, &leader_weights, partitions);
+
+    let shares = brokers.iter().enumerate().map(|(at, broker)| BrokerShare {
+        id: broker.id,
+        rack: broker.rack.clone(),
+        replicas: placed.replicas[at],
+        fair_replicas: fair_replicas[at],
+        leaders: placed.leaders[at],
+        fair_leaders: fair_leaders[at],
+    });
+    shares.collect()
+}
+
+fn fail_over(
+    brokers: &[UsableBroker],
+    partitions: &[Vec<usize>],
+    failed: &[usize],
+) -> Option<LeaderIncrease> {
+    let mut before = vec![0; brokers.len()];
+    let mut added = vec![0; brokers.len()];
+    for replicas in partitions {
+        before[replicas[0]] += 1;
+        let leader = replicas.iter().find(|at| !failed.contains(at) && !brokers[**at].fenced);
+        if let Some(&successor) = leader.filter(|leader| **leader != replicas[0]) {
+            added[successor] += 1;
+        }
+    }
+
+    let at = (0..brokers.len()).filter(|at| added[*at] > 0).max_by_key(|at| added[*at])?;
+    let failed = failed.iter().map(|at| brokers[*at].id).collect();
+    Some(LeaderIncrease { failed, broker: brokers[at].id, before: before[at], added: added[at] })
+}
+
+impl PlacementReport {
+    /// A title, and one cell for each placer.
+    fn row(&self, title: &str, cell: impl Fn(&PlacerReport) -> String) -> Vec<String> {
+        [title.to_owned()].into_iter().chain(self.placers.iter().map(cell)).collect()
+    }
+
+    /// One row for each broker. `values` returns a count and its fair share.
+    fn chart(&self, title: &str, values: fn(&BrokerShare) -> (usize, f64)) -> Vec<Vec<String>> {
+        let all = self.placers.iter().flat_map(|placer| &placer.brokers).map(values);
+        let largest = all.fold(1.0, |largest, (count, fair)| fair.max(count as f64).max(largest));
+        let cells = |value: f64| (value / largest * BAR_WIDTH as f64).round() as usize;
+        let digits = format!("{largest:.0}").len();
+
+        let draw = |(count, fair): (usize, f64)| {
+            let bar = (0..BAR_WIDTH).map(|at| match (at < cells(count as f64), at < cells(fair)) {
+                (true, true) => '█',
+                (true, false) => '▒',
+                (false, true) => '·',
+                (false, false) => ' ',
+            });
+            format!("{} {count:>digits$} of {fair:.0}", String::from_iter(bar))
+        };
+
+        let mut rows = vec![Vec::new(), self.row(title, |placer| placer.name.clone())];
+        let brokers = self.placers.iter().take(1).flat_map(|placer| &placer.brokers);
+        for (at, broker) in brokers.enumerate() {
+            let title = format!("  {} {}", broker.id, broker.rack.as_deref().unwrap_or(""));
+            rows.push(self.row(&title, |placer| {
+                placer.brokers.get(at).map(values).map(draw).unwrap_or_default()
+            }));
+        }
+        rows
+    }
+}
+
+impl fmt::Display for PlacementReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let PlacementSpec { partitions, replication_factor: replicas, .. } = self.spec;
+        writeln!(
+            f,
+            "{} topic(s) with {partitions} partition(s) of {replicas} replica(s)",
+            self.topics
+        )?;
+        writeln!(f, "█ within the fair share   ▒ above it   · missing")?;
+
+        let increase = |increase: &Option<LeaderIncrease>| match increase {
+            Some(LeaderIncrease { broker, before, added, .. }) => {
+                format!("broker {broker} leads {before} + {added}")
+            }
+            None => "no replica takes over".to_owned(),
+        };
+        let loss = |placer: &PlacerReport| match 100.0 * placer.loss_probability {
+            percent @ ..0.1 => format!("data loss: {percent:.1e} %"),
+            percent => format!("data loss: {percent:.1} %"),
+        };
+
+        let mut rows = self.chart("Replicas", |broker| (broker.replicas, broker.fair_replicas));
+        rows.extend(self.chart("Leaders", |broker| (broker.leaders, broker.fair_leaders)));
+        rows.extend([
+            Vec::new(),
+            self.row("A broker fails", |placer| increase(&placer.broker_failure)),
+            self.row("A rack fails", |placer| increase(&placer.rack_failure)),
+            self.row("Replica sets", |placer| placer.replica_sets.to_string()),
+            self.row(&format!("{replicas} broker(s) lost"), loss),
+            self.row("Time of a call", |placer| format!("{:.1?}", placer.call_time)),
+        ]);
+
+        let width = |column| {
+            rows.iter()
+                .filter_map(|row| row.get(column))
+                .map(|cell: &String| cell.chars().count())
+                .max()
+        };
+        let widths = Vec::from_iter((0..).map_while(width));
+        for row in &rows {
+            let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}   "));
+            writeln!(f, "{}", String::from_iter(cells).trim_end())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,207 @@
+//! Sound placers of different designs pass the suite, with and without labels.
+
+use std::collections::BTreeMap;
+
+use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
+use quorate_placement::{
+    LabelPlacer, PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber,
+    UsableBroker,
+};
+use quorate_types::{NodeId, Rng};
+
+use super::check_with_proptest;
+
+type PlacementResult = Result<Vec<Vec<NodeId>>, PlacementError>;
+
+/// Runs a placer on the brokers that have the label `disk=ssd`.
+pub struct SsdOnly<'a>(pub &'a dyn ReplicaPlacer);
+
+pub fn ssd_suite() -> PlacerSuite {
+    PlacerSuite::new().label("disk", &["ssd", "hdd"])
+}
+
+impl ReplicaPlacer for SsdOnly<'_> {
+    fn place(
+        &self,
+        rng: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        brokers: &[UsableBroker],
+    ) -> PlacementResult {
+        let mut ssds = brokers.to_vec();
+        ssds.retain(|broker| broker.label("disk") == Some("ssd"));
+        self.0.place(rng, topic, spec, &ssds).map_err(|error| error.among("brokers with SSDs"))
+    }
+
+    fn check_rules(
+        &self,
+        _: &dyn TopicDescriber,
+        replicas: &[&UsableBroker],
+    ) -> Option<RuleViolations> {
+        let mut violations = RuleViolations::with_rack_spread();
+        for broker in replicas.iter().filter(|broker| broker.label("disk") != Some("ssd")) {
+            violations.add(format_args!("Broker {} has no SSD.", broker.id));
+        }
+        Some(violations)
+    }
+}
+
+/// A broker that could get the next replica, with the load of the replicas so far.
+pub struct Candidate<'a> {
+    pub broker: &'a UsableBroker,
+    pub partition: i32,
+    pub is_leader: bool,
+}
+
+/// Spreads each partition over the racks, and prefers unfenced brokers. Otherwise the candidate
+/// with the lowest score gets the replica, and then the one with the lowest id.
+pub fn place_by_score<S: Ord>(
+    spec: PlacementSpec,
+    brokers: &[UsableBroker],
+    mut score: impl FnMut(Candidate<'_>) -> S,
+) -> PlacementResult {
+    let replicas = spec.validate(brokers)?;
+    let mut brokers = brokers.to_vec();
+    brokers.sort_by_key(|broker| broker.id);
+    let rack_numbers = BTreeMap::from_iter(brokers.iter().map(|broker| &broker.rack).zip(0..));
+    let racks: Vec<usize> = brokers.iter().map(|broker| rack_numbers[&broker.rack]).collect();
+
+    let mut placed = Vec::new();
+    for partition in spec.start_partition..spec.start_partition + spec.partitions {
+        let mut rack_counts = vec![0; brokers.len()];
+        let mut free = Vec::from_iter(0..brokers.len());
+        let mut ids = Vec::new();
+        while ids.len() < replicas {
+            let is_leader = ids.is_empty();
+            let best = (0..free.len()).min_by_key(|at| {
+                let broker = &brokers[free[*at]];
+                let score = score(Candidate { broker, partition, is_leader });
+                (rack_counts[racks[free[*at]]], broker.fenced, score)
+            });
+
+            let chosen = free.remove(best.unwrap());
+            rack_counts[racks[chosen]] += 1;
+            brokers[chosen].replica_count += 1;
+            brokers[chosen].leader_count += usize::from(is_leader);
+            ids.push(brokers[chosen].id);
+        }
+        placed.push(ids);
+    }
+    Ok(placed)
+}
+
+pub fn mix(hash: u64, value: u64) -> u64 {
+    Rng::new(hash ^ value).next_u64()
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Design {
+    LeastLoaded,
+    Rendezvous,
+    Random,
+    Copysets,
+}
+
+impl ReplicaPlacer for Design {
+    fn place(
+        &self,
+        rng: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        brokers: &[UsableBroker],
+    ) -> PlacementResult {
+        match self {
+            Design::LeastLoaded => {
+                place_by_score(spec, brokers, |Candidate { broker, is_leader, .. }| {
+                    let count = if is_leader { broker.leader_count } else { broker.replica_count };
+                    (count * 1_000_000 / broker.weight.max(1) as usize, rng.next_u64())
+                })
+            }
+            Design::Rendezvous => {
+                let name = topic.name().bytes().map(u64::from).fold(0, mix);
+                place_by_score(spec, brokers, |Candidate { broker, partition, .. }| {
+                    mix(name, (partition as u64) << 32 | broker.id.0 as u64)
+                })
+            }
+            Design::Random => place_by_score(spec, brokers, |_| rng.next_u64()),
+            Design::Copysets => place_in_copysets(rng, spec, brokers),
+        }
+    }
+}
+
+/// The brokers of each rack stand in a circle. A partition takes those at the same angle of all
+/// circles, so there are few sets of replicas.
+fn place_in_copysets(
+    rng: &mut Rng,
+    spec: PlacementSpec,
+    brokers: &[UsableBroker],
+) -> PlacementResult {
+    const ANGLES: usize = 1 << 20;
+
+    let replicas = spec.validate(brokers)?;
+    let mut by_rack: BTreeMap<_, [Vec<NodeId>; 2]> = BTreeMap::new();
+    for broker in brokers {
+        by_rack.entry(&broker.rack).or_default()[usize::from(broker.fenced)].push(broker.id);
+    }
+    let mut racks = Vec::from_iter(by_rack.into_values());
+    racks.iter_mut().flatten().for_each(|ids| ids.sort());
+
+    let place_partition = |_| {
+        let angle = rng.index(ANGLES);
+        rng.shuffle(&mut racks);
+        racks.sort_by_key(|[unfenced, _]| unfenced.is_empty());
+
+        let nth = |[unfenced, fenced]: &[Vec<NodeId>; 2], round: usize| match unfenced.len() {
+            size if round < size => Some(unfenced[(angle * size / ANGLES + round) % size]),
+            size => fenced.get(round - size).copied(),
+        };
+        let rounds = (0..).flat_map(|round| racks.iter().filter_map(move |rack| nth(rack, round)));
+        rounds.take(replicas).collect()
+    };
+    Ok((0..spec.partitions).map(place_partition).collect())
+}
+
+fn for_each_sound_placer(check: impl Fn(&str, PlacerSuite, &dyn ReplicaPlacer)) {
+    type Adapt = fn(PlacerSuite) -> PlacerSuite;
+    let with_weights: Adapt = |suite| suite.weights(&[100, 300]);
+    let placers: [(&str, &dyn ReplicaPlacer, Adapt); 6] = [
+        ("built in", &LabelPlacer, |suite| suite),
+        ("built in, with weights", &LabelPlacer, with_weights),
+        ("least loaded", &Design::LeastLoaded, with_weights),
+        ("rendezvous", &Design::Rendezvous, |suite| suite),
+        ("random", &Design::Random, |suite| suite),
+        ("copysets", &Design::Copysets, |suite| suite.without(PlacerProperty::FollowerSpread)),
+    ];
+    for (name, placer, adapt) in placers {
+        check(name, adapt(PlacerSuite::new()), placer);
+        check(name, adapt(ssd_suite()), &SsdOnly(placer));
+    }
+}
+
+#[test]
+fn sound_placers_pass() {
+    for_each_sound_placer(|name, suite, placer| assert_eq!(suite.check(placer), Ok(()), "{name}"));
+}
+
+#[test]
+#[ignore = "takes minutes with optimization"]
+fn sound_placers_pass_with_100_seeds_and_with_proptest() {
+    for_each_sound_placer(|name, suite, placer| {
+        println!("{name}");
+        assert_eq!(check_with_proptest(&suite, placer), Ok(()), "{name}");
+        assert_eq!(suite.seeds(100).check(placer), Ok(()), "{name}");
+    });
+}
+
+#[test]
+fn copysets_do_not_spread_followers() {
+    let violation = PlacerSuite::new().check(&Design::Copysets).unwrap_err();
+    assert_eq!(violation.property, PlacerProperty::FollowerSpread, "{violation}");
+}
+
+#[test]
+fn the_placer_of_the_readme_passes_by_both_routes() {
+    let placer = SsdOnly(&quorate_placement::StripedPlacer);
+    ssd_suite().check(&placer).unwrap();
+    check_with_proptest(&ssd_suite(), &placer).unwrap();
+}
