@@ -28,8 +28,8 @@ const TOLERANCE: f64 = 0.25;
 /// A fair random placer exceeds this [`surprise`] about once in a billion comparisons.
 const MAX_SURPRISE: f64 = 18.0;
 
-/// Of the partitions of each leader, a broker must follow this fraction of its share.
-const MIN_FOLLOWER_FRACTION: f64 = 0.25;
+/// Of the partitions of each leader, a broker may follow so many times more or less than its share.
+const FOLLOWER_TOLERANCE: f64 = 4.0;
 
 /// The replicas of many partitions. A broker is an index into `brokers`.
 pub(super) struct Distribution<'a> {
@@ -149,10 +149,14 @@ impl<'a> Distribution<'a> {
             PlacerProperty::ReplicaBalance => of_replicas(),
             PlacerProperty::LeaderBalance => of_leaders(&held, self.run_length()),
             // The expected replicas count, since a broker may also get those of the fenced broker.
-            PlacerProperty::FencedLeaderBalance => of_leaders(&shares, self.run_length()),
-            PlacerProperty::FollowerSpread => {
-                (0..self.brokers.len()).find_map(|leader| self.find_rare_follower(leader, pool))
+            PlacerProperty::FencedLeaderBalance => {
+                of_leaders(&shares, self.run_length()).or_else(|| {
+                    // With so few unfenced brokers, random draws cannot follow unequal weights.
+                    let has_equal_weights = weights.iter().all(|weight| *weight == weights[0]);
+                    of_replicas().filter(|_| has_equal_weights)
+                })
             }
+            PlacerProperty::FollowerSpread => self.find_uneven_followers(pool),
             _ => of_replicas().or_else(|| of_leaders(&held, 1.0)),
         }
     }
@@ -248,33 +252,51 @@ impl<'a> Distribution<'a> {
         ))
     }
 
-    fn find_rare_follower(&self, leader: usize, pool: &[usize]) -> Option<String> {
+    fn find_uneven_followers(&self, pool: &[usize]) -> Option<String> {
+        // A placer avoids the leader's failure domains, which any label may name. Heavy brokers may
+        // need a replica of every partition, which leaves light ones no partition in common.
+        let traits = |at: &usize| (&self.brokers[*at].labels, self.weight(*at));
+        let max_surprise = MAX_SURPRISE * self.run_length();
+
+        group_by(pool.iter().copied(), traits).iter().find_map(|alike| {
+            (0..self.brokers.len())
+                .find_map(|leader| self.find_follower_outlier(leader, alike, max_surprise))
+        })
+    }
+
+    fn find_follower_outlier(
+        &self,
+        leader: usize,
+        pool: &[usize],
+        max_surprise: f64,
+    ) -> Option<String> {
         let followers = &self.placed.followers[leader];
         if followers.iter().all(|count| *count == 0) {
             return None;
         }
 
-        // A placer avoids the leader's failure domains, which any label may name. Heavy brokers may
-        // need a replica of every partition, which leaves light ones no partition in common.
         let relation = |at: &usize| {
             let broker = &self.brokers[*at];
             let allowed = self.allowed.as_ref().map(|allowed| allowed.followers[leader][*at]);
-            (allowed, broker.rack == self.brokers[leader].rack, &broker.labels, self.weight(*at))
+            (allowed, broker.rack == self.brokers[leader].rack)
         };
 
         let led = self.placed.leaders[leader];
         for candidates in group_by(pool.iter().copied().filter(|at| *at != leader), relation) {
             let total: usize = candidates.iter().map(|at| followers[*at]).sum();
             let share = total as f64 / candidates.len() as f64;
-            let rarest = *candidates.iter().min_by_key(|at| followers[**at])?;
 
-            let count = followers[rarest] as f64;
-            if count < MIN_FOLLOWER_FRACTION * share
-                && surprise(count, share, led as f64) > MAX_SURPRISE * self.run_length()
-            {
+            // In a large cluster the shares are so small that only an excess is improbable.
+            let tolerated = share / FOLLOWER_TOLERANCE..=share * FOLLOWER_TOLERANCE;
+            let outlier = candidates.into_iter().find(|at| {
+                let count = followers[*at] as f64;
+                !tolerated.contains(&count) && surprise(count, share, led as f64) > max_surprise
+            });
+            if let Some(at) = outlier {
+                let count = followers[at];
                 return Some(format!(
                     "broker {} follows {count} of the {led} partitions that broker {} leads; its share is {share:.0}",
-                    self.brokers[rarest].id, self.brokers[leader].id
+                    self.brokers[at].id, self.brokers[leader].id
                 ));
             }
         }

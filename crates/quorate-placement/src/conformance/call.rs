@@ -75,7 +75,7 @@ impl PlacerCall<'_> {
         })
     }
 
-    /// Validates a result, and replaces its ids by indexes into the brokers, which are sorted by id.
+    /// Validates a result, and replaces its ids by indexes into the brokers (sorted by id).
     /// An invalid result counts as a refusal if the suite lacks the violated property.
     pub fn to_indexes(
         self,
@@ -131,7 +131,7 @@ impl PlacerCall<'_> {
         Ok(())
     }
 
-    fn check_valid_result(
+    pub fn check_valid_result(
         &self,
         suite: &PlacerSuite,
         property: PlacerProperty,

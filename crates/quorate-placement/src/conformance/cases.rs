@@ -24,7 +24,7 @@ const MAX_SHRINK_WORK: usize = 200_000;
 const MAX_LISTED_BROKERS: usize = 16;
 
 /// One case in so many is as large as in production.
-pub(super) const LARGE_CASE_INTERVAL: u32 = 12;
+pub(super) const LARGE_CASE_INTERVAL: u32 = 4;
 
 /// Each cluster has its ids below one of these. Placers that choose brokers by id usually expect
 /// small ids, and ids that are derived from addresses are huge.
@@ -207,25 +207,29 @@ impl PlacerSuite {
         (spec, self.random_brokers(rng, count, racks))
     }
 
-    /// A request on the user's own brokers, on hundreds of brokers, or for a long topic.
+    /// A request on the user's own brokers, for a long topic, or on dozens or hundreds of brokers.
     pub(super) fn large_request(&self, rng: &mut Rng) -> (PlacementSpec, Vec<UsableBroker>) {
         let mut spec = PlacementSpec {
             start_partition: 0,
             partitions: 1 + rng.below(8) as i32,
-            replication_factor: 1 + rng.below(5) as i16,
+            replication_factor: 1 + rng.below(7) as i16,
         };
-        if !self.cluster.is_empty() && rng.one_in(3) {
+        if !self.cluster.is_empty() && rng.one_in(8) {
             return (spec, self.cluster.clone());
         }
 
-        if rng.one_in(3) {
+        if rng.one_in(10) {
             spec.start_partition = [0, 300][rng.index(2)];
             spec.partitions = 300 + rng.below(1_200) as i32;
             return (spec, self.random_brokers(rng, 12, 3));
         }
 
-        let count = 100 + rng.below(500);
-        let racks = [0, 3, 100][rng.index(3)];
+        // Dozens of brokers leave a choice among several racks, even if rules exclude most brokers.
+        let (count, racks) = if rng.one_in(4) {
+            (100 + rng.below(500), [0, 3, 100][rng.index(3)])
+        } else {
+            (10 + rng.below(40), 2 + rng.below(5))
+        };
         (spec, self.random_brokers(rng, count, racks))
     }
 
@@ -235,9 +239,12 @@ impl PlacerSuite {
         let id_end = ID_ENDS[rng.index(ID_ENDS.len())].max(2 * count);
         let load_end = LOAD_ENDS[rng.index(LOAD_ENDS.len())];
 
+        // Rack 0 stands for no rack. Some placers use racks only if all brokers have one.
+        let first_rack = rng.below(2).min(racks);
+
         let mut by_id = BTreeMap::new();
         for _ in 0..count {
-            let rack = rng.below(racks + 1);
+            let rack = first_rack + rng.below(racks + 1 - first_rack);
             let fenced = rng.one_in(fenced_one_in);
             let replica_count = if rng.one_in(5) { 0 } else { rng.index(load_end) };
             let mut broker = UsableBroker {

@@ -1,8 +1,8 @@
 //! Checks [`PlacerProperty::LinearCost`]: how the CPU time of a call grows with its input.
 //!
 //! Only the ratio of two times counts, so the verdict is the same on slow and fast machines. With
-//! four times the input, a linear placer takes 4 times as long, a placer that sorts about 5.5 times,
-//! and a quadratic placer up to 16 times.
+//! four times the input, a linear placer takes 4 times as long, a placer that sorts about 5.5
+//! times, and a quadratic placer up to 16 times.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +22,18 @@ const DIVISORS: [usize; 4] = [64, 16, 4, 1];
 
 const MAX_RATIO: f64 = 10.0;
 
+/// A quadratic placer exceeds this ratio at both doublings of the input. A placer that switches to
+/// a slower linear algorithm at some size exceeds it at only one.
+const MAX_DOUBLING_RATIO: f64 = 2.8;
+
 /// Above this ratio, a quick measurement is followed by careful ones.
 const SUSPICIOUS_RATIO: f64 = 7.0;
 
 const QUICK_TIME: Duration = Duration::from_millis(2);
 const CAREFUL_TIME: Duration = Duration::from_millis(20);
-const CAREFUL_ROUNDS: usize = 5;
+
+/// The careful measurements repeat until so many rounds agree.
+const AGREEING_ROUNDS: usize = 5;
 
 impl Runner<'_> {
     /// Returns the placer's refusal if there were no two sizes to compare.
@@ -53,27 +59,39 @@ impl Runner<'_> {
             if let Some((smaller, smaller_time)) = previous.replace((case.clone(), time)) {
                 has_compared = true;
                 if time.div_duration_f64(smaller_time) > SUSPICIOUS_RATIO {
-                    self.compare_carefully(smaller, case)?;
+                    let middle = Arc::new(reduce(workload, largest, 2 * divisor));
+                    self.compare_carefully([smaller, middle, case])?;
                 }
             }
         }
         Ok(refusal.filter(|_| !has_compared))
     }
 
-    fn compare_carefully(&self, mut small: Arc<Case>, mut large: Arc<Case>) -> Checked {
-        // Other programs can only add time, so the shortest measurement is the best.
-        let mut small_time = Duration::MAX;
-        let mut large_time = Duration::MAX;
-        for _ in 0..CAREFUL_ROUNDS {
-            small_time = small_time.min(self.measure(&mut small, CAREFUL_TIME)?);
-            large_time = large_time.min(self.measure(&mut large, CAREFUL_TIME)?);
+    /// Each case has twice the input of the previous case.
+    fn compare_carefully(&self, mut cases: [Arc<Case>; 3]) -> Checked {
+        // Other programs change the speed of the processor, so only the times of one round are
+        // compared, and the majority of the rounds decides.
+        let mut times = [Duration::ZERO; 3];
+        let mut linear_rounds = 0;
+        let mut quadratic_rounds = 0;
+        while quadratic_rounds < AGREEING_ROUNDS {
+            for (case, time) in cases.iter_mut().zip(&mut times) {
+                *time = self.measure(case, CAREFUL_TIME)?;
+            }
+
+            if is_quadratic(times) {
+                quadratic_rounds += 1;
+            } else {
+                linear_rounds += 1;
+            }
+            if linear_rounds == AGREEING_ROUNDS {
+                return Ok(());
+            }
         }
 
+        let [small, _, large] = cases;
+        let [small_time, _, large_time] = times;
         let ratio = large_time.div_duration_f64(small_time);
-        if ratio <= MAX_RATIO {
-            return Ok(());
-        }
-
         let size = |case: &Case| {
             format!("{} partitions on {} brokers", case.spec.partitions, case.brokers.len())
         };
@@ -104,6 +122,12 @@ impl Runner<'_> {
             }
         }
     }
+}
+
+fn is_quadratic([small, middle, large]: [Duration; 3]) -> bool {
+    large.div_duration_f64(small) > MAX_RATIO
+        && middle.div_duration_f64(small) > MAX_DOUBLING_RATIO
+        && large.div_duration_f64(middle) > MAX_DOUBLING_RATIO
 }
 
 fn reduce(workload: Workload, largest: &Case, divisor: usize) -> Case {

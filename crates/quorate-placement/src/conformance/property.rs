@@ -72,7 +72,7 @@ pub enum PlacerProperty {
     /// topic.
     GrowthBalance,
     /// Recommended: while a broker is fenced, each of the others leads its share of many
-    /// partitions.
+    /// partitions. Brokers of equal weight also share the replicas equally.
     FencedLeaderBalance,
 }
 

@@ -10,10 +10,14 @@ use quorate_types::{Rng, Violation};
 use super::balance::Distribution;
 use super::call::{Checked, PlacerCall, without_panic};
 use super::cases::Case;
-use super::scenarios::{Labeling, Scenario, Workload};
+use super::scenarios::{Scenario, Workload};
 use super::timing::Watchdog;
 use super::{PlacerProperty, PlacerSuite};
 use crate::placer::{PlacementError, ReplicaPlacer};
+
+/// Of a large topic, one partition in so many is checked for its choice of brokers. The step is
+/// prime, so that the sample does not follow a placer's rotation.
+const SAMPLE_STEP: usize = 97;
 
 /// The replicas of partitions, as indexes into the brokers, or the placer's refusal.
 type Placed = Result<Vec<Vec<usize>>, PlacementError>;
@@ -134,21 +138,17 @@ impl Runner<'_> {
         let mut rng = Rng::new(seed);
         let mut open = properties.to_vec();
         let mut result = Ok(());
+        let mut has_failed_uniformly = false;
 
-        for scenario in self.suite.scenarios(properties) {
-            // One uniform labeling that the placer accepts is enough.
-            let mut has_checked_uniform = false;
-            for variant in scenario.variants(self.suite, &mut rng) {
-                if has_checked_uniform && matches!(variant.labeling, Labeling::Uniform(_)) {
-                    continue;
-                }
-                match self.check_scenario(variant, &open, rng.next_u64()) {
-                    Ok(refusal) => has_checked_uniform = refusal.is_none(),
-                    Err(violation) => {
-                        open.retain(|property| *property < violation.property);
-                        result = Err(violation);
-                    }
-                }
+        for group in self.suite.scenario_groups(properties, seed) {
+            // A fault that needs no labels gets the same name as in a suite without labels.
+            if has_failed_uniformly && group[0].has_mixed_labels() {
+                break;
+            }
+            if let Err(violation) = self.check_first_accepted(&group, &open, rng.next_u64()) {
+                open.retain(|property| *property < violation.property);
+                result = Err(violation);
+                has_failed_uniformly |= !group[0].has_mixed_labels();
             }
         }
 
@@ -159,13 +159,11 @@ impl Runner<'_> {
     /// Fails if a property has scenarios, and the placer refuses them all.
     pub fn require_accepted_scenario(&self, property: PlacerProperty) -> Checked {
         let mut refusal = None;
-        for scenario in self.suite.scenarios(&[property]) {
-            for variant in scenario.variants(self.suite, &mut Rng::new(0)) {
-                let (case, _) = variant.first_case(self.suite, self.suite.seed);
-                match self.place(&Arc::new(case))? {
-                    Ok(_) => return Ok(()),
-                    Err(error) => refusal = Some(error),
-                }
+        for scenario in self.suite.scenario_groups(&[property], self.suite.seed).concat() {
+            let (case, _) = scenario.first_case(self.suite, self.suite.seed);
+            match self.place(&Arc::new(case))? {
+                Ok(_) => return Ok(()),
+                Err(error) => refusal = Some(error),
             }
         }
 
@@ -179,8 +177,23 @@ impl Runner<'_> {
         Err(Violation::unchecked(property, details))
     }
 
+    /// Returns whether the placer has accepted one of the scenarios.
+    pub fn check_first_accepted(
+        &self,
+        group: &[Scenario],
+        properties: &[PlacerProperty],
+        seed: u64,
+    ) -> Checked<bool> {
+        for scenario in group {
+            if self.check_scenario(*scenario, properties, seed)?.is_none() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the placer's error if there was nothing to check because the placer refused.
-    pub fn check_scenario(
+    fn check_scenario(
         &self,
         scenario: Scenario,
         properties: &[PlacerProperty],
@@ -205,6 +218,10 @@ impl Runner<'_> {
                 Err(refusal) => return Ok(Some(refusal)),
             };
 
+        if calls == 1 {
+            self.check_choices(&case, &partitions, properties)?;
+        }
+
         let is_even = scenario.is_even(self.suite);
         let checked = self.call(&case, |call| {
             Distribution::new(self.suite, call, &partitions, is_even).check(&shown)
@@ -216,6 +233,25 @@ impl Runner<'_> {
             }
             violation
         })
+    }
+
+    /// Some faults show only late in a large topic, or in a cluster as regular as a scenario's.
+    fn check_choices(
+        &self,
+        case: &Arc<Case>,
+        partitions: &[Vec<usize>],
+        properties: &[PlacerProperty],
+    ) -> Checked {
+        use PlacerProperty::{ObeysRules, RackSpread, UnfencedFirst};
+
+        let ids = |replicas: &Vec<usize>| replicas.iter().map(|at| case.brokers[*at].id).collect();
+        let sample = Vec::from_iter(partitions.iter().rev().step_by(SAMPLE_STEP).map(ids));
+        for property in [ObeysRules, RackSpread, UnfencedFirst] {
+            if properties.contains(&property) {
+                self.call(case, |call| call.check_valid_result(self.suite, property, &sample))?;
+            }
+        }
+        Ok(())
     }
 
     /// Each call gets the loads that the earlier calls have left, and a new or a longer topic.

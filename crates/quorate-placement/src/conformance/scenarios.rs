@@ -11,7 +11,10 @@ use super::{PlacerProperty, PlacerSuite};
 use crate::placer::{PlacementSpec, UsableBroker};
 
 /// A larger cluster is not multiplied by the combinations of labels.
-const MAX_MULTIPLIED_BROKERS: usize = 16;
+const MAX_MULTIPLIED_BROKERS: usize = 24;
+
+/// To save time, a larger cluster gets few partitions for each broker, and only one labeling.
+const MAX_SMALL_CLUSTER_BROKERS: usize = 50;
 
 /// The most partitions that a controller creates in one request.
 const MAX_PARTITIONS: usize = 10_000;
@@ -50,7 +53,7 @@ impl Workload {
 
 /// How the combinations of the suite's labels and weights are given to the brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Labeling {
+enum Labeling {
     /// All brokers have the combination with this index.
     Uniform(usize),
     /// Each rack has one combination, as if the labels named regions.
@@ -71,7 +74,9 @@ pub(super) struct Scenario {
     loads: &'static [usize],
     /// The first id, and the distance to the next.
     ids: (i32, i32),
-    pub labeling: Labeling,
+    /// Whether the first entry of `racks` stands for brokers without a rack.
+    has_unnamed_rack: bool,
+    labeling: Labeling,
 }
 
 const fn scenario(
@@ -85,6 +90,7 @@ const fn scenario(
         replication_factor,
         loads: &[0],
         ids: (0, 1),
+        has_unnamed_rack: false,
         labeling: Labeling::Uniform(0),
     }
 }
@@ -102,7 +108,7 @@ const SCENARIOS: &[Scenario] = {
         scenario(LargeTopic, &[1, 1], 2),
         scenario(LargeTopic, &[4], 3),
         scenario(LargeTopic, &[6], 2),
-        scenario(LargeTopic, &[6], 3),
+        scenario(LargeTopic, &[6], 3).with_unnamed_rack(),
         scenario(LargeTopic, &[2, 2], 2),
         scenario(LargeTopic, &[3, 3], 3),
         scenario(LargeTopic, &[1, 1, 1], 3),
@@ -110,7 +116,11 @@ const SCENARIOS: &[Scenario] = {
         scenario(LargeTopic, &[2, 2, 2], 2),
         scenario(LargeTopic, &[2, 2, 2], 3),
         scenario(LargeTopic, &[3, 3, 3, 3], 3),
+        scenario(LargeTopic, &[3, 3, 3], 5),
         // Uneven racks.
+        scenario(LargeTopic, &[2, 5], 1).with_ids(167_772_161, 1),
+        scenario(LargeTopic, &[5, 2], 3),
+        scenario(LargeTopic, &[4, 2, 2], 2).with_unnamed_rack(),
         scenario(LargeTopic, &[1, 5, 5], 3),
         scenario(LargeTopic, &[6, 2], 2).with_ids(1001, 1),
         scenario(LargeTopic, &[2, 4, 2, 3], 3).with_ids(100, 100),
@@ -118,20 +128,25 @@ const SCENARIOS: &[Scenario] = {
         scenario(LargeTopic, &[6], 2).with_loads(&[300, 200, 0]).with_ids(10, 10),
         scenario(LargeTopic, &[4, 4, 4], 3).with_loads(&[4_000, 0]),
         scenario(LargeTopic, &[4, 4], 2).with_loads(&[70_000, 70_100]).with_ids(2_000_000_000, 256),
+        scenario(LargeTopic, &[3, 6, 6], 3).with_loads(&[900, 0, 900]),
+        scenario(LargeTopic, &[5], 2).with_loads(&[500, 500, 500, 500, 0]),
         // Many racks, and many brokers.
         scenario(LargeTopic, &[2; 18], 3).with_ids(1, 1),
-        scenario(LargeTopic, &[70, 70, 70], 1).with_ids(1001, 1),
+        scenario(LargeTopic, &[1; 70], 2),
+        scenario(LargeTopic, &[90, 90, 90], 2).with_ids(1001, 1),
         // These clusters are small, because each partition needs a call.
         scenario(SmallTopics, &[2], 1),
-        scenario(SmallTopics, &[4], 3),
+        scenario(SmallTopics, &[4], 3).with_unnamed_rack(),
         scenario(SmallTopics, &[2, 2, 2], 2),
         scenario(SmallTopics, &[1, 2, 4], 3).with_ids(100, 100),
         scenario(SmallTopics, &[4], 1).with_loads(&[70_000, 70_100]).with_ids(1001, 1),
         scenario(SmallTopics, &[3, 3], 2).with_loads(&[4_000, 0, 0]),
+        scenario(SmallTopics, &[18, 18], 2),
         scenario(GrowingTopic, &[2], 1),
         scenario(GrowingTopic, &[4], 2),
         scenario(GrowingTopic, &[2, 2], 2),
         scenario(GrowingTopic, &[1, 4], 2).with_loads(&[4_000, 0]).with_ids(100, 100),
+        scenario(GrowingTopic, &[3, 3, 3], 3),
         scenario(Fenced(&[1]), &[4], 1),
         scenario(Fenced(&[0]), &[4], 3),
         scenario(Fenced(&[3]), &[4], 4),
@@ -151,6 +166,14 @@ impl Scenario {
         Scenario { ids: (first, distance), ..self }
     }
 
+    const fn with_unnamed_rack(self) -> Scenario {
+        Scenario { has_unnamed_rack: true, ..self }
+    }
+
+    pub fn has_mixed_labels(&self) -> bool {
+        !matches!(self.labeling, Labeling::Uniform(_))
+    }
+
     /// Whether all racks are equal, and start empty. Only then does the suite expect shares in
     /// proportion to the weights, and compare brokers with different labels.
     pub fn is_even(&self, suite: &PlacerSuite) -> bool {
@@ -163,23 +186,28 @@ impl Scenario {
         !self.racks.is_empty() && has_equal_racks && self.loads == [0] && has_even_labels
     }
 
-    /// This scenario in each labeling, beginning with the uniform ones in a random order.
-    pub fn variants(self, suite: &PlacerSuite, rng: &mut Rng) -> Vec<Scenario> {
-        let combinations = suite.label_combinations().len();
+    /// This scenario in each labeling, grouped as in [`PlacerSuite::scenario_groups`].
+    fn groups(self, combinations: usize, rng: &mut Rng) -> Vec<Vec<Scenario>> {
         if combinations == 1 || self.racks.is_empty() {
-            return vec![self];
+            return vec![vec![self]];
         }
 
-        let mut labelings = Vec::from_iter((0..combinations).map(Labeling::Uniform));
-        rng.shuffle(&mut labelings);
+        let labeled = |labeling| Scenario { labeling, ..self };
+        let mut uniform = Vec::from_iter((0..combinations).map(Labeling::Uniform).map(labeled));
+        rng.shuffle(&mut uniform);
 
         let brokers: usize = self.racks.iter().sum();
         let can_multiply = brokers <= 2 || brokers * combinations <= MAX_MULTIPLIED_BROKERS;
-        labelings.push(if can_multiply { Labeling::Multiplied } else { Labeling::InTurn });
+        let mixed = if can_multiply { Labeling::Multiplied } else { Labeling::InTurn };
+        let mut groups = vec![uniform, vec![labeled(mixed)]];
         if self.racks.len() > 1 {
-            labelings.push(Labeling::ByRack);
+            groups.push(vec![labeled(Labeling::ByRack)]);
         }
-        labelings.into_iter().map(|labeling| Scenario { labeling, ..self }).collect()
+
+        if self.workload == Workload::LargeTopic && brokers > MAX_SMALL_CLUSTER_BROKERS {
+            return vec![groups.concat()];
+        }
+        groups
     }
 
     /// The first call of the placer, and the number of calls. Of timed calls, it is the largest.
@@ -190,7 +218,7 @@ impl Scenario {
             Workload::MoreBrokers => (4, 1),
             Workload::MorePartitions => (MAX_PARTITIONS, 1),
             // Such a sample shows only brokers that get nothing, or twice their share.
-            Workload::LargeTopic if count > 100 => (25 * count, 1),
+            Workload::LargeTopic if count > MAX_SMALL_CLUSTER_BROKERS => (20 * count, 1),
             Workload::LargeTopic | Workload::Fenced(_) => ((600 * count).min(6_000), 1),
             Workload::SmallTopics => (1, (200 * count).clamp(800, 1_200)),
             // A placer may read all existing partitions in each call.
@@ -231,11 +259,12 @@ impl Scenario {
                 Labeling::InTurn => slot..=slot,
             };
             let replica_count = self.loads[slot % self.loads.len()];
+            let has_rack = rack > 0 || !self.has_unnamed_rack;
 
             for index in indexes {
                 brokers.push(UsableBroker {
                     id: NodeId(first_id + id_distance * brokers.len() as i32),
-                    rack: Some(format!("rack-{rack}").into()),
+                    rack: has_rack.then(|| format!("rack-{rack}").into()),
                     fenced: fenced.contains(&position),
                     replica_count,
                     leader_count: replica_count / 3,
@@ -248,8 +277,13 @@ impl Scenario {
 }
 
 impl PlacerSuite {
-    /// The scenarios that show one of these properties.
-    pub(super) fn scenarios(&self, properties: &[PlacerProperty]) -> Vec<Scenario> {
+    /// The scenarios that show one of these properties. The scenarios of a group differ only in
+    /// their labeling, and the first that the placer accepts is checked.
+    pub(super) fn scenario_groups(
+        &self,
+        properties: &[PlacerProperty],
+        seed: u64,
+    ) -> Vec<Vec<Scenario>> {
         let mut scenarios = SCENARIOS.to_vec();
         if !self.cluster.is_empty() {
             let replicas = self.cluster.len().min(3) as i16;
@@ -259,7 +293,15 @@ impl PlacerSuite {
         scenarios.retain(|scenario| {
             scenario.workload.properties().iter().any(|shown| properties.contains(shown))
         });
-        scenarios
+
+        let mut rng = Rng::new(seed);
+        let combinations = self.label_combinations().len();
+        let groups = scenarios.iter().flat_map(|scenario| scenario.groups(combinations, &mut rng));
+        let mut groups = Vec::from_iter(groups);
+
+        // The uniform labelings show most faults, and a short run of proptest ends early.
+        groups.sort_by_key(|group| group[0].has_mixed_labels());
+        groups
     }
 
     pub(super) fn takes_labels_from_cluster(&self) -> bool {
