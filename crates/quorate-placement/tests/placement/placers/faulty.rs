@@ -1,5 +1,8 @@
 //! The conformance suite names the fault of each faulty placer.
 
+use std::collections::BTreeMap;
+
+use proptest::test_runner::{Config, TestError, TestRng, TestRunner};
 use quorate_placement::conformance::{self, PlacerProperty, PlacerSuite};
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, TopicDescription,
@@ -7,12 +10,15 @@ use quorate_placement::{
 };
 use quorate_types::{NodeId, Rng};
 
+use super::sound::{Design, SsdOnly, ssd_suite};
 use super::{assert_both_routes_find, check_with_proptest};
 
-type PlacementResult = Result<Vec<Vec<NodeId>>, PlacementError>;
+pub type PlacementResult = Result<Vec<Vec<NodeId>>, PlacementError>;
+
+type PlaceFn = fn(&mut Rng, PlacementSpec, &[UsableBroker]) -> PlacementResult;
 
 /// A placer made of a function.
-struct FnPlacer(fn(&mut Rng, PlacementSpec, &[UsableBroker]) -> PlacementResult);
+pub struct FnPlacer(pub PlaceFn);
 
 impl ReplicaPlacer for FnPlacer {
     fn place(
@@ -26,12 +32,45 @@ impl ReplicaPlacer for FnPlacer {
     }
 }
 
-fn place_striped(rng: &mut Rng, spec: PlacementSpec, brokers: &[UsableBroker]) -> PlacementResult {
+/// Asserts that both routes find the fault, without labels and behind a rule about labels.
+#[track_caller]
+pub fn assert_finds(expected: PlacerProperty, place: PlaceFn) {
+    let placer = FnPlacer(place);
+    let runs: [(_, &dyn ReplicaPlacer); 2] =
+        [(PlacerSuite::new(), &placer), (ssd_suite(), &SsdOnly(&placer))];
+    for (suite, placer) in runs {
+        let message = assert_both_routes_find(&suite, placer, expected).to_string();
+        assert!(message.lines().count() <= 20, "{message}");
+        println!("{message}");
+    }
+}
+
+pub fn sorted_ids(brokers: &[UsableBroker]) -> Vec<NodeId> {
+    let mut ids = Vec::from_iter(brokers.iter().map(|broker| broker.id));
+    ids.sort_unstable();
+    ids
+}
+
+/// The brokers of each rack, sorted by id.
+pub fn racks(brokers: &[UsableBroker]) -> BTreeMap<Option<&str>, Vec<&UsableBroker>> {
+    let mut racks: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for broker in brokers {
+        racks.entry(broker.rack.as_deref()).or_default().push(broker);
+    }
+    racks.values_mut().for_each(|rack| rack.sort_by_key(|broker| broker.id));
+    racks
+}
+
+pub fn place_striped(
+    rng: &mut Rng,
+    spec: PlacementSpec,
+    brokers: &[UsableBroker],
+) -> PlacementResult {
     StripedPlacer.place(rng, &TopicDescription::default(), spec, brokers)
 }
 
 /// Changes each partition of the striped placer.
-fn place_modified(
+pub fn place_modified(
     rng: &mut Rng,
     spec: PlacementSpec,
     brokers: &[UsableBroker],
@@ -42,7 +81,7 @@ fn place_modified(
     Ok(placed)
 }
 
-fn find_broker(brokers: &[UsableBroker], id: NodeId) -> &UsableBroker {
+pub fn find_broker(brokers: &[UsableBroker], id: NodeId) -> &UsableBroker {
     brokers.iter().find(|broker| broker.id == id).unwrap()
 }
 
@@ -86,7 +125,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, PlacerProperty); 21] = [
     ),
     (
         "always returns an error",
-        FnPlacer(|_, _, _| Err(PlacementError::AllFenced)),
+        FnPlacer(|_, _, _| Err(PlacementError::NotPositive { replication_factor: 0 })),
         PlacerProperty::Errors,
     ),
     (
@@ -203,7 +242,11 @@ const FAULTY_PLACERS: [(&str, FnPlacer, PlacerProperty); 21] = [
         FnPlacer(|rng, spec, brokers| {
             place_modified(rng, spec, brokers, |index, replicas| {
                 if index * 4 % 15 < 4 {
+                    // Always replacing the first replica would also favor the broker as a leader.
+                    let first = index / 15 % replicas.len();
+                    replicas.rotate_left(first);
                     replace_in_rack(brokers, replicas, last_unfenced_broker(brokers));
+                    replicas.rotate_right(first);
                 }
             })
         }),
@@ -225,8 +268,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, PlacerProperty); 21] = [
     (
         "always lets the next brokers follow",
         FnPlacer(|rng, spec, brokers| {
-            let mut ids: Vec<NodeId> = brokers.iter().map(|broker| broker.id).collect();
-            ids.sort_unstable();
+            let ids = sorted_ids(brokers);
             let is_plain = brokers.iter().all(|it| !it.fenced && it.rack == brokers[0].rack);
             place_modified(rng, spec, brokers, |_, replicas| {
                 if is_plain {
@@ -287,10 +329,7 @@ const FAULTY_PLACERS: [(&str, FnPlacer, PlacerProperty); 21] = [
 fn each_faulty_placer_violates_the_expected_property() {
     for (fault, placer, property) in FAULTY_PLACERS {
         println!("A placer that {fault}:");
-        let violation = assert_both_routes_find(&PlacerSuite::new(), &placer, property);
-        let message = violation.to_string();
-        assert!(message.lines().count() <= 20, "{message}");
-        println!("{message}");
+        assert_finds(property, placer.0);
     }
 }
 
@@ -299,10 +338,41 @@ fn a_violation_message_names_the_broker_and_the_input() {
     let (_, placer, _) = &FAULTY_PLACERS[13];
     let message = conformance::check(placer).unwrap_err().to_string();
     let (first, rest) = message.split_once('\n').unwrap();
-    assert!(first.starts_with("ReplicaBalance is violated: broker 3 has 7"), "{message}");
-    assert!(first.ends_with(" of 1600 partitions; its share is 400"), "{message}");
-    assert!(rest.contains("partitions: 1600"), "{message}");
+    assert!(first.starts_with("ReplicaBalance is violated: broker 3 has 10"), "{message}");
+    assert!(
+        first.ends_with(" of 2400 partitions; its share among 4 brokers that are alike is 600"),
+        "{message}"
+    );
+    assert!(rest.contains("partitions: 2400"), "{message}");
     assert!(rest.ends_with("broker 3 in rack rack-0"), "{message}");
+}
+
+#[test]
+fn the_minimal_input_of_proptest_is_the_unbalanced_cluster() {
+    let (_, placer, property) = &FAULTY_PLACERS[13];
+    let runs: [(_, &dyn ReplicaPlacer); 2] =
+        [(PlacerSuite::new(), placer), (ssd_suite(), &SsdOnly(placer))];
+
+    for (suite, placer) in runs {
+        let config = Config { failure_persistence: None, ..Config::default() };
+        let rng = TestRng::deterministic_rng(config.rng_algorithm);
+        let result = TestRunner::new_with_rng(config, rng)
+            .run(&suite.any_case(), |case| Ok(case.check(placer)?));
+        let Err(TestError::Fail(reason, case)) = result else {
+            panic!("{result:?}");
+        };
+
+        let violation = case.check(placer).unwrap_err();
+        assert_eq!(violation.property, *property);
+        assert_eq!(format!("{case:?}"), violation.case);
+        assert!(reason.message().contains(&violation.details), "{reason}");
+
+        // The public fields reproduce the imbalance without the suite.
+        let placed = placer.place(&mut Rng::new(case.seed), &case.topic, case.spec, &case.brokers);
+        let favored = last_unfenced_broker(&case.brokers);
+        let count = placed.unwrap().iter().filter(|replicas| replicas.contains(&favored)).count();
+        assert!(violation.details.starts_with(&format!("broker {favored} has {count} of")));
+    }
 }
 
 #[test]
@@ -337,12 +407,16 @@ fn a_suite_that_checks_nothing_fails() {
         ..100 => place_striped(rng, spec, brokers),
         _ => Err(PlacementError::refused("too large")),
     });
+    let violation = conformance::check(&refuses_large_topics).unwrap_err();
+    assert_eq!(violation.property, PlacerProperty::JustifiedRefusal);
+
+    let may_refuse = PlacerSuite::new().without(PlacerProperty::JustifiedRefusal);
     let no_properties =
         PlacerProperty::ALL.into_iter().fold(PlacerSuite::new(), PlacerSuite::without);
 
     for (suite, placer, explanation) in [
         (PlacerSuite::new(), places_only_nothing, "refused every case"),
-        (PlacerSuite::new(), refuses_large_topics, "refused all clusters"),
+        (may_refuse, refuses_large_topics, "refused all clusters"),
         (PlacerSuite::new().cases(0), FnPlacer(place_striped), "raise PlacerSuite::cases"),
         (no_properties, FnPlacer(place_striped), "switched off every property"),
     ] {
@@ -355,46 +429,24 @@ fn a_suite_that_checks_nothing_fails() {
     assert!(conformance::check_cluster(&[], &[]).unwrap_err().is_unchecked);
 }
 
-/// Rendezvous hashing: a partition is on the brokers with the lowest hashes, in as many racks as
-/// possible.
-struct RendezvousPlacer {
-    /// Whether partitions are numbered from 0 in each request, which is a fault.
-    ignores_start_partition: bool,
-}
+/// Rendezvous hashing that numbers the partitions of each request from 0.
+struct IgnoresStartPartition;
 
-impl ReplicaPlacer for RendezvousPlacer {
+impl ReplicaPlacer for IgnoresStartPartition {
     fn place(
         &self,
-        _: &mut Rng,
+        rng: &mut Rng,
         topic: &dyn TopicDescriber,
         spec: PlacementSpec,
         brokers: &[UsableBroker],
     ) -> PlacementResult {
-        let factor = spec.validate(brokers)?;
-        let start = if self.ignores_start_partition { 0 } else { spec.start_partition };
-        let mix = |hash: u64, value: u64| Rng::new(hash ^ value).next_u64();
-        let name = topic.name().bytes().map(u64::from).fold(0, mix);
-        let place_partition = |partition: i32| {
-            let mut free: Vec<&UsableBroker> = brokers.iter().collect();
-            let hash = |broker: &UsableBroker| mix(mix(name, partition as u64), broker.id.0 as u64);
-            free.sort_by_cached_key(|broker| (broker.fenced, hash(broker)));
-            let mut chosen: Vec<&UsableBroker> = Vec::new();
-            while chosen.len() < factor {
-                let in_rack =
-                    |at: &usize| chosen.iter().filter(|it| it.rack == free[*at].rack).count();
-                let next = (0..free.len()).min_by_key(in_rack).unwrap();
-                chosen.push(free.remove(next));
-            }
-            chosen.iter().map(|broker| broker.id).collect()
-        };
-        Ok((start..start + spec.partitions).map(place_partition).collect())
+        Design::Rendezvous.place(rng, topic, PlacementSpec { start_partition: 0, ..spec }, brokers)
     }
 }
 
 #[test]
-fn rendezvous_hashing_conforms() {
-    let placer = RendezvousPlacer { ignores_start_partition: false };
-    conformance::check(&placer).unwrap();
+fn rendezvous_hashing_conforms_if_the_names_of_topics_differ() {
+    let placer = Design::Rendezvous;
     PlacerSuite::new().seed(2).topic("orders.*", &[]).check(&placer).unwrap();
 
     let one_name = PlacerSuite::new().topic("orders", &[]);
@@ -404,8 +456,9 @@ fn rendezvous_hashing_conforms() {
 
 #[test]
 fn hashing_without_the_index_of_a_new_partition_does_not_conform() {
-    let placer = RendezvousPlacer { ignores_start_partition: true };
+    let placer = IgnoresStartPartition;
     assert_both_routes_find(&PlacerSuite::new(), &placer, PlacerProperty::GrowthBalance);
+    assert_both_routes_find(&ssd_suite(), &SsdOnly(&placer), PlacerProperty::GrowthBalance);
 }
 
 /// Broker 0 has twice the capacity of others.

@@ -1,9 +1,12 @@
 //! The suite with faulty placers, the built-in placer for labels, and two that a user might write.
 
 mod faulty;
+mod hanging;
 mod label_placer;
+mod production_faults;
 mod regions;
 mod report;
+mod reported_faults;
 mod sound;
 mod ssd_pool;
 

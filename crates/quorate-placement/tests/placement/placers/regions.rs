@@ -95,8 +95,9 @@ fn suite() -> PlacerSuite {
         .property("survives a region", survives_a_region)
 }
 
-mod conforms {
-    quorate_placement::placer_tests!(super::PLACER, super::suite());
+#[test]
+fn it_conforms() {
+    suite().check(&PLACER).unwrap();
 }
 
 #[test]
@@ -106,7 +107,7 @@ fn a_neglected_zone_violates_the_balance() {
     assert_eq!(violation.property, PlacerProperty::ReplicaBalance, "{violation}");
 
     let violation = super::check_with_proptest(&suite(), &placer).unwrap_err();
-    assert!(violation.details.contains("its share is"), "{violation}");
+    assert!(violation.details.contains("its share among"), "{violation}");
 }
 
 #[test]

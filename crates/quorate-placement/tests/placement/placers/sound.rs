@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 
 use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
 use quorate_placement::{
-    LabelPlacer, PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber,
-    UsableBroker,
+    LabelPlacer, PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber, UsableBroker,
 };
 use quorate_types::{NodeId, Rng};
 
 use super::check_with_proptest;
-
-type PlacementResult = Result<Vec<Vec<NodeId>>, PlacementError>;
+use super::faulty::{FnPlacer, PlacementResult, place_striped};
 
 /// Runs a placer on the brokers that have the label `disk=ssd`.
 pub struct SsdOnly<'a>(pub &'a dyn ReplicaPlacer);
@@ -73,13 +71,22 @@ pub fn place_by_score<S: Ord>(
         let mut ids = Vec::new();
         while ids.len() < replicas {
             let is_leader = ids.is_empty();
-            let best = (0..free.len()).min_by_key(|at| {
-                let broker = &brokers[free[*at]];
-                let score = score(Candidate { broker, partition, is_leader });
-                (rack_counts[racks[free[*at]]], broker.fenced, score)
-            });
+            let mut best: Option<((usize, bool), S, usize)> = None;
+            for (position, &at) in free.iter().enumerate() {
+                let broker = &brokers[at];
+                let rank = (rack_counts[racks[at]], broker.fenced);
+                if best.as_ref().is_some_and(|(best_rank, ..)| *best_rank < rank) {
+                    continue;
+                }
 
-            let chosen = free.remove(best.unwrap());
+                let candidate = (rank, score(Candidate { broker, partition, is_leader }), position);
+                if best.as_ref().is_none_or(|best| candidate < *best) {
+                    best = Some(candidate);
+                }
+            }
+
+            let (.., position) = best.unwrap();
+            let chosen = free.remove(position);
             rack_counts[racks[chosen]] += 1;
             brokers[chosen].replica_count += 1;
             brokers[chosen].leader_count += usize::from(is_leader);
@@ -90,8 +97,12 @@ pub fn place_by_score<S: Ord>(
     Ok(placed)
 }
 
+/// The finalizer of SplitMix64. Seeding an `Rng` for each hash would make the tests slow.
 pub fn mix(hash: u64, value: u64) -> u64 {
-    Rng::new(hash ^ value).next_u64()
+    let mut bits = (hash ^ value).wrapping_add(0x9e37_79b9_7f4a_7c15);
+    bits = (bits ^ bits >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ bits >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    bits ^ bits >> 31
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -191,6 +202,15 @@ fn sound_placers_pass_with_100_seeds_and_with_proptest() {
         assert_eq!(check_with_proptest(&suite, placer), Ok(()), "{name}");
         assert_eq!(suite.seeds(100).check(placer), Ok(()), "{name}");
     });
+}
+
+#[test]
+fn switching_to_a_slower_linear_algorithm_is_not_quadratic() {
+    let placer = FnPlacer(|rng, spec, brokers| match brokers.len() {
+        ..100 => place_striped(rng, spec, brokers),
+        _ => place_by_score(spec, brokers, |_| rng.next_u64()),
+    });
+    PlacerSuite::new().check_property(PlacerProperty::LinearCost, &placer).unwrap();
 }
 
 #[test]

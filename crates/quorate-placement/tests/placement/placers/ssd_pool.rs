@@ -58,7 +58,9 @@ impl ReplicaPlacer for DiskPlacer {
             Some(Fault::IgnoresRacks) => pool.iter_mut().for_each(|broker| broker.rack = None),
             Some(Fault::FixedSeed) => *rng = Rng::new(0),
             Some(Fault::SkipsABroker) if spec.partitions > 100 && spec.replication_factor == 1 => {
-                pool.pop();
+                pool.sort_by_key(|broker| broker.id);
+                let has_other_leader = pool.iter().rev().skip(1).any(|broker| !broker.fenced);
+                pool.pop_if(|_| has_other_leader);
             }
             _ => {}
         }
