@@ -119,6 +119,7 @@
 //! | `tls` | the module `tls`, and `ControllerSpec::with_tls_files` |
 //! | `properties` | Kafka's properties files: the module `settings`, and `from_properties` of the specs |
 //! | `http` | probes, metrics and a status page: `ControllerSpec::with_http_server` |
+//! | `serde` | serialization of ids, such as a `TopicId` in the request of a manager |
 //! | `test-util` | helpers for your tests, such as `manager::ManagerHarness` |
 //! | `conformance` | test suites for your implementations of the traits |
 //!

@@ -173,8 +173,8 @@ impl Tx<'_> {
         Ok(table.get(self.image(), key)?)
     }
 
-    /// Sets the value of a key, which then belongs to no topic. It writes nothing if that changes
-    /// nothing.
+    /// Sets the value of a key. An entry that [belongs to a topic](Self::put_for_topic) still does
+    /// afterwards; to detach the entry, remove it first. It writes nothing if nothing changes.
     ///
     /// # Errors
     /// If the entry cannot be encoded or is too large, or the cluster has not enabled tables.
@@ -184,7 +184,14 @@ impl Tx<'_> {
         V: Serialize + DeserializeOwned,
         Q: Serialize + ?Sized,
     {
-        self.write_entry(table.put_record(None, key, value)?)
+        let mut record = table.put_record(None, key, value)?;
+
+        // A detached entry would outlive its topic, and make the next create look like a retry.
+        let current = self.image().tables().get(&record.table, &record.key);
+        if let Some(topic) = current.and_then(|entry| entry.topic) {
+            record.topic_id = topic.0;
+        }
+        self.write_entry(record)
     }
 
     /// Like [`put`](Self::put), for an entry that is deleted together with `topic`.

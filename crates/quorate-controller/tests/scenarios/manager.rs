@@ -512,6 +512,25 @@ fn a_failing_tick_writes_nothing_backs_off_and_does_not_stop_fencing() {
 }
 
 #[test]
+fn an_updated_entry_is_still_deleted_with_its_topic() {
+    let mut cluster = harness(|tx, request| {
+        match request {
+            "create" => return create(tx, "a"),
+            "update" => tx.put(NOTES, "a", &"updated".to_owned())?,
+            "delete" => tx.delete_topic(tx.image().topics().by_name("a").unwrap().id())?,
+            _ => {}
+        }
+        Ok(String::new())
+    });
+
+    for (request, note) in [("create", Some("new")), ("update", Some("updated")), ("delete", None)]
+    {
+        call(&mut cluster, request).unwrap();
+        assert_eq!(NOTES.get(cluster.image(), "a").unwrap().as_deref(), note);
+    }
+}
+
+#[test]
 fn a_tick_without_a_pause_leaves_time_for_requests() {
     let count_ticks = script(|tx, request| {
         let ticks = tx.leader_state::<usize>();
