@@ -7,12 +7,10 @@
 //! The placer declares its preference as a rule. So a rebalance keeps the leaders at home, and the
 //! conformance suite does not expect leaders in other racks.
 
-use std::collections::BTreeMap;
-
 use quorate_placement::conformance::{self, PlacerSuite};
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
-    TopicDescription, UsableBroker,
+    UsableBroker,
 };
 use quorate_types::{NodeId, Rng};
 
@@ -22,13 +20,11 @@ struct HomeRackPlacer {
     home: &'static str,
 }
 
-/// How many partitions a broker leads and has replicas of, and its random rank among equally loaded
-/// brokers.
-#[derive(Clone, Copy, Default)]
-struct Load {
+/// A broker, with the leaders and replicas that it has got in this call.
+struct Load<'a> {
+    broker: &'a UsableBroker,
     leaders: usize,
     replicas: usize,
-    tie_breaker: usize,
 }
 
 impl ReplicaPlacer for HomeRackPlacer {
@@ -42,28 +38,15 @@ impl ReplicaPlacer for HomeRackPlacer {
         let replicas = spec.validate(brokers)?;
 
         // Sorted by id, so the result does not depend on the order of `brokers`.
-        let mut loads: BTreeMap<NodeId, Load> =
-            brokers.iter().map(|broker| (broker.id, Load::default())).collect();
+        let mut loads: Vec<Load<'_>> =
+            brokers.iter().map(|broker| Load { broker, leaders: 0, replicas: 0 }).collect();
+        loads.sort_by_key(|load| load.broker.id);
 
         let mut placed = Vec::new();
         for _ in 0..spec.partitions {
-            shuffle_tie_breakers(rng, &mut loads);
-            let mut partition: Vec<NodeId> = Vec::new();
-            while partition.len() < replicas {
-                let free = brokers.iter().filter(|broker| !partition.contains(&broker.id));
-                let next = free
-                    .min_by_key(|broker| self.cost(broker, loads[&broker.id], &partition, brokers));
-                let Some(next) = next else { break };
-
-                if let Some(load) = loads.get_mut(&next.id) {
-                    if partition.is_empty() {
-                        load.leaders += 1;
-                    }
-                    load.replicas += 1;
-                }
-                partition.push(next.id);
-            }
-            placed.push(partition);
+            // Chance decides between equal brokers, or they would always share their partitions.
+            rng.shuffle(&mut loads);
+            placed.push(self.place_partition(&mut loads, replicas));
         }
         Ok(placed)
     }
@@ -85,48 +68,45 @@ impl ReplicaPlacer for HomeRackPlacer {
 }
 
 impl HomeRackPlacer {
-    /// The cost of placing the next replica on a broker, with the most important criterion first.
-    fn cost(
-        &self,
-        broker: &UsableBroker,
-        load: Load,
-        partition: &[NodeId],
-        brokers: &[UsableBroker],
-    ) -> impl Ord + use<> {
-        let is_leader = partition.is_empty();
-        let is_elsewhere = broker.rack.as_deref() != Some(self.home);
-        let replicas_in_rack = brokers
-            .iter()
-            .filter(|other| other.rack == broker.rack && partition.contains(&other.id))
-            .count();
-        let load_count = if is_leader { load.leaders } else { load.replicas };
+    fn place_partition(&self, loads: &mut [Load<'_>], replicas: usize) -> Vec<NodeId> {
+        let mut chosen: Vec<&UsableBroker> = Vec::new();
+        while chosen.len() < replicas {
+            let is_free = |id| chosen.iter().all(|broker| broker.id != id);
+            let free = loads.iter_mut().filter(|load| is_free(load.broker.id));
+            let Some(next) = free.min_by_key(|load| self.cost(load, &chosen)) else { break };
 
-        (
-            is_leader && broker.fenced,
-            is_leader && is_elsewhere,
-            replicas_in_rack,
-            broker.fenced,
-            load_count,
-            load.tie_breaker,
-        )
+            if chosen.is_empty() {
+                next.leaders += 1;
+            }
+            next.replicas += 1;
+            chosen.push(next.broker);
+        }
+        chosen.iter().map(|broker| broker.id).collect()
     }
-}
 
-/// Assigns new random ranks.
-fn shuffle_tie_breakers(rng: &mut Rng, loads: &mut BTreeMap<NodeId, Load>) {
-    let mut ranks: Vec<usize> = (0..loads.len()).collect();
-    rng.shuffle(&mut ranks);
-    for (load, rank) in loads.values_mut().zip(ranks) {
-        load.tie_breaker = rank;
+    /// The cost of placing the next replica on a broker, with the most important criterion first.
+    /// This runs for every broker, so a loop over all brokers here would make the placer quadratic.
+    fn cost(&self, load: &Load<'_>, chosen: &[&UsableBroker]) -> (usize, bool, bool, usize) {
+        let broker = load.broker;
+        if chosen.is_empty() {
+            let is_elsewhere = broker.rack.as_deref() != Some(self.home);
+            return (0, broker.fenced, is_elsewhere, load.leaders);
+        }
+
+        let replicas_in_rack = chosen.iter().filter(|other| other.rack == broker.rack).count();
+        (replicas_in_rack, broker.fenced, false, load.replicas)
     }
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let home_rack = HomeRackPlacer { home: "rack-1" };
-    let brokers: Vec<UsableBroker> =
-        (1..=6).map(|id| UsableBroker::new(id, Some(&format!("rack-{}", (id + 1) / 2)))).collect();
-    print_placement("Kafka's stripes", &StripedPlacer, &brokers)?;
-    print_placement("Leaders at home", &home_rack, &brokers)?;
+    let racks = ["rack-1", "rack-1", "rack-2", "rack-2", "rack-3", "rack-3", "rack-3", "rack-3"];
+    let brokers = (1..).zip(racks).map(|(id, rack)| UsableBroker::new(id, Some(rack)));
+
+    // Each placer creates 20 topics with 12 partitions of 3 replicas.
+    let placers: [(&str, &dyn ReplicaPlacer); 2] =
+        [("Kafka's stripes", &StripedPlacer), ("Leaders at home", &home_rack)];
+    println!("{}", PlacerSuite::new().cluster(brokers).report(&placers, 20, 12, 3)?);
 
     conformance::check(&home_rack)?;
     println!("The placer with leaders at home has all properties of the suite.");
@@ -143,31 +123,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Prints the replicas of a topic's partitions on each broker.
-fn print_placement(
-    name: &str,
-    placer: &dyn ReplicaPlacer,
-    brokers: &[UsableBroker],
-) -> Result<(), PlacementError> {
-    let spec = PlacementSpec { start_partition: 0, partitions: 12, replication_factor: 3 };
-    let topic = TopicDescription::new("orders");
-    let placed = placer.place(&mut Rng::new(42), &topic, spec, brokers)?;
-
-    println!("{name}: 12 partitions, 3 replicas, the leader in brackets\n");
-    println!("             partition");
-    for broker in brokers {
-        let mark = |partition: &Vec<NodeId>| match partition.iter().position(|id| *id == broker.id)
-        {
-            Some(0) => "[#]",
-            Some(_) => " # ",
-            None => " . ",
-        };
-        let row: String = placed.iter().map(mark).collect();
-        let rack = broker.rack.as_deref().unwrap_or("-");
-        println!("  {} {rack}  {row}", broker.id);
-    }
-    println!();
-    Ok(())
+#[test]
+fn it_conforms() {
+    main().unwrap();
 }
 
 #[test]

@@ -279,17 +279,17 @@ mod tests {
         assert_eq!(limit.held_bytes.load(Ordering::Relaxed), 0);
     }
 
-    #[test]
-    fn a_trickle_is_no_progress() {
+    #[tokio::test]
+    async fn a_trickle_is_no_progress() {
         let limit = MemoryLimit::new(Clock::new(), 2_000_000);
         let trickling = limit.add_connection(false);
         let healthy = limit.add_connection(false);
         trickling.add_memory(1_000_000);
         healthy.add_memory(1_000_000);
 
-        std::thread::sleep(SHORT_TIME);
+        tokio::time::sleep(SHORT_TIME).await;
         healthy.record_activity(64 << 10);
-        std::thread::sleep(SHORT_TIME);
+        tokio::time::sleep(SHORT_TIME).await;
         trickling.record_activity(1);
 
         healthy.add_memory(1);

@@ -396,8 +396,10 @@ impl ControllerParts {
         let config = ControllerNodeConfig {
             quorum: self.quorum,
             controller: {
-                let start = std::time::Instant::now();
-                QuorumController::from_config(self.settings).with_clock(move || start.elapsed())
+                let clock = quorate_runtime::Clock::new();
+                let start = clock.mono();
+                QuorumController::from_config(self.settings)
+                    .with_clock(move || clock.mono().since(start))
             },
             engine: EngineConfig::default(),
             registration: ControllerRegistrationConfig { incarnation, listeners: self.listeners },
