@@ -391,16 +391,16 @@ impl ControllerParts {
         self.settings.cluster_id.clone_from(&self.quorum.cluster_id);
         self.cluster_id.get_or_init(|| self.quorum.cluster_id.clone());
 
+        let clock = Clock::new();
+        let start = clock.mono();
+        let controller = QuorumController::from_config(self.settings)
+            .with_clock(move || clock.mono().since(start));
+
         let mut rng = os_seeded_rng();
         let incarnation = IncarnationId(rng.uuid());
         let config = ControllerNodeConfig {
             quorum: self.quorum,
-            controller: {
-                let clock = quorate_runtime::Clock::new();
-                let start = clock.mono();
-                QuorumController::from_config(self.settings)
-                    .with_clock(move || clock.mono().since(start))
-            },
+            controller,
             engine: EngineConfig::default(),
             registration: ControllerRegistrationConfig { incarnation, listeners: self.listeners },
             security: self.security,
