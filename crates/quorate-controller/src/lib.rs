@@ -107,7 +107,9 @@ pub use manager_state::ManagerState;
 pub use plugins::Plugins;
 pub use plugins::policy::{AlterConfigPolicy, CreateTopicPolicy, NewTopic, NewTopicReplicas};
 pub use plugins::timer::PluginTime;
-pub use quorate_config::{ConfigKey, ConfigType, Validator};
+pub use quorate_config::{
+    ConfigKey, ConfigSynonym, ConfigType, ConfigUnit, InvalidConfigValue, UpdateMode, Validator,
+};
 pub use quorum_controller::QuorumController;
 pub use quorum_controller::command::{ControllerCommand, RequestContext};
 pub use quorum_controller::config::{ControllerConfig, DelegationTokenConfig};
