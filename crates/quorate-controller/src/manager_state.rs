@@ -61,6 +61,7 @@ impl ManagerState {
 
     /// Whether unowned shards wait for more workers, because the first one has just started. That
     /// takes up to three seconds.
+    #[cfg(feature = "test-util")]
     pub(crate) fn is_waiting_for_workers(&self) -> bool {
         self.shards.is_cold_start()
     }
