@@ -450,14 +450,13 @@ fn a_tick_that_reconciles_writes_each_change_once() {
         }
         tx.add_partitions("books", 5)?;
         tx.set_topic_config("books", "min.insync.replicas", Some("2"))?;
-        tx.put(NOTES, "books", &"new".to_owned())?;
+        tx.put(NOTES, "books", &"grown".to_owned())?;
         tx.remove(NOTES, "missing")?;
         Ok(String::new())
     });
     call(&mut cluster, "books").unwrap();
 
-    // Three partitions, the configuration, the ELR, and the entry, which no longer belongs to the
-    // topic.
+    // Three partitions, the configuration, the ELR, and the entry.
     let end = cluster.log_end();
     cluster.advance_time(10 * SECOND);
     assert_eq!(cluster.log_end(), end + 6);
