@@ -12,14 +12,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Parser;
-use quorate::broker::replicas::ReplicaStorage;
+use quorate::broker::replicas::{AppendedEntry, PartitionReplica};
 use quorate::metadata::PartitionId;
-use quorate::protocol::batch::UserBatch;
-use quorate::protocol::messages::{FetchRequest, FetchResponse};
+use quorate::protocol::batch::{ProducerSequence, UserBatch};
 use quorate::storage::vfs::Vfs;
-use quorate::types::{ErrorCode, MonoTime, NodeId, Offset, TopicId};
-use quorate_examples::broker::{AppendedBatch, Replicas};
-use quorate_sim::kafka::data::{self, DataStats, Disaster, Replication};
+use quorate::types::{ErrorCode, WallTime};
+use quorate_examples::broker::{AppendedBatch, PartitionLog, Replicas};
+use quorate_sim::kafka::data::{self, ClientWrite, DataStats, Disaster, Replication};
 use quorate_sim::kafka::{RunOptions, RunReport};
 
 /// Optimized for many small allocations.
@@ -29,56 +28,52 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The faults in each history, unless `--steps` names another number.
 const STEPS: u32 = 10;
 
-/// The same [`Replicas`] that the broker's tasks use.
-struct SimulatedReplicas(Replicas);
+/// Runs the same [`Replicas`] that the broker's tasks use, with idempotent producers.
+struct SimulatedReplicas;
 
 impl Replication for SimulatedReplicas {
-    type PendingProduce = AppendedBatch;
+    type Storage = Replicas;
+    type Log = PartitionLog;
 
-    fn new(_: NodeId, files: Arc<dyn Vfs>) -> Self {
+    const IS_IDEMPOTENT: bool = true;
+
+    fn new_storage(files: Arc<dyn Vfs>) -> Replicas {
         // The simulator asks for fetches on its own, so nothing has to wake it.
-        SimulatedReplicas(Replicas::new(files, || {}))
+        Replicas::new(files, || {})
     }
 
-    fn storage(&mut self) -> &mut dyn ReplicaStorage {
-        &mut self.0
+    fn with_replica<T>(
+        replicas: &mut Replicas,
+        id: PartitionId,
+        action: impl FnOnce(&mut PartitionReplica<PartitionLog>) -> T,
+    ) -> Option<T> {
+        Some(action(&mut replicas.get(id).ok()?.lock().replica))
     }
 
-    fn produce(&mut self, id: PartitionId, batch: Bytes) -> Result<AppendedBatch, ErrorCode> {
+    fn append(
+        replicas: &mut Replicas,
+        id: PartitionId,
+        write: ClientWrite,
+    ) -> Result<AppendedEntry, ErrorCode> {
+        // Each three batches have 1, 2 and 3 records.
+        let turn = write.sequence % 3;
+        let base_sequence = write.sequence / 3 * 6 + [0, 1, 3][turn as usize];
+        let producer =
+            ProducerSequence { producer_id: write.client, producer_epoch: 0, base_sequence };
+        let values = vec![Bytes::from("value"); 1 + turn as usize];
+        let batch = UserBatch::encode(Some(producer), WallTime(0), &values);
+        let batch = batch.map_err(|_| ErrorCode::InvalidRecord)?;
+
         // Batches travel without a connection here, so each one may overtake an earlier one.
-        let batch = UserBatch::from_producer(&batch).map_err(|_| ErrorCode::InvalidRecord)?;
-        self.0.get(id)?.lock().produce(&batch, true, true)
+        let AppendedBatch { header, isr } = replicas.get(id)?.lock().produce(&batch, true, true)?;
+        Ok(AppendedEntry { offset: header.base_offset, end: header.end_offset(), isr })
     }
 
-    fn poll_produce(&mut self, batch: &AppendedBatch) -> Option<Result<Offset, ErrorCode>> {
-        match batch.isr.is_committed(batch.header.end_offset()) {
-            Ok(true) => Some(Ok(batch.header.base_offset)),
-            Ok(false) => None,
-            Err(error) => Some(Err(error)),
-        }
-    }
-
-    fn fetch_request(&mut self, leader: NodeId) -> Option<FetchRequest> {
-        self.0.fetch_request(leader)
-    }
-
-    fn handle_fetch(&mut self, now: MonoTime, request: &FetchRequest) -> FetchResponse {
-        self.0.handle_fetch(Some(now), request, |topic, index| {
-            Ok(PartitionId::new(TopicId(topic.topic_id), index))
-        })
-    }
-
-    fn handle_fetch_response(
-        &mut self,
-        leader: NodeId,
-        request: &FetchRequest,
-        response: FetchResponse,
-    ) {
-        self.0.handle_fetch_response(leader, request, &response);
-    }
-
-    fn read_log(&mut self, id: PartitionId) -> Option<(Bytes, Offset)> {
-        self.0.get(id).ok()?.lock().read_all().ok()
+    fn decode(data: &Bytes) -> Option<ClientWrite> {
+        let header = *UserBatch::first(data).ok()??.header();
+        let producer = header.producer?;
+        let sequence = producer.base_sequence / 6 * 3 + header.record_count - 1;
+        Some(ClientWrite { client: producer.producer_id, sequence })
     }
 }
 

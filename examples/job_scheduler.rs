@@ -1,4 +1,11 @@
-//! A job scheduler on three processes: the program of `docs/manager.md`, which explains it.
+//! A job scheduler: a manager (`docs/manager.md`) that assigns jobs to workers without replicas.
+//!
+//! Run `node 1 data/1`, `node 2 data/2` and `node 3 data/3`, then `submit backup 20` and `watch`.
+//! If you kill the process that runs the job, another worker takes the job over.
+//!
+//! A job can run on two workers at once, because a worker that is cut off keeps working. The number
+//! of the attempt is therefore a fencing token: the manager ignores the result of an earlier
+//! attempt. Pass it to any other system that a job writes to.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate::broker::replicas::{LogEntry, ReplicaLog};
 use quorate::protocol::batch::{BATCH_HEADER_BYTES, UserBatch, UserBatchHeader};
 use quorate::storage::vfs::{OpenMode, Vfs, VfsFile, read_full};
 use quorate::types::{LeaderEpoch, Offset, WallTime};
@@ -72,6 +73,64 @@ impl Summary {
     }
 }
 
+/// Each batch is one entry.
+pub fn log_entry(batch: &UserBatch) -> LogEntry {
+    let header = batch.header();
+    LogEntry {
+        offset: header.base_offset,
+        end: header.end_offset(),
+        epoch: header.leader_epoch,
+        data: batch.bytes().clone(),
+    }
+}
+
+impl ReplicaLog for PartitionLog {
+    fn end(&self) -> Offset {
+        self.summary.end
+    }
+
+    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let mut starts = self.summary.epoch_starts.iter();
+        starts.rfind(|(_, start)| **start <= offset).map(|(epoch, _)| *epoch)
+    }
+
+    fn read(&self, from: Offset, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+        let batches = UserBatch::split(self.read_batches(from, self.end(), max_bytes, true)?);
+        let damaged = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+        batches.map(|batch| Ok(log_entry(&batch.map_err(damaged)?))).collect()
+    }
+
+    fn append(&mut self, entry: LogEntry) -> io::Result<()> {
+        let Ok(Some(header)) = UserBatchHeader::parse(&entry.data) else {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "an entry is not a batch"));
+        };
+        self.file()?.write_at(self.summary.size, &entry.data)?;
+        self.summary.add(&header);
+        Ok(())
+    }
+
+    /// Removes the batch that contains `offset`, and all later ones. This reads the whole file
+    /// again, which is simple but slow; Kafka keeps snapshots of the producers instead.
+    fn truncate(&mut self, offset: Offset) -> io::Result<()> {
+        let Some((position, _)) = self.find_offset(offset)? else {
+            return Ok(());
+        };
+
+        // Cutting at earlier damage would remove committed records from a member of the ISR.
+        let summary = self.summarize(position)?;
+        if summary.size < position {
+            return Err(self.damage_error(summary.size));
+        }
+        self.file()?.truncate(position)?;
+        self.summary = summary;
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.file.as_ref().map_or(Ok(()), |file| file.sync())
+    }
+}
+
 impl PartitionLog {
     /// Opens a log. After a crash it removes the first damaged batch and all later ones.
     ///
@@ -94,17 +153,15 @@ impl PartitionLog {
             if was_closed_cleanly {
                 return Err(log.damage_error(log.summary.size));
             }
-            log.cut_file(log.summary.size)?;
+
+            // Without the sync, a power loss could bring the removed bytes back behind new batches.
+            log.file()?.truncate(log.summary.size)?;
+            log.sync()?;
             let path = log.path.display();
             let lost = length - log.summary.size;
             tracing::warn!("{path}: removed {lost} damaged bytes after offset {}", log.end());
         }
         Ok(log)
-    }
-
-    /// The offset after the last record.
-    pub fn end(&self) -> Offset {
-        self.summary.end
     }
 
     /// The largest timestamp of the records.
@@ -117,61 +174,15 @@ impl PartitionLog {
         self.summary.epoch_starts.keys().next().copied()
     }
 
-    /// The leader epoch of the last record.
-    pub fn last_epoch(&self) -> Option<LeaderEpoch> {
-        self.summary.epoch_starts.keys().next_back().copied()
-    }
-
-    /// The largest epoch up to `epoch` that has records, and the offset after them (KIP-279).
-    pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
-        let mut found = epoch;
-        for (&next, &start) in &self.summary.epoch_starts {
-            if next > epoch {
-                return (found, start);
-            }
-            found = next;
-        }
-        (found, self.end())
-    }
-
     /// The producers of the records.
     pub fn producers(&self) -> &Producers {
         &self.summary.producers
     }
 
-    /// Whether a batch can follow the last one. The compaction of a stock leader leaves gaps.
-    pub fn can_append(&self, batch: &UserBatchHeader) -> bool {
-        self.summary.can_append(batch)
-    }
-
-    /// Appends a batch that has its offset and its leader epoch.
-    pub fn append(&mut self, batch: &UserBatch) -> io::Result<()> {
-        self.file()?.write_at(self.summary.size, batch.bytes())?;
-        self.summary.add(batch.header());
-        Ok(())
-    }
-
-    /// Removes the batch that contains `offset`, and all later ones. This reads the whole file
-    /// again, which is simple but slow; Kafka keeps snapshots of the producers instead.
-    pub fn truncate(&mut self, offset: Offset) -> io::Result<()> {
-        let Some((position, _)) = self.find_offset(offset)? else {
-            return Ok(());
-        };
-
-        // Cutting at earlier damage would remove committed records from a member of the ISR.
-        let summary = self.summarize(position)?;
-        if summary.size < position {
-            return Err(self.damage_error(summary.size));
-        }
-        self.cut_file(position)?;
-        self.summary = summary;
-        Ok(())
-    }
-
     /// The batches from the one that contains `from` up to `end`. The result may end within a batch
     /// to fit into `max_bytes`. If not even the first batch fits, it is empty, unless
     /// `needs_one_batch` is set.
-    pub fn read(
+    pub fn read_batches(
         &self,
         from: Offset,
         end: Offset,
@@ -201,11 +212,6 @@ impl PartitionLog {
         }
     }
 
-    /// Makes the records durable.
-    pub fn sync(&self) -> io::Result<()> {
-        self.file.as_ref().map_or(Ok(()), |file| file.sync())
-    }
-
     /// Deletes the file.
     pub fn delete(&mut self) -> io::Result<()> {
         self.summary = Summary::default();
@@ -222,14 +228,6 @@ impl PartitionLog {
             summary.add(batch.header());
         }
         Ok(summary)
-    }
-
-    fn cut_file(&mut self, length: u64) -> io::Result<()> {
-        let file = self.file()?;
-        file.truncate(length)?;
-
-        // Without the sync, a power loss could bring the removed batches back behind newer ones.
-        file.sync()
     }
 
     fn damage_error(&self, position: u64) -> io::Error {
@@ -297,9 +295,18 @@ impl PartitionLog {
     fn file(&mut self) -> io::Result<Arc<dyn VfsFile>> {
         let file = match &self.file {
             Some(file) => file.clone(),
-            None => self.files.open(&self.path, OpenMode::Write)?,
+            None => self.files.open(&self.path, OpenMode::Write).map_err(explain_open_error)?,
         };
         self.file = Some(file.clone());
         Ok(file)
     }
+}
+
+/// Too many open files (ENFILE, EMFILE) are no fault of the disk, so the replica stays online.
+fn explain_open_error(error: io::Error) -> io::Error {
+    if !matches!(error.raw_os_error(), Some(23 | 24)) {
+        return error;
+    }
+    let text = format!("{error}; raise the limit with `ulimit -n`");
+    io::Error::new(io::ErrorKind::ResourceBusy, text)
 }

@@ -1,14 +1,14 @@
 //! A Kafka broker that stores records, on the public API of `quorate`. `docs/broker.md` is the
 //! guide.
 //!
-//! The library does membership, metadata, the ISR and the high watermark. This module does the
+//! The library does membership, metadata and the rules of replication. This module does the
 //! rest:
 //!
 //! | File | |
 //! |---|---|
 //! | `log.rs` | the file of a partition |
 //! | `producers.rs` | duplicate detection |
-//! | `partition.rs` | a replica as the leader and as a follower |
+//! | `partition.rs` | a replica in the terms of Kafka's requests |
 //! | `replicas.rs` | all replicas: the storage that the library calls, and Fetch on both sides |
 //! | `compression.rs` | the four codecs |
 //! | `validation.rs` | the checks of a producer's batch |
@@ -34,7 +34,8 @@ mod server;
 mod tests;
 mod validation;
 
-pub use partition::{AppendedBatch, PartitionReplica};
+pub use log::PartitionLog;
+pub use partition::{AppendedBatch, KafkaReplica};
 pub use replicas::Replicas;
 pub use server::start;
 pub use validation::{TopicConfig, validate_batch};

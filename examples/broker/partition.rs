@@ -1,14 +1,13 @@
-//! One replica of a partition: its log, and what it does as the leader or as a follower.
+//! One replica of a partition, in the terms of Kafka's requests.
 //!
-//! The library decides the role, and keeps the ISR and the high watermark of a leader in a
-//! [`SharedIsr`]. The leader only reports two things to it: its appends, and its followers'
-//! fetches.
+//! The library's [`PartitionReplica`] makes the decisions of replication. This file translates its
+//! messages to and from Fetch, and adds what producers and consumers need.
 
 use std::io;
 
 use bytes::Bytes;
 use quorate::broker::replicas::{
-    AssignedReplica, FollowedLeader, ReplicaDirectory, ReplicaRole, SharedIsr,
+    EpochEnd, FetchedData, PartitionReplica, ReplicaFetchRequest, ReplicaLog, SharedIsr,
 };
 use quorate::metadata::PartitionId;
 use quorate::protocol::batch::{UserBatch, UserBatchHeader};
@@ -17,25 +16,16 @@ use quorate::protocol::messages::list_offsets::ListOffsetsPartitionResponse;
 use quorate::types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, WallTime};
 
 use super::compression::decompress;
-use super::log::PartitionLog;
+use super::log::{PartitionLog, log_entry};
 
 /// How much a follower requests of each partition.
 const FETCH_BYTES_MAX: i32 = 1 << 20;
 
 /// A replica on this broker.
 #[derive(Debug)]
-pub struct PartitionReplica {
-    id: PartitionId,
-    log: PartitionLog,
-    directory: ReplicaDirectory,
-    /// The topic and the partition's number, for log lines.
-    name: String,
-    role: ReplicaRole,
-    leader_epoch: LeaderEpoch,
-    /// The high watermark while this replica does not lead. It is 0 after a restart.
-    high_watermark: Offset,
-    /// The leader's error for the last fetch, so that it is logged only once.
-    fetch_error: ErrorCode,
+pub struct KafkaReplica {
+    /// The log and its role.
+    pub replica: PartitionReplica<PartitionLog>,
 }
 
 /// A batch in the leader's log. It is committed when the high watermark of `isr` reaches its end.
@@ -64,94 +54,10 @@ pub enum FetchSender {
     },
 }
 
-impl PartitionReplica {
-    /// A replica without a role.
-    pub fn new(
-        id: PartitionId,
-        log: PartitionLog,
-        directory: ReplicaDirectory,
-    ) -> PartitionReplica {
-        PartitionReplica {
-            id,
-            log,
-            directory,
-            name: String::new(),
-            role: ReplicaRole::Idle,
-            leader_epoch: LeaderEpoch(-1),
-            high_watermark: Offset::ZERO,
-            fetch_error: ErrorCode::None,
-        }
-    }
-
-    /// Takes the role that the library has assigned.
-    pub fn assign(&mut self, assigned: &AssignedReplica) {
-        self.name = format!("{}-{}", assigned.topic_name, assigned.partition.index);
-        self.high_watermark = self.high_watermark();
-        self.role = assigned.role.clone();
-        self.leader_epoch = assigned.leader_epoch;
-        if let ReplicaRole::Leader(isr) = &self.role {
-            isr.start(self.log.end(), self.high_watermark);
-        }
-    }
-
-    /// The directory of the log.
-    pub fn directory(&self) -> &ReplicaDirectory {
-        &self.directory
-    }
-
-    /// Stops all appends and makes the log durable.
-    pub fn close(&mut self) -> io::Result<()> {
-        self.high_watermark = self.high_watermark();
-        self.role = ReplicaRole::Idle;
-        self.log.sync()
-    }
-
-    /// Stops all appends and deletes the log.
-    pub fn delete(&mut self) -> io::Result<()> {
-        self.role = ReplicaRole::Idle;
-        self.log.delete()
-    }
-
-    /// All batches and the high watermark, in any role.
-    pub fn read_all(&self) -> io::Result<(Bytes, Offset)> {
-        let batches = self.log.read(Offset::ZERO, self.log.end(), usize::MAX, true)?;
-        Ok((batches, self.high_watermark()))
-    }
-
-    fn high_watermark(&self) -> Offset {
-        match &self.role {
-            ReplicaRole::Leader(isr) => isr.high_watermark(),
-            _ => self.high_watermark,
-        }
-    }
-
-    /// Gives up this replica if its records are damaged, and the directory after any other I/O
-    /// error. The controller then elects other leaders.
-    fn fail(&self, error: io::Error) -> ErrorCode {
-        // Too many open files (ENFILE, EMFILE) are no fault of the disk, and nothing was written.
-        if matches!(error.raw_os_error(), Some(23 | 24)) {
-            tracing::warn!("{}: {error}; raise the limit with `ulimit -n`", self.name);
-        } else if error.kind() == io::ErrorKind::InvalidData {
-            self.directory.fail_replica(self.id, error);
-        } else {
-            self.directory.fail(format_args!("{}: {error}", self.name));
-        }
-        ErrorCode::KafkaStorageError
-    }
-}
-
-// As the leader.
-impl PartitionReplica {
+impl KafkaReplica {
     /// The ISR, if this replica leads in the requested epoch. -1 accepts any epoch.
     pub fn leader_isr(&self, requested_epoch: i32) -> Result<SharedIsr, ErrorCode> {
-        if self.directory.has_failed() {
-            return Err(ErrorCode::KafkaStorageError);
-        }
-        let ReplicaRole::Leader(isr) = &self.role else {
-            return Err(ErrorCode::NotLeaderOrFollower);
-        };
-        isr.check_leader_epoch((requested_epoch >= 0).then_some(LeaderEpoch(requested_epoch)))?;
-        Ok(isr.clone())
+        self.replica.leader_isr(epoch_from_wire(requested_epoch))
     }
 
     /// Appends a validated batch, unless it is in the log already. `Producers::check_sequence`
@@ -167,20 +73,25 @@ impl PartitionReplica {
 
         // The original of a duplicate may not be committed yet. So its response must wait for the
         // high watermark too, or a record that only this replica has would be acknowledged.
-        if let Some(header) = self.log.producers().find_duplicate(batch.header()) {
+        if let Some(header) = self.replica.log().producers().find_duplicate(batch.header()) {
             return Ok(AppendedBatch { header, isr });
         }
-        self.log.producers().check_sequence(batch.header(), may_overtake)?;
+        self.replica.log().producers().check_sequence(batch.header(), may_overtake)?;
 
-        let batch = batch.with_position(self.log.end(), self.leader_epoch);
-        self.log.append(&batch).map_err(|error| self.fail(error))?;
-        isr.on_append(self.log.end());
-        Ok(AppendedBatch { header: *batch.header(), isr })
+        let mut header = *batch.header();
+        let count = (header.end_offset().0 - header.base_offset.0) as i32;
+        let appended = self.replica.append_batch(count, is_acks_all, |offset, epoch| {
+            let batch = batch.with_position(offset, epoch);
+            header = *batch.header();
+            batch.bytes().clone()
+        })?;
+        Ok(AppendedBatch { header, isr: appended.isr })
     }
 
-    /// Handles one partition of a Fetch. `PartitionLog::read` explains the limits.
+    /// Handles one partition of a Fetch. `PartitionLog::read_batches` explains the limits.
     pub fn fetch(
-        &self,
+        &mut self,
+        id: PartitionId,
         sender: FetchSender,
         request: &FetchPartition,
         max_bytes: usize,
@@ -189,23 +100,13 @@ impl PartitionReplica {
         let isr = self.leader_isr(request.current_leader_epoch)?;
         let offset = Offset(request.fetch_offset);
 
-        // A follower whose last epoch is not in our log, or ends earlier here, has records that we
-        // do not have. Its offset says nothing about our records, so the ISR must not hear of it.
-        if request.last_fetched_epoch >= 0 {
-            let (epoch, end) = self.log.end_of_epoch(LeaderEpoch(request.last_fetched_epoch));
-            if epoch.0 < request.last_fetched_epoch || end < offset {
-                let diverging_epoch =
-                    EpochEndOffset { epoch: epoch.0, end_offset: end.0, ..Default::default() };
-                return Ok(PartitionData { diverging_epoch, ..empty_response(&isr) });
-            }
+        if let Some(EpochEnd { epoch, end }) = self.check_position(id, sender, request)? {
+            let diverging_epoch =
+                EpochEndOffset { epoch: epoch.0, end_offset: end.0, ..Default::default() };
+            return Ok(PartitionData { diverging_epoch, ..empty_response(&isr) });
         }
-        if offset < Offset::ZERO || offset > self.log.end() {
+        if offset < Offset::ZERO || offset > self.replica.log().end() {
             return Err(ErrorCode::OffsetOutOfRange);
-        }
-
-        if let FetchSender::Follower { id, broker_epoch, received_at: Some(now) } = sender {
-            let leader_epoch = LeaderEpoch(request.current_leader_epoch);
-            isr.on_follower_fetch(now, id, broker_epoch, leader_epoch, offset)?;
         }
 
         // Records above the high watermark can be lost with this broker, so consumers do not see
@@ -213,16 +114,40 @@ impl PartitionReplica {
         let response = empty_response(&isr);
         let end = match sender {
             FetchSender::Consumer => Offset(response.high_watermark),
-            FetchSender::Follower { .. } => self.log.end(),
+            FetchSender::Follower { .. } => self.replica.log().end(),
         };
-        let records = self.log.read(offset, end, max_bytes, needs_one_batch);
-        Ok(PartitionData { records: Some(records.map_err(|error| self.fail(error))?), ..response })
+        let records = self.replica.log().read_batches(offset, end, max_bytes, needs_one_batch);
+        let records = records.map_err(|error| self.replica.on_log_error(error))?;
+        Ok(PartitionData { records: Some(records), ..response })
+    }
+
+    /// Returns where the sender has diverged from our log, if it has. A follower's new request also
+    /// acknowledges records.
+    fn check_position(
+        &mut self,
+        id: PartitionId,
+        sender: FetchSender,
+        wanted: &FetchPartition,
+    ) -> Result<Option<EpochEnd>, ErrorCode> {
+        let FetchSender::Follower { id: follower, broker_epoch, received_at: Some(now) } = sender
+        else {
+            let offset = Offset(wanted.fetch_offset);
+            let last_epoch = epoch_from_wire(wanted.last_fetched_epoch);
+            return Ok(last_epoch.and_then(|epoch| self.replica.find_divergence(offset, epoch)));
+        };
+
+        // The library reads nothing, because our response has the bytes of the file as they are.
+        let request = request_from_wire(id, follower, broker_epoch, wanted);
+        match self.replica.handle_fetch(now, request, 0).result? {
+            FetchedData::Entries { .. } => Ok(None),
+            FetchedData::Diverged(epoch_end) => Ok(Some(epoch_end)),
+        }
     }
 
     /// Handles one partition of ListOffsets. The default response says that there is no such
     /// record.
     pub fn list_offset(
-        &self,
+        &mut self,
         requested_epoch: i32,
         timestamp: i64,
         version: i16,
@@ -236,28 +161,28 @@ impl PartitionReplica {
         const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
         let isr = self.leader_isr(requested_epoch)?;
-        let end = if is_follower { self.log.end() } else { isr.high_watermark() };
-        let first_epoch = self.log.first_epoch().unwrap_or(self.leader_epoch);
+        let end = if is_follower { self.replica.log().end() } else { isr.high_watermark() };
+        let first_epoch = self.replica.log().first_epoch().unwrap_or(isr.leader_epoch());
 
         let time = match (timestamp, version) {
             (EARLIEST, _) | (EARLIEST_LOCAL, 8..) => return Ok(listed(Offset::ZERO, first_epoch)),
             // The previous leader may have reported a higher offset (KIP-207).
             _ if end < isr.epoch_start() => return Err(ErrorCode::OffsetNotAvailable),
-            (LATEST, _) => return Ok(listed(end, self.leader_epoch)),
+            (LATEST, _) => return Ok(listed(end, isr.leader_epoch())),
             (0.., _) => Some(WallTime(timestamp)),
-            (MAX_TIMESTAMP, 7..) => self.log.max_timestamp(),
+            (MAX_TIMESTAMP, 7..) => self.replica.log().max_timestamp(),
             (LATEST_TIERED, 9..) | (EARLIEST_PENDING_UPLOAD, 11..) => None,
             _ => return Err(ErrorCode::UnsupportedVersion),
         };
 
         let found = time.map_or(Ok(None), |time| self.find_time(time));
-        let found = found.map_err(|error| self.fail(error))?;
+        let found = found.map_err(|error| self.replica.on_log_error(error))?;
         Ok(found.filter(|found| found.offset < end.0).unwrap_or_default())
     }
 
     /// The first record at `time` or later.
     fn find_time(&self, time: WallTime) -> io::Result<Option<ListOffsetsPartitionResponse>> {
-        let Some(batch) = self.log.find_time(time)? else {
+        let Some(batch) = self.replica.log().find_time(time)? else {
             return Ok(None);
         };
         let header = batch.header();
@@ -281,14 +206,15 @@ impl PartitionReplica {
         requested_epoch: i32,
         epoch: LeaderEpoch,
     ) -> Result<(LeaderEpoch, Offset), ErrorCode> {
-        self.leader_isr(requested_epoch)?;
-        if epoch.0 < 0 || epoch > self.leader_epoch {
+        let isr = self.leader_isr(requested_epoch)?;
+        if epoch.0 < 0 || epoch > isr.leader_epoch() {
             return Ok((LeaderEpoch(-1), Offset(-1)));
         }
-        if epoch == self.leader_epoch {
-            return Ok((epoch, self.log.end()));
+        if epoch == isr.leader_epoch() {
+            return Ok((epoch, self.replica.log().end()));
         }
-        Ok(self.log.end_of_epoch(epoch))
+        let EpochEnd { epoch, end } = self.replica.end_of_epoch(epoch);
+        Ok((epoch, end))
     }
 }
 
@@ -311,79 +237,55 @@ fn empty_response(isr: &SharedIsr) -> PartitionData {
     }
 }
 
-// As a follower.
-impl PartitionReplica {
-    /// The leader to fetch from.
-    pub fn followed_leader(&self) -> Option<&FollowedLeader> {
-        match &self.role {
-            ReplicaRole::Follower(leader) if !self.directory.has_failed() => Some(leader),
-            _ => None,
-        }
+fn epoch_from_wire(epoch: i32) -> Option<LeaderEpoch> {
+    (epoch >= 0).then_some(LeaderEpoch(epoch))
+}
+
+/// A follower's request as a partition of a Fetch.
+pub fn request_to_wire(request: &ReplicaFetchRequest) -> FetchPartition {
+    FetchPartition {
+        partition: request.partition.index,
+        current_leader_epoch: request.leader_epoch.0,
+        fetch_offset: request.offset.0,
+        last_fetched_epoch: request.last_epoch.map_or(-1, |epoch| epoch.0),
+        log_start_offset: 0,
+        partition_max_bytes: FETCH_BYTES_MAX,
+        ..Default::default()
+    }
+}
+
+/// The reverse of [`request_to_wire`].
+pub fn request_from_wire(
+    partition: PartitionId,
+    follower: NodeId,
+    follower_epoch: BrokerEpoch,
+    wanted: &FetchPartition,
+) -> ReplicaFetchRequest {
+    ReplicaFetchRequest {
+        partition,
+        follower,
+        follower_epoch,
+        leader_epoch: LeaderEpoch(wanted.current_leader_epoch),
+        offset: Offset(wanted.fetch_offset),
+        last_epoch: epoch_from_wire(wanted.last_fetched_epoch),
+    }
+}
+
+/// Decodes one partition of a leader's response, and verifies the checksums of its batches.
+pub fn response_from_wire(data: &PartitionData) -> Result<FetchedData, ErrorCode> {
+    if !data.error_code.is_none() {
+        return Err(data.error_code);
     }
 
-    /// The request for the next records. It also acknowledges all earlier ones.
-    pub fn fetch_request(&self, index: i32) -> FetchPartition {
-        FetchPartition {
-            partition: index,
-            current_leader_epoch: self.leader_epoch.0,
-            fetch_offset: self.log.end().0,
-            last_fetched_epoch: self.log.last_epoch().map_or(-1, |epoch| epoch.0),
-            log_start_offset: 0,
-            partition_max_bytes: FETCH_BYTES_MAX,
-            ..Default::default()
-        }
+    let EpochEndOffset { epoch, end_offset, .. } = data.diverging_epoch;
+    if end_offset >= 0 {
+        let epoch_end = EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end_offset) };
+        return Ok(FetchedData::Diverged(epoch_end));
     }
 
-    /// Appends the leader's records, or removes those that the leader does not have.
-    pub fn handle_fetch_response(
-        &mut self,
-        leader: NodeId,
-        request: &FetchPartition,
-        response: &PartitionData,
-    ) {
-        // The role, the epoch or the log may have changed while the request was in flight.
-        let is_following = self.followed_leader().is_some_and(|followed| followed.id == leader);
-        if !is_following || *request != self.fetch_request(request.partition) {
-            return;
-        }
-
-        let result = if !response.error_code.is_none() {
-            Err(response.error_code)
-        } else if response.diverging_epoch.end_offset >= 0 {
-            self.truncate(&response.diverging_epoch)
-        } else {
-            self.append_fetched(response)
-        };
-
-        let error = result.err().unwrap_or(ErrorCode::None);
-        if error != self.fetch_error && !error.is_none() {
-            tracing::info!("{}: cannot fetch from broker {leader}: {error}", self.name);
-        }
-        self.fetch_error = error;
+    let mut entries = Vec::new();
+    for batch in UserBatch::split(data.records.clone().unwrap_or_default()) {
+        entries.push(log_entry(&batch.map_err(|_| ErrorCode::CorruptMessage)?));
     }
-
-    /// Both logs agree at most up to the earlier of their ends of the epoch. If they differ before
-    /// that, the next fetch shows it (KIP-279).
-    fn truncate(&mut self, leaders: &EpochEndOffset) -> Result<(), ErrorCode> {
-        let (_, our_end) = self.log.end_of_epoch(LeaderEpoch(leaders.epoch));
-        let end = our_end.min(Offset(leaders.end_offset));
-        tracing::info!("{}: truncating from offset {} to {end}", self.name, self.log.end());
-
-        self.log.truncate(end).map_err(|error| self.fail(error))?;
-        self.high_watermark = self.high_watermark.min(self.log.end());
-        Ok(())
-    }
-
-    fn append_fetched(&mut self, response: &PartitionData) -> Result<(), ErrorCode> {
-        for batch in UserBatch::split(response.records.clone().unwrap_or_default()) {
-            let batch = batch.map_err(|_| ErrorCode::CorruptMessage)?;
-            if !self.log.can_append(batch.header()) {
-                return Err(ErrorCode::CorruptMessage);
-            }
-            self.log.append(&batch).map_err(|error| self.fail(error))?;
-        }
-
-        self.high_watermark = Offset(response.high_watermark).clamp(Offset::ZERO, self.log.end());
-        Ok(())
-    }
+    Ok(FetchedData::Entries { entries, high_watermark: Offset(data.high_watermark) })
 }

@@ -9,7 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use quorate::broker::replicas::{AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaStorage};
+use quorate::broker::replicas::{
+    AssignedReplica, PartitionReplica, RemovalReason, ReplicaDirectory, ReplicaFetchResponse,
+    ReplicaStorage,
+};
 use quorate::metadata::PartitionId;
 use quorate::protocol::messages::fetch::{
     FetchTopic, FetchableTopicResponse, PartitionData, ReplicaState,
@@ -19,7 +22,9 @@ use quorate::storage::vfs::Vfs;
 use quorate::types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, TopicId};
 
 use super::log::PartitionLog;
-use super::partition::{FetchSender, PartitionReplica};
+use super::partition::{
+    FetchSender, KafkaReplica, request_from_wire, request_to_wire, response_from_wire,
+};
 
 /// The most records in a response, whatever the request asks for.
 const RESPONSE_BYTES_MAX: i32 = 16 << 20;
@@ -27,7 +32,7 @@ const RESPONSE_BYTES_MAX: i32 = 16 << 20;
 const FOLLOWER_WAIT_MS: i32 = 500;
 const FILE_ENDING: &str = ".records";
 
-type SharedReplica = Arc<Mutex<PartitionReplica>>;
+type SharedReplica = Arc<Mutex<KafkaReplica>>;
 
 /// The replicas of a broker. Clones share them, and each replica has its own lock.
 #[derive(Clone)]
@@ -63,7 +68,7 @@ impl ReplicaStorage for Replicas {
     }
 
     fn assign(&mut self, assigned: &AssignedReplica) -> io::Result<()> {
-        self.open(assigned.partition, &assigned.directory)?.lock().assign(assigned);
+        self.open(assigned.partition, &assigned.directory)?.lock().replica.assign(assigned);
         (self.on_assign)();
         Ok(())
     }
@@ -75,10 +80,12 @@ impl ReplicaStorage for Replicas {
         reason: RemovalReason,
     ) -> io::Result<()> {
         let opened = self.by_id.write().remove(&partition);
-        match (opened, reason) {
-            (Some(replica), RemovalReason::Unknown) => replica.lock().close()?,
-            (Some(replica), _) => replica.lock().delete()?,
-            (None, _) => {}
+        if let Some(opened) = opened {
+            let replica = &mut opened.lock().replica;
+            if reason != RemovalReason::Unknown {
+                replica.log_mut().delete()?;
+            }
+            replica.close()?;
         }
 
         // The file is left if the replica was not open, or may be the last copy of its records.
@@ -96,7 +103,7 @@ impl ReplicaStorage for Replicas {
 
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
         for (_, replica) in self.all() {
-            let mut replica = replica.lock();
+            let replica = &mut replica.lock().replica;
             if replica.directory().id() == directory.id() {
                 replica.close()?;
             }
@@ -147,7 +154,9 @@ impl Replicas {
                 let left = budget.saturating_sub(size);
                 let max_bytes = left.min(wanted.partition_max_bytes.max(0) as usize);
                 let data = resolve(topic, wanted.partition)
-                    .and_then(|id| self.get(id)?.lock().fetch(sender, wanted, max_bytes, size == 0))
+                    .and_then(|id| {
+                        self.get(id)?.lock().fetch(id, sender, wanted, max_bytes, size == 0)
+                    })
                     .unwrap_or_else(fetch_error);
 
                 size += data.records.as_ref().map_or(0, Bytes::len);
@@ -166,7 +175,9 @@ impl Replicas {
     /// The brokers that lead the partitions that we follow.
     pub fn leaders(&self) -> BTreeSet<NodeId> {
         let replicas = self.all().into_iter();
-        replicas.filter_map(|(_, replica)| Some(replica.lock().followed_leader()?.id)).collect()
+        replicas
+            .filter_map(|(_, replica)| Some(replica.lock().replica.fetch_request()?.0.id))
+            .collect()
     }
 
     /// The next Fetch to a leader; `None` if we follow none of its partitions.
@@ -179,19 +190,19 @@ impl Replicas {
         };
 
         for (id, replica) in self.all() {
-            let replica = replica.lock();
-            let Some(followed) = replica.followed_leader().filter(|it| it.id == leader) else {
+            let next = replica.lock().replica.fetch_request();
+            let Some((_, fetch)) = next.filter(|(followed, _)| followed.id == leader) else {
                 continue;
             };
             request.replica_state = ReplicaState {
-                replica_id: followed.follower.0,
-                replica_epoch: followed.follower_epoch.0,
+                replica_id: fetch.follower.0,
+                replica_epoch: fetch.follower_epoch.0,
                 ..Default::default()
             };
             // A request may name a topic several times.
             request.topics.push(FetchTopic {
                 topic_id: id.topic.0,
-                partitions: vec![replica.fetch_request(id.index)],
+                partitions: vec![request_to_wire(&fetch)],
                 ..Default::default()
             });
         }
@@ -199,25 +210,25 @@ impl Replicas {
     }
 
     /// Applies a leader's response to our request.
-    pub fn handle_fetch_response(
-        &self,
-        leader: NodeId,
-        request: &FetchRequest,
-        response: &FetchResponse,
-    ) {
+    pub fn handle_fetch_response(&self, request: &FetchRequest, response: &FetchResponse) {
+        let follower = NodeId(request.replica_state.replica_id);
+        let follower_epoch = BrokerEpoch(request.replica_state.replica_epoch);
         let mut requested = BTreeMap::new();
         for topic in &request.topics {
             for wanted in &topic.partitions {
-                requested
-                    .insert(PartitionId::new(TopicId(topic.topic_id), wanted.partition), wanted);
+                let id = PartitionId::new(TopicId(topic.topic_id), wanted.partition);
+                requested.insert(id, request_from_wire(id, follower, follower_epoch, wanted));
             }
         }
 
         for topic in &response.responses {
             for data in &topic.partitions {
                 let id = PartitionId::new(TopicId(topic.topic_id), data.partition_index);
-                if let (Some(wanted), Ok(replica)) = (requested.get(&id), self.get(id)) {
-                    replica.lock().handle_fetch_response(leader, wanted, data);
+                if let (Some(&request), Ok(replica)) = (requested.get(&id), self.get(id)) {
+                    // The replica logs an error, and the other partitions must not wait for it.
+                    let response =
+                        ReplicaFetchResponse { request, result: response_from_wire(data) };
+                    let _ = replica.lock().replica.handle_fetch_response(response);
                 }
             }
         }
@@ -226,7 +237,7 @@ impl Replicas {
     /// The replica in this directory. It takes the place of a copy in another one.
     fn open(&self, id: PartitionId, directory: &ReplicaDirectory) -> io::Result<SharedReplica> {
         if let Ok(replica) = self.get(id) {
-            let mut opened = replica.lock();
+            let opened = &mut replica.lock().replica;
             if opened.directory().id() == directory.id() {
                 return Ok(replica.clone());
             }
@@ -237,7 +248,8 @@ impl Replicas {
 
         let path = directory.path().join(file_name(id));
         let log = PartitionLog::open(self.files.clone(), path, directory.was_closed_cleanly())?;
-        let replica = Arc::new(Mutex::new(PartitionReplica::new(id, log, directory.clone())));
+        let replica = PartitionReplica::new(id, directory, log);
+        let replica = Arc::new(Mutex::new(KafkaReplica { replica }));
         self.by_id.write().insert(id, replica.clone());
         Ok(replica)
     }

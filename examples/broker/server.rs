@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::StartError;
 use quorate::client::ClientError;
 use quorate::protocol::messages::{ApiKey, FetchResponse, ProduceResponse, Request, Response};
 use quorate::storage::vfs::OsVfs;
 use quorate::types::NodeId;
-use quorate::{BrokerHandle, BrokerSpec, ClientConnection, RunningBroker};
+use quorate::{BrokerHandle, BrokerSpec, ClientConnection, RunningBroker, StartError};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet, block_in_place};
 use tokio::time::sleep;
@@ -178,7 +177,7 @@ async fn fetch_from(
             None => &*connection.insert(broker.connect_to_broker(leader).await?),
         };
         let response = connection.send(&request).await?;
-        block_in_place(|| replicas.handle_fetch_response(leader, &request, &response));
+        block_in_place(|| replicas.handle_fetch_response(&request, &response));
 
         // A leader reports errors at once, for example until it has heard of its election.
         if has_only_errors(&response) {

@@ -4,11 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate::broker::replicas::ReplicaLog;
 use quorate::protocol::batch::{ProducerSequence, UserBatch};
 use quorate::storage::vfs::{MemVfs, OpenMode, Vfs};
 use quorate::types::{ErrorCode, LeaderEpoch, Offset, WallTime};
 
-use super::log::PartitionLog;
+use super::log::{PartitionLog, log_entry};
 
 const PATH: &str = "/data/log";
 
@@ -25,7 +26,7 @@ fn batch(producer_id: i64, producer_epoch: i16, base_sequence: i32) -> UserBatch
 }
 
 fn append(log: &mut PartitionLog, batch: &UserBatch, epoch: i32) {
-    log.append(&batch.with_position(log.end(), LeaderEpoch(epoch))).unwrap();
+    log.append(log_entry(&batch.with_position(log.end(), LeaderEpoch(epoch)))).unwrap();
 }
 
 /// A log with a batch of producer 1 for each of these leader epochs.
@@ -50,7 +51,7 @@ fn a_torn_or_damaged_last_batch_is_removed() {
         }
 
         let log = open(&files);
-        assert_eq!((log.end(), log.last_epoch()), (Offset(2), Some(LeaderEpoch(0))));
+        assert_eq!((log.end(), log.epoch_at(Offset(1))), (Offset(2), Some(LeaderEpoch(0))));
         assert_eq!(file.len().unwrap(), size);
     }
 }
@@ -72,7 +73,8 @@ fn damage_after_a_clean_stop_or_before_a_truncation_is_an_error_and_removes_noth
 fn a_read_starts_at_the_batch_of_its_offset_and_keeps_its_limits() {
     let log = log_with_epochs(&MemVfs::new(), &[0; 50]);
     let read = |from, end, max_bytes, needs_one_batch| -> Vec<i64> {
-        let bytes = log.read(Offset(from), Offset(end), max_bytes, needs_one_batch).unwrap();
+        let bytes =
+            log.read_batches(Offset(from), Offset(end), max_bytes, needs_one_batch).unwrap();
         UserBatch::split(bytes).map(|batch| batch.unwrap().header().base_offset.0).collect()
     };
 
@@ -91,8 +93,8 @@ fn a_read_starts_at_the_batch_of_its_offset_and_keeps_its_limits() {
 #[test]
 fn an_epoch_ends_where_the_next_one_with_records_starts() {
     let log = log_with_epochs(&MemVfs::new(), &[2, 2, 5]);
-    for (requested, epoch, end) in [(1, 1, 0), (2, 2, 4), (4, 2, 4), (5, 5, 6), (9, 5, 6)] {
-        assert_eq!(log.end_of_epoch(LeaderEpoch(requested)), (LeaderEpoch(epoch), Offset(end)));
+    for (offset, epoch) in [(0, 2), (3, 2), (4, 5), (5, 5)] {
+        assert_eq!(log.epoch_at(Offset(offset)), Some(LeaderEpoch(epoch)));
     }
 }
 

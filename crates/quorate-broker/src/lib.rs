@@ -14,7 +14,8 @@
 //!   requests.
 //! - [`replicas`] turns metadata changes into jobs for a
 //!   [`ReplicaStorage`](replicas::ReplicaStorage). For each partition that the broker leads, it
-//!   also maintains the in-sync replica set (ISR) and the high watermark.
+//!   also maintains the in-sync replica set (ISR) and the high watermark. A
+//!   [`PartitionReplica`](replicas::PartitionReplica) replicates your log over your own protocol.
 //! - [`shards`] opens and closes the shards of a worker, and maintains the worker's lease.
 //! - [`isr`] sends the ISR changes of partition leaders to the controller.
 //! - [`directory_assignments`] tells the controller which log directory holds each replica.

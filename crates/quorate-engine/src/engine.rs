@@ -205,6 +205,9 @@ impl<C: CommandHandler> Engine<C> {
     pub fn on_read_confirmed(&mut self, upto: u64) {
         if let EngineRole::Leader(leader) = &mut self.role {
             leader.unconfirmed.on_read_confirmed(upto);
+
+            // The confirmed responses leave the backlog, which may make room for commands.
+            leader.blocked_until = None;
             self.report_stable_state();
         }
     }

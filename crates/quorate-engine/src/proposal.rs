@@ -241,6 +241,9 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
 
     /// Reports a panic that this command has caught in order to tell its client. The engine drops
     /// the records and outputs an error, as for any panic, but sends the command's response.
+    ///
+    /// The command must revert its own changes to the soft state, because the engine does not call
+    /// [`CommandHandler::on_command_failed`].
     pub fn report_panic(&mut self, panic: Panic) {
         self.result.dry_run = true;
         self.result.early_return_reason = None;

@@ -122,7 +122,7 @@ impl<C: CommandHandler> RoundProgress<C> {
         self.bytes += record_bytes;
 
         if let Some(JobOutcome::Response(response)) = outcome {
-            self.bytes += C::response_size(response);
+            self.bytes += response_bytes::<C>(response);
         }
     }
 }
@@ -187,8 +187,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             return true;
         }
 
-        let response_bytes = self.pending_responses.bytes() + self.leader.unconfirmed.bytes();
-        let backlog_bytes = self.log.backlog_bytes().saturating_add(response_bytes);
+        let pending_bytes = self.pending_responses.bytes() + self.leader.unconfirmed.bytes();
+        let backlog_bytes = self.log.backlog_bytes().saturating_add(pending_bytes);
         let until = &mut self.leader.blocked_until;
         if until.is_none_or(|until| until <= self.now) {
             *until = if self.log.is_full() || backlog_bytes >= MAX_BACKLOG_BYTES {
@@ -619,7 +619,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 let id = command.id;
                 match confirmation {
                     Some(needed) => {
-                        let bytes = C::response_size(&response);
+                        let bytes = response_bytes::<C>(&response);
                         self.leader.unconfirmed.push(self.now, id, response, bytes, needed);
                     }
                     None => {
@@ -631,7 +631,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 // A command without records also waits for `end`: its response reveals the
                 // speculative state, which a change of leader can still discard.
                 let transaction = self.leader.speculative.transaction_start_offset();
-                let bytes = C::response_size(&response);
+                let bytes = response_bytes::<C>(&response);
                 let id = command.id;
                 self.pending_responses.push(id, response, bytes, end, transaction, confirmation);
             }
@@ -664,4 +664,10 @@ impl<C: CommandHandler> RoundContext<'_, C> {
     fn report_error(&mut self, error: EngineError<C::Error>) {
         self.outputs.push_back(EngineOutput::Error(error));
     }
+}
+
+/// The size comes from the user's code, so it is capped to keep the sums from overflowing. One
+/// response of this size fills the backlog anyway.
+fn response_bytes<C: CommandHandler>(response: &C::Response) -> usize {
+    C::response_size(response).min(MAX_BACKLOG_BYTES)
 }

@@ -15,7 +15,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use quorate_types::NodeId;
+use quorate_types::{Address, NodeId};
 
 use crate::{ConfigKind, ConfigResource, MetadataImage};
 
@@ -33,17 +33,21 @@ pub(crate) const OPERATOR_CONFIGS: [&str; 3] = [LABELS_CONFIG, WEIGHT_CONFIG, MA
 pub const REGISTERED_LABELS_CONFIG: &str = "quorate.registered.labels";
 /// The weight in the last registration of a broker. The controller sets this key.
 pub const REGISTERED_WEIGHT_CONFIG: &str = "quorate.registered.weight";
+/// The [address](MetadataImage::advertised_address) in the last registration of a broker. The
+/// controller sets this key.
+pub const REGISTERED_ADDRESS_CONFIG: &str = "quorate.registered.address";
 /// Since when a worker with a drawn id is not registered, in milliseconds since 1970. The
 /// controller sets this key, and removes all keys of the worker a day later.
 pub const UNREGISTERED_SINCE_CONFIG: &str = "quorate.unregistered.since.ms";
 
 /// All keys that belong to one broker. They are removed when an operator unregisters it.
-pub const BROKER_CONFIGS: [&str; 6] = [
+pub const BROKER_CONFIGS: [&str; 7] = [
     LABELS_CONFIG,
     WEIGHT_CONFIG,
     MARK_CONFIG,
     REGISTERED_LABELS_CONFIG,
     REGISTERED_WEIGHT_CONFIG,
+    REGISTERED_ADDRESS_CONFIG,
     UNREGISTERED_SINCE_CONFIG,
 ];
 
@@ -59,6 +63,9 @@ const WEIGHTS: RangeInclusive<u32> = 1..=1_000_000;
 
 /// Labels are parsed for each placement, so their text is limited.
 const LABELS_BYTES_MAX: usize = 4096;
+
+/// The address must fit into the registration together with the labels.
+const MAX_ADDRESS_BYTES: usize = 1024;
 
 /// The reason why a label, weight, mark or balancer setting is invalid. The message does not
 /// include the configuration key.
@@ -226,6 +233,15 @@ impl MetadataImage {
         BrokerSettings { labels, weight, mark: config(MARK_CONFIG).and_then(BrokerMark::from_name) }
     }
 
+    /// Where a broker or worker serves a protocol of your own. Kafka's listeners are in its
+    /// [registration](Self::broker) instead.
+    pub fn advertised_address(&self, id: NodeId) -> Option<&str> {
+        match self.worker(id) {
+            Some(worker) => Some(&worker.address),
+            None => self.configs().get(&broker_resource(id), REGISTERED_ADDRESS_CONFIG),
+        }
+    }
+
     /// Whether an operator has set labels, a weight or a mark for this id, which need not be
     /// registered.
     pub fn has_operator_settings(&self, id: NodeId) -> bool {
@@ -306,6 +322,12 @@ fn check_value(broker: Option<NodeId>, key: &str, value: &str) -> Result<(), Str
         }
         LABELS_CONFIG | REGISTERED_LABELS_CONFIG => parse_label_list(value).map(|_| ()),
         WEIGHT_CONFIG | REGISTERED_WEIGHT_CONFIG => parse_number(value, WEIGHTS).map(|_| ()),
+        REGISTERED_ADDRESS_CONFIG if value.is_empty() || value.len() > MAX_ADDRESS_BYTES => {
+            Err(format!("expected 1 to {MAX_ADDRESS_BYTES} bytes"))
+        }
+        REGISTERED_ADDRESS_CONFIG if Address::is_wildcard(value) => Err(format!(
+            "{value} is a wildcard; use the host and the port at which others reach this node"
+        )),
         MARK_CONFIG if BrokerMark::from_name(value).is_none() => {
             Err("expected drain or demote; delete the key to restore the broker".to_owned())
         }

@@ -221,6 +221,8 @@ impl Default for ErrorCode {
     }
 }
 
+impl std::error::Error for ErrorCode {}
+
 impl fmt::Display for ErrorCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

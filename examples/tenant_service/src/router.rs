@@ -160,7 +160,7 @@ impl Forwarder {
                     .await
                 {
                     Ok(Ok(route)) => route,
-                    Ok(Err(RouteError::UnknownTopic { .. })) => {
+                    Ok(Err(RouteError::UnknownTopic { .. } | RouteError::NoAddress { .. })) => {
                         return self.respond_to_unknown_tenant(&request.tenant, deadline).await;
                     }
                     Ok(Err(_)) | Err(_) => break,

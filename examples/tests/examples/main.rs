@@ -1,6 +1,8 @@
 //! The examples as processes, and the unit tests of the examples that `cargo test` builds as
 //! programs.
 
+#[cfg(all(feature = "cli", feature = "simulator"))]
+mod blob_store;
 mod common;
 mod composed;
 #[cfg(feature = "cli")]

@@ -362,21 +362,11 @@ fn links_lead_to_files_and_headings() {
     assert_none(&problems);
 }
 
-/// The code of this page is one program, so it cannot run as doctests. It is compiled and tested as
-/// an example.
 #[test]
-fn the_guide_to_managers_has_the_code_of_its_example() {
-    let page = tree::read(&tree::root().join("docs/manager.md"));
-    let blocks = page.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next());
-
-    let example = tree::read(&tree::root().join("examples/job_scheduler.rs"));
-    let (_header, code) = example.split_once("\n\n").unwrap();
-    let (code, _tests) = code.split_once("\n#[cfg(test)]").unwrap();
-    assert!(blocks.collect::<Vec<_>>().join("\n") == code, "change both in the same way");
-
-    let (_, test) = page.split_once("```rust,ignore\n").unwrap();
-    let tests = tree::read(&tree::root().join("examples/tests/unit/job_scheduler.rs"));
-    assert!(tests.contains(test.split("```").next().unwrap()), "the page's test is not there");
+fn the_guides_to_the_blob_store_have_the_code_of_the_example() {
+    let files = tree::rust_files(&tree::root().join("examples/blob_store"));
+    assert_quotes("docs/manager.md", &files);
+    assert_quotes("docs/replicated-store.md", &files);
 }
 
 /// Checks that each block of a page that is not compiled occurs in one of the files.

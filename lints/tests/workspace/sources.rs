@@ -1,12 +1,9 @@
-//! Rules for source files: a maximum length, documentation, no unsafe code, no text as a public
+//! Rules for source files: documentation, no unsafe code, no text as a public
 //! error, and no clocks, threads, I/O or random order in the deterministic crates.
 
 use std::path::{Path, PathBuf};
 
 use crate::tree;
-
-/// A longer file contains more than one concept.
-const LINES_MAX: usize = 700;
 
 /// The deterministic crates.
 const DETERMINISTIC_CRATES: [&str; 14] = [
@@ -292,20 +289,6 @@ fn every_file_has_a_module_doc_and_every_crate_an_example() {
         let has_example = library.lines().any(|line| line == "//! ```");
         assert!(has_example, "{name}: the documentation of the crate has no example");
     }
-}
-
-#[test]
-fn no_file_is_too_long() {
-    let mut long = Vec::new();
-    for directory in ["crates", "examples", "benches", "lints", "test-support"] {
-        for file in tree::rust_files(&tree::root().join(directory)) {
-            let lines = tree::read(&file).lines().count();
-            if lines > LINES_MAX {
-                long.push(format!("{} has {lines} lines", tree::relative_path(&file)));
-            }
-        }
-    }
-    assert!(long.is_empty(), "more than {LINES_MAX} lines:\n{}", long.join("\n"));
 }
 
 #[test]

@@ -34,6 +34,9 @@ pub struct LifecycleConfig {
     /// The supported levels of the user's program. They are listed only together with the feature
     /// for tables.
     pub program_levels: ProgramLevels,
+    /// Where followers and routers reach this broker with a protocol of your own. Kafka's
+    /// controllers ignore this address.
+    pub address: Option<String>,
     /// `broker.rack`
     pub rack: Option<String>,
     /// The labels for placers. Those in `quorate.labels` take precedence.
@@ -81,6 +84,7 @@ impl LifecycleConfig {
             features,
             program_levels: ProgramLevels::default(),
             rack: None,
+            address: None,
             labels: BTreeMap::new(),
             weight: None,
             directories: vec![default_directory(broker)],
@@ -125,9 +129,11 @@ impl LifecycleConfig {
         }
 
         let labels = (!self.labels.is_empty()).then(|| format_labels(&self.labels));
-        if labels.is_some() || self.weight.is_some() {
+        if labels.is_some() || self.weight.is_some() || self.address.is_some() {
             let weight = self.weight.map_or(0, |weight| weight.try_into().unwrap_or(i32::MAX));
-            BrokerLabels { labels, weight, ..Default::default() }.add_to(&mut request.unknown_tags);
+            let address = self.address.clone().unwrap_or_default();
+            BrokerLabels { labels, weight, address, ..Default::default() }
+                .add_to(&mut request.unknown_tags);
         }
         request
     }

@@ -526,15 +526,23 @@ impl LocalReplicas {
             return ReplicaRole::Idle;
         }
 
-        let listener = self.config.inter_broker_listener.as_deref().unwrap_or_default();
-        let endpoint = self.image.broker(leader).and_then(|leader| leader.endpoint(listener));
         ReplicaRole::Follower(FollowedLeader {
             id: leader,
-            address: endpoint.map(|endpoint| Address::new(endpoint.host.clone(), endpoint.port)),
+            address: self.address_of(leader),
             follower: self.broker,
             follower_epoch: epoch,
             is_in_isr,
         })
+    }
+
+    fn address_of(&self, leader: NodeId) -> Option<String> {
+        if let Some(address) = self.image.advertised_address(leader) {
+            return Some(address.to_owned());
+        }
+
+        let listener = self.config.inter_broker_listener.as_deref()?;
+        let endpoint = self.image.broker(leader)?.endpoint(listener)?;
+        Some(Address::new(endpoint.host.clone(), endpoint.port).to_string())
     }
 
     /// The ISR of the partition's leader epoch, with the new metadata.

@@ -1,5 +1,4 @@
-//! The replicas of a broker: the jobs for their storage, and the ISR and high watermark of the
-//! partitions that it leads.
+//! The replicas of a broker: the jobs for their storage, and the replication of their logs.
 //!
 //! You implement [`ReplicaStorage`], which owns the records. The broker decides everything else:
 //! which replicas exist, in which directory they are, who leads, and who is in sync.
@@ -46,13 +45,17 @@
 //! The storage learns a [`RemovalReason`] for each replica that leaves, also for those that Recover
 //! finds without an assignment. The broker logs the unknown ones.
 //!
-//! # Leaders
-//! A leader gets a [`SharedIsr`]. It reports appends and fetches there, and reads the high
-//! watermark. [`PartitionIsr`] lists the rules.
+//! # Replication
+//! If your data is a log, implement [`ReplicaLog`], and keep each log in a [`PartitionReplica`].
+//! That type makes all decisions of a leader and of a follower, and you carry its messages. The
+//! library opens no connection for data, and stores none.
+//!
+//! To replicate in another way, use the [`SharedIsr`] in the leader's role directly: report appends
+//! and the progress of followers, and read the high watermark. [`PartitionIsr`] lists the rules.
 //!
 //! Data in storage that all nodes reach needs no replicas; see [`shards`](crate::shards).
 //!
-//! Kafka: `ReplicaManager.applyDelta`, `LogManager`, `Partition`.
+//! Kafka: `ReplicaManager.applyDelta`, `LogManager`, `Partition`, `ReplicaFetcherThread`.
 
 mod config;
 #[cfg(feature = "conformance")]
@@ -61,8 +64,10 @@ mod found_replicas;
 mod local_replicas;
 mod notifications;
 mod partition_isr;
+mod partition_replica;
 mod removals;
 mod replica_directory;
+mod replica_log;
 mod replica_storage;
 mod replicas_output;
 mod shared_isr;
@@ -73,8 +78,13 @@ mod tests;
 pub use config::ReplicaStorageConfig;
 pub use local_replicas::LocalReplicas;
 pub use partition_isr::PartitionIsr;
+pub use partition_replica::{
+    AppendedEntry, EpochEnd, FetchedData, PartitionReplica, ReplicaFetchRequest,
+    ReplicaFetchResponse,
+};
 pub(crate) use removals::unknown_replica_warnings;
 pub use replica_directory::ReplicaDirectory;
+pub use replica_log::{LogEntry, ReplicaLog};
 pub use replica_storage::{
     AssignedReplica, FollowedLeader, RemovalReason, ReplicaRole, ReplicaStorage,
 };

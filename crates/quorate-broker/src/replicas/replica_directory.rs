@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use quorate_metadata::{BrokerRegistration, PartitionId};
 use quorate_types::DirectoryId;
@@ -21,7 +21,8 @@ struct Shared {
     path: PathBuf,
     was_closed_cleanly: bool,
     has_failed: AtomicBool,
-    has_failed_replica: AtomicBool,
+    /// Why the directory or one of its replicas has first failed.
+    first_failure: OnceLock<String>,
     notifications: Notifications,
 }
 
@@ -37,7 +38,7 @@ impl ReplicaDirectory {
             path,
             was_closed_cleanly,
             has_failed: AtomicBool::new(false),
-            has_failed_replica: AtomicBool::new(false),
+            first_failure: OnceLock::new(),
             notifications,
         }))
     }
@@ -65,6 +66,7 @@ impl ReplicaDirectory {
     /// The broker logs the first `reason`, and the controller elects other leaders.
     pub fn fail(&self, reason: impl fmt::Display) {
         let reason = reason.to_string();
+        self.0.first_failure.get_or_init(|| reason.clone());
         if !self.0.has_failed.swap(true, Ordering::SeqCst) {
             let directory = self.id();
             self.0.notifications.push(Notification::DirectoryFailed { directory, reason });
@@ -89,13 +91,13 @@ impl ReplicaDirectory {
     pub fn fail_replica(&self, partition: PartitionId, reason: impl fmt::Display) {
         let directory = self.id();
         let reason = reason.to_string();
-        self.0.has_failed_replica.store(true, Ordering::SeqCst);
+        self.0.first_failure.get_or_init(|| format!("{partition}: {reason}"));
         self.0.notifications.push(Notification::ReplicaFailed { partition, directory, reason });
     }
 
     /// Whether neither the directory nor one of its replicas has ever failed.
     pub fn is_intact(&self) -> bool {
-        !self.has_failed() && !self.0.has_failed_replica.load(Ordering::SeqCst)
+        self.0.first_failure.get().is_none()
     }
 }
 
@@ -105,7 +107,7 @@ impl fmt::Debug for ReplicaDirectory {
             .field("id", &self.id())
             .field("path", &self.path())
             .field("has_failed", &self.has_failed())
-            .field("is_intact", &self.is_intact())
+            .field("first_failure", &self.0.first_failure.get())
             .finish()
     }
 }

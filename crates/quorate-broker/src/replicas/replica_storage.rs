@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use quorate_metadata::PartitionId;
-use quorate_types::{Address, BrokerEpoch, LeaderEpoch, NodeId};
+use quorate_types::{BrokerEpoch, LeaderEpoch, NodeId};
 
 use super::{ReplicaDirectory, SharedIsr};
 
@@ -128,8 +128,9 @@ pub enum ReplicaRole {
 pub struct FollowedLeader {
     /// The leader.
     pub id: NodeId,
-    /// Its listener for other brokers, if it has one.
-    pub address: Option<Address>,
+    /// The [address](crate::LifecycleConfig::address) that the leader advertises for your own
+    /// protocol, or else `host:port` of its Kafka listener for other brokers.
+    pub address: Option<String>,
     /// This broker.
     pub follower: NodeId,
     /// The epoch of this broker. The leader needs it to tell this process from an earlier one

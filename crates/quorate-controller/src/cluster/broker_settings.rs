@@ -22,8 +22,8 @@ use std::time::Duration;
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::ConfigKind;
 use quorate_metadata::balancing::{
-    BROKER_CONFIGS, REGISTERED_LABELS_CONFIG, REGISTERED_WEIGHT_CONFIG, UNREGISTERED_SINCE_CONFIG,
-    broker_resource,
+    BROKER_CONFIGS, REGISTERED_ADDRESS_CONFIG, REGISTERED_LABELS_CONFIG, REGISTERED_WEIGHT_CONFIG,
+    UNREGISTERED_SINCE_CONFIG, broker_resource,
 };
 use quorate_metadata::shards::FIRST_DRAWN_ID;
 use quorate_protocol::extensions::{BrokerLabels, Extension};
@@ -36,16 +36,21 @@ use crate::records::{config_record, unregister_broker_record};
 /// How long the settings of a drawn id outlive its registration. Its worker may only be cut off.
 const DRAWN_ID_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
-/// The labels and the weight that a broker sets for itself, as dynamic configurations.
+/// The labels, weight and address that a broker sets for itself, as dynamic configurations.
 pub(super) fn registered_configs(
     request: &BrokerRegistrationRequest,
-) -> [(&'static str, Option<String>); 2] {
+) -> [(&'static str, Option<String>); 3] {
     let own = BrokerLabels::find_in(&request.unknown_tags).unwrap_or_default();
     let weight = (own.weight != 0).then(|| own.weight.to_string());
-    [(REGISTERED_LABELS_CONFIG, own.labels), (REGISTERED_WEIGHT_CONFIG, weight)]
+    let address = Some(own.address).filter(|address| !address.is_empty());
+    [
+        (REGISTERED_LABELS_CONFIG, own.labels),
+        (REGISTERED_WEIGHT_CONFIG, weight),
+        (REGISTERED_ADDRESS_CONFIG, address),
+    ]
 }
 
-/// Stores the labels and the weight of a registration, and ends the absence of its id.
+/// Stores the labels, weight and address of a registration, and ends the absence of its id.
 pub(super) fn push_registered_settings<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     request: &BrokerRegistrationRequest,
@@ -57,7 +62,7 @@ pub(super) fn push_registered_settings<C: ControllerContext>(
     push_config(proposal, id, UNREGISTERED_SINCE_CONFIG, None)
 }
 
-/// Removes a registration with the labels and the weight that it has brought.
+/// Removes a registration with the labels, weight and address that it has brought.
 pub(super) fn push_unregistration<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: NodeId,
@@ -65,6 +70,7 @@ pub(super) fn push_unregistration<C: ControllerContext>(
 ) -> Result<(), EarlyReturn> {
     proposal.push_metadata(unregister_broker_record(id, epoch))?;
     push_config(proposal, id, REGISTERED_LABELS_CONFIG, None)?;
+    push_config(proposal, id, REGISTERED_ADDRESS_CONFIG, None)?;
     push_config(proposal, id, REGISTERED_WEIGHT_CONFIG, None)
 }
 

@@ -18,6 +18,23 @@ pub struct PartitionId {
     pub index: i32,
 }
 
+/// Serializes a pair: the topic's id as text, and the index.
+#[cfg(feature = "serde")]
+impl serde_core::Serialize for PartitionId {
+    fn serialize<S: serde_core::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (self.topic.to_string(), self.index).serialize(serializer)
+    }
+}
+
+#[cfg(feature = "serde")]
+impl<'de> serde_core::Deserialize<'de> for PartitionId {
+    fn deserialize<D: serde_core::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (topic, index) = <(String, i32)>::deserialize(deserializer)?;
+        let topic = topic.parse().map_err(serde_core::de::Error::custom)?;
+        Ok(PartitionId::new(TopicId(topic), index))
+    }
+}
+
 impl PartitionId {
     /// Partition `index` of `topic`.
     pub fn new(topic: TopicId, index: i32) -> PartitionId {

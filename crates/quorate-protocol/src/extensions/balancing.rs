@@ -69,6 +69,9 @@ pub struct BrokerLabels {
     pub labels: Option<String>,
     /// The weight; 0 for none.
     pub weight: i32,
+    /// Where a broker serves a protocol of its own; empty for none.
+    #[field(tag = 0)]
+    pub address: String,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -1,5 +1,6 @@
 //! Whole clusters in the simulator, and small quorums in the model checker.
 
+mod faulty_logs;
 mod fencing;
 mod model_checker;
 mod replay;

@@ -1,4 +1,4 @@
-//! Finds the owners of shards, from any program.
+//! Finds the owners of shards and the leaders of replicated partitions, from any program.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ const UNKNOWN_SHARD_DELAY: Duration = Duration::from_millis(100);
 /// network is out.
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 
-/// Where to send the requests for a shard.
+/// Where to send the requests for a shard, or for a partition of a replicated topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Route {
@@ -38,11 +38,12 @@ pub struct Route {
     pub index: i32,
     /// The number of shards that the topic has.
     pub shard_count: i32,
-    /// The owner.
+    /// The owner of the shard, or the leader of the partition.
     pub worker: NodeId,
-    /// The [address](super::WorkerSpec::with_address) that the owner has advertised.
+    /// The address that this [worker](super::WorkerSpec::with_address) or
+    /// [broker](crate::BrokerSpec::with_address) has advertised.
     pub address: String,
-    /// The epoch of the owner's grant.
+    /// The epoch of the owner's grant, or the leader epoch.
     pub epoch: LeaderEpoch,
     /// Whether the worker's session has ended, and the shard has no successor yet. The worker may
     /// be dead. If it is only cut off from the controllers, it can still
@@ -52,7 +53,7 @@ pub struct Route {
 
 impl Route {
     /// The route to a shard in any metadata; `None` unless a worker serves it, or it has a
-    /// [last owner](Self::is_last_owner).
+    /// [last owner](Self::is_last_owner). A replicated partition needs a leader with an address.
     pub fn find(image: &MetadataImage, topic: &str, index: i32) -> Option<Route> {
         let topic = served_topic(image, topic)?;
         Route::of(image, topic, index, &topic.partition(index)?)
@@ -65,7 +66,11 @@ impl Route {
     }
 
     fn of(image: &MetadataImage, topic: Topic<'_>, index: i32, shard: &Partition) -> Option<Route> {
-        let owner = ShardPhase::of(shard).serving_owner();
+        let owner = if topic.is_single_owner() {
+            ShardPhase::of(shard).serving_owner()
+        } else {
+            Some(shard.leader?)
+        };
         let (worker, epoch) = match owner {
             Some(owner) => (owner, shard.leader_epoch),
             None => {
@@ -74,7 +79,7 @@ impl Route {
             }
         };
 
-        let address = image.worker(worker)?.address.clone();
+        let address = image.advertised_address(worker)?.to_owned();
         Some(Route {
             topic: topic.name().clone(),
             topic_id: topic.id(),
@@ -92,8 +97,8 @@ impl Route {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RouteError {
-    /// The topic does not exist, is replicated, or is being deleted.
-    #[error("there is no single-owner topic named {topic}")]
+    /// The topic does not exist, or is being deleted.
+    #[error("there is no topic named {topic}")]
     UnknownTopic {
         /// The topic.
         topic: String,
@@ -106,6 +111,16 @@ pub enum RouteError {
         /// The index.
         index: i32,
     },
+    /// The topic is replicated, and its brokers serve only Kafka's protocol.
+    #[error(
+        "no broker of {topic}-{index} advertises an address; call BrokerSpec::with_address, or use a Kafka client"
+    )]
+    NoAddress {
+        /// The topic.
+        topic: String,
+        /// The index of the partition.
+        index: i32,
+    },
     /// The observer of the metadata has failed, and has logged why.
     #[error("the routes no longer follow the controllers; start them again")]
     Stopped,
@@ -113,6 +128,10 @@ pub enum RouteError {
 
 /// The owners of all shards, kept up to date by an [observer](RunningObserver). Clones share it,
 /// and the last one stops it.
+///
+/// All methods also work for replicated topics whose brokers
+/// [advertise an address](crate::BrokerSpec::with_address). Read "partition" for "shard" there, and
+/// "leader" for "owner".
 ///
 /// A route can be outdated at any time. The worker then refuses the request. Retry with a new
 /// route, which can name another shard:
@@ -291,7 +310,8 @@ impl Routes {
             for (index, shard) in topic.partitions() {
                 match Route::of(&image, topic, index, &shard) {
                     Some(_) => shards_with_route += 1,
-                    None => shards_without_route += 1,
+                    None if is_routable(&image, topic, &shard) => shards_without_route += 1,
+                    None => {}
                 }
             }
         }
@@ -345,7 +365,8 @@ fn choose_shard(
 
     let index = choose_index(shard_count(topic));
     match topic.partition(index) {
-        Some(_) => Ok(index),
+        Some(partition) if is_routable(image, topic, &partition) => Ok(index),
+        Some(_) => Err(RouteError::NoAddress { topic: name.to_owned(), index }),
         None => Err(RouteError::UnknownShard { topic: name.to_owned(), index }),
     }
 }
@@ -359,5 +380,11 @@ fn served_topic<'a>(image: &'a MetadataImage, name: &str) -> Option<Topic<'a>> {
 }
 
 fn is_served(image: &MetadataImage, topic: Topic<'_>) -> bool {
-    topic.is_single_owner() && !image.is_being_deleted(topic.id())
+    !image.is_being_deleted(topic.id())
+}
+
+/// Whether a route is worth waiting for. The partitions of Kafka's brokers never get a route.
+fn is_routable(image: &MetadataImage, topic: Topic<'_>, partition: &Partition) -> bool {
+    topic.is_single_owner()
+        || partition.replicas.iter().any(|broker| image.advertised_address(*broker).is_some())
 }

@@ -1,6 +1,6 @@
 //! The jobs that the metadata causes.
 
-use quorate_types::{Address, ErrorCode};
+use quorate_types::ErrorCode;
 
 use super::*;
 use crate::testing::partition_id;
@@ -46,7 +46,7 @@ fn a_replica_is_assigned_again_only_if_its_role_or_epoch_changes() {
     assert_eq!(test.publish(), ["follow t-0@0"]);
     let leader = FollowedLeader {
         id: NodeId(2),
-        address: Some(Address::new("localhost", 9002)),
+        address: Some("localhost:9002".to_owned()),
         follower: LOCAL_BROKER,
         follower_epoch: BrokerEpoch(test.log.broker_epoch(1)),
         is_in_isr: true,

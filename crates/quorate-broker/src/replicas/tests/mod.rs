@@ -5,6 +5,7 @@ mod failed_replicas;
 mod isr;
 mod jobs;
 mod removals;
+mod replication;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,15 +1,19 @@
 //! What the runtime and the user's tasks do for a broker: its storage jobs and its fetches.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
-use quorate_broker::replicas::{ReplicaStorageConfig, StorageJob};
+use quorate_broker::replicas::{
+    PartitionReplica, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog, ReplicaStorageConfig,
+    StorageJob,
+};
 use quorate_kafka_node::broker::BrokerNode;
-use quorate_protocol::messages::{FetchRequest, FetchResponse};
+use quorate_metadata::PartitionId;
 use quorate_storage::vfs::{Crash, MemVfs, Vfs};
-use quorate_types::{IncarnationId, NodeId};
+use quorate_types::{IncarnationId, NodeId, Offset};
 
 use super::Replication;
 use super::clients::PendingAppend;
@@ -34,16 +38,20 @@ pub(super) struct DataBroker<R: Replication> {
     pub(super) process: Option<DataProcess<R>>,
     /// The last process, if the simulator has seen it stop cleanly.
     stopped_cleanly: Option<IncarnationId>,
+    /// Where the logs ended at that clean stop, until the next process has opened them.
+    closed_logs: BTreeMap<PartitionId, Offset>,
 }
 
 /// The user's part of a running broker.
 pub(super) struct DataProcess<R: Replication> {
     pid: u64,
     pub(super) incarnation: IncarnationId,
-    pub(super) replication: R,
-    pub(super) appends: Vec<PendingAppend<R>>,
+    pub(super) storage: R::Storage,
+    pub(super) appends: Vec<PendingAppend>,
     job: Option<StorageJob>,
     has_recovered: bool,
+    /// Where the logs ended before the last job, which may have closed them.
+    log_ends: BTreeMap<PartitionId, Offset>,
     /// Whether the simulator has failed one of its directories or replicas, or filled its disk.
     pub(super) has_storage_fault: bool,
     is_woken: Arc<WakeFlag>,
@@ -72,8 +80,18 @@ impl<R: Replication> DataBroker<R> {
         for (_, path) in &config.directories {
             files.create_dir_all(path).expect("a new disk has no faults");
         }
-        DataBroker { files, job_slowdown: 1, process: None, stopped_cleanly: None }
+        DataBroker {
+            files,
+            job_slowdown: 1,
+            process: None,
+            stopped_cleanly: None,
+            closed_logs: BTreeMap::new(),
+        }
     }
+}
+
+fn has_role(replica: &PartitionReplica<impl ReplicaLog>) -> bool {
+    replica.leader_isr(None).is_ok() || replica.fetch_request().is_some()
 }
 
 /// The node of a running broker, and the id of its process.
@@ -126,6 +144,7 @@ impl<R: Replication> DataSimulation<R> {
             let is_intact = process.has_recovered && !process.has_storage_fault;
             let is_clean = has_shut_down && had_time_to_close && is_intact;
             broker.stopped_cleanly = is_clean.then_some(process.incarnation);
+            broker.closed_logs = if is_clean { process.log_ends.clone() } else { BTreeMap::new() };
         }
 
         // The power may fail right after a stop, also after one that the broker has marked as
@@ -148,10 +167,11 @@ impl<R: Replication> DataSimulation<R> {
         broker.process = Some(DataProcess {
             pid,
             incarnation: config.incarnation,
-            replication: R::new(id, Arc::new(broker.files.clone())),
+            storage: R::new_storage(Arc::new(broker.files.clone())),
             appends: Vec::new(),
             job: None,
             has_recovered: false,
+            log_ends: BTreeMap::new(),
             has_storage_fault: false,
             is_woken,
         });
@@ -194,6 +214,7 @@ impl<R: Replication> DataSimulation<R> {
 
     /// A job has its effect at its end, so the storage keeps its old roles until then.
     pub(super) fn finish_job(&mut self, id: NodeId, pid: u64) -> CheckResult {
+        let log_ends = self.log_ends(id);
         let Some(process) = self.process(id).filter(|process| process.pid == pid) else {
             return Ok(());
         };
@@ -202,56 +223,107 @@ impl<R: Replication> DataSimulation<R> {
         };
 
         let text = job.to_string();
-        let result = job.run(process.replication.storage());
+        let result = job.run(&mut process.storage);
         process.has_recovered = true;
-        let has_storage_fault = process.has_storage_fault;
+        process.log_ends = log_ends;
         self.nodes.note(Some(id), || format!("storage: {text}"));
+        self.check_directories()?;
+        self.check_reopened_logs(id)?;
 
         let now = self.clock(id);
         if let Some((node, _)) = broker_node(&mut self.nodes, id) {
-            let failed = node.broker().replicas().directories().find(|it| !it.is_intact());
-            if let Some(directory) = failed.filter(|_| !has_storage_fault) {
-                let detail = format!("{directory:?} of {id}, at the job to {text}");
-                return Err(InvariantViolation::new(
-                    "a directory or a replica fails only after a fault",
-                    detail,
-                ));
-            }
             node.on_storage_job_done(now, result);
         }
         self.nodes.drive(id)
     }
 
-    fn follower_of(&mut self, fetcher: Fetcher) -> Option<&mut R> {
-        let process = self.process(fetcher.follower).filter(|it| it.pid == fetcher.pid)?;
-        Some(&mut process.replication)
+    fn log_ends(&mut self, broker: NodeId) -> BTreeMap<PartitionId, Offset> {
+        let ends = self.partitions.clone().into_iter().filter_map(|id| {
+            let storage = &mut self.process(broker)?.storage;
+            R::with_replica(storage, id, |replica| (id, replica.log().end()))
+        });
+        ends.collect()
+    }
+
+    /// A missing sync costs an acknowledged record only if the other replicas fail too, which is
+    /// rare. This check finds the mistake at the first power failure after a clean stop.
+    fn check_reopened_logs(&mut self, broker: NodeId) -> CheckResult {
+        // After a fault the replica may start empty in the other directory. Before `assign`, the
+        // storage may have opened a copy that such a fault has left behind.
+        for (id, end) in self.log_ends(broker) {
+            if let Some(state) = self.brokers.get_mut(&broker)
+                && let Some(process) = &mut state.process
+                && !process.has_storage_fault
+                && R::with_replica(&mut process.storage, id, |replica| has_role(replica))
+                    == Some(true)
+                && let Some(closed_at) = state.closed_logs.remove(&id)
+                && end < closed_at
+            {
+                let detail = format!(
+                    "partition {}: the log of {broker} ended at {closed_at}, and now ends at {end}; `close` must sync the log and its directory",
+                    id.index
+                );
+                return Err(InvariantViolation::new("a clean stop loses no entry", detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// The library takes a replica offline if its log misbehaves, which must not hide the mistake.
+    pub(super) fn check_directories(&mut self) -> CheckResult {
+        for (id, broker) in &self.brokers {
+            if broker.process.as_ref().is_some_and(|process| !process.has_storage_fault)
+                && let Some((node, _)) = broker_node(&mut self.nodes, *id)
+                && let Some(failed) =
+                    node.broker().replicas().directories().find(|directory| !directory.is_intact())
+            {
+                let invariant = "a directory or a replica fails only after a fault";
+                return Err(InvariantViolation::new(invariant, format!("{failed:?} of {id}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn follower_of(&mut self, fetcher: Fetcher) -> Option<&mut R::Storage> {
+        let process =
+            self.process(fetcher.follower).filter(|process| process.pid == fetcher.pid)?;
+        Some(&mut process.storage)
     }
 
     pub(super) fn send_fetch(&mut self, fetcher: Fetcher) {
+        let partitions = self.partitions.clone();
         let Some(follower) = self.follower_of(fetcher) else {
             return;
         };
-        let Some(request) = follower.fetch_request(fetcher.leader) else {
+
+        let requests: Vec<_> = partitions
+            .into_iter()
+            .filter_map(|id| R::with_replica(follower, id, |replica| replica.fetch_request())?)
+            .filter(|(leader, _)| leader.id == fetcher.leader)
+            .map(|(_, request)| request)
+            .collect();
+        if requests.is_empty() {
             let pause = self.pause();
             return self.schedule(pause, DataEvent::SendFetch(fetcher));
-        };
+        }
 
         let from = fetcher.follower;
         let to = fetcher.leader;
         let latency = self.latency();
         let fetcher = Some(fetcher);
-        self.schedule(latency, DataEvent::FetchArrives { from, to, request, fetcher });
+        self.schedule(latency, DataEvent::FetchArrives { from, to, requests, fetcher });
     }
 
     pub(super) fn on_fetch(
         &mut self,
         from: NodeId,
         to: NodeId,
-        request: FetchRequest,
+        requests: Vec<ReplicaFetchRequest>,
         fetcher: Option<Fetcher>,
     ) {
         let is_blocked = self.nodes.net.is_blocked(from, to);
         let now = self.clock(to).mono;
+        let max_bytes = if self.nodes.rng.one_in(8) { 1 } else { 1 << 20 };
         let Some(leader) = self.process(to).filter(|_| !is_blocked) else {
             if let Some(fetcher) = fetcher {
                 self.schedule(FETCH_TIMEOUT, DataEvent::SendFetch(fetcher));
@@ -259,24 +331,28 @@ impl<R: Replication> DataSimulation<R> {
 
             // Some requests arrive long after their time, even after their process has ended.
             if is_blocked && (fetcher.is_none() || self.nodes.rng.one_in(4)) {
-                let late = DataEvent::FetchArrives { from, to, request, fetcher: None };
+                let late = DataEvent::FetchArrives { from, to, requests, fetcher: None };
                 self.schedule(RETRANSMISSION_DELAY, late);
             }
             return;
         };
 
-        let response = leader.replication.handle_fetch(now, &request);
+        let responses = requests.into_iter().filter_map(|request| {
+            R::with_replica(&mut leader.storage, request.partition, |replica| {
+                replica.handle_fetch(now, request, max_bytes)
+            })
+        });
+        let responses = responses.collect();
         if let Some(fetcher) = fetcher {
             let latency = self.latency();
-            self.schedule(latency, DataEvent::FetchResponseArrives { fetcher, request, response });
+            self.schedule(latency, DataEvent::FetchResponseArrives { fetcher, responses });
         }
     }
 
     pub(super) fn on_fetch_response(
         &mut self,
         fetcher: Fetcher,
-        request: &FetchRequest,
-        response: FetchResponse,
+        responses: Vec<ReplicaFetchResponse>,
     ) {
         if self.nodes.net.is_blocked(fetcher.leader, fetcher.follower) {
             return self.schedule(FETCH_TIMEOUT, DataEvent::SendFetch(fetcher));
@@ -285,12 +361,17 @@ impl<R: Replication> DataSimulation<R> {
             return;
         };
 
-        let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-        let has_records = partitions.any(|it| it.records.as_ref().is_some_and(|it| !it.is_empty()));
-        follower.handle_fetch_response(fetcher.leader, request, response);
+        let mut has_progress = false;
+        for response in responses {
+            let is_empty = response.is_empty();
+            let result = R::with_replica(follower, response.request.partition, |replica| {
+                replica.handle_fetch_response(response)
+            });
+            has_progress |= !is_empty && result == Some(Ok(()));
+        }
 
         // The pause takes the place of a leader that waits for new records.
-        let pause = if has_records { Duration::ZERO } else { self.pause() };
+        let pause = if has_progress { Duration::ZERO } else { self.pause() };
         self.schedule(pause, DataEvent::SendFetch(fetcher));
     }
 }

@@ -1,35 +1,31 @@
-//! The workload: idempotent producers with `acks=all`, and consumers.
+//! The workload: producers that retry until their writes are committed, and consumers.
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use quorate_broker::replicas::AppendedEntry;
 use quorate_metadata::{Partition, PartitionId};
-use quorate_protocol::batch::{ProducerSequence, UserBatch};
-use quorate_protocol::messages::FetchRequest;
-use quorate_protocol::messages::fetch::{FetchPartition, FetchTopic};
-use quorate_types::{LeaderEpoch, NodeId, Offset, WallTime};
+use quorate_types::{ErrorCode, NodeId};
 
-use super::Replication;
 use super::brokers::broker_node;
 use super::simulation::{DataEvent, DataSimulation};
+use super::{ClientWrite, Replication};
 use crate::violation::CheckResult;
 
 const PRODUCERS_PER_PARTITION: usize = 2;
-/// How many batches a producer sends without waiting for a response; one of these at random.
+/// How many writes a producer sends without waiting for a response; one of these at random.
 const IN_FLIGHT_COUNTS: [usize; 6] = [1, 1, 1, 1, 2, 3];
-/// How long a producer waits for its responses before it sends the batches again.
+/// How long a producer waits for its responses before it sends the writes again.
 const PRODUCE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// A producer. It sends a few batches at once, and retries each until it is acknowledged.
+/// A producer. It sends a few writes at once, and retries each until it is acknowledged.
 pub(super) struct Producer {
     partition: PartitionId,
-    /// The sequence of the next new batch.
-    sequence: ProducerSequence,
-    /// The batches without an acknowledgement, in order.
-    batches: Vec<UserBatch>,
+    next_write: ClientWrite,
+    /// The writes without an acknowledgement, in order.
+    writes: Vec<ClientWrite>,
     awaited_responses: usize,
-    /// The number of batches of this turn. It pauses once for each, which keeps the logs short.
-    sent_batches: usize,
+    /// The number of writes of this turn. It pauses once for each, which keeps the logs short.
+    sent_writes: usize,
     /// Increases when it sends and when it has all responses. Timers and responses of earlier turns
     /// are ignored.
     turn: u64,
@@ -40,17 +36,12 @@ pub(super) struct Producer {
     pub(super) is_stopped: bool,
 }
 
-/// A Produce that waits for its response.
-pub(super) struct PendingAppend<R: Replication> {
+/// A write that waits for its response.
+pub(super) struct PendingAppend {
     producer: usize,
     turn: u64,
-    batch: UserBatch,
-    leader_epoch: LeaderEpoch,
-    pending: R::PendingProduce,
-}
-
-fn first_sequence(producer_id: i64) -> ProducerSequence {
-    ProducerSequence { producer_id, producer_epoch: 0, base_sequence: 0 }
+    write: ClientWrite,
+    entry: AppendedEntry,
 }
 
 impl<R: Replication> DataSimulation<R> {
@@ -58,10 +49,10 @@ impl<R: Replication> DataSimulation<R> {
         for producer in 0..self.partitions.len() * PRODUCERS_PER_PARTITION {
             self.producers.push(Producer {
                 partition: self.partitions[producer / PRODUCERS_PER_PARTITION],
-                sequence: first_sequence(producer as i64),
-                batches: Vec::new(),
+                next_write: ClientWrite { client: producer as i64, sequence: 0 },
+                writes: Vec::new(),
                 awaited_responses: 0,
-                sent_batches: 0,
+                sent_writes: 0,
                 turn: 0,
                 unclean_elections: 0,
                 acknowledged: 0,
@@ -91,27 +82,25 @@ impl<R: Replication> DataSimulation<R> {
             return;
         }
 
-        // The new leader may lack the producer's last batches, and would refuse its sequence for
+        // The new leader may lack the producer's last writes, and would refuse its sequence for
         // ever.
         let unclean_elections = self.invariants.unclean_elections_of(producer.partition);
         if producer.unclean_elections != unclean_elections {
             producer.unclean_elections = unclean_elections;
-            producer.sequence = first_sequence(producer.sequence.producer_id + producer_count);
-            producer.batches.clear();
+            producer.next_write.client += producer_count;
+            producer.next_write.sequence = 0;
+            producer.writes.clear();
         }
 
-        if producer.batches.is_empty() {
+        if producer.writes.is_empty() {
             for _ in 0..IN_FLIGHT_COUNTS[self.nodes.rng.index(IN_FLIGHT_COUNTS.len())] {
-                let value = Bytes::copy_from_slice(&turn.to_be_bytes());
-                let values = vec![value; 1 + self.nodes.rng.index(3)];
-                let batch = UserBatch::encode(Some(producer.sequence), WallTime(0), &values);
-                producer.batches.push(batch.expect("a small batch can be encoded"));
-                producer.sequence.base_sequence += values.len() as i32;
+                producer.writes.push(producer.next_write);
+                producer.next_write.sequence += 1;
             }
         }
-        producer.sent_batches = producer.batches.len();
-        producer.awaited_responses = producer.sent_batches;
-        let batches = producer.batches.clone();
+        producer.sent_writes = producer.writes.len();
+        producer.awaited_responses = producer.sent_writes;
+        let writes = producer.writes.clone();
         let partition = producer.partition;
 
         let Some(to) = self.find_leader(partition) else {
@@ -122,33 +111,36 @@ impl<R: Replication> DataSimulation<R> {
         let turn = turn + 1;
         self.schedule(PRODUCE_TIMEOUT, DataEvent::SendProduce { producer, turn });
 
-        // A late request arrives after its retry. The batches behind it arrive first, with a gap.
+        // A late request arrives after its retry. The writes behind it arrive first, with a gap.
         let mut in_order = Duration::ZERO;
-        for batch in batches {
+        for write in writes {
             in_order += self.latency();
             let delay = if self.nodes.rng.one_in(50) { PRODUCE_TIMEOUT * 3 / 2 } else { in_order };
-            self.schedule(delay, DataEvent::ProduceArrives { producer, turn, to, batch });
+            self.schedule(delay, DataEvent::ProduceArrives { producer, turn, to, write });
         }
     }
 
     fn schedule_next_produce(&mut self, producer: usize) {
         self.producers[producer].turn += 1;
-        let Producer { turn, sent_batches, .. } = self.producers[producer];
-        let pause = self.pause() * sent_batches as u32;
+        let Producer { turn, sent_writes, .. } = self.producers[producer];
+        let pause = self.pause() * sent_writes as u32;
         self.schedule(pause, DataEvent::SendProduce { producer, turn });
     }
 
-    pub(super) fn on_produce(&mut self, producer: usize, turn: u64, to: NodeId, batch: UserBatch) {
+    pub(super) fn on_produce(
+        &mut self,
+        producer: usize,
+        turn: u64,
+        to: NodeId,
+        write: ClientWrite,
+    ) {
         let id = self.producers[producer].partition;
-        let leader_epoch = self.partition_on(to, id).unwrap_or_default().leader_epoch;
         let Some(process) = self.process(to) else {
             return;
         };
-        match process.replication.produce(id, batch.bytes().clone()) {
-            Ok(pending) => {
-                process.appends.push(PendingAppend { producer, turn, batch, leader_epoch, pending })
-            }
-            Err(_) => self.respond_to_producer(producer, turn, &batch, false),
+        match R::append(&mut process.storage, id, write) {
+            Ok(entry) => process.appends.push(PendingAppend { producer, turn, write, entry }),
+            Err(_) => self.respond_to_producer(producer, turn, write, false),
         }
     }
 
@@ -159,35 +151,27 @@ impl<R: Replication> DataSimulation<R> {
             let Some(process) = &mut broker.process else {
                 continue;
             };
-            process.appends.retain(|append| {
-                let Some(result) = process.replication.poll_produce(&append.pending) else {
-                    return true;
-                };
-                let batch = append.batch.clone();
-                completed.push((
-                    *id,
-                    append.producer,
-                    append.turn,
-                    batch,
-                    append.leader_epoch,
-                    result,
-                ));
-                false
-            });
+            let has_ended = |append: &mut PendingAppend| {
+                append.entry.isr.is_committed(append.entry.end) != Ok(false)
+            };
+            completed.extend(process.appends.extract_if(.., has_ended).map(|append| (*id, append)));
         }
 
-        for (broker, producer, turn, batch, leader_epoch, result) in completed {
+        for (broker, PendingAppend { producer, turn, write, entry }) in completed {
+            let AppendedEntry { offset, end, isr } = entry;
+            let is_committed = isr.is_committed(end) == Ok(true);
+
             // An acknowledgement is a promise, whether the producer receives it or not.
-            if let Ok(offset) = result {
+            if is_committed {
                 let id = self.producers[producer].partition;
                 self.nodes.history.add_to_hash(offset.0 as u64 ^ self.nodes.now.0);
                 self.nodes.note(Some(broker), || {
                     format!("acknowledges offset {offset} of partition {}", id.index)
                 });
-                self.invariants.on_acknowledged(id, leader_epoch, offset, &batch)?;
+                self.invariants.on_acknowledged(id, isr.leader_epoch(), offset, write)?;
             }
             if !self.nodes.rng.one_in(50) {
-                self.respond_to_producer(producer, turn, &batch, result.is_ok());
+                self.respond_to_producer(producer, turn, write, is_committed);
             }
         }
         Ok(())
@@ -197,7 +181,7 @@ impl<R: Replication> DataSimulation<R> {
         &mut self,
         index: usize,
         turn: u64,
-        batch: &UserBatch,
+        write: ClientWrite,
         is_acknowledged: bool,
     ) {
         let producer = &mut self.producers[index];
@@ -206,7 +190,7 @@ impl<R: Replication> DataSimulation<R> {
         }
 
         if is_acknowledged {
-            producer.batches.retain(|sent| sent.header().producer != batch.header().producer);
+            producer.writes.retain(|sent| *sent != write);
             producer.acknowledged += 1;
         }
         producer.awaited_responses -= 1;
@@ -215,7 +199,7 @@ impl<R: Replication> DataSimulation<R> {
         }
     }
 
-    /// A consumer fetches from the last batch that was acknowledged or consumed.
+    /// A consumer fetches from the last write that was acknowledged or consumed.
     pub(super) fn consume(&mut self) -> CheckResult {
         let pause = self.pause();
         self.schedule(pause, DataEvent::Consume);
@@ -224,34 +208,23 @@ impl<R: Replication> DataSimulation<R> {
         let Some(broker) = self.find_leader(id) else {
             return Ok(());
         };
-        let leader_epoch = self.partition_on(broker, id).unwrap_or_default().leader_epoch;
-        let partition = FetchPartition {
-            partition: id.index,
-            fetch_offset: self.invariants.last_committed_offset(id).0,
-            partition_max_bytes: 1 << 20,
-            ..Default::default()
-        };
-        let topic =
-            FetchTopic { topic_id: id.topic.0, partitions: vec![partition], ..Default::default() };
-        let request =
-            FetchRequest { topics: vec![topic], max_bytes: 1 << 20, ..Default::default() };
-
-        let now = self.clock(broker).mono;
+        let from = self.invariants.last_committed_offset(id);
         let Some(process) = self.process(broker) else {
             return Ok(());
         };
-        let response = process.replication.handle_fetch(now, &request);
-        let mut has_read_new_batch = false;
-        for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
-            let batches = data.records.unwrap_or_default();
-            let high_watermark = Offset(data.high_watermark);
-            has_read_new_batch |=
-                self.invariants.on_consumed(id, leader_epoch, batches, high_watermark)?;
-        }
 
-        // The response's high watermark is the leader's own claim. The replicas must have the batch
+        let read = R::with_replica(&mut process.storage, id, |replica| {
+            Ok::<_, ErrorCode>((replica.leader_isr(None)?, replica.read_committed(from, 1 << 20)?))
+        });
+        let Some(Ok((isr, entries))) = read else {
+            return Ok(());
+        };
+        let has_read_new_write =
+            self.invariants.on_consumed(id, isr.leader_epoch(), &entries, isr.high_watermark())?;
+
+        // The response's high watermark is the leader's own claim. The replicas must have the write
         // now, before their next fetch hides that it was shown too early.
-        if has_read_new_batch {
+        if has_read_new_write {
             self.check_logs(id)?;
         }
         Ok(())

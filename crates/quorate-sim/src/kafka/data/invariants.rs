@@ -1,14 +1,15 @@
 //! The invariants of records. They know only the committed metadata, the responses to clients, and
-//! the bytes of the logs.
+//! the entries of the logs.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_broker::replicas::{LogEntry, PartitionReplica, ReplicaLog};
 use quorate_metadata::{LeaderRecovery, MetadataImage, Partition, PartitionId};
-use quorate_protocol::batch::{UserBatch, UserBatchHeader};
 use quorate_types::{IncarnationId, LeaderEpoch, NodeId, Offset};
 
+use super::ClientWrite;
 use super::run::TOPIC;
 use crate::violation::{CheckResult, InvariantViolation};
 
@@ -19,18 +20,37 @@ const CLEAN_STOPS_MARKED: &str = "a clean stop is marked as clean";
 const CLEAN_ELECTIONS: &str = "no election is unclean after at most one unclean stop";
 const BELOW_HIGH_WATERMARK: &str = "consumers see nothing above the high watermark";
 const REPLICAS_AGREE: &str = "replicas agree below their high watermarks";
-const VALID_BATCHES: &str = "a log consists of whole batches without gaps";
-
-/// The offset, the length, the leader epoch and the format come first. Brokers change nothing after
-/// them.
-const CONTENT_START: usize = 17;
+const VALID_ENTRIES: &str = "a log consists of intact entries without gaps";
 
 /// The log of a replica in a running process.
-pub(super) struct ReplicaLog {
+pub(super) struct LogContents {
     pub(super) broker: NodeId,
     pub(super) incarnation: IncarnationId,
-    pub(super) batches: Bytes,
+    pub(super) entries: Vec<LogEntry>,
     pub(super) high_watermark: Offset,
+}
+
+impl LogContents {
+    pub(super) fn read(
+        id: PartitionId,
+        broker: NodeId,
+        incarnation: IncarnationId,
+        replica: &PartitionReplica<impl ReplicaLog>,
+    ) -> Result<LogContents, InvariantViolation> {
+        let log = replica.log();
+        let mut entries: Vec<LogEntry> = Vec::new();
+        while entries.end() < log.end() {
+            let from = entries.end();
+            match log.read(from, 1 << 20) {
+                Ok(read) if read.end() > from => entries.extend(read),
+                other => {
+                    let detail = format!("{broker} reads {other:?} at offset {from}");
+                    return Err(violation(VALID_ENTRIES, id, detail));
+                }
+            }
+        }
+        Ok(LogContents { broker, incarnation, entries, high_watermark: replica.high_watermark() })
+    }
 }
 
 /// A partition that the controller has changed.
@@ -41,8 +61,15 @@ pub(super) struct ChangedPartition {
     pub(super) new_member: Option<NodeId>,
 }
 
-#[derive(Default)]
+/// What the invariants need of a [`Replication`](super::Replication).
+#[derive(Clone, Copy)]
+pub(super) struct WriteFormat {
+    pub(super) decode: fn(&Bytes) -> Option<ClientWrite>,
+    pub(super) is_idempotent: bool,
+}
+
 pub(super) struct DataInvariants {
+    format: WriteFormat,
     clean_starts: BTreeMap<IncarnationId, CleanStart>,
     registrations: BTreeMap<NodeId, IncarnationId>,
     partitions: BTreeMap<PartitionId, PartitionHistory>,
@@ -66,11 +93,23 @@ struct PartitionHistory {
     unclean_elections: u64,
     /// The epoch of the last unclean election. The promises of earlier leaders are void.
     first_binding_epoch: LeaderEpoch,
-    /// The contents of the batches that were acknowledged or consumed, by their offsets.
-    committed: BTreeMap<Offset, Bytes>,
+    /// The writes that were acknowledged or consumed, by their offsets.
+    committed: BTreeMap<Offset, ClientWrite>,
 }
 
 impl DataInvariants {
+    pub(super) fn new(format: WriteFormat) -> DataInvariants {
+        DataInvariants {
+            format,
+            clean_starts: BTreeMap::new(),
+            registrations: BTreeMap::new(),
+            partitions: BTreeMap::new(),
+            acknowledged: 0,
+            consumed: 0,
+            leader_changes: 0,
+        }
+    }
+
     pub(super) fn unclean_elections(&self) -> u64 {
         self.partitions.values().map(|history| history.unclean_elections).sum()
     }
@@ -79,7 +118,7 @@ impl DataInvariants {
         self.partitions.get(&id).map_or(0, |history| history.unclean_elections)
     }
 
-    /// The offset of the last batch that was acknowledged or consumed.
+    /// The offset of the last write that was acknowledged or consumed.
     pub(super) fn last_committed_offset(&self, id: PartitionId) -> Offset {
         let last = self.partitions.get(&id).and_then(|it| it.committed.keys().next_back());
         last.copied().unwrap_or(Offset::ZERO)
@@ -144,65 +183,60 @@ impl DataInvariants {
         Ok(changes)
     }
 
-    /// A leader has acknowledged a batch.
+    /// A leader has acknowledged a write.
     pub(super) fn on_acknowledged(
         &mut self,
         id: PartitionId,
         leader_epoch: LeaderEpoch,
         offset: Offset,
-        batch: &UserBatch,
+        write: ClientWrite,
     ) -> CheckResult {
         self.acknowledged += 1;
-        self.partitions.entry(id).or_default().add_committed(id, leader_epoch, offset, batch)
+        self.partitions.entry(id).or_default().add_committed(id, leader_epoch, offset, write)
     }
 
-    /// A leader has responded to a consumer. Returns whether a batch was not known as committed
+    /// A leader has responded to a consumer. Returns whether a write was not known as committed
     /// yet.
     pub(super) fn on_consumed(
         &mut self,
         id: PartitionId,
         leader_epoch: LeaderEpoch,
-        batches: Bytes,
+        entries: &[LogEntry],
         high_watermark: Offset,
     ) -> Result<bool, InvariantViolation> {
         let history = self.partitions.entry(id).or_default();
         let known = history.committed.len();
-        for batch in UserBatch::split(batches) {
-            let batch = batch.map_err(|error| violation(VALID_BATCHES, id, error))?;
-            let header = batch.header();
-            if header.end_offset() > high_watermark {
-                let detail = format!("it read to {} of {high_watermark}", header.end_offset());
+        for entry in entries {
+            let Some(write) = (self.format.decode)(&entry.data) else {
+                return Err(violation(VALID_ENTRIES, id, format!("a consumer reads {entry:?}")));
+            };
+            if entry.end > high_watermark {
+                let detail = format!("it read to {} of {high_watermark}", entry.end);
                 return Err(violation(BELOW_HIGH_WATERMARK, id, detail));
             }
 
-            // The high watermark itself may be wrong. So the caller looks for a new batch in the
+            // The high watermark itself may be wrong. So the caller looks for a new write in the
             // logs.
             self.consumed += 1;
-            history.add_committed(id, leader_epoch, header.base_offset, &batch)?;
+            history.add_committed(id, leader_epoch, entry.offset, write)?;
         }
         Ok(history.committed.len() > known)
     }
 
-    pub(super) fn check_logs(&self, id: PartitionId, logs: &[ReplicaLog]) -> CheckResult {
-        let longest_log = logs.iter().max_by_key(|log| log.batches.len());
+    pub(super) fn check_logs(&self, id: PartitionId, logs: &[LogContents]) -> CheckResult {
+        let longest_log = logs.iter().max_by_key(|log| log.entries.len());
         let (Some(history), Some(longest_log)) = (self.partitions.get(&id), longest_log) else {
             return Ok(());
         };
 
         // Most logs are the start of the longest one, and need not be parsed again.
-        let all = split_log(id, longest_log)?;
-        let mut sizes = vec![0];
-        for (index, (header, _)) in all.iter().enumerate() {
-            sizes.push(sizes[index] + header.size);
-        }
-
-        let mut committed_prefixes: Vec<(NodeId, &[u8])> = Vec::new();
+        let all = decode_log(self.format, id, longest_log)?;
+        let mut committed_prefixes: Vec<(NodeId, &[LogEntry])> = Vec::new();
         for log in logs {
-            let batches = match sizes.binary_search(&log.batches.len()) {
-                Ok(count) if longest_log.batches.starts_with(&log.batches) => {
-                    Cow::Borrowed(&all[..count])
-                }
-                _ => Cow::Owned(split_log(id, log)?),
+            let writes = if longest_log.entries.starts_with(&log.entries) {
+                Cow::Borrowed(&all[..log.entries.len()])
+            } else {
+                Cow::Owned(decode_log(self.format, id, log)?)
             };
 
             // A process after a crash is in the ISR only until the controller learns of it.
@@ -210,24 +244,21 @@ impl DataInvariants {
             let is_electable = registered == Some(log.incarnation)
                 && (history.state.is_in_isr(log.broker) || history.state.is_in_elr(log.broker));
             if is_electable {
-                history.check_has_committed(id, log.broker, &batches)?;
+                history.check_has_committed(id, log.broker, &writes)?;
             }
 
             // After an unclean election the others have a part of the old history until they
             // truncate.
             if is_electable || history.unclean_elections == 0 {
-                let count =
-                    batches.partition_point(|(it, _)| it.end_offset() <= log.high_watermark);
-                let above: usize = batches[count..].iter().map(|(header, _)| header.size).sum();
-                let size = log.batches.len() - above;
-                committed_prefixes.push((log.broker, &log.batches[..size]));
+                let count = log.entries.partition_point(|entry| entry.end <= log.high_watermark);
+                committed_prefixes.push((log.broker, &log.entries[..count]));
             }
         }
 
         // If each is a prefix of the longest, all agree.
-        let longest = committed_prefixes.iter().max_by_key(|(_, bytes)| bytes.len());
-        for (broker, bytes) in &committed_prefixes {
-            if let Some((other, _)) = longest.filter(|(_, longest)| !longest.starts_with(bytes)) {
+        let longest = committed_prefixes.iter().max_by_key(|(_, prefix)| prefix.len());
+        for (broker, prefix) in &committed_prefixes {
+            if let Some((other, _)) = longest.filter(|(_, longest)| !longest.starts_with(prefix)) {
                 return Err(violation(REPLICAS_AGREE, id, format!("{broker} and {other} differ")));
             }
         }
@@ -264,13 +295,12 @@ impl PartitionHistory {
         id: PartitionId,
         leader_epoch: LeaderEpoch,
         offset: Offset,
-        batch: &UserBatch,
+        write: ClientWrite,
     ) -> CheckResult {
         if leader_epoch < self.first_binding_epoch {
             return Ok(());
         }
-        let content = batch.bytes().slice(CONTENT_START..);
-        if *self.committed.entry(offset).or_insert_with(|| content.clone()) != content {
+        if *self.committed.entry(offset).or_insert(write) != write {
             return Err(violation(NOT_LOST, id, format!("another one has got offset {offset}")));
         }
         Ok(())
@@ -280,13 +310,11 @@ impl PartitionHistory {
         &self,
         id: PartitionId,
         broker: NodeId,
-        batches: &[(UserBatchHeader, &[u8])],
+        writes: &[(Offset, ClientWrite)],
     ) -> CheckResult {
-        let mut batches = batches.iter();
-        for (offset, content) in &self.committed {
-            let found = batches.find(|(header, _)| header.base_offset >= *offset);
-            if found.is_none_or(|(header, found)| header.base_offset != *offset || found != content)
-            {
+        let mut writes = writes.iter();
+        for (offset, write) in &self.committed {
+            if writes.find(|(found, _)| found >= offset) != Some(&(*offset, *write)) {
                 let is_leader = self.state.leader == Some(broker);
                 let detail = format!("{broker} lacks offset {offset} in {:?}", self.state);
                 return Err(violation(
@@ -300,35 +328,32 @@ impl PartitionHistory {
     }
 }
 
-/// The headers and contents of a log's batches. The sequences of each producer must be contiguous.
-fn split_log(
+/// The writes in a log, with their offsets.
+fn decode_log(
+    format: WriteFormat,
     id: PartitionId,
-    log: &ReplicaLog,
-) -> Result<Vec<(UserBatchHeader, &[u8])>, InvariantViolation> {
-    let mut batches = Vec::new();
+    log: &LogContents,
+) -> Result<Vec<(Offset, ClientWrite)>, InvariantViolation> {
+    let mut writes = Vec::new();
     let mut next_sequences = BTreeMap::new();
-    let mut rest = &log.batches[..];
     let mut end = Offset::ZERO;
-    while !rest.is_empty() {
-        let header = UserBatchHeader::parse(rest).ok().flatten();
-        let Some(header) = header.filter(|it| it.size <= rest.len() && it.base_offset == end)
-        else {
-            return Err(violation(VALID_BATCHES, id, format!("at {end} on {}", log.broker)));
+    for entry in &log.entries {
+        let Some(write) = (format.decode)(&entry.data).filter(|_| entry.offset == end) else {
+            let detail = format!("{} has {entry:?} at offset {end}", log.broker);
+            return Err(violation(VALID_ENTRIES, id, detail));
         };
-        if let Some(producer) = header.producer {
-            let expected = next_sequences.entry(producer.producer_id).or_insert(0);
-            if producer.base_sequence != *expected {
-                let detail = format!("{} has {producer:?} at {end}, not {expected}", log.broker);
-                return Err(violation(IN_SEQUENCE, id, detail));
-            }
-            *expected += header.record_count;
-        }
 
-        batches.push((header, &rest[CONTENT_START..header.size]));
-        rest = &rest[header.size..];
-        end = header.end_offset();
+        let expected = next_sequences.entry(write.client).or_insert(0);
+        if format.is_idempotent && write.sequence != *expected {
+            let detail = format!("{} has {write:?} at {end}, not {expected}", log.broker);
+            return Err(violation(IN_SEQUENCE, id, detail));
+        }
+        *expected += 1;
+
+        writes.push((entry.offset, write));
+        end = entry.end;
     }
-    Ok(batches)
+    Ok(writes)
 }
 
 fn violation(
@@ -341,39 +366,38 @@ fn violation(
 
 #[cfg(test)]
 mod tests {
-    use quorate_protocol::batch::ProducerSequence;
-    use quorate_types::{TopicId, Uuid, WallTime};
+    use quorate_types::{TopicId, Uuid};
 
     use super::*;
 
     const ID: PartitionId = PartitionId { topic: TopicId(Uuid::ZERO), index: 0 };
     const PROCESS: IncarnationId = IncarnationId(Uuid::ZERO);
 
-    /// The tens of `number` are the producer, and the ones its sequence.
-    fn batch(offset: i64, number: i32) -> UserBatch {
-        let producer_id = i64::from(number / 10);
-        let base_sequence = number % 10;
-        let producer = ProducerSequence { producer_id, producer_epoch: 0, base_sequence };
-        let batch = UserBatch::encode(Some(producer), WallTime(0), &[Bytes::new()]).unwrap();
-        batch.with_position(Offset(offset), LeaderEpoch(0))
+    /// The tens of `number` are the client, and the ones its sequence.
+    fn write(number: u8) -> ClientWrite {
+        ClientWrite { client: (number / 10).into(), sequence: (number % 10).into() }
     }
 
-    /// A log of batches with these numbers, all below its high watermark.
-    fn log(broker: i32, sequences: &[i32]) -> ReplicaLog {
-        let batches = (0..).zip(sequences).flat_map(|(at, it)| batch(at, *it).bytes().to_vec());
-        let high_watermark = Offset(sequences.len() as i64);
-        ReplicaLog {
+    fn entry(offset: i64, number: u8) -> LogEntry {
+        let data = vec![number].into();
+        LogEntry { offset: Offset(offset), end: Offset(offset + 1), epoch: LeaderEpoch(0), data }
+    }
+
+    /// A log of writes with these numbers, all below its high watermark.
+    fn log(broker: i32, numbers: &[u8]) -> LogContents {
+        LogContents {
             broker: NodeId(broker),
             incarnation: PROCESS,
-            batches: batches.collect(),
-            high_watermark,
+            entries: (0..).zip(numbers).map(|(offset, number)| entry(offset, *number)).collect(),
+            high_watermark: Offset(numbers.len() as i64),
         }
     }
 
     /// Broker 1 leads, 2 is in the ELR, and 3 in neither. The first record is acknowledged.
     fn invariants() -> DataInvariants {
         let registrations = [1, 2, 3].map(|id| (NodeId(id), PROCESS)).into();
-        let mut invariants = DataInvariants { registrations, ..DataInvariants::default() };
+        let format = WriteFormat { decode: |data| Some(write(data[0])), is_idempotent: true };
+        let mut invariants = DataInvariants { registrations, ..DataInvariants::new(format) };
         invariants.partitions.entry(ID).or_default().state = Partition {
             replicas: [1, 2, 3].map(NodeId).into_iter().collect(),
             isr: [NodeId(1)].into_iter().collect(),
@@ -381,7 +405,7 @@ mod tests {
             leader: Some(NodeId(1)),
             ..Partition::default()
         };
-        invariants.on_acknowledged(ID, LeaderEpoch(0), Offset(0), &batch(0, 0)).unwrap();
+        invariants.on_acknowledged(ID, LeaderEpoch(0), Offset(0), write(0)).unwrap();
         invariants
     }
 
@@ -391,7 +415,7 @@ mod tests {
 
     #[test]
     fn wrong_logs_are_found() {
-        let check = |logs: &[ReplicaLog]| violated(invariants().check_logs(ID, logs));
+        let check = |logs: &[LogContents]| violated(invariants().check_logs(ID, logs));
         assert_eq!(check(&[log(1, &[0, 1]), log(2, &[0]), log(3, &[])]), None);
         assert_eq!(check(&[log(1, &[10])]), Some(NOT_LOST));
         assert_eq!(check(&[log(2, &[])]), Some(ELECTABLE_HAS_ALL));
@@ -404,17 +428,12 @@ mod tests {
 
     #[test]
     fn wrong_responses_to_consumers_are_found() {
-        let consume = |batch: UserBatch, end| {
-            violated(invariants().on_consumed(
-                ID,
-                LeaderEpoch(0),
-                batch.bytes().clone(),
-                Offset(end),
-            ))
+        let consume = |entry, end| {
+            violated(invariants().on_consumed(ID, LeaderEpoch(0), &[entry], Offset(end)))
         };
-        assert_eq!(consume(batch(0, 0), 1), None);
-        assert_eq!(consume(batch(1, 1), 1), Some(BELOW_HIGH_WATERMARK));
-        assert_eq!(consume(batch(0, 1), 1), Some(NOT_LOST));
+        assert_eq!(consume(entry(0, 0), 1), None);
+        assert_eq!(consume(entry(1, 1), 1), Some(BELOW_HIGH_WATERMARK));
+        assert_eq!(consume(entry(0, 1), 1), Some(NOT_LOST));
     }
 
     #[test]

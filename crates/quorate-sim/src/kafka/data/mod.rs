@@ -1,17 +1,18 @@
 //! The simulator with data: brokers that replicate records, under faults.
 //!
 //! The controllers and the brokers' nodes are those of [`kafka`](super). Each of three brokers also
-//! has a [`Replication`], which is your code, with two log directories on a simulated disk. The
+//! runs your storage through [`Replication`], with two log directories on a simulated disk. The
 //! topic has three replicas and a minimum ISR of 2. ELR is on, and unclean elections are off.
-//! Idempotent producers write with `acks=all` and retry, and consumers read.
+//! Producers retry each write until it is committed, and consumers read.
 //!
 //! | Invariant | Checked |
 //! |---|---|
 //! | A record that was acknowledged or consumed is never lost or moved, unless the controller has reported an unclean election. Every replica that can be elected has it. | at acknowledgements, changes of the metadata, faults and intervals |
-//! | No record is doubled, skipped or reordered. | the same |
+//! | No record is doubled, skipped or reordered, if [the storage detects retries](Replication::IS_IDEMPOTENT). | the same |
 //! | No election is unclean while at most one replica has stopped uncleanly since the ISR was last full. | at changes of the metadata |
 //! | A shutdown without a fault of the storage is marked as clean. | at the next registration |
-//! | A directory or a replica fails only after a fault. | after jobs |
+//! | A clean stop loses no entry, even if the power fails right after it. | when the next process opens the log |
+//! | A directory or a replica fails only after a fault. | after each step |
 //! | Consumers see nothing above the high watermark, and nothing that a replica that can be elected lacks. | at their fetches |
 //! | Replicas agree below the lower of their high watermarks. | at changes of the metadata, faults and intervals |
 //! | A live broker is fenced as crashed only after false evidence, which a third of the seeds give. | at fencings |
@@ -20,7 +21,8 @@
 //! [`run_with_disaster`] also loses the quorum and recovers it.
 //!
 //! The invariants of Raft and of the metadata hold too. `examples/broker_simulation.rs` implements
-//! the trait for the example broker.
+//! the trait for the example broker, and `examples/blob_store/tests.rs` for a store that has its
+//! own protocol.
 //!
 //! [`run_with_manager`] adds your manager to the controllers, with your requests and your
 //! invariants.
@@ -37,5 +39,5 @@ mod simulation;
 
 pub use self::disasters::Disaster;
 pub use self::manager_workload::ManagerWorkload;
-pub use self::replication::Replication;
+pub use self::replication::{ClientWrite, Replication};
 pub use self::run::{DataStats, run, run_with_disaster, run_with_manager};

@@ -1,61 +1,68 @@
-//! The trait through which the simulator drives the replication of a broker.
+//! The trait through which the simulator runs the storage and the logs of a broker.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_broker::replicas::ReplicaStorage;
+use quorate_broker::replicas::{AppendedEntry, PartitionReplica, ReplicaLog, ReplicaStorage};
 use quorate_metadata::PartitionId;
-use quorate_protocol::messages::{FetchRequest, FetchResponse};
 use quorate_storage::vfs::Vfs;
-use quorate_types::{ErrorCode, MonoTime, NodeId, Offset};
+use quorate_types::ErrorCode;
 
-/// The records of one broker process: appends, fetches, truncation and the detection of duplicates.
+/// Identifies one write of a simulated client. A retry has the same values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClientWrite {
+    /// The client, from 0. Each client writes to one partition.
+    pub client: i64,
+    /// The number of the write among those of its client, from 0.
+    pub sequence: i32,
+}
+
+/// Connects your storage to the simulator, which takes the place of your sockets, tasks and clocks.
 ///
-/// The simulator takes the place of the sockets, tasks and clocks. No method waits. The same seed
-/// gives the same history if the type reads no clock, draws no random numbers and iterates over no
-/// hash map.
+/// The simulator carries the fetches between your replicas. By default it appends entries with a
+/// few bytes of text. If your log interprets its data, also implement [`append`](Self::append) and
+/// [`decode`](Self::decode).
+///
+/// The same seed gives the same history if your code reads no clock, draws no random numbers and
+/// iterates over no hash map.
 pub trait Replication {
-    /// An append that waits for the high watermark.
-    type PendingProduce;
+    /// The storage of one broker process.
+    type Storage: ReplicaStorage;
+    /// The log of one replica.
+    type Log: ReplicaLog;
 
-    /// The state of a process that has just started. `files` has the log directories. A power
-    /// failure loses a random part of what is not synced there.
-    fn new(broker: NodeId, files: Arc<dyn Vfs>) -> Self;
+    /// Whether [`append`](Self::append) detects retries and gaps. The simulator then also checks
+    /// that a log has each client's writes once, and in order.
+    const IS_IDEMPOTENT: bool = false;
 
-    /// The storage that the broker's jobs run on.
-    fn storage(&mut self) -> &mut dyn ReplicaStorage;
+    /// Creates the storage of a process that has just started. `files` has the log directories. A
+    /// power failure loses a random part of what is not synced there.
+    fn new_storage(files: Arc<dyn Vfs>) -> Self::Storage;
 
-    /// Appends one batch of an idempotent producer with `acks=all`. The batch may be a duplicate.
+    /// Runs `action` on the replica of a partition, or returns `None` if that replica is not open.
+    fn with_replica<T>(
+        storage: &mut Self::Storage,
+        partition: PartitionId,
+        action: impl FnOnce(&mut PartitionReplica<Self::Log>) -> T,
+    ) -> Option<T>;
+
+    /// Appends one entry for a write, which may be a retry or arrive out of order.
     ///
     /// # Errors
-    /// The error for the producer, which retries.
-    fn produce(
-        &mut self,
+    /// The error for the client, which retries.
+    fn append(
+        storage: &mut Self::Storage,
         partition: PartitionId,
-        batch: Bytes,
-    ) -> Result<Self::PendingProduce, ErrorCode>;
+        write: ClientWrite,
+    ) -> Result<AppendedEntry, ErrorCode> {
+        let data = format!("{} {}", write.client, write.sequence);
+        Self::with_replica(storage, partition, |replica| replica.append(data.into()))
+            .unwrap_or(Err(ErrorCode::NotLeaderOrFollower))
+    }
 
-    /// The response to an append: the offset of its first record, or an error. `None` while it
-    /// waits.
-    fn poll_produce(&mut self, pending: &Self::PendingProduce)
-    -> Option<Result<Offset, ErrorCode>>;
-
-    /// The next Fetch of this follower to a leader; `None` if it follows none of its partitions.
-    fn fetch_request(&mut self, leader: NodeId) -> Option<FetchRequest>;
-
-    /// Responds to the Fetch of a follower or a consumer. Topics are named by their ids.
-    fn handle_fetch(&mut self, now: MonoTime, request: &FetchRequest) -> FetchResponse;
-
-    /// Handles the response to a [`fetch_request`](Replication::fetch_request). Roles and leader
-    /// epochs may have changed since the request.
-    fn handle_fetch_response(
-        &mut self,
-        leader: NodeId,
-        request: &FetchRequest,
-        response: FetchResponse,
-    );
-
-    /// All batches of a replica and its high watermark, for the invariants. `None` if the replica
-    /// is not open or cannot be read.
-    fn read_log(&mut self, partition: PartitionId) -> Option<(Bytes, Offset)>;
+    /// The write for which an entry with this data was appended, or `None` if the data is damaged.
+    fn decode(data: &Bytes) -> Option<ClientWrite> {
+        let (client, sequence) = str::from_utf8(data).ok()?.split_once(' ')?;
+        Some(ClientWrite { client: client.parse().ok()?, sequence: sequence.parse().ok()? })
+    }
 }

@@ -31,9 +31,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct DataStats {
-    /// The number of batches that leaders have acknowledged.
+    /// The number of entries that leaders have acknowledged.
     pub acknowledged: u64,
-    /// The number of batches that consumers have read.
+    /// The number of entries that consumers have read.
     pub consumed: u64,
     /// The number of new leader epochs.
     pub leader_changes: u64,
@@ -152,7 +152,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
         }
 
         self.producers.iter_mut().for_each(|producer| producer.is_stopped = true);
-        self.wait_until("all replicas are in sync after the faults", |this| Ok(this.is_in_sync()))?;
+        self.wait_until("all replicas are in sync after the faults", Self::is_in_sync)?;
         self.check_all_logs()
     }
 
@@ -279,15 +279,18 @@ impl<R: Replication> DataSimulation<R> {
 
     /// Whether all replicas are in the ISR, and have the same records, and know that those are
     /// committed.
-    fn is_in_sync(&mut self) -> bool {
-        self.partitions.clone().into_iter().all(|id| {
-            let isr_size = self.image().topics().partition(id).map_or(0, |it| it.isr.len());
+    fn is_in_sync(&mut self) -> Result<bool, InvariantViolation> {
+        for id in self.partitions.clone() {
+            let isr_size = self.image().topics().partition(id).map_or(0, |state| state.isr.len());
             let last_committed = self.invariants.last_committed_offset(id);
-            let logs = self.read_logs(id);
-            (isr_size, logs.len()) == (3, 3)
-                && logs.iter().all(|log| {
-                    log.batches == logs[0].batches && log.high_watermark > last_committed
-                })
-        })
+            let logs = self.read_logs(id)?;
+            let are_equal = logs
+                .iter()
+                .all(|log| log.entries == logs[0].entries && log.high_watermark > last_committed);
+            if isr_size != 3 || logs.len() != 3 || !are_equal {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }

@@ -1,25 +1,25 @@
 //! The events of records, which happen between the steps of the nodes.
 //!
-//! Produce and Fetch are passed as values, without connections. They take the latency of the
+//! Writes and fetches are passed as values, without connections. They take the latency of the
 //! simulated network, and cannot pass where that is blocked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_broker::replicas::{ReplicaFetchRequest, ReplicaFetchResponse};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_node::io::Now;
-use quorate_protocol::batch::UserBatch;
-use quorate_protocol::messages::{CallManagerRequest, FetchRequest, FetchResponse};
+use quorate_protocol::messages::CallManagerRequest;
 use quorate_types::{MonoTime, NodeId, Offset};
 
 use super::brokers::{DataBroker, Fetcher};
 use super::clients::Producer;
-use super::invariants::{DataInvariants, ReplicaLog};
+use super::invariants::{DataInvariants, LogContents, WriteFormat};
 use super::manager_workload::AnyWorkload;
-use super::{Disaster, Replication};
+use super::{ClientWrite, Disaster, Replication};
 use crate::kafka::KafkaCluster;
 use crate::simulation::Simulation;
-use crate::violation::CheckResult;
+use crate::violation::{CheckResult, InvariantViolation};
 
 /// How often the logs are compared if nothing else causes it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -35,13 +35,12 @@ pub(super) enum DataEvent {
     FetchArrives {
         from: NodeId,
         to: NodeId,
-        request: FetchRequest,
+        requests: Vec<ReplicaFetchRequest>,
         fetcher: Option<Fetcher>,
     },
     FetchResponseArrives {
         fetcher: Fetcher,
-        request: FetchRequest,
-        response: FetchResponse,
+        responses: Vec<ReplicaFetchResponse>,
     },
     /// Has no effect unless `turn` is the producer's current one.
     SendProduce {
@@ -52,7 +51,7 @@ pub(super) enum DataEvent {
         producer: usize,
         turn: u64,
         to: NodeId,
-        batch: UserBatch,
+        write: ClientWrite,
     },
     Consume,
     CheckLogs,
@@ -89,7 +88,10 @@ impl<R: Replication> DataSimulation<R> {
             partitions: Vec::new(),
             producers: Vec::new(),
             pause_max: Duration::from_millis([25, 50, 80][nodes.rng.index(3)]),
-            invariants: DataInvariants::default(),
+            invariants: DataInvariants::new(WriteFormat {
+                decode: R::decode,
+                is_idempotent: R::IS_IDEMPOTENT,
+            }),
             workload: None,
             disaster: None,
             repair_one_in: [2, 3, 0][nodes.rng.index(3)],
@@ -134,6 +136,7 @@ impl<R: Replication> DataSimulation<R> {
             self.on_metadata_committed()?;
         }
 
+        self.check_directories()?;
         self.serve_nodes()?;
         self.complete_produces()
     }
@@ -162,15 +165,15 @@ impl<R: Replication> DataSimulation<R> {
         match event {
             DataEvent::JobEnds { broker, pid } => return self.finish_job(broker, pid),
             DataEvent::SendFetch(fetcher) => self.send_fetch(fetcher),
-            DataEvent::FetchArrives { from, to, request, fetcher } => {
-                self.on_fetch(from, to, request, fetcher)
+            DataEvent::FetchArrives { from, to, requests, fetcher } => {
+                self.on_fetch(from, to, requests, fetcher)
             }
-            DataEvent::FetchResponseArrives { fetcher, request, response } => {
-                self.on_fetch_response(fetcher, &request, response)
+            DataEvent::FetchResponseArrives { fetcher, responses } => {
+                self.on_fetch_response(fetcher, responses)
             }
             DataEvent::SendProduce { producer, turn } => self.send_produce(producer, turn),
-            DataEvent::ProduceArrives { producer, turn, to, batch } => {
-                self.on_produce(producer, turn, to, batch)
+            DataEvent::ProduceArrives { producer, turn, to, write } => {
+                self.on_produce(producer, turn, to, write)
             }
             DataEvent::Consume => return self.consume(),
             DataEvent::CallManager => return self.call_manager(),
@@ -188,17 +191,20 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     pub(super) fn check_logs(&mut self, id: PartitionId) -> CheckResult {
-        let logs = self.read_logs(id);
+        let logs = self.read_logs(id)?;
         self.invariants.check_logs(id, &logs)
     }
 
     /// The replicas of a partition that are open.
-    pub(super) fn read_logs(&mut self, id: PartitionId) -> Vec<ReplicaLog> {
+    pub(super) fn read_logs(
+        &mut self,
+        id: PartitionId,
+    ) -> Result<Vec<LogContents>, InvariantViolation> {
         let logs = self.brokers.iter_mut().filter_map(|(broker, state)| {
             let process = state.process.as_mut()?;
-            let (batches, high_watermark) = process.replication.read_log(id)?;
-            let incarnation = process.incarnation;
-            Some(ReplicaLog { broker: *broker, incarnation, batches, high_watermark })
+            R::with_replica(&mut process.storage, id, |replica| {
+                LogContents::read(id, *broker, process.incarnation, replica)
+            })
         });
         logs.collect()
     }

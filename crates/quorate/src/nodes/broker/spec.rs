@@ -13,7 +13,9 @@ use quorate_kafka_node::broker::routing::RouterConfig;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::ProgramLevels;
 use quorate_metadata::authorizer::{Authorizer, AuthorizerConfig, AuthorizerPlugin};
-use quorate_metadata::balancing::{LABELS_CONFIG, WEIGHT_CONFIG, check_config, format_labels};
+use quorate_metadata::balancing::{
+    LABELS_CONFIG, REGISTERED_ADDRESS_CONFIG, WEIGHT_CONFIG, check_config, format_labels,
+};
 use quorate_node::io::Address;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_protocol::messages::ApiKey;
@@ -120,6 +122,7 @@ pub struct BrokerSpec {
     pub(crate) node: NodeId,
     pub(crate) cluster_id: String,
     pub(crate) listeners: Vec<BrokerListener>,
+    pub(crate) address: Option<String>,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) weight: Option<u32>,
     pub(crate) program_levels: ProgramLevels,
@@ -172,6 +175,7 @@ impl BrokerSpec {
             metadata_log_dir: directory,
 
             listeners: Vec::new(),
+            address: None,
             rack: None,
             labels: BTreeMap::new(),
             weight: None,
@@ -234,6 +238,17 @@ impl BrokerSpec {
         self
     }
 
+    /// Advertises where this broker serves a protocol of your own. Such a broker needs no listener.
+    /// [Followers](quorate_broker::replicas::FollowedLeader::address) and
+    /// [routes](crate::shards::Routes) receive the text as it is.
+    ///
+    /// [`start`](Self::start) refuses a wildcard, such as `0.0.0.0:7000`, and more than 1,024
+    /// bytes. Kafka's own controllers ignore the address.
+    pub fn with_address(mut self, address: impl Into<String>) -> BrokerSpec {
+        self.address = Some(address.into());
+        self
+    }
+
     /// Adds a label that placers see, such as `disk` = `ssd`. Neither part can be empty, or contain
     /// `,` or `=`.
     ///
@@ -261,15 +276,16 @@ impl BrokerSpec {
         self
     }
 
-    /// Checks the labels and the weight, because the controller's refusal would name no reason.
+    /// Checks the labels, weight and address, because the controller's refusal names no reason.
     pub(crate) fn check_labels(&self) -> Result<(), StartError> {
         if self.labels.iter().any(|(name, value)| name.contains(',') || value.contains(',')) {
             return Err(StartError::invalid_config("a label of the broker contains a comma"));
         }
 
         let weight = self.weight.map(|weight| (WEIGHT_CONFIG, weight.to_string()));
-        for (key, value) in weight.into_iter().chain([(LABELS_CONFIG, format_labels(&self.labels))])
-        {
+        let address = self.address.clone().map(|address| (REGISTERED_ADDRESS_CONFIG, address));
+        let labels = Some((LABELS_CONFIG, format_labels(&self.labels)));
+        for (key, value) in [weight, address, labels].into_iter().flatten() {
             check_config(Some(self.node), key, &value).map_err(|error| {
                 StartError::invalid_config(format!("{key} of the broker: {error}"))
             })?;

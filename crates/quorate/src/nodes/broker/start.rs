@@ -399,6 +399,7 @@ impl BrokerSpec {
             LifecycleConfig::new(self.node, &self.cluster_id, IncarnationId(rng.uuid()));
         lifecycle.listeners = listeners.collect();
         lifecycle.program_levels = self.program_levels;
+        lifecycle.address = self.address.clone();
         lifecycle.rack = self.rack.clone();
         lifecycle.labels = self.labels.clone();
         lifecycle.weight = self.weight;

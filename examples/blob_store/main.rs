@@ -1,0 +1,160 @@
+//! A replicated blob store with its own protocol. `docs/replicated-store.md` explains how to run
+//! it, and `docs/manager.md` explains its manager.
+
+pub mod control;
+mod node;
+pub mod protocol;
+pub mod router;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::{Parser, Subcommand};
+use quorate::broker::replicas::LogEntry;
+use quorate::manager::ManagerClient;
+use quorate::shards::Routes;
+use quorate::types::{NodeId, Offset, WallTime};
+use quorate::{BrokerSpec, ControllerSpec, ObserverSpec};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
+
+use self::control::{BUCKETS, BucketRequest, Buckets, plugins};
+use self::protocol::Request;
+
+/// A replicated blob store. It also has the commands of `quorate`, such as `rebalance`.
+#[derive(Parser)]
+struct Args {
+    /// The addresses of the controllers 1, 2 and 3
+    #[arg(long, default_value = "127.0.0.1:7301,127.0.0.1:7302,127.0.0.1:7303")]
+    controllers: String,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Runs controller 1, 2 or 3
+    Controller { id: i32, directory: PathBuf },
+    /// Runs a data node, whose disk is `ssd` or `hdd`
+    Node { id: i32, directory: PathBuf, address: String, disk: String },
+    /// Prints all buckets, and then their changes
+    Watch,
+    #[command(flatten)]
+    Client(ClientCommand),
+    #[command(external_subcommand)]
+    Quorate(#[allow(dead_code, reason = "quorate parses the arguments again")] Vec<String>),
+}
+
+#[derive(Subcommand)]
+enum ClientCommand {
+    /// Creates a bucket, which can expire at a time in milliseconds since 1970
+    Create { bucket: String, expires_at: Option<i64> },
+    /// Deletes a bucket with all its blobs
+    Delete { bucket: String },
+    /// Stores a blob, and prints its partition and its offset
+    Put { bucket: String, blob: String },
+    /// Prints a blob
+    Get { bucket: String, partition: u64, offset: i64 },
+}
+
+fn main() -> anyhow::Result<ExitCode> {
+    let Args { controllers, command } = Args::parse();
+    match command {
+        // With the plugins, `rebalance` obeys the rules of our placer.
+        Command::Quorate(_) => Ok(quorate_cli::run(plugins())),
+        Command::Controller { id, directory } => {
+            run(run_controller(NodeId(id), directory, &controllers))
+        }
+        Command::Node { id, directory, address, disk } => {
+            let spec = BrokerSpec::new(NodeId(id), directory, &controllers)?;
+            run(run_node(spec.with_label("disk", disk), &address))
+        }
+        Command::Watch => run(watch(&controllers)),
+        Command::Client(command) => run(async {
+            let result = timeout(Duration::from_secs(15), run_client(command, &controllers)).await;
+            result.context("the command has not succeeded, but may still take effect")?
+        }),
+    }
+}
+
+fn run(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tokio::runtime::Runtime::new()?.block_on(task)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn run_controller(id: NodeId, directory: PathBuf, controllers: &str) -> anyhow::Result<()> {
+    let controller = ControllerSpec::new(id, directory, controllers)?
+        .with_plugins(plugins())
+        .with_broker_session_timeout(Duration::from_secs(2))
+        .with_broker_heartbeat_interval(Duration::from_millis(500))
+        .start()
+        .await?;
+
+    wait_for_stop(controller.stopped()).await?;
+    Ok(controller.shutdown().await?)
+}
+
+async fn run_node(spec: BrokerSpec, address: &str) -> anyhow::Result<()> {
+    let broker = node::start(spec, address).await?;
+    wait_for_stop(broker.stopped()).await?;
+    Ok(broker.shutdown().await?)
+}
+
+/// Waits for a signal, or until the node has stopped on its own.
+async fn wait_for_stop(stopped: impl Future<Output = ()>) -> anyhow::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+        () = stopped => {}
+    }
+    Ok(())
+}
+
+async fn run_client(command: ClientCommand, controllers: &str) -> anyhow::Result<()> {
+    let manager = ManagerClient::<Buckets>::new(controllers)?;
+    let routes = Routes::follow(controllers).await?;
+    match command {
+        ClientCommand::Create { bucket, expires_at } => {
+            let expires_at = expires_at.map(WallTime);
+            manager.call(&BucketRequest::Put { name: bucket, expires_at }).await?;
+        }
+        ClientCommand::Delete { bucket } => {
+            let bucket = BUCKETS.get(&routes.image(), &bucket)?.context("no such bucket")?;
+            manager.call(&BucketRequest::Delete { topic: bucket.topic }).await?;
+        }
+        ClientCommand::Put { bucket, blob } => {
+            let hash = blob.bytes().map(u64::from).sum();
+            let request = Request::Put(blob.into());
+            let (id, offset) = router::send::<Offset>(&routes, &bucket, hash, request).await?;
+            println!("{} {offset}", id.index);
+        }
+        ClientCommand::Get { bucket, partition, offset } => {
+            let request = Request::Get(Offset(offset));
+            let (id, entry) =
+                router::send::<LogEntry>(&routes, &bucket, partition, request).await?;
+            anyhow::ensure!(id.index as u64 == partition, "there is no partition {partition}");
+            println!("{}", String::from_utf8_lossy(&entry.data));
+        }
+    }
+    Ok(())
+}
+
+async fn watch(controllers: &str) -> anyhow::Result<()> {
+    let mut observer = ObserverSpec::new(controllers)?.start().await?;
+    while let Some(update) = observer.next().await {
+        for change in update?.delta.table(BUCKETS) {
+            match change {
+                Ok(change) => println!("{} {:?}", change.key, change.after),
+                Err(error) => eprintln!("{error}"),
+            }
+        }
+    }
+    Ok(())
+}
