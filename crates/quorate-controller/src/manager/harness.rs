@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use quorate_engine::{CommandError, EngineError, SingleNode};
 use quorate_metadata::authorizer::Principal;
+use quorate_metadata::balancing::format_labels;
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{InvalidRecord, MetadataImage, PartitionId};
 use quorate_protocol::extensions::{
-    Extension, ShardLoad, ShardLoads, ShardReport, ShardReports, WorkerLabel, WorkerRegistration,
+    BrokerLabels, Extension, ShardLoad, ShardLoads, ShardReport, ShardReports, WorkerLabel,
+    WorkerRegistration,
 };
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::{
@@ -102,14 +104,30 @@ impl<M: Manager> ManagerHarness<M> {
         };
 
         for id in 1..=broker_count {
-            let name = "PLAINTEXT".to_owned();
-            let host = format!("broker-{id}");
-            let mut request = harness.registration_request(NodeId(id));
-            request.listeners = vec![Listener { name, host, port: 9092, ..Default::default() }];
-            request.log_dirs = vec![harness.rng.uuid()];
-            harness.register(request);
+            harness.add_broker(NodeId(id), None, &[]);
         }
         harness
+    }
+
+    /// Adds an unfenced broker with this rack and these labels, which the placer sees. To choose
+    /// them for all brokers, create the harness with a `broker_count` of 0.
+    ///
+    /// # Panics
+    /// If a broker or worker has that id, or if a label is invalid.
+    pub fn add_broker(&mut self, id: NodeId, rack: Option<&str>, labels: &[(&str, &str)]) {
+        let name = "PLAINTEXT".to_owned();
+        let host = format!("broker-{id}");
+        let mut request = self.registration_request(id);
+        request.listeners = vec![Listener { name, host, port: 9092, ..Default::default() }];
+        request.log_dirs = vec![self.rng.uuid()];
+        request.rack = rack.map(str::to_owned);
+
+        if !labels.is_empty() {
+            let labels = labels.iter().map(|&(name, value)| (name.to_owned(), value.to_owned()));
+            let labels = Some(format_labels(&BTreeMap::from_iter(labels)));
+            BrokerLabels { labels, ..Default::default() }.add_to(&mut request.unknown_tags);
+        }
+        self.register(request);
     }
 
     /// Adds an active worker with these labels, which can own shards. Its address is `worker-ID`.

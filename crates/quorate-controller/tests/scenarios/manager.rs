@@ -16,7 +16,8 @@ use quorate_controller::{
 use quorate_metadata::ConfigResource;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_placement::{
-    PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, UsableBroker,
+    LabelPlacer, PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber,
+    UsableBroker,
 };
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::describe_configs::DescribeConfigsResource;
@@ -619,4 +620,29 @@ fn invalid_keys_are_refused_when_they_are_added() {
         let add = || Plugins::default().with_topic_config(HOME).with_topic_config(key);
         assert!(quorate_types::catch_panic(add).is_err(), "{}", key.name);
     }
+}
+
+#[test]
+fn the_placer_sees_the_labels_and_racks_of_the_brokers_in_a_harness() {
+    struct FastTopics;
+
+    impl Manager for FastTopics {
+        type Request = String;
+        type Response = ();
+
+        fn handle(&self, tx: &mut Tx<'_>, name: String) -> Result<(), ApiError> {
+            let topic =
+                TopicSpec::new(name, 6, 2).with_config(LabelPlacer::POOL_CONFIG, "disk=ssd");
+            tx.create_topic(&topic).map(drop)
+        }
+    }
+
+    let mut harness = ManagerHarness::new(FastTopics, 0);
+    for (id, rack, disk) in [(1, "a", "ssd"), (2, "a", "ssd"), (3, "b", "ssd"), (4, "b", "hdd")] {
+        harness.add_broker(NodeId(id), Some(rack), &[("disk", disk)]);
+    }
+    harness.call(&"books".to_owned()).unwrap();
+
+    let replicas = |id| harness.image().topics().broker_counts(NodeId(id)).replicas;
+    assert_eq!([3, 4].map(replicas), [6, 0]);
 }

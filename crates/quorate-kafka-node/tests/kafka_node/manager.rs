@@ -13,6 +13,7 @@ use quorate_controller::{ConfigKey, ConfigType, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::PartitionId;
 use quorate_node::events::NodeEvent;
+use quorate_placement::LabelPlacer;
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, CallManagerRequest, Response};
 use quorate_sim::__private::recover_with_plan;
 use quorate_sim::kafka::SourceDisk;
@@ -38,6 +39,10 @@ impl Manager for Search {
             "create" => {
                 let topic = tx.create_topic(&TopicSpec::new(&name, 1, 3))?;
                 tx.put_for_topic(SCHEMAS, topic, &name, &"schema".to_owned())?;
+            }
+            "create on SSDs" => {
+                let topic = TopicSpec::new(&name, 6, 1);
+                tx.create_topic(&topic.with_config(LabelPlacer::POOL_CONFIG, "disk=ssd"))?;
             }
             // Only the log knows that these exceed the size of a batch.
             "exceed" => {
@@ -204,6 +209,20 @@ fn a_second_recovery_keeps_the_table_entries_of_both_logs() {
     let entries = SCHEMAS.iter(cluster.image(controller(1)).unwrap());
     let names = Vec::from_iter(entries.map(|entry| entry.unwrap().0));
     assert_eq!(names, ["between", "first", "last", "missed", "unbound"]);
+}
+
+#[test]
+fn brokers_register_their_labels_and_racks_for_the_placer() {
+    let mut cluster = formatted_cluster();
+    cluster.config(broker(2)).rack = Some("east".into());
+    cluster.config(broker(2)).labels.insert("disk".into(), "ssd".into());
+    cluster.start_all();
+    let active = cluster.wait_until_ready();
+    call(&mut cluster, "create on SSDs", "a").unwrap();
+
+    let image = cluster.image(active).unwrap();
+    assert_eq!(image.topics().broker_counts(broker(2)).replicas, 6);
+    assert_eq!(image.broker(broker(2)).unwrap().rack.as_deref(), Some("east"));
 }
 
 /// Reports when it leads and when it is closed.

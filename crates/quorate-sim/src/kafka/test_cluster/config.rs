@@ -1,5 +1,6 @@
 //! The configuration of a machine in a test, and the node that starts with it.
 
+use std::collections::BTreeMap;
 use std::convert::identity;
 use std::error::Error;
 use std::path::Path;
@@ -48,6 +49,10 @@ pub struct MachineConfig {
     pub session_timeout: Duration,
     /// `broker.heartbeat.interval.ms`
     pub heartbeat_interval: Duration,
+    /// `broker.rack`
+    pub rack: Option<String>,
+    /// The labels of a broker, which the placer sees.
+    pub labels: BTreeMap<String, String>,
     /// The placer, the policies and the manager of a controller. A broker uses only their program
     /// levels. Machines with different plugins are versions of a program that run side by side.
     pub plugins: Plugins,
@@ -72,6 +77,8 @@ impl MachineConfig {
             noop_interval: Some(Duration::from_millis(500)),
             session_timeout: Duration::from_secs(9),
             heartbeat_interval: Duration::from_secs(2),
+            rack: None,
+            labels: BTreeMap::new(),
             plugins: Plugins::default(),
             configure_controller: Box::new(identity),
             storage_factory: None,
@@ -116,6 +123,8 @@ impl MachineConfig {
         let mut config = node_configs::broker_node_config(quorum, address, incarnation, vfs)?;
         config.lifecycle.controlled_shutdown_timeout = Duration::from_secs(5);
         config.lifecycle.heartbeat_interval = self.heartbeat_interval;
+        config.lifecycle.rack = self.rack.clone();
+        config.lifecycle.labels = self.labels.clone();
         config.lifecycle.program_levels = self.plugins.program_levels().unwrap_or_default();
 
         let storage = if self.storage_factory.is_some() {
