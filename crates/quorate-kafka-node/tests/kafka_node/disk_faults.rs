@@ -218,6 +218,6 @@ fn a_broker_stops_with_the_reason_when_its_disk_fails() {
             image.is_some_and(|image| image.broker(broker(1)).is_some_and(|broker| broker.fenced))
         });
         assert!(fenced);
-        assert_eq!(cluster.wait_until_ready(), active);
+        assert_eq!(cluster.active_controller(), Some(active));
     }
 }

@@ -17,7 +17,7 @@ use quorate_placement::LabelPlacer;
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, CallManagerRequest, Response};
 use quorate_sim::__private::recover_with_plan;
 use quorate_sim::kafka::SourceDisk;
-use quorate_types::{NodeId, Offset};
+use quorate_types::{NodeId, Offset, catch_panic};
 
 use crate::fixtures::*;
 
@@ -278,4 +278,42 @@ fn storages_follow_elections_after_a_partition_and_a_shutdown() {
     let reports = run(&mut cluster);
     assert!(!cluster.is_running(second) && reports.contains(&(second, "closed")), "{reports:?}");
     assert!(reports.iter().any(|(id, _)| ![first, second].contains(id)), "{reports:?}");
+}
+
+struct UnreadableStorage;
+
+impl ReplicaStorage for UnreadableStorage {
+    fn recover(
+        &mut self,
+        _: &ReplicaDirectory,
+        _: &BTreeSet<PartitionId>,
+    ) -> io::Result<Vec<PartitionId>> {
+        Err(io::Error::other("the index is damaged"))
+    }
+
+    fn assign(&mut self, _: &AssignedReplica) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory, _: RemovalReason) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn a_broker_that_stops_on_its_own_fails_the_test_with_the_reason() {
+    let (mut cluster, _) = running_cluster();
+    cluster.set_storage(|_, _| Box::new(UnreadableStorage));
+    cluster.start(broker(1));
+
+    let panic = catch_panic(|| cluster.wait_until_ready()).unwrap_err();
+    assert!(panic.to_string().contains("the index is damaged"), "{panic}");
+    assert!(cluster.failure(broker(1)).unwrap().to_string().contains("the index is damaged"));
+
+    cluster.kill(broker(1));
+    cluster.wait_until_ready();
 }

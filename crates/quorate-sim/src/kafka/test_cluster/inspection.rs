@@ -59,7 +59,8 @@ impl TestCluster {
         self.machine(id).process.is_some()
     }
 
-    /// The error with which a node has stopped since its last start.
+    /// The error with which a node has stopped on its own since its last start, for example
+    /// because the storage of a broker has failed.
     pub fn failure(&self, id: NodeId) -> Option<&NodeFailure> {
         self.simulation.cluster.node(id).failure.as_ref()
     }

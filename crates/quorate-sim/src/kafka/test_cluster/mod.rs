@@ -63,6 +63,7 @@ pub use self::inspection::NodeActivity;
 use self::nodes::{TestNode, TestNodes};
 pub use self::storage::STORAGE_DIRECTORY;
 use self::storage::new_storage_disk;
+use super::process::KafkaProcess;
 use super::recovered_disk::{NewVoter, RecoveredDisk, SourceDisk};
 use super::spec::{ClusterSpec, PORT};
 use crate::cpu_costs::CpuCosts;
@@ -270,11 +271,14 @@ impl TestCluster {
         let node = self.simulation.cluster.node_mut(id);
         node.published = None;
         node.failure = None;
+        node.is_stop_requested = false;
+        node.warnings.clear();
         self.simulation.start(id)
     }
 
     /// Requests a node to shut down. It may need some time for that.
     pub fn stop(&mut self, id: NodeId) {
+        self.simulation.cluster.node_mut(id).is_stop_requested = true;
         expect_no_violation(self.simulation.shut_down(id));
     }
 }
@@ -301,7 +305,10 @@ impl TestCluster {
         self.simulation.set_disk_health(id, DiskHealth::Hanging);
         self.simulation.crash(id, CrashKind::Killed);
         self.simulation.set_disk_health(id, health);
-        self.simulation.cluster.node_mut(id).storage = None;
+
+        let node = self.simulation.cluster.node_mut(id);
+        node.storage = None;
+        node.is_stop_requested = true;
     }
 
     /// Turns a machine off, which loses a part of its unsynced data. Its peers never learn that
@@ -429,9 +436,19 @@ impl TestCluster {
     /// Returns that controller.
     ///
     /// # Panics
-    /// If that takes more than 30 s.
+    /// If that takes more than 30 s, or if a broker has stopped with a [failure](Self::failure).
+    /// If the test expects that failure, [kill](Self::kill) or start the broker first.
     pub fn wait_until_ready(&mut self) -> NodeId {
         let is_ready = self.run_until(Duration::from_secs(30), TestCluster::is_ready);
+        for (id, node) in &self.simulation.cluster.nodes {
+            if let Some(failure) = &node.failure
+                && !node.is_stop_requested
+                && self.machine(*id).role == MachineRole::Observer
+            {
+                panic!("broker {id} has stopped: {failure}");
+            }
+        }
+
         let active = self.active_controller().filter(|_| is_ready);
         active.expect("the cluster does not become ready")
     }
@@ -445,8 +462,16 @@ impl TestCluster {
         let mut brokers =
             machines.filter(|it| it.role == MachineRole::Observer && it.process.is_some());
         brokers.all(|machine| {
-            let is_unfenced =
-                |image: &MetadataImage| image.broker(machine.id).is_some_and(|it| !it.fenced);
+            let Some(KafkaProcess::Broker(node)) = &machine.process else {
+                return false;
+            };
+
+            // After a crash, the registration of the previous process stays unfenced for a while.
+            let epoch = node.broker().lifecycle().epoch();
+            let is_unfenced = |image: &MetadataImage| {
+                let registration = image.broker(machine.id);
+                registration.is_some_and(|broker| !broker.fenced && Some(broker.epoch) == epoch)
+            };
             is_unfenced(active_image) && self.image(machine.id).is_some_and(is_unfenced)
         })
     }

@@ -31,6 +31,10 @@ pub(super) struct TestNode {
     pub(super) events: Vec<KafkaEvent>,
     pub(super) published: Option<PublishedMetadata>,
     pub(super) failure: Option<NodeFailure>,
+    /// Whether the test has stopped or killed the node since its last start.
+    pub(super) is_stop_requested: bool,
+    /// The warnings since the last start.
+    pub(super) warnings: Vec<String>,
     /// The storage of the running broker.
     pub(super) storage: Option<Box<dyn ReplicaStorage>>,
     pub(super) storage_disk: MemVfs,
@@ -44,8 +48,21 @@ impl TestNode {
             events: Vec::new(),
             published: None,
             failure: None,
+            is_stop_requested: false,
+            warnings: Vec::new(),
             storage: None,
             storage_disk: new_storage_disk(),
+        }
+    }
+
+    fn on_stopped(&mut self, fault: Option<NodeFailure>) {
+        self.failure = fault;
+
+        // A broker that gives up shuts down gracefully. Its last warning reports that decision, and
+        // the warning before it reports the cause, such as an error of the storage.
+        if self.failure.is_none() && !self.is_stop_requested {
+            let last_warnings = &self.warnings[self.warnings.len().saturating_sub(2)..];
+            self.failure = Some(NodeFailure::Other(last_warnings.join("; ")));
         }
     }
 }
@@ -154,7 +171,11 @@ impl SimulatedCluster for TestNodes {
             _ => {}
         }
 
-        simulation.cluster.node_mut(id).events.push(event);
+        let node = simulation.cluster.node_mut(id);
+        if let KafkaEvent::Node(NodeEvent::Warning(text)) = &event {
+            node.warnings.push(text.clone());
+        }
+        node.events.push(event);
         Ok(())
     }
 
@@ -187,7 +208,7 @@ impl SimulatedCluster for TestNodes {
             // The test damages files and configurations, so only it knows whether a node should
             // stop.
             NodeOutput::Stopped { fault } => {
-                simulation.cluster.node_mut(id).failure = fault;
+                simulation.cluster.node_mut(id).on_stopped(fault);
                 Some(NodeOutput::Stopped { fault: None })
             }
             _ => Some(output),
