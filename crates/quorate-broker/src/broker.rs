@@ -21,6 +21,7 @@ use std::time::Duration;
 use quorate_metadata::{Delta, Features, ImageSection, MetadataImage, MetadataPublisher};
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{BrokerEpoch, DirectoryId, MonoTime, Offset};
+pub use worker::FIRST_WORKER_HEARTBEAT_INTERVAL;
 
 use crate::cache::{MetadataCache, MetadataCacheConfig};
 use crate::directory_assignments::{self, AssignmentsManager};
@@ -35,8 +36,6 @@ use crate::replicas::{
     StorageJobResult, unknown_replica_warnings,
 };
 use crate::shards::LocalShards;
-
-pub use worker::FIRST_WORKER_HEARTBEAT_INTERVAL;
 
 /// The id of a broker's request: the part that has sent it, and the number that this part gave it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -75,6 +74,9 @@ pub enum BrokerInput {
         /// The response; `None` if the request has failed.
         response: Option<Response>,
     },
+    /// Another controller has become active. Its session timeout may be shorter, so the broker
+    /// sends a heartbeat at once. This input is optional if all controllers have the same timeout.
+    ControllerChanged,
     /// A log directory has failed.
     DirectoryFailed(DirectoryId),
     /// Start a controlled shutdown.
@@ -178,6 +180,9 @@ impl Broker {
             BrokerInput::Start => self.lifecycle.handle(now, LifecycleInput::Start),
             BrokerInput::Tick => {}
             BrokerInput::Response { id, response } => self.on_response(now, id, response),
+            // A worker's session has the same length at every controller.
+            BrokerInput::ControllerChanged if self.is_worker() => {}
+            BrokerInput::ControllerChanged => self.lifecycle.schedule_request_immediately(now),
             BrokerInput::DirectoryFailed(id) => {
                 match self.replicas.directories().find(|directory| directory.id() == id) {
                     Some(directory) => directory.fail("it was reported as failed"),

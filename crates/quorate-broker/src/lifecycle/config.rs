@@ -54,6 +54,8 @@ pub struct LifecycleConfig {
     /// [`clean_shutdown`](crate::clean_shutdown).
     pub previous_broker_epoch: Option<BrokerEpoch>,
     /// `broker.heartbeat.interval.ms`: the time between heartbeats, and the delay after a failure.
+    /// The broker [shortens](super::BrokerLifecycleManager::heartbeat_interval) it to fit its
+    /// session.
     pub heartbeat_interval: Duration,
     /// `initial.broker.registration.timeout.ms`
     pub registration_timeout: Duration,

@@ -56,18 +56,18 @@ mod tests;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+pub use config::LifecycleConfig;
+use failed_directories::FailedDirectories;
+pub use lifecycle_io::{BrokerState, LifecycleInput, LifecycleOutput, ShutdownReason};
 use quorate_metadata::Features;
+use quorate_protocol::extensions::{BrokerSession, Extension};
 use quorate_protocol::messages::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationResponse, Request, Response,
 };
 use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, MonoTime, Offset};
-
-pub use config::LifecycleConfig;
-pub use lifecycle_io::{BrokerState, LifecycleInput, LifecycleOutput, ShutdownReason};
+use request_schedule::RequestSchedule;
 
 use crate::outbound_requests::InFlightRequest;
-use failed_directories::FailedDirectories;
-use request_schedule::RequestSchedule;
 
 /// The request that waits for its response.
 #[derive(Debug, Clone)]
@@ -81,6 +81,9 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_millis(2000);
 
 /// The time between heartbeats until the broker has caught up for the first time.
 const STARTING_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A session spans at least this many heartbeat intervals, so that it survives a lost heartbeat.
+const MIN_HEARTBEATS_PER_SESSION: u32 = 3;
 
 /// The delay after the controller has rejected a controlled shutdown for the first time.
 const FIRST_SHUTDOWN_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -120,6 +123,8 @@ pub struct BrokerLifecycleManager {
     /// The deadline of the controlled shutdown.
     shutdown_deadline: Option<MonoTime>,
     request_timeout: Duration,
+    /// The session timeout that a controller has last reported.
+    session_timeout: Option<Duration>,
     schedule: RequestSchedule,
     in_flight: InFlightRequest<PendingRequest>,
     outputs: VecDeque<LifecycleOutput>,
@@ -157,6 +162,7 @@ impl BrokerLifecycleManager {
             registration_deadline: None,
             shutdown_deadline: None,
             request_timeout: REQUEST_TIMEOUT,
+            session_timeout: None,
             schedule: RequestSchedule::default(),
             in_flight: InFlightRequest::new(),
             outputs: VecDeque::new(),
@@ -254,6 +260,17 @@ impl BrokerLifecycleManager {
     /// The broker's configuration.
     pub fn config(&self) -> &LifecycleConfig {
         &self.config
+    }
+
+    /// The time between heartbeats: the [configured](LifecycleConfig::heartbeat_interval) interval,
+    /// but at most a third of the session timeout. quorate's controllers report that timeout in
+    /// response to each heartbeat. Kafka's controllers do not.
+    pub fn heartbeat_interval(&self) -> Duration {
+        let configured = self.config.heartbeat_interval;
+        match self.session_timeout {
+            Some(timeout) => configured.min(timeout / MIN_HEARTBEATS_PER_SESSION),
+            None => configured,
+        }
     }
 
     /// How long the lifecycle waits for a response. A broker uses [`REQUEST_TIMEOUT`], and a worker
@@ -396,9 +413,15 @@ impl BrokerLifecycleManager {
             self.outputs.push_back(LifecycleOutput::Fenced(response.is_fenced));
         }
 
+        if let Some(session) = BrokerSession::find_in(&response.unknown_tags)
+            && session.timeout_ms > 0
+        {
+            self.session_timeout = Some(Duration::from_millis(session.timeout_ms.unsigned_abs()));
+        }
+
         let next = match self.state {
             BrokerState::Starting if self.is_recovering && !response.is_caught_up => {
-                self.config.heartbeat_interval
+                self.heartbeat_interval()
             }
             BrokerState::Starting => {
                 if response.is_caught_up {
@@ -410,7 +433,7 @@ impl BrokerLifecycleManager {
                 if !response.is_fenced {
                     self.set_state(BrokerState::Running);
                 }
-                self.config.heartbeat_interval
+                self.heartbeat_interval()
             }
 
             // A response to a heartbeat from before the request says nothing about the shutdown.
@@ -424,13 +447,13 @@ impl BrokerLifecycleManager {
                     self.shutdown_deadline = Some(now + self.config.controlled_shutdown_timeout);
                 }
                 if self.is_shutdown_rejected {
-                    self.config.heartbeat_interval
+                    self.heartbeat_interval()
                 } else {
                     self.is_shutdown_rejected = true;
                     FIRST_SHUTDOWN_RETRY_DELAY
                 }
             }
-            _ => self.config.heartbeat_interval,
+            _ => self.heartbeat_interval(),
         };
         self.schedule.schedule_after_success(now, next);
     }
@@ -482,7 +505,7 @@ impl BrokerLifecycleManager {
             }
 
             // A short interval has already passed, and more waiting could cost the session.
-            if self.config.heartbeat_interval < REQUEST_TIMEOUT {
+            if self.heartbeat_interval() < REQUEST_TIMEOUT {
                 self.schedule.schedule_at(now);
             } else {
                 self.schedule_retry(now);
@@ -507,7 +530,7 @@ impl BrokerLifecycleManager {
     }
 
     fn schedule_retry(&mut self, now: MonoTime) {
-        self.schedule.schedule_after_failure(now, self.config.heartbeat_interval);
+        self.schedule.schedule_after_failure(now, self.heartbeat_interval());
     }
 
     fn send_request_if_due(&mut self, now: MonoTime) {
@@ -530,7 +553,7 @@ impl BrokerLifecycleManager {
     fn heartbeat_request(&self, epoch: BrokerEpoch) -> (Request, PendingRequest) {
         let directories = self.failed_directories.all_directories();
         let want_shut_down = self.state == BrokerState::PendingControlledShutdown;
-        let request = BrokerHeartbeatRequest {
+        let mut request = BrokerHeartbeatRequest {
             broker_id: self.config.node_id.0,
             broker_epoch: epoch.0,
             // Kafka reports the last offset, not the end.
@@ -540,6 +563,11 @@ impl BrokerLifecycleManager {
             offline_log_dirs: directories.iter().map(|directory| directory.0).collect(),
             ..Default::default()
         };
+
+        // A worker's lease relies on the session timeout in its registration instead.
+        if self.config.worker.is_none() {
+            BrokerSession::default().add_to(&mut request.unknown_tags);
+        }
 
         let pending = PendingRequest::Heartbeat { directories, want_shut_down };
         (request.into(), pending)

@@ -10,9 +10,12 @@
 //! committed. Its response says nothing about partitions or other brokers. The permission to shut
 //! down does, so it always waits.
 
+use std::time::Duration;
+
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::{MetadataImage, SelectionPosition};
-use quorate_protocol::extensions::{Extension, ShardReports};
+use quorate_protocol::codec::UnknownTags;
+use quorate_protocol::extensions::{BrokerSession, Extension, ShardReports};
 use quorate_protocol::messages::{ApiKey, BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
@@ -107,10 +110,12 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
         let was_fenced = broker.fenced;
         let is_caught_up = has_applied_registration(broker, request);
+        let session_timeout = proposal.managers().sessions.config().timeout;
         let response = |is_fenced, should_shut_down| BrokerHeartbeatResponse {
             is_caught_up,
             is_fenced,
             should_shut_down,
+            unknown_tags: response_tags(request, session_timeout),
             ..Default::default()
         };
 
@@ -184,6 +189,16 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let next = replication.remove_failed_directories(proposal, id, failed, directories)?;
         Ok(next.map(HeartbeatStage::FailedDirectories))
     }
+}
+
+/// Reports the session timeout only on request, so that a stock broker receives Kafka's bytes.
+fn response_tags(request: &BrokerHeartbeatRequest, session_timeout: Duration) -> UnknownTags {
+    let mut tags = UnknownTags::default();
+    if BrokerSession::find_in(&request.unknown_tags).is_some() {
+        let timeout_ms = session_timeout.as_millis().try_into().unwrap_or(i64::MAX);
+        BrokerSession { timeout_ms, ..Default::default() }.add_to(&mut tags);
+    }
+    tags
 }
 
 /// Determines the next state, and pushes the record that must precede changes of partitions.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::CommandHandler as _;
+use quorate_protocol::extensions::{BrokerSession, Extension};
 use quorate_protocol::messages::broker_registration::BrokerRegistrationRequest;
 use quorate_protocol::messages::controller_registration::{
     ControllerRegistrationRequest, Listener as ControllerListener,
@@ -348,4 +349,15 @@ fn a_broker_must_support_the_kraft_version() {
         assert_eq!(code, ErrorCode::UnsupportedVersion, "{range:?}");
     }
     assert_eq!(supporting(&mut cluster, Some((0, 1))), NoError);
+}
+
+#[test]
+fn only_a_broker_that_asks_is_told_the_session_timeout() {
+    let mut cluster = TestController::with_brokers(1);
+    let mut request = cluster.heartbeat_request(1);
+    assert_eq!(cluster.send_heartbeat(request.clone()).unknown_tags, Default::default());
+
+    BrokerSession::default().add_to(&mut request.unknown_tags);
+    let response = cluster.send_heartbeat(request);
+    assert_eq!(BrokerSession::find_in(&response.unknown_tags).unwrap().timeout_ms, 9000);
 }

@@ -130,11 +130,19 @@ impl RequestForwarder {
 
     /// The quorum has a leader. If its epoch or address is new, attempts in progress time out soon,
     /// because an earlier leader that has lost power neither responds nor closes its connections.
-    pub(super) fn on_leader_known(&mut self, now: MonoTime, epoch: Epoch, address: &Address) {
+    ///
+    /// Returns whether this leader replaces an earlier one.
+    pub(super) fn on_leader_known(
+        &mut self,
+        now: MonoTime,
+        epoch: Epoch,
+        address: &Address,
+    ) -> bool {
         if self.leader.as_ref().is_some_and(|known| known.0 == epoch && known.1 == *address) {
-            return;
+            return false;
         }
         let previous = self.leader.replace((epoch, address.clone()));
+        let is_successor = previous.is_some();
         let has_moved = previous.is_some_and(|(_, previous)| previous != *address);
 
         for (channel, pool) in &mut self.channels {
@@ -145,6 +153,7 @@ impl RequestForwarder {
                 _ => pool.shorten_timeouts(now + LEADER_CHANGE_TIMEOUT),
             }
         }
+        is_successor
     }
 
     /// Sends due requests and returns the results of finished ones. `controller` is the address of

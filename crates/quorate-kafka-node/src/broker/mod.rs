@@ -125,8 +125,7 @@ impl BrokerNode {
 
         fit_to_heartbeat_interval(&mut config.quorum.raft, lifecycle.heartbeat_interval);
         let conn_ids = ConnIdAllocator::default();
-        let mut forwarder = RequestForwarder::new(node, &config.quorum.cluster_id, &conn_ids);
-        forwarder.heartbeat_timeout = heartbeat_timeout(lifecycle.heartbeat_interval);
+        let forwarder = RequestForwarder::new(node, &config.quorum.cluster_id, &conn_ids);
         let mut observer = ObserverNode::with_conn_ids(
             config.quorum,
             recovered,
@@ -259,6 +258,9 @@ impl BrokerNode {
                     if channel == OutboundChannel::Lifecycle && self.broker.is_worker() {
                         timeout = self.broker.lifecycle().request_timeout();
                         self.forwarder.heartbeat_timeout = timeout;
+                    } else if channel == OutboundChannel::Lifecycle {
+                        let interval = self.broker.lifecycle().heartbeat_interval();
+                        self.forwarder.heartbeat_timeout = heartbeat_timeout(interval);
                     }
                     let origin = RequestOrigin::Broker(id);
                     let timeout = Some(timeout);
@@ -318,9 +320,13 @@ impl BrokerNode {
     /// Sends due requests and processes finished ones. Returns whether there were any.
     fn run_forwarder(&mut self, now: Now) -> bool {
         let controller = self.quorum().leader_address().map(|(_, address)| address);
-        if let Some(address) = &controller {
-            self.forwarder.on_leader_known(now.mono, self.quorum().raft().epoch(), address);
+        if let Some(address) = &controller
+            && self.forwarder.on_leader_known(now.mono, self.quorum().raft().epoch(), address)
+        {
+            self.broker.handle(now.mono, BrokerInput::ControllerChanged);
+            self.process_broker_outputs(now);
         }
+
         let ended = self.forwarder.process_requests(now.mono, controller.as_ref());
         let any = !ended.is_empty();
         for (origin, result) in ended {

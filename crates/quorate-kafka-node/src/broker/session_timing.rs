@@ -1,6 +1,6 @@
 //! The timeouts and limits that follow from a broker's session.
 //!
-//! A broker does not know the session timeout, but a session spans several heartbeat intervals.
+//! A broker may not know the session timeout, but a session spans several heartbeat intervals.
 
 use std::time::Duration;
 

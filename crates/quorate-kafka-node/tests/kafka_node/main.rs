@@ -5,6 +5,7 @@ mod audit;
 mod audit_floods;
 mod authorization;
 mod broker_requests;
+mod broker_sessions;
 mod controller_requests;
 mod crashed_brokers;
 mod disk_faults;

@@ -20,6 +20,7 @@
 //! | 10012 | the request BrokerRegistration | [`BrokerLabels`] |
 //! | 10013 | ApiVersions | [`ClusterIdentity`] |
 //! | 10014 | the request Fetch | [`SearchingWorkers`] |
+//! | 10015 | BrokerHeartbeat | [`BrokerSession`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -37,6 +38,7 @@
 //! ```
 
 mod balancing;
+mod broker_session;
 mod cluster_identity;
 mod health;
 mod quorum;
@@ -45,6 +47,7 @@ mod shards;
 mod snapshot;
 
 pub use balancing::{BrokerLabels, ShardLoad, ShardLoads};
+pub use broker_session::BrokerSession;
 pub use cluster_identity::ClusterIdentity;
 pub use health::{
     HealthReport, HealthRequest, MetadataReport, PartitionExampleData, ProblemData, VoterAddress,

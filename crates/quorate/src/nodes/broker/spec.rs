@@ -391,9 +391,12 @@ impl BrokerSpec {
         self
     }
 
-    /// `broker.heartbeat.interval.ms`: two seconds by default, and at most a third of the
-    /// controllers' session timeout. A short interval also makes the broker look for a new active
-    /// controller more often, and fetch less metadata at a time.
+    /// `broker.heartbeat.interval.ms`: two seconds by default. The broker shortens the interval to
+    /// a third of the controllers' session timeout if necessary. Kafka's controllers do not report
+    /// their timeout, so with them you must choose an interval that fits.
+    ///
+    /// Setting a short interval also makes the broker look for a new active controller more often,
+    /// and fetch less metadata at a time.
     pub fn with_heartbeat_interval(mut self, interval: Duration) -> BrokerSpec {
         self.heartbeat_interval = interval;
         self
