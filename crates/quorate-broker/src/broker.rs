@@ -18,7 +18,9 @@ use std::collections::VecDeque;
 use std::task::Waker;
 use std::time::Duration;
 
-use quorate_metadata::{Delta, Features, ImageSection, MetadataImage, MetadataPublisher};
+use quorate_metadata::{
+    BrokerRegistration, Delta, Features, ImageSection, MetadataImage, MetadataPublisher,
+};
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{BrokerEpoch, DirectoryId, MonoTime, Offset};
 pub use worker::FIRST_WORKER_HEARTBEAT_INTERVAL;
@@ -115,6 +117,9 @@ pub struct Broker {
     shards: Option<LocalShards>,
     has_shard_results: bool,
     is_recovered: bool,
+    /// Whether any broker's controlled shutdown waits until the others have applied the new
+    /// leaders. Meanwhile, this broker reports each applied image with an immediate heartbeat.
+    has_pending_shutdown: bool,
     /// Why the lifecycle has stopped, and until when the broker waits for its storage to close.
     closing: Option<(ShutdownReason, MonoTime)>,
     outputs: VecDeque<BrokerOutput>,
@@ -159,6 +164,7 @@ impl Broker {
             shards: None,
             has_shard_results: false,
             is_recovered: false,
+            has_pending_shutdown: false,
             closing: None,
             outputs: VecDeque::new(),
         }
@@ -220,6 +226,9 @@ impl Broker {
         let replicas = &self.replicas;
         self.assignments_manager.retain_assignments(|partition| replicas.has_replica(partition));
 
+        if delta.has_changed(ImageSection::Cluster) {
+            self.has_pending_shutdown = delta.after().brokers().any(is_awaiting_shutdown);
+        }
         if delta.after().has_manager() {
             self.lifecycle.handle(now, LifecycleInput::ManagerFound);
         }
@@ -465,6 +474,9 @@ impl Broker {
                 }
                 ReplicasOutput::Applied { end, registered_epoch, is_recovered } => {
                     self.lifecycle.handle(now, LifecycleInput::Published { end, registered_epoch });
+                    if self.has_pending_shutdown && is_recovered {
+                        self.lifecycle.schedule_request_immediately(now);
+                    }
                     if is_recovered && !self.is_recovered && !self.has_lost_all_directories() {
                         self.is_recovered = true;
                         self.lifecycle.handle(now, LifecycleInput::ReadyToUnfence);
@@ -550,4 +562,9 @@ impl Broker {
     fn send(&mut self, id: BrokerRequestId, request: impl Into<Request>) {
         self.outputs.push_back(BrokerOutput::Send { id, request: request.into() });
     }
+}
+
+/// Whether a broker is in a controlled shutdown, and waits for the permission to stop.
+fn is_awaiting_shutdown(broker: &BrokerRegistration) -> bool {
+    broker.in_controlled_shutdown && !broker.fenced && broker.worker.is_none()
 }

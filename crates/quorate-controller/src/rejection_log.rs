@@ -99,7 +99,7 @@ impl ApiRejections {
     }
 }
 
-/// The level is not `warn`, because some rejections are routine. For example, a restarted broker is
+/// The level is not `warn`, because some rejections are routine. For example, a crashed broker is
 /// rejected until the session of its previous process has expired.
 fn log_rejection(api: ApiKey, node: NodeId, error: &ApiError, suppressed: u64) {
     // A message can quote the request, which must not be able to forge a line.

@@ -6,7 +6,7 @@
 //! | `Starting` | registers, then sends a heartbeat every 10 ms | `Recovery` when a response says *caught up* |
 //! | `Recovery` | sends heartbeats, which request unfencing after [`LifecycleInput::ReadyToUnfence`] | `Running` when a response says *not fenced* |
 //! | `Running` | sends heartbeats | `PendingControlledShutdown` on [`LifecycleInput::BeginControlledShutdown`] |
-//! | `PendingControlledShutdown` | requests the shutdown at once, 50 ms after the first rejection, then every interval | `ShuttingDown` when a response says *shut down* |
+//! | `PendingControlledShutdown` | requests the shutdown at once, 50 ms after the first rejection, then every 200 ms (a worker: every interval) | `ShuttingDown` when a response says *shut down* |
 //! | `ShuttingDown` | none | none |
 //!
 //! A broker goes directly to `ShuttingDown`
@@ -87,6 +87,10 @@ const MIN_HEARTBEATS_PER_SESSION: u32 = 3;
 
 /// The delay after the controller has rejected a controlled shutdown for the first time.
 const FIRST_SHUTDOWN_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The delay after further rejections. Kafka waits for a whole heartbeat interval, which prolongs
+/// each step of a rolling restart.
+const SHUTDOWN_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The number of consecutive `STALE_BROKER_EPOCH` errors before the broker may register again.
 const MIN_STALE_EPOCH_ERRORS: u32 = 2;
@@ -446,11 +450,14 @@ impl BrokerLifecycleManager {
                 if self.config.worker.is_some() {
                     self.shutdown_deadline = Some(now + self.config.controlled_shutdown_timeout);
                 }
-                if self.is_shutdown_rejected {
-                    self.heartbeat_interval()
-                } else {
+                if !self.is_shutdown_rejected {
                     self.is_shutdown_rejected = true;
                     FIRST_SHUTDOWN_RETRY_DELAY
+                } else if self.config.worker.is_some() {
+                    // A worker reports each step of its handover at once anyway.
+                    self.heartbeat_interval()
+                } else {
+                    self.heartbeat_interval().min(SHUTDOWN_RETRY_DELAY)
                 }
             }
             _ => self.heartbeat_interval(),

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::balancing::check_config;
 use quorate_metadata::shards::WorkerInfo;
-use quorate_metadata::{Features, MetadataImage, MetadataVersion};
+use quorate_metadata::{BrokerRegistration, Features, MetadataImage, MetadataVersion};
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::messages::{ApiKey, BrokerRegistrationRequest, BrokerRegistrationResponse};
 use quorate_types::{Address, BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
@@ -27,7 +27,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// response contains the error code, and the [`RejectionLog`](crate::RejectionLog) the reason.
     ///
     /// 1. The cluster id is that of this cluster.
-    /// 2. No other process with this broker id has an active session.
+    /// 2. No other process with this broker id has an active session, unless that process is fenced
+    ///    and the request presents its epoch from the clean-shutdown file.
     /// 3. The broker does not migrate from ZooKeeper.
     /// 4. Its directory ids are valid and unique, also among all brokers. A worker has none; it
     ///    needs the feature for tables, an id that has no replicas, and an address that is no
@@ -145,6 +146,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         if let Some(existing) = image.broker(id)
             && existing.incarnation != IncarnationId(request.incarnation_id)
             && proposal.managers().sessions.is_alive(id, existing.epoch, proposal.now())
+            && !has_stopped_cleanly(existing, request)
         {
             let message =
                 format!("another process with an active session is registered as broker {id}");
@@ -173,6 +175,19 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         }
         check_supported_features(image, request, kraft_version)
     }
+}
+
+/// Whether the request proves that the registered process is gone, although its session is active.
+///
+/// A broker writes its epoch to the clean-shutdown file only after it has stopped serving, so a
+/// copy of a running broker's directory lacks that epoch. The proof works once, because the
+/// registration changes the epoch. A worker has no such file, and its lease relies on the session.
+///
+/// `in_controlled_shutdown` is no condition: a broker that leads nothing stops without that flag.
+fn has_stopped_cleanly(existing: &BrokerRegistration, request: &BrokerRegistrationRequest) -> bool {
+    existing.fenced
+        && existing.worker.is_none()
+        && existing.epoch.0 == request.previous_broker_epoch
 }
 
 fn check_worker(

@@ -9,7 +9,8 @@
 //! | From | Event | Records, in order | To |
 //! |---|---|---|---|
 //! | none, or any without a session | a new process registers | the previous process leaves the ISRs; the registration, with a new epoch | fenced |
-//! | any with a session | a new process registers | none: it is rejected | unchanged |
+//! | fenced | a new process registers, and presents this epoch from its clean-shutdown file | the same | fenced |
+//! | any other with a session | a new process registers | none: it is rejected | unchanged |
 //! | any | the same process registers again | the registration, with the same epoch | unchanged |
 //! | fenced | a heartbeat, after it has applied its registration | it is unfenced; partitions without a leader get one | unfenced |
 //! | unfenced | a heartbeat requests shutdown, and it leads a partition | its shutdown begins; it leaves the ISRs | controlled shutdown |
@@ -27,7 +28,8 @@
 //! - **A broker's epoch is an offset of the log.** So every new process has a higher one, also
 //!   under another active controller, and requests of the previous process are rejected.
 //! - **A new process waits for the session of the previous one.** Otherwise two processes that were
-//!   given the same id would replace each other for ever.
+//!   given the same id would replace each other for ever. A clean shutdown proves that the
+//!   previous process is gone, so its successor does not wait.
 //! - **A broker leaves the ISRs before it is fenced or replaced.** That takes several steps, and a
 //!   new active controller does not continue them. In this order it finds a broker that is still
 //!   unfenced, and fences it again. In the other order a fenced broker would remain a leader.

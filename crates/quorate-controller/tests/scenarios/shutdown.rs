@@ -155,3 +155,24 @@ fn a_directory_can_fail_after_its_topic_was_deleted() {
     let names = fail_directories(&mut cluster, 1, &[fixed_uuid(0x0d, 101)]);
     assert_eq!(names, ["BrokerRegistrationChangeRecord"]);
 }
+
+#[test]
+fn only_the_epoch_of_a_clean_shutdown_lets_a_new_process_register_at_once() {
+    let mut cluster = TestController::with_brokers(1);
+    let epoch = cluster.broker_epoch(1);
+    let register = |cluster: &mut TestController, previous_epoch| {
+        let mut request = cluster.registration_request(1);
+        request.previous_broker_epoch = previous_epoch;
+        cluster.send_registration(&request).error_code
+    };
+    let duplicate = ErrorCode::DuplicateBrokerRegistration;
+    assert_eq!(register(&mut cluster, epoch), duplicate, "the broker is not fenced");
+
+    assert!(cluster.shut_down_broker(1));
+    assert_eq!(register(&mut cluster, -1), duplicate);
+    assert_eq!(register(&mut cluster, epoch - 1), duplicate);
+    assert_eq!(register(&mut cluster, epoch), ErrorCode::None);
+
+    cluster.fence_broker(1);
+    assert_eq!(register(&mut cluster, epoch), duplicate, "a copy of the directory");
+}

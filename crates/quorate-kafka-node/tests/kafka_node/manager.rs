@@ -225,6 +225,26 @@ fn brokers_register_their_labels_and_racks_for_the_placer() {
     assert_eq!(image.broker(broker(2)).unwrap().rack.as_deref(), Some("east"));
 }
 
+#[test]
+fn a_rolling_restart_waits_for_no_session_and_no_heartbeat_interval() {
+    let mut cluster = TestCluster::formatted(3, 3);
+    cluster.set_plugins(Plugins::default().with_manager(Search));
+    cluster.start_all();
+    cluster.wait_until_ready();
+    call(&mut cluster, "create", "a").unwrap();
+
+    for id in (1..=3).map(broker) {
+        cluster.run_for(Duration::from_millis(300));
+        let start = cluster.now();
+        cluster.measure_shutdown(id);
+        cluster.start(id);
+        cluster.wait_until_ready();
+
+        let took = cluster.now().since(start);
+        assert!(took < Duration::from_millis(300), "broker {id} took {took:?}");
+    }
+}
+
 /// Reports when it leads and when it is closed.
 struct ReportingStorage(NodeId, Sender<(NodeId, &'static str)>);
 

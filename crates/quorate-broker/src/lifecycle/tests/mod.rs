@@ -259,7 +259,7 @@ fn an_urgent_heartbeat_waits_for_the_pending_one_and_is_delayed_if_that_fails() 
 }
 
 #[test]
-fn a_controlled_shutdown_is_retried_after_50_ms_and_then_every_interval() {
+fn a_controlled_shutdown_is_retried_after_50_ms_and_then_every_200_ms() {
     let mut test = TestBroker::running();
     test.handle_input(1000, LifecycleInput::BeginControlledShutdown);
     assert!(test.sent_heartbeat().want_shut_down);
@@ -267,9 +267,9 @@ fn a_controlled_shutdown_is_retried_after_50_ms_and_then_every_interval() {
     assert_eq!(test.deadline_ms(), Some(1051));
     test.handle_input(1051, LifecycleInput::Tick);
     test.respond(1052, heartbeat_response(true, false, false));
-    assert_eq!(test.deadline_ms(), Some(3052));
-    test.handle_input(3052, LifecycleInput::Tick);
-    test.respond(3053, heartbeat_response(true, false, true));
+    assert_eq!(test.deadline_ms(), Some(1252));
+    test.handle_input(1252, LifecycleInput::Tick);
+    test.respond(1253, heartbeat_response(true, false, true));
     assert_eq!(test.events.last(), Some(&LifecycleOutput::Stopped(ShutdownReason::Controlled)));
     test.handle_input(9999, LifecycleInput::Tick);
     assert_eq!(test.pending_request, None);

@@ -29,6 +29,9 @@ const NOT_SENT: [usize; 3] = [426, 429, 504];
 /// - 16: a fetch during an election; quorate fetches before the election;
 /// - 428, 431: the campaign of controller 3 (429) delayed the vote for controller 1.
 const DIFFERENT_RESPONSES: [usize; 3] = [16, 428, 431];
+/// Registrations after a controlled shutdown. Kafka rejects them until the previous session has
+/// expired, and quorate would accept them, so they are not replayed.
+const EARLY_REGISTRATIONS: [usize; 4] = [373, 375, 376, 377];
 /// The exchange before which the states are compared. The end of the stock log is then 904.
 const STATE_COMPARED_AT: usize = 500;
 const CONTROLLERS: [(i32, &str); 3] =
@@ -149,6 +152,7 @@ fn responses_and_state_equal_those_of_a_recorded_dynamic_quorum() {
             Entry::Event(event) => apply_event(&mut replay, &event),
             Entry::Unrecorded(exchange) => replay.send_unrecorded(&exchange),
             Entry::Exchange(exchange) if is_quorum_exchange(&exchange, &[1, 2, 3]) => {}
+            Entry::Exchange(exchange) if EARLY_REGISTRATIONS.contains(&exchange.number) => {}
             Entry::Exchange(exchange) => {
                 if replay.recorded_value_map.quorum_epochs.is_empty()
                     && exchange.recorded_at_micros > 7_700_000
@@ -174,7 +178,7 @@ fn responses_and_state_equal_those_of_a_recorded_dynamic_quorum() {
     let differences = replay.differences.join("\n");
     assert!(differences.is_empty(), "{counts:?}\n{differences}");
     // The number of equal responses: without a translation, and with one.
-    assert_eq!(counts, [73, 74, 0]);
+    assert_eq!(counts, [69, 74, 0]);
     let (not_sent, different_responses) = replay.unmatched_exchanges(&[1, 2, 3]);
     assert_eq!(not_sent, NOT_SENT);
     assert_eq!(different_responses, DIFFERENT_RESPONSES);

@@ -99,9 +99,9 @@ impl BrokerSpec {
     /// thread of their own.
     ///
     /// It waits for controllers without a time limit, and logs why. Dropping the future stops the
-    /// broker, so you can use `tokio::time::timeout`. After a restart it also waits until the
+    /// broker, so you can use `tokio::time::timeout`. After a crash it also waits until the
     /// session of the previous process has expired (`broker.session.timeout.ms` of the
-    /// controllers), as Kafka's brokers do.
+    /// controllers). Kafka's controllers require that wait after a controlled shutdown too.
     ///
     /// # Errors
     /// If there is no storage, if a directory belongs to another node or is in use, or if the

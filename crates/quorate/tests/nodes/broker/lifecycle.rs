@@ -110,7 +110,7 @@ fn a_panic_in_assign_costs_its_replica_and_the_last_directory_stops_the_broker()
 fn workers_without_listeners_hand_over_leaderships_and_stay_eligible_after_a_clean_stop() {
     let data = tempfile::tempdir().unwrap();
     let mut cluster = TcpQuorum::new(1);
-    // As in Kafka, a broker can register again only when its last session has expired.
+    // After a crash, a broker can register again only when its last session has expired.
     let controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
         spec.with_broker_session_timeout(Duration::from_secs(4))
     });
