@@ -1,10 +1,10 @@
 //! The reasons why the controller has rejected requests of nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_protocol::messages::ApiKey;
-use quorate_types::{ErrorCode, MonoTime, NodeId};
+use quorate_types::{ErrorCode, IncarnationId, MonoTime, NodeId};
 
 use crate::error::ApiError;
 
@@ -34,6 +34,8 @@ const NODES_MAX: usize = 128;
 pub struct RejectionLog {
     /// Each API has its own limits, so that a flood of stale heartbeats hides no registration.
     apis: BTreeMap<ApiKey, ApiRejections>,
+    /// The unregistered processes whose first rejection was expected, and therefore not logged.
+    rejected_once: BTreeSet<IncarnationId>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -64,12 +66,32 @@ impl RejectionLog {
             log_rejection(api, node, &error, suppressed);
         }
 
-        rejections.latest.retain(|(other, _)| *other != node);
-        if rejections.latest.len() == NODES_MAX {
-            rejections.latest.remove(0);
-        }
-        rejections.latest.push((node, error));
+        rejections.set_latest(node, error);
         code
+    }
+
+    /// Records a rejected registration that is part of a healthy start. The rejection is logged
+    /// only if the same process is rejected again.
+    pub(crate) fn record_expected(
+        &mut self,
+        now: MonoTime,
+        node: NodeId,
+        process: IncarnationId,
+        error: ApiError,
+    ) -> ErrorCode {
+        let api = ApiKey::BrokerRegistration;
+        let is_first = self.rejected_once.len() < NODES_MAX && self.rejected_once.insert(process);
+        if !is_first {
+            return self.record(now, api, node, error);
+        }
+
+        let code = error.code;
+        self.apis.entry(api).or_default().set_latest(node, error);
+        code
+    }
+
+    pub(crate) fn on_registered(&mut self, process: IncarnationId) {
+        self.rejected_once.remove(&process);
     }
 
     /// Returns the error of the latest rejected request of `node` to `api`, even if its log line
@@ -84,6 +106,14 @@ impl RejectionLog {
 }
 
 impl ApiRejections {
+    fn set_latest(&mut self, node: NodeId, error: ApiError) {
+        self.latest.retain(|(other, _)| *other != node);
+        if self.latest.len() == NODES_MAX {
+            self.latest.remove(0);
+        }
+        self.latest.push((node, error));
+    }
+
     /// If the limits allow a line, returns the number of lines that were suppressed before it.
     fn admit_line(&mut self, now: MonoTime, node: NodeId, code: ErrorCode) -> Option<u64> {
         self.recent_lines.retain(|_, logged_at| now.since(*logged_at) < INTERVAL);

@@ -21,6 +21,7 @@ use quorate_types::{
 };
 
 use super::found_replicas::choose_directories;
+use super::isr_shrink_log::IsrShrinkLog;
 use super::notifications::{Notification, Notifications};
 use super::removals::RemovalContext;
 use super::replica_directory::ReplicaDirectories;
@@ -87,6 +88,7 @@ pub struct LocalReplicas {
     removals: RemovalContext,
     running_job: Option<RunningJob>,
     next_lag_check: Option<MonoTime>,
+    isr_shrinks: IsrShrinkLog,
     notifications: Notifications,
     outputs: VecDeque<ReplicasOutput>,
 }
@@ -120,6 +122,7 @@ impl LocalReplicas {
             removals: RemovalContext::default(),
             running_job: None,
             next_lag_check: None,
+            isr_shrinks: IsrShrinkLog::default(),
             outputs: VecDeque::new(),
             notifications,
             config,
@@ -189,6 +192,8 @@ impl LocalReplicas {
 
     /// Removes followers that lag, and handles the notifications of the storage.
     pub(crate) fn tick(&mut self, now: MonoTime) {
+        self.isr_shrinks.tick(now, self.broker);
+
         let max_lag = self.config.max_replica_lag_time;
         if self.phase == Phase::Running && self.next_lag_check.is_none_or(|at| at <= now) {
             self.next_lag_check = Some(now + (max_lag / 2).max(Duration::from_millis(1)));
@@ -398,6 +403,10 @@ impl LocalReplicas {
 
     fn update_changed_replicas(&mut self, delta: &Delta) {
         let changes = delta.local_changes(self.broker);
+        for leader in &changes.leaders {
+            self.isr_shrinks.record(delta, leader);
+        }
+
         let mut changed: BTreeSet<PartitionId> = BTreeSet::new();
         changed.extend(changes.deletes.iter().map(|replica| replica.id));
         changed.extend(changes.leaders.iter().chain(&changes.followers).map(|replica| replica.id));

@@ -61,6 +61,7 @@ mod config;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod found_replicas;
+mod isr_shrink_log;
 mod local_replicas;
 mod notifications;
 mod partition_isr;

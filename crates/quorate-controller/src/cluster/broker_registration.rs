@@ -53,11 +53,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
         // Every step checks the request, because the previous process may have returned meanwhile.
         if let Err(error) = self.check_broker_registration(proposal, request, kraft_version) {
-            if error.code == ErrorCode::DuplicateBrokerRegistration {
-                let now = proposal.now();
-                proposal.managers_mut().shards.on_duplicate_registration(id, now);
-            }
-            let error_code = proposal.reject(ApiKey::BrokerRegistration, id, error);
+            let error_code = reject_registration(proposal, request, error);
             return Ok(BrokerRegistrationResponse { error_code, ..Default::default() });
         }
 
@@ -122,6 +118,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
         proposal.push_metadata(register_broker_record(request, fields, metadata_version))?;
         push_registered_settings(proposal, request)?;
+        proposal.managers_mut().rejections.on_registered(IncarnationId(request.incarnation_id));
         Ok(BrokerRegistrationResponse { broker_epoch, ..Default::default() })
     }
 
@@ -175,6 +172,30 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         }
         check_supported_features(image, request, kraft_version)
     }
+}
+
+/// Records why a registration is rejected, and returns the error code for the response.
+fn reject_registration<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    request: &BrokerRegistrationRequest,
+    error: ApiError,
+) -> ErrorCode {
+    let id = NodeId(request.broker_id);
+    let now = proposal.now();
+    if error.code == ErrorCode::DuplicateBrokerRegistration {
+        proposal.managers_mut().shards.on_duplicate_registration(id, now);
+    }
+
+    // Our brokers list the feature for tables only after they have found a manager in the log, and
+    // a worker can arrive before a new cluster has finalized that feature.
+    let lists_tables = request.features.iter().any(|feature| feature.name == Features::TABLES);
+    if error.code == ErrorCode::UnsupportedVersion
+        && lists_tables != proposal.image().features().has_tables()
+    {
+        let process = IncarnationId(request.incarnation_id);
+        return proposal.managers_mut().rejections.record_expected(now, id, process, error);
+    }
+    proposal.reject(ApiKey::BrokerRegistration, id, error)
 }
 
 /// Whether the request proves that the registered process is gone, although its session is active.
