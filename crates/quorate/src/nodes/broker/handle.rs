@@ -59,7 +59,7 @@ pub(super) struct SharedBroker {
     pub(super) stop_token: CancellationToken,
     /// The state of the token, which takes a lock.
     is_stopped: AtomicBool,
-    published: LatestMetadata,
+    pub(super) published: LatestMetadata,
     listeners: Listeners,
     inter_broker_security: ClientSecurity,
     /// The unused ids of the current block. Held while the next block is requested, so that callers
@@ -124,7 +124,7 @@ impl SharedBroker {
 /// A running broker, for the tasks that serve its clients and fetch from its leaders. Clones share
 /// the broker, but do not keep it running.
 #[derive(Clone)]
-pub struct BrokerHandle(Arc<SharedBroker>);
+pub struct BrokerHandle(pub(super) Arc<SharedBroker>);
 
 impl BrokerHandle {
     /// The next connection of any listener, or `None` once the broker has stopped. It is cancel
@@ -302,7 +302,7 @@ struct ShutdownGuard(Arc<SharedBroker>);
 impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         self.0.stop_serving();
-        self.0.messages.send(BrokerMessage::CancelShutdown);
+        self.0.messages.send(BrokerMessage::Abort("its shutdown was cancelled".into()));
     }
 }
 

@@ -34,8 +34,8 @@ pub(crate) enum BrokerMessage {
     LoadsMeasured(BTreeMap<PartitionId, u64>),
     SendToController(Box<Request>, ResponseSender),
     CreateTopics(TopicCreation),
-    /// Nobody waits for the shutdown any more, so the node ends at once.
-    CancelShutdown,
+    /// Ends the node at once, with this reason as its failure.
+    Abort(String),
 }
 
 /// Where the user's code runs.
@@ -70,7 +70,7 @@ pub(super) struct HostedNode {
     callers: BTreeMap<u64, ResponseSender>,
     last_request_id: u64,
     is_shutdown_requested: bool,
-    is_shutdown_cancelled: bool,
+    abort_reason: Option<String>,
     /// A node that stops by itself reports the reason as its last warning.
     last_warning: String,
 }
@@ -90,7 +90,7 @@ impl HostedNode {
             callers: BTreeMap::new(),
             last_request_id: 0,
             is_shutdown_requested: false,
-            is_shutdown_cancelled: false,
+            abort_reason: None,
             last_warning: String::new(),
         }
     }
@@ -195,8 +195,8 @@ impl Node for HostedNode {
     }
 
     fn poll(&mut self) -> Option<NodeOutput> {
-        if std::mem::take(&mut self.is_shutdown_cancelled) {
-            let fault = Some(NodeFailure::Other("its shutdown was cancelled".into()));
+        if let Some(reason) = self.abort_reason.take() {
+            let fault = Some(NodeFailure::Other(reason));
             return Some(NodeOutput::Stopped { fault });
         }
 
@@ -239,7 +239,7 @@ impl MessageHandler for HostedNode {
                 self.node.send_to_controller(now, self.last_request_id, *request);
             }
             BrokerMessage::CreateTopics(creation) => self.node.auto_create_topics(now, creation),
-            BrokerMessage::CancelShutdown => self.is_shutdown_cancelled = true,
+            BrokerMessage::Abort(reason) => self.abort_reason = Some(reason),
         }
     }
 }

@@ -5,6 +5,7 @@
 //! | the event loop | the `BrokerNode`: registration, heartbeats, the metadata log, requests to controllers | `hosted_node.rs` |
 //! | the socket thread | the node's connections to controllers; those of a controller in this process | `socket_thread.rs` |
 //! | the storage thread | the jobs of the `ReplicaStorage`, one at a time; the clean-shutdown files | `storage_thread.rs` |
+//! | the publisher thread | the user's `MetadataPublisher`, if there is one | `publisher_thread.rs` |
 //! | the user's tasks | TLS, frames, SASL, routing, Produce and Fetch | `connection.rs`, `session.rs` |
 //! | the user's runtime | the calls of a `ShardOwner`, concurrently | `shards/worker.rs` |
 //!
@@ -17,6 +18,7 @@ mod connection_log;
 mod handle;
 pub(crate) mod hosted_node;
 pub(crate) mod listeners;
+mod publisher_thread;
 mod session;
 pub(crate) mod socket_thread;
 mod spec;

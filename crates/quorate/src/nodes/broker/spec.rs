@@ -11,11 +11,11 @@ use quorate_broker::replicas::ReplicaStorage;
 use quorate_config::ConfigKey;
 use quorate_kafka_node::broker::routing::RouterConfig;
 use quorate_kafka_node::events::KafkaEvent;
-use quorate_metadata::ProgramLevels;
 use quorate_metadata::authorizer::{Authorizer, AuthorizerConfig, AuthorizerPlugin};
 use quorate_metadata::balancing::{
     LABELS_CONFIG, REGISTERED_ADDRESS_CONFIG, WEIGHT_CONFIG, check_config, format_labels,
 };
+use quorate_metadata::{MetadataPublisher, ProgramLevels};
 use quorate_node::io::Address;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_protocol::messages::ApiKey;
@@ -133,6 +133,7 @@ pub struct BrokerSpec {
     pub(crate) heartbeat_interval: Duration,
     pub(crate) shutdown_timeout: Duration,
     pub(crate) storage: Option<Box<dyn ReplicaStorage>>,
+    pub(super) metadata_publisher: Option<Box<dyn MetadataPublisher + Send>>,
     pub(super) event_handler: EventHandler,
     pub(crate) controller: Option<ControllerSpec>,
     pub(super) is_from_addresses: bool,
@@ -203,6 +204,7 @@ impl BrokerSpec {
             clock: Clock::new(),
 
             storage: None,
+            metadata_publisher: None,
             event_handler: EventHandler::default(),
             controller: None,
             is_from_addresses: false,
@@ -297,6 +299,24 @@ impl BrokerSpec {
     /// spawn tasks on the tokio runtime that starts the broker.
     pub fn with_storage(mut self, storage: impl ReplicaStorage + 'static) -> BrokerSpec {
         self.storage = Some(Box::new(storage));
+        self
+    }
+
+    /// Passes the changes of the metadata to `publisher`, for example to follow a manager's tables.
+    ///
+    /// The calls begin when the broker is unfenced, with a delta from the empty image. They run on
+    /// a thread of their own, so they may block, and may spawn tasks on the tokio runtime that
+    /// starts the broker. The broker never waits for a call: not at its start, not before it calls
+    /// the storage, and not at its shutdown.
+    ///
+    /// Changes that arrive during a call are merged into the next delta, and a call that took more
+    /// than five seconds is logged. If the publisher panics, the broker stops as in a crash, and
+    /// [`shutdown`](crate::RunningBroker::shutdown) returns the panic as its error.
+    pub fn with_metadata_publisher(
+        mut self,
+        publisher: impl MetadataPublisher + Send + 'static,
+    ) -> BrokerSpec {
+        self.metadata_publisher = Some(Box::new(publisher));
         self
     }
 

@@ -30,7 +30,7 @@ use super::hosted_node::{BrokerMessage, HostedNode, UserCode};
 use super::listeners::Listeners;
 use super::socket_thread::SocketThread;
 use super::storage_thread::StorageThread;
-use super::{BrokerSpec, RunningBroker};
+use super::{BrokerSpec, RunningBroker, publisher_thread};
 use crate::box_future::BoxFuture;
 use crate::nodes::event_handler::log_broker_events;
 use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
@@ -120,11 +120,17 @@ impl BrokerSpec {
 
             let name = self.log_name();
             let bootstrap = self.bootstrap_servers.clone();
+            let publisher = self.metadata_publisher.take();
             let tokio = Handle::current();
             let broker = run_blocking(move || self.start_threads(&tokio)).await??;
 
             if !wait_until_started(&broker, &name, &bootstrap).await {
                 return Err(failed_start(broker).await);
+            }
+
+            // Earlier images replay the log, and may lack topics that exist by now.
+            if let Some(publisher) = publisher {
+                publisher_thread::start(broker.handle().0, publisher)?;
             }
             Ok(broker)
         })

@@ -4,6 +4,7 @@ mod bootstrap;
 mod lifecycle;
 mod memory;
 mod properties;
+mod publisher;
 mod requests;
 mod security;
 
