@@ -108,6 +108,13 @@ impl EmbeddedBrokers {
         assert!(wait_until(|| self.image().broker(NodeId(id)).is_some_and(|it| !it.fenced)));
     }
 
+    fn start_broker_without_listener(&mut self, id: i32) {
+        let directory = self.directory().join(format!("broker-{id}"));
+        let spec = BrokerSpec::new(NodeId(id), directory, &self.controller_address()).unwrap();
+        let broker = self.controller.runtime.block_on(DatalessBroker::start(spec)).unwrap();
+        self.brokers.insert(id, broker);
+    }
+
     fn crash_broker(&mut self, id: i32) {
         self.brokers.remove(&id).unwrap().crash();
     }
@@ -274,4 +281,29 @@ fn a_continuous_run_retries_with_a_growing_pause_until_a_signal() {
     let mut run = Process::spawn_with_log(&mut command, directory.path().join("log"));
     assert!(run.wait_for_log("trying again in 2 s"), "{}", run.log());
     assert!(run.terminate().success());
+}
+
+#[test]
+fn brokers_without_a_kafka_listener_are_filled_and_drained_through_the_controllers() {
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[]);
+    cluster.start_broker_without_listener(2);
+    cluster.start_broker_without_listener(3);
+    cluster.succeed("topics create orders -p 6 -r 2");
+    cluster.start_broker_without_listener(4);
+    cluster.succeed("health");
+
+    let text = cluster.succeed("rebalance --execute");
+    assert!(text.contains("free space was not checked"), "{text}");
+    cluster.wait_for_counts([(2, 4), (3, 4), (4, 4)]);
+    assert_eq!(cluster.run("rebalance --by bytes").0, 1);
+    assert_eq!(cluster.run("rebalance --execute --throttle 1MB").0, 1);
+
+    let text = cluster.succeed("brokers drain 3 --no-wait");
+    assert!(text.contains("rebalance --bootstrap-controller"), "{text}");
+    cluster.succeed("rebalance --remove-brokers 3 --execute");
+    cluster.wait_for_counts([(2, 6), (3, 0), (4, 6)]);
+
+    cluster.start_broker(5);
+    let (code, text) = cluster.run("rebalance");
+    assert!(code == 1 && text.contains("use --bootstrap-server"), "{text}");
 }

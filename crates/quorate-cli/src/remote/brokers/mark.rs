@@ -17,7 +17,7 @@ use quorate_controller::__private::{OwnerCandidates, SuccessorSearch};
 use quorate_controller::shards::WorkerRank;
 
 use super::super::controller_args::ControllerArgs;
-use super::super::rebalance::{drain_obstacles, name_partitions};
+use super::super::rebalance::{drain_obstacles, has_kafka_brokers, name_partitions};
 use crate::output::{self, ErrorLines};
 
 /// The arguments of a drain or a demotion.
@@ -90,7 +90,12 @@ fn announce_mark(
         );
         bail!(ErrorLines([vec![first], obstacles].concat()));
     }
-    if moves_replicas {
+    if moves_replicas && !has_kafka_brokers(image) {
+        output::print_progress(format_args!(
+            "the replicas move only while `quorate rebalance --bootstrap-controller` runs with \
+             --continuous, or with --remove-brokers {id} --execute; free space was not checked"
+        ));
+    } else if moves_replicas {
         output::print_progress(format_args!(
             "the replicas move only while `quorate rebalance` runs with --continuous and --controllers, or with \
              --remove-brokers {id} --execute"

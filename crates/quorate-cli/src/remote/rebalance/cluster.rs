@@ -200,6 +200,11 @@ impl ClusterLayout {
     }
 
     fn read_directories(&mut self, client: &ClientArgs, id: i32) -> anyhow::Result<()> {
+        if client.uses_controllers() {
+            self.add_broker_without_sizes(id, Some(&[]));
+            return Ok(());
+        }
+
         let configs = read_broker_configs(client, id)?;
         match describe_log_dirs(client, id, None) {
             Ok(described) => self.add_directories(id, configs.as_deref(), described.results),
@@ -251,6 +256,10 @@ impl ClusterLayout {
     /// Reads the cluster without the directories and sizes.
     pub fn read_replicas(source: &ClusterSource) -> anyhow::Result<ClusterLayout> {
         let client = &source.client;
+        if client.uses_controllers() {
+            return source.read_from_controllers();
+        }
+
         let moving_before = list_reassignments(client)?.topics;
         let mut metadata = read_metadata(client)?;
         let image = source.read_image_and_omit_shards(&mut metadata)?;
@@ -510,6 +519,10 @@ pub fn send_to_controller<R: ApiRequest>(
     request: &R,
     error: impl Fn(&R::Response) -> ErrorCode,
 ) -> anyhow::Result<R::Response> {
+    if client.uses_controllers() {
+        return client.send_with_retries(request, error);
+    }
+
     client.retry_until_success(|client| {
         let mut response = client.send(request)?;
         if error(&response) == ErrorCode::NotController {

@@ -306,11 +306,15 @@ impl PlanExecution<'_> {
         Ok([expected, others])
     }
 
-    /// The current state of the existing partitions of the same topics.
+    /// The current replicas and ISRs of the existing partitions of the same topics.
     pub fn read_partitions(
         &self,
         partitions: &[usize],
     ) -> anyhow::Result<BTreeMap<usize, MetadataResponsePartition>> {
+        if self.client.uses_controllers() {
+            return self.read_partitions_from_controllers(partitions);
+        }
+
         let topics = self
             .group_by_topic(partitions.iter().copied())
             .into_keys()
@@ -336,6 +340,32 @@ impl PlanExecution<'_> {
                 {
                     current.insert(at, partition);
                 }
+            }
+        }
+        Ok(current)
+    }
+
+    /// Controllers do not serve Metadata, so this reads their log.
+    fn read_partitions_from_controllers(
+        &self,
+        partitions: &[usize],
+    ) -> anyhow::Result<BTreeMap<usize, MetadataResponsePartition>> {
+        let image = self.client.read_metadata()?;
+
+        let mut current = BTreeMap::new();
+        for name in self.group_by_topic(partitions.iter().copied()).into_keys() {
+            let Some(topic) = image.topics().by_name(&name) else {
+                output::print_error(format_args!("{name} no longer exists"));
+                continue;
+            };
+            for (index, partition) in topic.partitions() {
+                let Some(at) = self.cluster.partition_position(&name, index) else { continue };
+                let state = MetadataResponsePartition {
+                    replica_nodes: partition.replicas.iter().map(|id| id.0).collect(),
+                    isr_nodes: partition.isr.iter().map(|id| id.0).collect(),
+                    ..Default::default()
+                };
+                current.insert(at, state);
             }
         }
         Ok(current)

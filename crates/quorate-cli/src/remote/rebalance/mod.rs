@@ -45,6 +45,7 @@ use self::execute::PlanExecution;
 use self::plan::{PlanOptions, RebalancePlan};
 pub use self::removal::drain_obstacles;
 pub use self::report::name_partitions;
+pub use self::source::has_kafka_brokers;
 use self::source::{ClusterSource, NO_CONTROLLERS};
 use self::volumes::Volumes;
 use crate::json::to_indented_json;
@@ -56,6 +57,9 @@ use crate::output;
 /// leaders evenly over the brokers, including new brokers without replicas, and over each broker's
 /// log directories. The replicas of a partition stay in different racks. With --controllers, the
 /// plan also respects labels, weights, drain and demotion marks, and the placer's rules.
+///
+/// If the brokers have no Kafka listener, use --bootstrap-controller. The command then balances by
+/// replica count, and does not check the free space.
 ///
 /// With --execute, press Ctrl-C to stop. Run the command again to continue.
 #[derive(Debug, Args)]
@@ -110,8 +114,8 @@ impl Rebalance {
     /// Runs the command.
     pub fn run(&self, plugins: &Plugins) -> anyhow::Result<bool> {
         let client = &self.source.client;
-        if client.uses_controllers() {
-            bail!("controllers do not know the sizes of replicas; use --bootstrap-server");
+        if client.uses_controllers() && self.throttle.is_some() {
+            bail!("--throttle needs brokers with a Kafka listener, and --bootstrap-server");
         }
         if self.continuous.continuous {
             ContinuousRun::new(self, plugins)?.run();
@@ -121,7 +125,7 @@ impl Rebalance {
         let options = self.plan_options(plugins);
         let mut cluster = ClusterLayout::read_cluster(&self.source)?;
         // An earlier run may have drained a stopped broker already.
-        if options.removed.iter().any(|id| !cluster.has_broker(*id)) {
+        if !client.uses_controllers() && options.removed.iter().any(|id| !cluster.has_broker(*id)) {
             cluster.read_fenced_brokers(client);
         }
         let plan = RebalancePlan::new(&mut cluster, &options)?;

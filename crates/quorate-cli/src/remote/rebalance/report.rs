@@ -232,7 +232,7 @@ fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_
     );
     note_brokers(
         |broker| broker.is_without_sizes,
-        "DescribeLogDirs is not supported, so the sizes and the free space are not known",
+        "no sizes are reported, so the plan goes by replica count, and free space was not checked",
     );
 
     for (id, _) in cluster.responding_brokers().filter(|(id, _)| !options.removed.contains(id)) {

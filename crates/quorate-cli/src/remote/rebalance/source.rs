@@ -28,7 +28,7 @@ pub struct ClusterSource {
     pub client: ClientArgs,
     /// Also read labels, weights, marks, placement rules and whether balancing is paused from these
     /// controllers. With ACLs, the principal needs Read on the topic quorate:observer.
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_server)]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = parse_server, conflicts_with = "bootstrap_controller")]
     controllers: Vec<String>,
     /// The connection settings for the controllers, if they differ from --command-config.
     #[arg(long, value_name = "FILE", requires = "controllers")]
@@ -37,7 +37,18 @@ pub struct ClusterSource {
 
 impl ClusterSource {
     pub fn has_controllers(&self) -> bool {
-        !self.controllers.is_empty()
+        !self.controllers.is_empty() || self.client.uses_controllers()
+    }
+
+    /// Reads a cluster from its controllers alone.
+    pub fn read_from_controllers(&self) -> anyhow::Result<ClusterLayout> {
+        let image = self.client.read_metadata()?;
+
+        // A move can fill a disk, so the free space is checked wherever brokers can report it.
+        if has_kafka_brokers(&image) {
+            bail!("controllers do not know the sizes of replicas; use --bootstrap-server");
+        }
+        Ok(ClusterLayout::from_image(&image))
     }
 
     /// Reads the metadata of the controllers, which is then at least as new as `described`.
@@ -159,6 +170,11 @@ impl ClusterLayout {
             None => UsableBroker::new(id, self.brokers.get(&id).and_then(|it| it.rack.as_deref())),
         }
     }
+}
+
+/// Whether any broker that stores replicas has a Kafka listener.
+pub fn has_kafka_brokers(image: &MetadataImage) -> bool {
+    image.brokers().any(|broker| broker.worker.is_none() && !broker.endpoints.is_empty())
 }
 
 /// A broker or worker as a placer sees it.
