@@ -1,10 +1,10 @@
 //! A replicated blob store with its own protocol. `docs/replicated-store.md` explains how to run
 //! it, and `docs/manager.md` explains its manager.
 
-pub mod control;
+mod control;
 mod node;
-pub mod protocol;
-pub mod router;
+pub(crate) mod protocol;
+pub(crate) mod router;
 mod storage;
 #[cfg(test)]
 mod tests;

@@ -75,7 +75,7 @@ impl ShardedTopic {
             let worker = phase.owner().and_then(|owner| image.broker(owner));
             let failure = image.shard_failure(PartitionId::new(topic.id(), index));
             Shard {
-                address: worker.and_then(broker_address),
+                address: worker.and_then(|worker| broker_address(image, worker)),
                 epoch: shard.leader_epoch.0,
                 failure: failure.map(|failure| failure.to_string()),
                 owner: phase.owner().map(|id| id.0),

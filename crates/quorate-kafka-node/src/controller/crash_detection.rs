@@ -38,7 +38,8 @@ impl CrashDetector {
             Request::BrokerHeartbeat(heartbeat) => {
                 let broker = view.image.broker(NodeId(heartbeat.broker_id));
                 if let Some(broker) = broker.filter(|it| it.epoch.0 == heartbeat.broker_epoch) {
-                    self.on_heartbeat(now, broker, conn, &context.host);
+                    let own_address = view.image.advertised_address(broker.id);
+                    self.on_heartbeat(now, broker, own_address, conn, &context.host);
                 }
             }
             Request::Fetch(fetch) if !self.is_watched_connection(conn) => {

@@ -153,7 +153,11 @@ impl Connections {
 }
 
 impl WatchedBroker {
-    fn new(broker: &BrokerRegistration, heartbeat_interval: Duration) -> WatchedBroker {
+    fn new(
+        broker: &BrokerRegistration,
+        own_address: Option<&str>,
+        heartbeat_interval: Duration,
+    ) -> WatchedBroker {
         // The first delay is shorter than the interval, so that the next heartbeat repeats the
         // attempt.
         let first_delay = heartbeat_interval.saturating_mul(3) / 4;
@@ -164,7 +168,7 @@ impl WatchedBroker {
             heartbeats: Connections::default(),
             fetches: Connections::default(),
             source: None,
-            unconfirmed: advertised_addresses(broker),
+            unconfirmed: advertised_addresses(broker, own_address),
             confirmed: Vec::new(),
             attempts: Backoff::new(first_delay, delay_max),
         }
@@ -208,6 +212,7 @@ impl CrashDetector {
         &mut self,
         now: MonoTime,
         broker: &BrokerRegistration,
+        own_address: Option<&str>,
         conn: ConnId,
         source: &str,
     ) {
@@ -231,7 +236,7 @@ impl CrashDetector {
         let watched = self
             .brokers
             .entry(id)
-            .or_insert_with(|| WatchedBroker::new(broker, self.heartbeat_interval));
+            .or_insert_with(|| WatchedBroker::new(broker, own_address, self.heartbeat_interval));
         if watched.heartbeats.open.insert(conn) {
             watched.source = parse_ip(source);
         }
@@ -465,15 +470,15 @@ fn can_be_watched(broker: &BrokerRegistration) -> bool {
     broker.is_active() && !broker.worker.as_ref().is_some_and(|worker| worker.has_lease)
 }
 
-/// The addresses of a broker's listeners, and that of a worker.
-fn advertised_addresses(broker: &BrokerRegistration) -> Vec<Address> {
-    let worker = broker.worker.as_ref().and_then(|worker| parse_worker_address(&worker.address));
+/// The addresses of a broker's listeners, and the address for its own protocol.
+fn advertised_addresses(broker: &BrokerRegistration, own_address: Option<&str>) -> Vec<Address> {
+    let own = own_address.and_then(parse_own_address);
     let listeners = broker.endpoints.iter().map(|it| Address::new(it.host.clone(), it.port));
-    worker.into_iter().chain(listeners).take(LISTENERS_MAX).collect()
+    own.into_iter().chain(listeners).take(LISTENERS_MAX).collect()
 }
 
 /// The address in `host:port`, or in a URL with a port.
-fn parse_worker_address(text: &str) -> Option<Address> {
+fn parse_own_address(text: &str) -> Option<Address> {
     let without_scheme = text.split_once("://").map_or(text, |(_, rest)| rest);
     without_scheme.split('/').next()?.parse().ok()
 }

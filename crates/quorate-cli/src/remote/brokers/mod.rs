@@ -164,7 +164,7 @@ impl ListedBroker {
         let settings = image.broker_settings(broker.id);
         let counts = image.topics().broker_counts(broker.id);
         ListedBroker {
-            address: broker_address(broker),
+            address: broker_address(image, broker),
             id: broker.id.0,
             labels: settings.labels,
             leads: counts.leaders,
@@ -181,9 +181,10 @@ impl ListedBroker {
     }
 }
 
-/// The address that a worker has set, or else that of the first listener.
-pub fn broker_address(broker: &BrokerRegistration) -> Option<String> {
-    let address = broker.worker.as_ref().map(|it| it.address.clone()).filter(|it| !it.is_empty());
+/// The address for a node's own protocol, or else that of the first listener.
+pub fn broker_address(image: &MetadataImage, broker: &BrokerRegistration) -> Option<String> {
+    let address =
+        image.advertised_address(broker.id).filter(|text| !text.is_empty()).map(str::to_owned);
     let listener = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
     address.or(listener.map(|it| it.to_string()))
 }

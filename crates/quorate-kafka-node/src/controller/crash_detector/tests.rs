@@ -53,7 +53,8 @@ impl Watch {
     }
 
     fn send_heartbeat(&mut self, conn: ConnId) {
-        self.detector.on_heartbeat(self.now, &self.broker, conn, SOURCE);
+        let own_address = self.broker.worker.as_ref().map(|worker| worker.address.as_str());
+        self.detector.on_heartbeat(self.now, &self.broker, own_address, conn, SOURCE);
     }
 
     fn close(&mut self, connections: &[ConnId]) {
@@ -185,9 +186,9 @@ fn a_fencing_by_another_controller_excludes_a_broker_for_an_hour() {
 fn the_address_of_a_worker_needs_a_host_and_a_port() {
     let expected = Some(Address::new("host", 80));
     for text in ["host:80", "http://host:80", "grpc://host:80/path"] {
-        assert_eq!(parse_worker_address(text), expected, "{text}");
+        assert_eq!(parse_own_address(text), expected, "{text}");
     }
     for text in ["", "host", "https://host/", "unix:///run/socket"] {
-        assert_eq!(parse_worker_address(text), None, "{text}");
+        assert_eq!(parse_own_address(text), None, "{text}");
     }
 }

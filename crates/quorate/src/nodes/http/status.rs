@@ -182,7 +182,8 @@ impl Status<'_> {
         };
         let listener = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
         let worker = broker.worker.as_deref();
-        let address = worker.map(|it| it.address.clone()).filter(|address| !address.is_empty());
+        let address = self.image.advertised_address(broker.id);
+        let address = address.filter(|address| !address.is_empty()).map(str::to_owned);
         let address = address.or(listener.map(|it| it.to_string()));
 
         let labels = self.image.broker_settings(broker.id).labels;

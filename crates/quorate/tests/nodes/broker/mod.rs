@@ -1,5 +1,6 @@
 //! Brokers with a storage of the user's, and what their tests share.
 
+mod address;
 mod bootstrap;
 mod lifecycle;
 mod memory;
