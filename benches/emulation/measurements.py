@@ -22,6 +22,7 @@ LOADS = {
     "occasional_ms": {"writers": 1, "seconds": 4, "pause_s": 0.2},
     "back_to_back_ms": {"writers": 1, "seconds": 2},
     "16_writers_ms": {"writers": 16, "seconds": 2},
+    "64_writers_ms": {"writers": 64, "seconds": 2},
 }
 
 
@@ -59,6 +60,9 @@ def commit_latency(context):
     medians = {case: round(statistics.median(values), 2) for case, values in latencies.items()}
     for (name, rtt_ms, key), median in medians.items():
         yield Figure(f"at {rtt_ms} ms, {key}, {name}", median)
+    for rtt_ms in RTTS_MS:
+        mean = statistics.mean(latencies["quorate", rtt_ms, "back_to_back_ms"])
+        yield Figure(f"at {rtt_ms} ms, the mean of one writer, quorate", mean)
 
     rows = {
         name: [{"rtt_ms": rtt_ms, **{key: medians[name, rtt_ms, key] for key in LOADS}} for rtt_ms in RTTS_MS]

@@ -93,6 +93,7 @@ struct QueuedRequest {
 struct SentRequest {
     /// `None` for ApiVersions and the login.
     id: Option<u64>,
+    is_fetch: bool,
     timer: ResponseTimer,
 }
 
@@ -372,6 +373,12 @@ impl ConnectionPool {
         let Some(sent) = connection.sent.pop_front() else {
             return self.disconnect(now, address);
         };
+
+        // The leader lets only the oldest fetch of a window expire, so the others wait longer.
+        if let Some(next) = connection.sent.front_mut().filter(|next| next.is_fetch) {
+            next.timer.restart(now);
+        }
+
         match (sent.id, connection.protocol.handle_frame(frame)) {
             (Some(id), Ok(ProtocolEvent::Response { response, .. })) => {
                 let result = Ok(response);
@@ -493,6 +500,7 @@ impl ConnectionPool {
                 connection.state = ConnectionState::Handshaking { conn };
                 connection.sent.push_back(SentRequest {
                     id: None,
+                    is_fetch: false,
                     timer: ResponseTimer::new(now, self.handshake_timeout),
                 });
                 self.metrics.record_request(&frame);
@@ -549,8 +557,13 @@ impl ConnectionPool {
                 {
                     match connection.protocol.send(&request) {
                         Ok(frame) => {
-                            timer.on_sent(now);
-                            connection.sent.push_back(SentRequest { id: Some(id), timer });
+                            timer.restart(now);
+                            let is_fetch = matches!(request, Request::Fetch(_));
+                            connection.sent.push_back(SentRequest {
+                                id: Some(id),
+                                is_fetch,
+                                timer,
+                            });
                             self.metrics.record_request(&frame);
                             self.outputs.push(NodeOutput::Send { conn, frame });
                         }

@@ -226,6 +226,14 @@ pub enum NodeOutput {
         /// The connection.
         conn: ConnId,
     },
+    /// The peer is a voter that keeps several fetches pending. Pass its requests on without waiting
+    /// for earlier responses.
+    AllowPipelining {
+        /// The connection.
+        conn: ConnId,
+        /// How many requests may be in flight in this way.
+        requests: usize,
+    },
     /// Stop reading a connection for a while (KIP-219). The client learns the throttle time from
     /// the next response.
     Throttle {

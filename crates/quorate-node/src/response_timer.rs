@@ -20,9 +20,9 @@ impl ResponseTimer {
         ResponseTimer { deadline: now + timeout, timeout }
     }
 
-    /// Starts the timeout again when the request is written. If a slow handshake counted, the
+    /// Starts the timeout again, as when the request is written. If a slow handshake counted, the
     /// timeout would close each new connection before its first response could arrive.
-    pub(crate) fn on_sent(&mut self, now: MonoTime) {
+    pub(crate) fn restart(&mut self, now: MonoTime) {
         self.deadline = self.deadline.max(now + self.timeout);
     }
 

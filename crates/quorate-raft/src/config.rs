@@ -62,12 +62,21 @@ pub struct Config {
     /// Whether a voter ends its pre-vote, once in an epoch, when it grants one to a voter with a
     /// smaller id. That avoids split votes on links with a high latency.
     pub breaks_election_ties: bool,
-    /// The longest time for which the leader delays the news of a commit to the voters, so that the
-    /// next records can go into the same response. The delay is a quarter of the commit's latency.
-    pub max_commit_announcement_delay: Duration,
-    /// Whether a [read](crate::RaftInput::Read) may be for a follower, which then waits for the
-    /// high watermark. If so, a read ends the delay of that news.
-    pub has_follower_reads: bool,
+    /// How many fetches a voter keeps pending. The smaller value of the voter and its leader
+    /// applies. With the default of 1, which is Kafka's protocol, a commit under load takes two
+    /// round trips. With 8 it takes about one.
+    ///
+    /// A larger window is safe with any driver, but is fast only if the driver does the following:
+    ///
+    /// - It passes each request to Raft at once, also while earlier requests of that peer have no
+    ///   response. Otherwise commits stall for seconds.
+    /// - It mostly keeps the messages between two nodes in order, as one TCP connection does.
+    /// - It reports [`RecordsSent`](crate::RaftInput::RecordsSent).
+    /// - It measures a request's timeout, if it has any, from the peer's previous response. In an
+    ///   idle quorum a fetch stays pending for this many times `fetch_max_wait`.
+    ///
+    /// Up to this many times `max_fetch_bytes` can be on their way to each voter.
+    pub fetch_window: u8,
     /// Speeds up the search for a new leader on nodes that are not controllers. While its leader
     /// does not respond, such a node asks all controllers at this interval, which also caps its
     /// backoff. With `None`, the node waits for its fetch timeout and then asks one controller at a
@@ -111,8 +120,7 @@ impl Config {
             fetch_max_wait: Duration::from_millis(500),
             failover_election_delay: Duration::from_millis(50),
             breaks_election_ties: true,
-            max_commit_announcement_delay: Duration::from_millis(20),
-            has_follower_reads: true,
+            fetch_window: 1,
             leader_search_interval: None,
             observer_session_timeout: Duration::from_secs(300),
             max_unpaced_replicas: 16,

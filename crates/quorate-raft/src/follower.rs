@@ -1,5 +1,5 @@
-//! The follower: it fetches from the leader, one request at a time. The response extends the log,
-//! truncates it, or names a snapshot to load.
+//! The follower: it fetches from the leader. The response extends the log, truncates it, or names a
+//! snapshot to load. Once the logs match, a voter can pipeline its fetches (`fetch_window.rs`).
 //!
 //! The leader decides how the logs relate (`log.rs`), and the follower obeys, because the leader
 //! has all committed records (Raft, 5.3 and 5.4). It only checks what would break its own log:
@@ -55,7 +55,11 @@ impl<P> Raft<P> {
             return;
         };
 
-        // A response only fits the log end that its fetch has named, so fetches do not overlap.
+        if let Some(window) = self.follower_window() {
+            return self.fill_window(Peer::Node(leader), window);
+        }
+
+        // The response to a single fetch only fits the log end that the fetch has named.
         if self.requests.is_fetching() {
             return;
         }
@@ -98,8 +102,12 @@ impl<P> Raft<P> {
     }
 
     fn send_fetch(&mut self, peer: Peer) {
+        self.send_fetch_after(peer, self.log.end_offset_and_epoch(), 1);
+    }
+
+    pub(crate) fn send_fetch_after(&mut self, peer: Peer, last: OffsetAndEpoch, window: u8) {
         debug_assert!(
-            !self.is_voter() || self.log.durable_end() == self.log.end(),
+            !self.is_voter() || self.log.durable_end() == last.offset,
             "a voter acknowledges records that are not durable"
         );
         debug_assert!(self.installing.is_none(), "a fetch describes a log that is being replaced");
@@ -117,7 +125,6 @@ impl<P> Raft<P> {
         let timeout = config.election_timeout.min(config.fetch_timeout).min(config.request_timeout);
         let max_wait = config.fetch_max_wait.min(timeout / 2);
 
-        let last = self.log.end_offset_and_epoch();
         let fetch = FetchRequest {
             replica: Some(self.config.local),
             epoch: self.election.epoch,
@@ -125,8 +132,13 @@ impl<P> Raft<P> {
             last_epoch: last.epoch,
             max_wait_ms: i32::try_from(max_wait.as_millis()).unwrap_or(i32::MAX),
             high_watermark: Offset(Offset::to_wire(high_watermark)),
+            window,
         };
-        let kind = RequestKind::Fetch { offset: last.offset, sent_at: self.now };
+        let kind = if window > 1 {
+            RequestKind::PipelinedFetch
+        } else {
+            RequestKind::Fetch { offset: last.offset, sent_at: self.now }
+        };
         self.send_request(peer, kind, Request::Fetch(fetch));
     }
 
@@ -140,9 +152,7 @@ impl<P> Raft<P> {
     ) {
         // Only the leader of this epoch may change the log, and its response is only valid for the
         // log that it has compared.
-        let is_from_leader = matches!(self.role, RoleState::Follower(_))
-            && response.leadership.leader == self.election.leader;
-        if !is_from_leader || offset != self.log.end() {
+        if !self.is_from_followed_leader(&response) || offset != self.log.end() {
             return self.back_off(peer);
         }
 
@@ -171,11 +181,17 @@ impl<P> Raft<P> {
         }
 
         self.on_fetch_succeeded(response.high_watermark);
+        self.accept_window(peer, response.max_window, offset);
+    }
+
+    pub(crate) fn is_from_followed_leader(&self, response: &PeerFetchResponse<P>) -> bool {
+        matches!(self.role, RoleState::Follower(_))
+            && response.leadership.leader == self.election.leader
     }
 
     /// Appends the batches that continue this log, up to the first that does not. Returns whether
     /// there were any.
-    fn append_batches(&mut self, mut batches: Vec<RaftBatch<P>>) -> bool {
+    pub(crate) fn append_batches(&mut self, mut batches: Vec<RaftBatch<P>>) -> bool {
         let base = self.log.end().0;
         let mut count = 0;
         for batch in &batches {
@@ -234,7 +250,7 @@ impl<P> Raft<P> {
     }
 
     /// The leader has responded, and this log is a prefix of the leader's log.
-    fn on_fetch_succeeded(&mut self, leader_hw: Option<Offset>) {
+    pub(crate) fn on_fetch_succeeded(&mut self, leader_hw: Option<Offset>) {
         self.on_leader_contact();
         self.has_fetched_since_join_request = true;
 
@@ -312,7 +328,7 @@ impl<P> Raft<P> {
     /// Sends the endpoints and versions of this voter to the leader if that is due and they have
     /// changed. An observer with auto-join sends a join request instead. Returns whether a request
     /// was sent.
-    fn send_update_voter(&mut self, leader: Peer) -> bool {
+    pub(crate) fn send_update_voter(&mut self, leader: Peer) -> bool {
         let again = self.now + self.config.fetch_timeout;
         let RoleState::Follower(follower) = &mut self.role else {
             return false;
@@ -405,7 +421,7 @@ impl<P> Raft<P> {
             .is_some_and(|end| !self.version_and_voters_before(end).1.contains(self.config.local))
     }
 
-    fn needs_update_voter(&self) -> bool {
+    pub(crate) fn needs_update_voter(&self) -> bool {
         let RoleState::Follower(follower) = &self.role else {
             return false;
         };

@@ -228,7 +228,7 @@ impl<R: Clone> InMemoryCluster<R> {
             return Ok(());
         };
 
-        let config = Config::new(ReplicaKey::new(id, None));
+        let config = Config { fetch_window: 8, ..Config::new(ReplicaKey::new(id, None)) };
         let state = PersistentState {
             election: node.election,
             log: LogSummary::of_batches(&node.log)?,
@@ -369,6 +369,10 @@ impl<R: Clone> InMemoryCluster<R> {
         let read_snapshot = |_: &_| (0, Vec::new());
 
         let result = response.into_peer_response(read_log, read_snapshot);
+        if let Some(end) = result.as_ref().and_then(rpc::PeerResponse::records_end) {
+            self.queue_input(id, Duration::ZERO, RaftInput::RecordsSent { to, end });
+        }
+
         let result = result.ok_or(RpcError::Unsupported);
         self.send(id, caller, RaftInput::Response { call, result });
     }

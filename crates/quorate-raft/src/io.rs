@@ -95,6 +95,16 @@ pub enum RaftInput<P> {
         /// The request.
         body: rpc::Request,
     },
+    /// The driver has sent the records of a fetch response, perhaps cut to size. The leader can now
+    /// send the following records to the same voter, within the
+    /// [window](crate::Config::fetch_window). Without this input, those records wait until the
+    /// voter has acknowledged the response.
+    RecordsSent {
+        /// The request.
+        to: RequestId,
+        /// The end of the last batch; see [`rpc::PeerResponse::records_end`].
+        end: Offset,
+    },
     /// The connection of a request has closed. It needs no response any more.
     RequestCancelled {
         /// The request.
@@ -210,7 +220,8 @@ pub enum RaftOutput<P> {
         /// The request.
         body: rpc::Request,
         /// After this time the driver can forget the request; see
-        /// [`Config::times_out_requests`](crate::Config::times_out_requests).
+        /// [`Config::times_out_requests`](crate::Config::times_out_requests) and
+        /// [`Config::fetch_window`](crate::Config::fetch_window).
         timeout: Duration,
     },
     /// All records before this offset are committed, and durable on this node. It never decreases.

@@ -5,6 +5,7 @@
 //! the next records. Otherwise the response tells the fetcher to truncate its log or to load a
 //! snapshot (KIP-595). The leader never truncates its own log (Leader Append-Only; Raft, figure 3).
 
+use std::ops::Range;
 use std::time::Duration;
 
 use quorate_types::{
@@ -18,9 +19,6 @@ use crate::role::RoleState;
 use crate::rpc::{FetchRequest, FetchResponse, FetchResult, Request, Response};
 use crate::timer::Timer;
 use crate::{Raft, RaftAppendError, RaftBatch, RequestId};
-
-/// No client sends its next request sooner, so a shorter delay would only cost a timer.
-const ANNOUNCEMENT_DELAY_MIN: Duration = Duration::from_micros(500);
 
 impl<P> Raft<P> {
     /// Appends your records to the leader's log. Afterwards, drain the outputs with
@@ -95,9 +93,14 @@ impl<P> Raft<P> {
 
         // Only a prefix of this log acknowledges anything. A log that diverges has other records at
         // these offsets, and counting them would commit records that no majority has (Raft, 5.3).
+        let body = self.log.validate_offset_and_epoch(fetch.offset, fetch.last_epoch);
         if let Some(replica) = fetch.replica {
+            if fetch.window <= 1 {
+                self.discard_window(replica);
+            }
+
             let last = OffsetAndEpoch { offset: fetch.offset, epoch: fetch.last_epoch };
-            match self.log.validate_offset_and_epoch(last.offset, last.epoch) {
+            match &body {
                 FetchResult::Nothing | FetchResult::Records(_) => {
                     self.record_fetch(replica, fetch.offset);
                 }
@@ -120,10 +123,17 @@ impl<P> Raft<P> {
             return self.respond_with_error(from, &request, ErrorCode::NotLeaderOrFollower);
         };
 
-        let response = self.build_fetch_response(leader_state, &fetch);
         let is_paced = !is_voter && self.has_many_replicas(leader_state);
-        let is_commit_delayed = is_voter && leader_state.announce_commit_at.is_some();
-        match fetch_wait(&fetch, &response, is_paced, is_commit_delayed) {
+
+        if let Some(voter) = fetch.replica.filter(|_| is_voter)
+            && matches!(body, FetchResult::Nothing | FetchResult::Records(_))
+            && self.add_to_window(voter, from, &fetch)
+        {
+            return;
+        }
+
+        let response = self.build_fetch_response(&fetch);
+        match fetch_wait(&fetch, &response, is_paced) {
             Some(wait) => {
                 let expiry = self.fetch_expiry(&fetch, is_paced);
                 self.pending_fetches.add(expiry, from, fetch, wait);
@@ -271,27 +281,31 @@ impl<P> Raft<P> {
         }
     }
 
-    fn build_fetch_response(
+    fn build_fetch_response(&self, fetch: &FetchRequest) -> FetchResponse {
+        let is_voter = fetch.replica.is_some_and(|replica| self.voters().contains(replica));
+        let body = self.log.validate_offset_and_epoch(fetch.offset, fetch.last_epoch);
+        self.fetch_response(body, is_voter)
+    }
+
+    pub(crate) fn fetch_response(
         &self,
-        leader_state: &LeaderState,
-        fetch: &FetchRequest,
+        body: FetchResult<Range<Offset>>,
+        offers_window: bool,
     ) -> FetchResponse {
         FetchResponse {
             error: ErrorCode::None,
             leadership: self.leadership(),
-            high_watermark: leader_state.high_watermark,
+            high_watermark: self.leader_high_watermark(),
             log_start: self.log.start(),
             max_bytes: self.config.max_fetch_bytes,
-            body: self.log.validate_offset_and_epoch(fetch.offset, fetch.last_epoch),
+            body,
+            max_window: if offers_window { self.config.fetch_window } else { 1 },
         }
     }
 
     /// Responds to the pending fetches that now have new records, unless they are paced.
     pub(crate) fn complete_fetches_with_records(&mut self) {
-        if let RoleState::Leader(leader_state) = &mut self.role {
-            leader_state.appended_at = self.now;
-            leader_state.announce_commit_at = None;
-        }
+        self.serve_windows();
 
         let end = self.log.end();
         let completed = self.pending_fetches.take_unpaced_if(|fetch| fetch.offset < end);
@@ -300,49 +314,23 @@ impl<P> Raft<P> {
 
     /// Responds to the pending fetches, because the high watermark has moved. Paced ones follow in
     /// their turn.
-    ///
-    /// A voter has only one fetch pending. If the news used it up, the next append would wait a
-    /// round trip for a new fetch. That append often follows at once, so the voters are told a
-    /// little later.
     pub(crate) fn announce_commit(&mut self) {
-        let RoleState::Leader(leader_state) = &mut self.role else {
-            return;
-        };
-        let voters = self.voter_set_history.voters();
+        self.serve_windows();
 
-        let latency = self.now.since(leader_state.appended_at);
-        let delay = (latency / 4).min(self.config.max_commit_announcement_delay);
-        let is_delayed = delay >= ANNOUNCEMENT_DELAY_MIN
-            && (leader_state.reads.is_empty() || !self.config.has_follower_reads)
-            && leader_state.transfer.is_none()
-            && leader_state.voter_change.is_none()
-            && voters.contains(self.config.local);
-        leader_state.announce_commit_at = is_delayed.then_some(self.now + delay);
-
-        let is_voter = |fetch: &FetchRequest| fetch.replica.is_some_and(|key| voters.contains(key));
-        let completed =
-            self.pending_fetches.take_unpaced_if(|fetch| !is_delayed || !is_voter(fetch));
+        let completed = self.pending_fetches.take_unpaced_if(|_| true);
         self.send_fetch_responses(completed);
         self.pending_fetches.on_commit();
     }
 
-    /// Tells the voters of a commit that no records have followed in time.
-    fn announce_delayed_commit(&mut self) {
-        let RoleState::Leader(leader_state) = &mut self.role else {
-            return;
-        };
-        match leader_state.announce_commit_at {
-            None => {}
-            Some(at) if self.now < at => self.schedule_tick(at),
-            Some(_) => {
-                leader_state.announce_commit_at = None;
-                self.complete_fetches_of(&self.voters().clone());
+    /// Responds at once to a pending fetch of each of these voters, also to a paced fetch.
+    pub(crate) fn complete_fetches_of(&mut self, voters: &VoterSet) {
+        for (voter, window) in &mut self.pending_fetches.windows {
+            if voters.contains_id(*voter) {
+                window.expire(self.now);
             }
         }
-    }
+        self.serve_windows();
 
-    /// Responds at once to the pending fetches of these voters, also to paced ones.
-    pub(crate) fn complete_fetches_of(&mut self, voters: &VoterSet) {
         let is_voter = |fetch: &FetchRequest| fetch.replica.is_some_and(|key| voters.contains(key));
         let completed = self.pending_fetches.take_if(is_voter);
         self.send_fetch_responses(completed);
@@ -350,7 +338,14 @@ impl<P> Raft<P> {
 
     /// Responds to the pending fetches whose maximum wait has passed, or whose turn has come.
     pub(crate) fn complete_due_fetches(&mut self) {
-        self.announce_delayed_commit();
+        let Some(due_at) = self.pending_fetches.next_due() else {
+            return;
+        };
+        if self.now < due_at {
+            return self.schedule_tick(due_at);
+        }
+
+        self.serve_windows();
 
         let is_committing = self.high_watermark < Some(self.log.end());
         let due = self.pending_fetches.take_due(self.now, is_committing);
@@ -363,8 +358,8 @@ impl<P> Raft<P> {
 
     fn send_fetch_responses(&mut self, fetches: CompletedFetches) {
         for (from, fetch) in fetches {
-            if let RoleState::Leader(leader_state) = &self.role {
-                let response = self.build_fetch_response(leader_state, &fetch);
+            if matches!(self.role, RoleState::Leader(_)) {
+                let response = self.build_fetch_response(&fetch);
                 self.respond(from, Response::Fetch(response));
             }
         }
@@ -372,7 +367,7 @@ impl<P> Raft<P> {
 
     /// Refuses all pending fetches, because this node no longer leads.
     pub(crate) fn fail_pending_fetches(&mut self) {
-        for (from, fetch) in self.pending_fetches.take_if(|_| true) {
+        for (from, fetch) in self.pending_fetches.take_all() {
             self.respond_with_error(from, &Request::Fetch(fetch), ErrorCode::NotLeaderOrFollower);
         }
     }
@@ -386,12 +381,7 @@ impl<P> Raft<P> {
 }
 
 /// What a fetch waits for, or `None` if it gets this response at once.
-fn fetch_wait(
-    fetch: &FetchRequest,
-    response: &FetchResponse,
-    is_paced: bool,
-    is_commit_delayed: bool,
-) -> Option<FetchWait> {
+fn fetch_wait(fetch: &FetchRequest, response: &FetchResponse, is_paced: bool) -> Option<FetchWait> {
     let has_records = match response.body {
         FetchResult::Nothing => false,
         FetchResult::Records(_) => true,
@@ -404,7 +394,7 @@ fn fetch_wait(
     // A new high watermark is worth a response without records: the fetcher applies nothing
     // before it knows of the commit.
     let committed = Offset(Offset::to_wire(response.high_watermark));
-    let has_new_high_watermark = fetch.high_watermark < committed && !is_commit_delayed;
+    let has_new_high_watermark = fetch.high_watermark < committed;
     if !is_paced {
         return if has_records || has_new_high_watermark { None } else { Some(FetchWait::News) };
     }

@@ -72,6 +72,7 @@ impl<P> Raft<P> {
             last_epoch: Epoch(0),
             max_wait_ms: 0,
             high_watermark: Offset(-1),
+            window: 1,
         };
         let followed = self.election.leader.filter(|_| self.role() == Role::Follower);
         for peer in self.discovery_peers() {

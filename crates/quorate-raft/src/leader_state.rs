@@ -40,10 +40,6 @@ pub(crate) struct LeaderState {
     voters_in_contact: BTreeSet<NodeId>,
     /// When each voter has last accepted BeginQuorumEpoch; see `slow_links.rs`.
     pub(crate) accepted_at: BTreeMap<NodeId, MonoTime>,
-    /// When records were last appended.
-    pub(crate) appended_at: MonoTime,
-    /// When the voters are told of the last commit, if that news waits for further records.
-    pub(crate) announce_commit_at: Option<MonoTime>,
     observers_pruned_at: MonoTime,
     /// When BeginQuorumEpoch is due for each voter.
     begin_quorum_epoch_due: BTreeMap<NodeId, MonoTime>,
@@ -65,8 +61,6 @@ impl LeaderState {
             progress: BTreeMap::new(),
             voters_in_contact: BTreeSet::new(),
             accepted_at: BTreeMap::new(),
-            appended_at: MonoTime::ZERO,
-            announce_commit_at: None,
             observers_pruned_at: MonoTime::ZERO,
             begin_quorum_epoch_due: BTreeMap::new(),
             reported_voters: BTreeMap::new(),

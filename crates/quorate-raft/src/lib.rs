@@ -75,8 +75,9 @@
 //! - Records below the high watermark are never truncated. A fetch response that demands such a
 //!   truncation is refused, and so is a snapshot that ends below the high watermark.
 //! - After a failed disk operation, the node stops voting and stops acknowledging records.
-//! - A node has at most one fetch in flight, across all peers. Fetches that the node sent before
-//!   its last change of role do not count.
+//! - A node has at most one fetch in flight across all peers, or one
+//!   [window](Config::fetch_window) of fetches to its leader. Fetches that the node has abandoned,
+//!   for example at a change of role, do not count.
 //!
 //! Assertions only check conditions that a bug in this crate would break. A bad message of a peer
 //! is refused or dropped, and a late or repeated report of the driver is ignored. Only a failed
@@ -231,6 +232,7 @@ mod disk_replacement;
 mod disk_reports;
 mod election;
 mod explain;
+mod fetch_window;
 mod follower;
 mod high_watermark;
 mod identity;

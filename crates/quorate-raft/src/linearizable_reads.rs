@@ -84,12 +84,6 @@ impl<P> Raft<P> {
                 reads.accepted.clear();
                 self.requests.forget_reads();
             }
-
-            if let Some(at) = &mut leader_state.announce_commit_at
-                && self.config.has_follower_reads
-            {
-                *at = self.now;
-            }
         }
     }
 

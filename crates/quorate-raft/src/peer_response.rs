@@ -67,8 +67,15 @@ impl FetchResponse {
             FetchResult::Snapshot(id) => FetchResult::Snapshot(*id),
         };
 
-        let FetchResponse { error, leadership, high_watermark, .. } = self;
-        PeerFetchResponse { error, leadership, high_watermark, body, has_damaged_batch: false }
+        let FetchResponse { error, leadership, high_watermark, max_window, .. } = self;
+        PeerFetchResponse {
+            error,
+            leadership,
+            high_watermark,
+            max_window,
+            body,
+            has_damaged_batch: false,
+        }
     }
 
     fn select_batches<P>(

@@ -21,9 +21,10 @@ use std::collections::BTreeMap;
 use std::iter;
 use std::time::Duration;
 
-use quorate_types::MonoTime;
+use quorate_types::{MonoTime, NodeId};
 
 use crate::RequestId;
+use crate::fetch_window::LeaderWindow;
 use crate::rpc::FetchRequest;
 
 /// The number of paced fetches that are completed together.
@@ -59,6 +60,8 @@ pub(crate) struct PendingFetches {
     awaiting_commit: FetchQueue,
     awaiting_turn: FetchQueue,
     next_group_at: MonoTime,
+    /// The pipelined fetches of voters, which are in none of the queues.
+    pub(crate) windows: BTreeMap<NodeId, LeaderWindow>,
 }
 
 impl PendingFetches {
@@ -87,6 +90,13 @@ impl PendingFetches {
         for queue in self.queues_mut() {
             queue.retain(|(_, id), _| *id != from);
         }
+        self.windows.values_mut().for_each(|window| window.cancel(from));
+    }
+
+    /// Takes all fetches, including those in windows.
+    pub(crate) fn take_all(&mut self) -> CompletedFetches {
+        let windows = std::mem::take(&mut self.windows).into_values();
+        windows.flat_map(LeaderWindow::into_fetches).chain(self.take_if(|_| true)).collect()
     }
 
     /// Takes the fetches that match, paced or not.
@@ -108,8 +118,6 @@ impl PendingFetches {
     }
 
     /// Takes the fetches whose maximum wait has passed, and the next group if it is due.
-    ///
-    /// This runs after every input, so it looks only at the fronts of the queues.
     pub(crate) fn take_due(&mut self, now: MonoTime, is_committing: bool) -> CompletedFetches {
         let mut due = Vec::new();
         for queue in self.queues_mut() {
@@ -126,9 +134,12 @@ impl PendingFetches {
     }
 
     /// When the next fetch is due.
+    ///
+    /// This runs after every input, so it looks only at the fronts of the queues.
     pub(crate) fn next_due(&self) -> Option<MonoTime> {
         let next_group = (!self.awaiting_turn.is_empty()).then_some(self.next_group_at);
-        self.queues().into_iter().filter_map(first_expiry).chain(next_group).min()
+        let of_windows = self.windows.values().filter_map(LeaderWindow::next_expiry);
+        self.queues().into_iter().filter_map(first_expiry).chain(next_group).chain(of_windows).min()
     }
 
     fn queues(&self) -> [&FetchQueue; 3] {
@@ -153,6 +164,10 @@ fn take_matching(
     wanted: impl Fn(&FetchRequest) -> bool,
 ) -> CompletedFetches {
     let mut taken = Vec::new();
+    if queue.is_empty() {
+        return taken;
+    }
+
     queue.retain(|(_, from), request| {
         let is_wanted = wanted(request);
         if is_wanted {

@@ -176,6 +176,8 @@ impl<P> Raft<P> {
             // so a later sync that succeeds proves nothing.
             _ if self.failed => {}
             RaftInput::Tick => {}
+            // This input follows every response with records, and makes nothing else due.
+            RaftInput::RecordsSent { to, end } => return self.on_records_sent(to, end),
             RaftInput::Receiving { node } => self.on_receiving(node),
             RaftInput::SlowDisk { sync_time } => self.slow_sync_time = sync_time,
             RaftInput::PeerDown { node } => self.on_peer_down(node),
@@ -400,9 +402,11 @@ impl<P> Raft<P> {
 
     /// Handles timeouts, sends requests, reports changes, and determines the next deadline.
     pub(crate) fn run_due_actions(&mut self) {
-        // Each step below schedules a tick for whatever it still waits for.
-        self.deadline = None;
-        self.expire_requests();
+        // Each step below schedules a tick for whatever it still waits for. So no request can have
+        // expired before the previous deadline.
+        if self.deadline.take().is_none_or(|deadline| deadline <= self.now) {
+            self.expire_requests();
+        }
 
         if !self.failed {
             self.update_foreign_entry();
@@ -673,6 +677,9 @@ impl<P> Raft<P> {
 
     /// Sends no requests to a peer for the retry backoff.
     pub(crate) fn back_off(&mut self, peer: Peer) {
+        if self.is_known_leader(peer) {
+            self.close_window("a request to the leader has failed");
+        }
         self.requests.back_off(peer, self.now + self.retry_backoff());
     }
 

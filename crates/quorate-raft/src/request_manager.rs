@@ -1,7 +1,7 @@
 //! The pending requests to peers, and the backoff after errors.
 //!
-//! A peer has at most one pending request for the current role. After a change of role, the
-//! responses to earlier requests only update the epoch and leader.
+//! A peer has at most one pending request for the current role, or one window of fetches. After
+//! a change of role, the responses to earlier requests only update the epoch and leader.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,6 +43,8 @@ pub(crate) enum RequestKind {
         offset: Offset,
         sent_at: MonoTime,
     },
+    /// See `fetch_window.rs`.
+    PipelinedFetch,
     FetchSnapshot {
         id: OffsetAndEpoch,
         position: u64,
@@ -69,9 +71,14 @@ pub(crate) enum RequestKind {
 }
 
 impl RequestKind {
-    /// Whether it is a fetch. Only one fetch is pending at a time, over all peers.
+    /// Whether it is a fetch. Only one fetch or one window is pending at a time, over all peers.
     pub(crate) fn is_fetch(self) -> bool {
-        matches!(self, RequestKind::Fetch { .. } | RequestKind::FetchSnapshot { .. })
+        matches!(
+            self,
+            RequestKind::Fetch { .. }
+                | RequestKind::PipelinedFetch
+                | RequestKind::FetchSnapshot { .. }
+        )
     }
 }
 
@@ -80,7 +87,7 @@ impl RequestKind {
 pub(crate) struct PendingRequest {
     pub(crate) peer: Peer,
     pub(crate) kind: RequestKind,
-    /// Whether the role has not changed since the request.
+    /// Whether the role has not changed since the request, and has not abandoned the request.
     pub(crate) is_from_current_role: bool,
     /// `None` if the driver reports timeouts.
     expires_at: Option<MonoTime>,
@@ -114,7 +121,8 @@ impl RequestManager {
         kind: RequestKind,
         expires_at: Option<MonoTime>,
     ) -> OutboundId {
-        assert!(!(kind.is_fetch() && self.is_fetching()), "a second fetch, to {peer}");
+        let must_be_alone = kind.is_fetch() && kind != RequestKind::PipelinedFetch;
+        assert!(!(must_be_alone && self.is_fetching()), "a second fetch, to {peer}");
 
         self.last = OutboundId(self.last.0 + 1);
         let id = self.last;
@@ -135,7 +143,9 @@ impl RequestManager {
 
     /// Postpones the timeouts of the requests to a peer.
     pub(crate) fn postpone_expiry(&mut self, peer: Peer, until: MonoTime) {
-        for pending in self.pending.values_mut().filter(|pending| pending.peer == peer) {
+        // An abandoned request must still expire, or a lost request would stay here for ever.
+        let current = self.pending.values_mut().filter(|pending| pending.is_from_current_role);
+        for pending in current.filter(|pending| pending.peer == peer) {
             pending.expires_at = pending.expires_at.and(Some(until));
         }
     }
@@ -182,6 +192,23 @@ impl RequestManager {
     /// Whether a fetch of records or of a snapshot is pending.
     pub(crate) fn is_fetching(&self) -> bool {
         self.current_requests().any(|pending| pending.kind.is_fetch())
+    }
+
+    pub(crate) fn fetch_count(&self) -> usize {
+        self.current_requests().filter(|pending| pending.kind.is_fetch()).count()
+    }
+
+    /// Whether a fetch that was sent before `call` is still pending.
+    pub(crate) fn has_fetch_before(&self, call: OutboundId) -> bool {
+        let mut earlier = self.pending.range(..call).map(|(_, pending)| pending);
+        earlier.any(|pending| pending.is_from_current_role && pending.kind.is_fetch())
+    }
+
+    /// Treats the pending fetches like those of an earlier role.
+    pub(crate) fn abandon_fetches(&mut self) {
+        for pending in self.pending.values_mut().filter(|pending| pending.kind.is_fetch()) {
+            pending.is_from_current_role = false;
+        }
     }
 
     fn current_requests(&self) -> impl Iterator<Item = &PendingRequest> {

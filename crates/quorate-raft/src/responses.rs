@@ -76,6 +76,11 @@ impl<P> Raft<P> {
             Ok(response) => self.on_current_response(pending, response),
             Err(error) => self.on_request_failed(pending, error),
         }
+
+        // The earlier fetch may be lost, and later responses would keep postponing its timeout.
+        if pending.kind == RequestKind::PipelinedFetch && self.requests.has_fetch_before(call) {
+            self.close_window("a response has overtaken an earlier response");
+        }
     }
 
     /// After a failure, a response only decides whether EndQuorumEpoch is sent again. Its epoch is
@@ -133,6 +138,11 @@ impl<P> Raft<P> {
             (RequestKind::Fetch { offset, sent_at }, PeerResponse::Fetch(response)) => {
                 self.on_fetch_response(pending.peer, offset, sent_at, response);
             }
+            (RequestKind::PipelinedFetch, PeerResponse::Fetch(response))
+                if self.is_from_followed_leader(&response) =>
+            {
+                self.on_pipelined_response(pending.peer, response);
+            }
             (
                 RequestKind::FetchSnapshot { id, position },
                 PeerResponse::FetchSnapshot(response),
@@ -154,7 +164,7 @@ impl<P> Raft<P> {
                 let usable = response.error == ErrorCode::None;
                 self.on_api_versions_response(voter, usable.then_some(response.kraft_versions));
             }
-            // The response has another type than the request.
+            // The response has another type than the request, or another sender.
             _ => self.back_off(pending.peer),
         }
     }
@@ -331,7 +341,7 @@ impl<P> Raft<P> {
         leader != self.config.local.id && self.has_leader_endpoint(leader, endpoints)
     }
 
-    fn is_known_leader(&self, peer: Peer) -> bool {
+    pub(crate) fn is_known_leader(&self, peer: Peer) -> bool {
         matches!((peer, self.election.leader), (Peer::Node(id), Some(leader)) if id == leader)
     }
 

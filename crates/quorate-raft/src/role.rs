@@ -54,6 +54,7 @@ use quorate_types::{
 };
 
 use crate::explain::{explain, format_voters};
+use crate::fetch_window::FollowerWindow;
 use crate::leader_state::LeaderState;
 use crate::responses::is_valid_epoch;
 use crate::timer::{RoleTimer, Timer};
@@ -116,6 +117,8 @@ pub(crate) struct FollowerState {
     pub(crate) update_voter_at: MonoTime,
     /// Whether the leader has received the update (kraft.version 0).
     pub(crate) is_voter_updated: bool,
+    /// The window of fetches, while it is open.
+    pub(crate) window: Option<FollowerWindow>,
     /// The snapshot that is being fetched.
     pub(crate) partial_snapshot: Option<PartialSnapshot>,
 }
@@ -484,6 +487,7 @@ impl<P> Raft<P> {
             announced_at: MonoTime::ZERO,
             update_voter_at: self.now + self.config.fetch_timeout,
             is_voter_updated: false,
+            window: None,
             partial_snapshot: None,
         })
     }

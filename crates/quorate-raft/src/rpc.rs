@@ -193,6 +193,9 @@ pub struct FetchRequest {
     /// The high watermark that the fetcher knows (version 18): −1 if unknown, the largest number if
     /// the fetcher does not need new high watermarks at once.
     pub high_watermark: Offset,
+    /// How many fetches the fetcher keeps pending at present: 1 in Kafka's protocol. In a larger
+    /// [window](crate::Config::fetch_window), `offset` is the end of the durable records.
+    pub window: u8,
 }
 
 /// The response to a fetch. [`Response::into_peer_response`] adds the records.
@@ -211,6 +214,8 @@ pub struct FetchResponse {
     pub max_bytes: u32,
     /// The result.
     pub body: FetchResult<Range<Offset>>,
+    /// The largest [window](FetchRequest::window) that the leader offers: 1 in Kafka's protocol.
+    pub max_window: u8,
 }
 
 /// The result of a fetch. `R` represents the records.
@@ -242,6 +247,8 @@ pub struct PeerFetchResponse<P> {
     /// Whether a batch was invalid: a wrong CRC, a gap, or undecodable. An incomplete last batch is
     /// valid.
     pub has_damaged_batch: bool,
+    /// The largest [window](FetchRequest::window) that the leader offers: 1 in Kafka's protocol.
+    pub max_window: u8,
 }
 
 /// Requests a chunk of a snapshot.
@@ -422,6 +429,7 @@ impl Request {
                 log_start: Offset(-1),
                 max_bytes: 0,
                 body: FetchResult::Nothing,
+                max_window: 1,
             }),
             Request::FetchSnapshot(fetch) => Response::FetchSnapshot(FetchSnapshotResponse {
                 error,
@@ -478,6 +486,17 @@ impl TransferLeaderResponse {
 }
 
 impl<P> PeerResponse<P> {
+    /// The end of the records in a fetch response, for
+    /// [`RecordsSent`](crate::RaftInput::RecordsSent).
+    pub fn records_end(&self) -> Option<Offset> {
+        match self {
+            PeerResponse::Fetch(PeerFetchResponse {
+                body: FetchResult::Records(batches), ..
+            }) => batches.last().map(|batch| batch.end),
+            _ => None,
+        }
+    }
+
     /// The epoch and leader of the responding node, if the response has them.
     pub fn leadership(&self) -> Option<&LeaderAndEpoch> {
         match self {

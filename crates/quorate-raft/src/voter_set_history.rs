@@ -79,6 +79,7 @@ impl VoterSetHistory {
     }
 
     /// The voter set in force.
+    #[inline]
     pub(crate) fn voters(&self) -> &VoterSet {
         self.voters.last().map_or(&self.static_voters, |(_, set)| set)
     }

@@ -228,6 +228,11 @@ impl<N: Node> EventLoop<N> {
                         sender.set_authenticated();
                     }
                 }
+                NodeOutput::AllowPipelining { conn, requests } => {
+                    if let Some(sender) = self.senders.get(&conn) {
+                        sender.allow_pipelining(requests);
+                    }
+                }
                 NodeOutput::Throttle { conn, duration } => {
                     if let Some(sender) = self.senders.get(&conn) {
                         sender.throttle(duration);

@@ -499,7 +499,9 @@ impl<C: SimulatedCluster> Simulation<C> {
                 self.send_frame(from, frame)?;
             }
             // The simulated network has no limits for frames.
-            NodeOutput::Authenticated { .. } | NodeOutput::Throttle { .. } => {}
+            NodeOutput::Authenticated { .. }
+            | NodeOutput::AllowPipelining { .. }
+            | NodeOutput::Throttle { .. } => {}
             NodeOutput::Close { conn } => self.close(Socket { machine: id, pid, conn }),
 
             // The node sees the result at its next timer, so other inputs can come between.

@@ -138,8 +138,7 @@ impl ControllerNode {
 
         let mut nonces = Nonces::new(config.security.nonce_key);
         let credentials = config.security.outbound_credentials;
-        let mut quorum = config.quorum;
-        quorum.raft.has_follower_reads = false;
+        let quorum = config.quorum;
         let controller = config.controller;
         let engine = config.engine;
 

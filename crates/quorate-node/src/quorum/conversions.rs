@@ -2,10 +2,21 @@
 
 use bytes::{Bytes, BytesMut};
 use quorate_protocol::batch::BatchView;
+use quorate_protocol::codec::UnknownTags;
 use quorate_protocol::control::VoterEndpoint;
+use quorate_protocol::extensions::{Extension, FetchWindow};
 use quorate_types::{DirectoryId, Endpoint, ErrorCode, NodeId, ReplicaKey, Uuid};
 
 use crate::batch_cache::EncodedBatch;
+
+/// The window in the tags of a Fetch or of its response. Kafka's nodes send none.
+pub(super) fn window_from_wire(tags: &UnknownTags) -> Option<u8> {
+    FetchWindow::find_in(tags)?.size.try_into().ok()
+}
+
+pub(super) fn add_window_tag(tags: &mut UnknownTags, size: u8) {
+    FetchWindow { size: size.into(), ..Default::default() }.add_to(tags);
+}
 
 /// The directory id in Kafka's messages: zero if there is none.
 pub(super) fn directory_to_wire(key: ReplicaKey) -> Uuid {

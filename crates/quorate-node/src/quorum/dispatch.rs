@@ -7,7 +7,7 @@ use quorate_protocol::messages::Request;
 use quorate_raft::{DiskOp, DiskSeq, FatalError, OutboundId, RaftInput, RequestId, rpc};
 use quorate_types::{EpochHistory, Offset};
 
-use super::conversions::to_encoded_batch;
+use super::conversions::{to_encoded_batch, window_from_wire};
 use super::disk_reads::PendingRead;
 use super::divergence_check::DivergenceChecker;
 use super::handover::{Handover, OWN_REQUEST};
@@ -49,9 +49,11 @@ impl Quorum {
     pub fn handle_request(&mut self, now: Now, info: RequestInfo, request: Request) {
         let from = RequestId(info.token);
         let directory = fetcher_directory(&request);
-        let max_bytes = match &request {
-            Request::Fetch(fetch) => fetch.max_bytes,
-            _ => i32::MAX,
+        let (max_bytes, supports_window) = match &request {
+            Request::Fetch(fetch) => {
+                (fetch.max_bytes, window_from_wire(&fetch.unknown_tags).is_some())
+            }
+            _ => (i32::MAX, false),
         };
 
         let decoder = RequestDecoder { config: &self.local.config };
@@ -68,7 +70,7 @@ impl Quorum {
             return self.request_handler(now).queue_response(from.0, refusal);
         }
 
-        self.request_handler(now).add_request(info, &body, directory, max_bytes);
+        self.request_handler(now).add_request(info, &body, directory, max_bytes, supports_window);
         self.peers.contacts.record_peer_request(&self.local, &mut self.outbox, now.mono, &body);
         self.divergence_checker().handle_raft_request(from, body);
         self.process_pending_inputs(now);

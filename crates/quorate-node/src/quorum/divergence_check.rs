@@ -209,6 +209,13 @@ impl DivergenceChecker<'_> {
         };
         let leader = self.peers.pool.connection(&request.to).map(|connection| (connection, epoch));
         let is_verified = leader.is_some() && leader == self.checks.verified_leader;
+
+        // A window relies on a match with the process behind its connection. After this failure,
+        // Raft sends a single fetch, which begins the check.
+        if !is_verified && matches!(&request.body, rpc::Request::Fetch(fetch) if fetch.window > 1) {
+            let result = Err(RpcError::Disconnected);
+            return self.outbox.send_to_raft(RaftInput::Response { call: request.id, result });
+        }
         if is_verified || self.local.raft.log_end() == Offset::ZERO {
             return self.peers.send_to_peer(self.local, now, request);
         }
@@ -410,6 +417,7 @@ impl DivergenceChecker<'_> {
                 last_epoch,
                 max_wait_ms: 0,
                 high_watermark: Offset(-1),
+                window: 1,
             })
         };
         let body = match &check.step {

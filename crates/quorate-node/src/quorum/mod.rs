@@ -200,6 +200,7 @@ impl Quorum {
         config.raft.bootstrap_server_count = config.bootstrap_servers.len();
         // The connection pool knows when a request was written, and whether its response arrives.
         config.raft.times_out_requests = false;
+        config.raft.fetch_window = request_handler::FETCH_WINDOW;
 
         let end = boot.log.end;
         let epoch_history = boot.log.history.clone();

@@ -14,7 +14,9 @@ use quorate_types::{
     Endpoint, Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, VersionRange,
 };
 
-use super::conversions::{pick_endpoint, port_from_wire, single_item};
+use super::conversions::{
+    add_window_tag, pick_endpoint, port_from_wire, single_item, window_from_wire,
+};
 use super::local_replica::LocalReplica;
 use super::outbox::Outbox;
 use super::peer_contacts::PeerContacts;
@@ -60,7 +62,7 @@ macro_rules! election_response {
 struct OutboundRequest {
     /// The receiver, if its address is known.
     to: Option<Address>,
-    /// The offset of a fetch.
+    /// Where the records of the response must begin, if the request determines that.
     fetch_offset: Option<Offset>,
     /// Whether the request belongs to a history check, and not to Raft.
     is_check: bool,
@@ -206,10 +208,17 @@ impl PeerClient {
             Request::Fetch(fetch) => fetch.unknown_tags = std::mem::take(&mut self.next_fetch_tags),
             _ => {}
         }
+        if let (Request::Fetch(message), rpc::Request::Fetch(fetch)) = (&mut message, &body)
+            && !is_check
+            && (local.raft.is_voter() || fetch.window > 1)
+        {
+            add_window_tag(&mut message.unknown_tags, fetch.window);
+        }
         self.pool.send_request(now.mono, &to, id.0, message, timeout);
 
+        // A check gets the batch around its record, and a window continues its previous response.
         let fetch_offset = match body {
-            rpc::Request::Fetch(fetch) => Some(fetch.offset),
+            rpc::Request::Fetch(fetch) if !is_check && fetch.window <= 1 => Some(fetch.offset),
             _ => None,
         };
         let sent = OutboundRequest { to: Some(to), fetch_offset, is_check };
@@ -360,8 +369,7 @@ impl PeerClient {
         } else {
             let bytes = partition.records.unwrap_or_default();
             let mut from = sent.fetch_offset.unwrap_or_default();
-            // A check requests a single record, and gets the batch around it.
-            if sent.is_check
+            if sent.fetch_offset.is_none()
                 && let Ok(Some(first)) = BatchView::first(&bytes)
             {
                 from = first.base_offset();
@@ -383,6 +391,7 @@ impl PeerClient {
             high_watermark: Offset::from_wire(partition.high_watermark),
             body,
             has_damaged_batch,
+            max_window: window_from_wire(&response.unknown_tags).unwrap_or(1),
         }))
     }
 

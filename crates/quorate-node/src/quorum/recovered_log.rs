@@ -418,6 +418,7 @@ impl RecoveryChecker<'_> {
             last_epoch: Epoch(0),
             max_wait_ms: 0,
             high_watermark: Offset(-1),
+            window: 1,
         });
         let timeout = self.local.config.raft.request_timeout;
         self.peers.send_to_peer(

@@ -1,7 +1,7 @@
 //! Keeps the requests of peers until they have their responses, and adds the bytes of batches and
 //! snapshots to Raft's responses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use quorate_raft::{RaftInput, RequestId, Role};
 use quorate_types::{DirectoryId, ErrorCode, MonoTime, NodeId, ReplicaKey};
 
 use super::QuorumEvent;
-use super::conversions::pick_endpoint;
+use super::conversions::{add_window_tag, pick_endpoint};
 use super::disk_reads::{DiskReads, PendingRead};
 use super::local_replica::LocalReplica;
 use super::outbox::Outbox;
@@ -29,6 +29,13 @@ use crate::io::{ConnId, NodeOutput, Now};
 
 /// Hundreds of waiting readers each get a chunk of this size twice a second, outside of the window.
 const SHORTENED_CHUNK_BYTES: u32 = 1 << 10;
+
+/// How many fetches a voter keeps pending.
+pub(super) const FETCH_WINDOW: u8 = 8;
+
+/// Any client can claim to be a voter, and a window is exempt from flow control. So further
+/// connections get no window.
+const MAX_WINDOW_CONNECTIONS: usize = 16;
 
 /// The metadata of a request.
 #[derive(Debug)]
@@ -59,6 +66,8 @@ struct PendingRequest {
     expiry: MonoTime,
     /// The limit for the records of a Fetch. A larger batch is sent alone.
     max_bytes: usize,
+    /// Whether the response to a Fetch may offer a window.
+    allows_window: bool,
 }
 
 /// The requests without a response.
@@ -68,6 +77,8 @@ pub(super) struct PendingRequests {
     budget: ResponseBudget,
     /// How fast each voter has received its last large response.
     voter_speeds: BTreeMap<NodeId, Speed>,
+    /// The connections on which fetches may be pipelined.
+    window_connections: BTreeSet<ConnId>,
 }
 
 impl PendingRequests {
@@ -93,13 +104,14 @@ pub(super) struct RequestHandler<'a> {
 }
 
 impl RequestHandler<'_> {
-    /// Registers a request. `directory` and `max_bytes` are those in the message of a fetch.
+    /// Registers a request. The last three arguments come from the message of a fetch.
     pub(super) fn add_request(
         &mut self,
         info: RequestInfo,
         body: &rpc::Request,
         directory: Option<DirectoryId>,
         max_bytes: i32,
+        supports_window: bool,
     ) {
         let RequestInfo { token, conn, version, listener } = info;
         let config = &self.local.config.raft;
@@ -121,6 +133,7 @@ impl RequestHandler<'_> {
             self.requests.voter_speeds.insert(voter.id, Speed::of_transfer(time));
         }
 
+        let allows_window = supports_window && self.is_voter(replica) && self.allow_window(conn);
         let pending = PendingRequest {
             version,
             listener,
@@ -129,9 +142,21 @@ impl RequestHandler<'_> {
             reader,
             expiry: self.now.mono + max_wait,
             max_bytes: config.max_fetch_bytes.min(max_bytes.try_into().unwrap_or(0)) as usize,
+            allows_window,
         };
         let previous = self.requests.pending.insert(RequestId(token), pending);
         debug_assert!(previous.is_none(), "two requests have the token {token}");
+    }
+
+    /// Returns whether fetches may be pipelined on a voter's connection.
+    fn allow_window(&mut self, conn: ConnId) -> bool {
+        let connections = &mut self.requests.window_connections;
+        if connections.len() < MAX_WINDOW_CONNECTIONS && connections.insert(conn) {
+            // A vote and a single fetch must get past a window that the voter has abandoned.
+            let requests = usize::from(FETCH_WINDOW) + 2;
+            self.outbox.outputs.push(NodeOutput::AllowPipelining { conn, requests });
+        }
+        connections.contains(&conn)
     }
 
     pub(super) fn cancel_request(&mut self, from: RequestId) {
@@ -142,6 +167,7 @@ impl RequestHandler<'_> {
     }
 
     pub(super) fn on_connection_closed(&mut self, conn: ConnId) {
+        self.requests.window_connections.remove(&conn);
         self.requests.budget.on_connection_closed(self.now.mono, conn);
         self.send_due_responses();
     }
@@ -246,11 +272,25 @@ impl RequestHandler<'_> {
         response: &rpc::FetchResponse,
         records: &[EncodedBatch],
     ) {
-        if let Some(request) = self.requests.pending.remove(&to) {
-            self.count_response(&request, records.iter().map(|batch| batch.bytes.len()).sum());
-            let response = fetch_response_to_wire(response, records, &request.listener);
-            self.queue_response(to.0, Response::Fetch(response));
+        let Some(request) = self.requests.pending.remove(&to) else {
+            return;
+        };
+        let bytes = records.iter().map(|batch| batch.bytes.len()).sum();
+        self.count_response(&request, bytes);
+
+        let mut message = fetch_response_to_wire(response, records, &request.listener);
+        if request.allows_window {
+            add_window_tag(&mut message.unknown_tags, response.max_window);
+
+            // No records follow a large response until the voter has acknowledged it. Several large
+            // responses would clog a narrow link, and an election would discard all of them.
+            if let Some(last) = records.last()
+                && bytes <= SMALL_BYTES_MAX
+            {
+                self.outbox.send_to_raft(RaftInput::RecordsSent { to, end: last.end });
+            }
         }
+        self.queue_response(to.0, Response::Fetch(message));
     }
 
     /// Adds the chunk from disk, and responds.

@@ -16,7 +16,7 @@ use quorate_types::{
 use super::QuorumConfig;
 use super::conversions::{
     default_error_message, endpoints_from_wire, replica_key_from_wire, single_item,
-    unchecked_replica_key,
+    unchecked_replica_key, window_from_wire,
 };
 use super::membership::replacement_from_wire;
 use super::responses::fetch_snapshot_response_to_wire;
@@ -198,6 +198,7 @@ impl RequestDecoder<'_> {
             last_epoch: Epoch(partition.last_fetched_epoch),
             max_wait_ms: request.max_wait_ms,
             high_watermark: Offset(partition.high_watermark),
+            window: window_from_wire(&request.unknown_tags).unwrap_or(1),
         }))
     }
 

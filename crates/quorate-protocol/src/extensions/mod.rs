@@ -21,6 +21,7 @@
 //! | 10013 | ApiVersions | [`ClusterIdentity`] |
 //! | 10014 | the request Fetch | [`SearchingWorkers`] |
 //! | 10015 | BrokerHeartbeat | [`BrokerSession`] |
+//! | 10016 | Fetch between voters | [`FetchWindow`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -53,7 +54,7 @@ pub use health::{
     HealthReport, HealthRequest, MetadataReport, PartitionExampleData, ProblemData, VoterAddress,
 };
 pub use quorum::{
-    BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse, LastRecoveryData,
+    BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse, FetchWindow, LastRecoveryData,
     VoterReplacement,
 };
 pub use service::{AttemptTimeout, ForwardedResponse, ServiceReadResponse, ServiceRequestData};

@@ -116,3 +116,18 @@ pub struct LastRecoveryData {
 impl Extension for LastRecoveryData {
     const TAG: u32 = 10_005;
 }
+
+/// Lets a voter keep several fetches pending. A response has this tag only if its request had it.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct FetchWindow {
+    /// In a request, how many fetches the voter keeps pending. In a response, how many it may.
+    pub size: i16,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for FetchWindow {
+    const TAG: u32 = 10_016;
+    const MAX_BYTES: usize = 64;
+}

@@ -166,6 +166,7 @@ fn a_fetch_with_the_id_of_the_leader_is_logged_with_the_reason_that_its_response
             last_epoch: Epoch(1),
             max_wait_ms: 0,
             high_watermark: Offset::ZERO,
+            window: 1,
         }));
     });
 

@@ -38,7 +38,15 @@ impl SimulatedQuorum {
             Output::SendResponse { to, body } => match self.pending_requests.remove(&to) {
                 Some(caller) => {
                     let max = self.network.max_batches;
-                    let result = Ok(self.nodes[&id].to_peer_response(body, max));
+                    let response = self.nodes[&id].to_peer_response(body, max);
+                    if let Some(end) = response.records_end()
+                        && let Some(raft) =
+                            self.nodes.get_mut(&id).and_then(|node| node.raft.as_mut())
+                    {
+                        raft.handle(self.now, Input::RecordsSent { to, end });
+                    }
+
+                    let result = Ok(response);
                     if !self.is_partitioned(id, caller.node) {
                         self.send(Message::Response { to: caller, result });
                     }

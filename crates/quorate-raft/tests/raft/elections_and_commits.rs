@@ -441,6 +441,7 @@ fn unusable_fetch_responses_do_not_renew_the_lease() {
                         high_watermark: Some(Offset(7)),
                         body: rpc::FetchResult::Records(Vec::new()),
                         has_damaged_batch: damaged,
+                        max_window: 1,
                     };
                     node.respond(call, rpc::PeerResponse::Fetch(answer));
                 }

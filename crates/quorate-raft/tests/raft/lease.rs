@@ -214,6 +214,7 @@ fn fetch_request(replica: i32, epoch: i32) -> rpc::Request {
         last_epoch: Epoch(0),
         max_wait_ms: 0,
         high_watermark: Offset::ZERO,
+        window: 1,
     })
 }
 

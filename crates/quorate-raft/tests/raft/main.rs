@@ -9,6 +9,7 @@ mod driver_choices;
 mod driver_inputs;
 mod durability;
 mod elections_and_commits;
+mod fetch_window;
 mod invariants;
 mod leader_transfer;
 mod lease;

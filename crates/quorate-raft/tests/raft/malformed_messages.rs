@@ -10,7 +10,7 @@ use quorate_types::{
 };
 
 use crate::node::{Batch, DiskOp, Input, Output, Payload, Raft, directory, endpoint, voters};
-use crate::test_node::{config, empty_disk};
+use crate::test_node::empty_disk;
 
 /// Generates messages whose numbers are mostly plausible, and sometimes extreme.
 struct MessageGenerator {
@@ -133,6 +133,7 @@ impl MessageGenerator {
                 last_epoch: self.epoch(),
                 max_wait_ms: [500, 0, -1, i32::MAX][self.rng.index(4)],
                 high_watermark: self.offset(),
+                window: [0, 1, 1, 2, 3, 255][self.rng.index(6)],
             }),
             7 => rpc::Request::FetchSnapshot(rpc::FetchSnapshotRequest {
                 replica: Some(key),
@@ -187,6 +188,7 @@ impl MessageGenerator {
                     _ => rpc::FetchResult::Records(self.batches()),
                 },
                 has_damaged_batch: self.rng.one_in(4),
+                max_window: [0, 1, 1, 2, 3, 255][self.rng.index(6)],
             }),
             rpc::Request::FetchSnapshot(fetch) => {
                 rpc::PeerResponse::FetchSnapshot(rpc::PeerFetchSnapshotResponse {
@@ -262,8 +264,13 @@ impl Driver {
 fn send_random_messages(seed: u64) {
     let mut rng = Rng::new(seed);
     let set = voters(&[1, 2, 3], rng.one_in(2));
-    let raft =
-        Raft::new(config(), empty_disk(set), rng.fork(), MonoTime(0)).expect("an empty disk");
+    let raft = Raft::new(
+        crate::fetch_window::config_with_window(),
+        empty_disk(set),
+        rng.fork(),
+        MonoTime(0),
+    )
+    .expect("an empty disk");
     let mut driver =
         Driver { raft, now: MonoTime(0), pending_requests: Vec::new(), high_watermark: None };
     let mut generator = MessageGenerator { rng, end: 0, epoch: 0 };

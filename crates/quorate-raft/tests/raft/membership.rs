@@ -155,6 +155,7 @@ fn a_reformatted_disk_does_not_count_as_the_voter() {
         last_epoch: Epoch(2),
         max_wait_ms: 0,
         high_watermark: Offset(-1),
+        window: 1,
     };
     node.send_request(rpc::Request::Fetch(fetch));
     assert_eq!(node.high_watermark(), None, "two of three voters have not fetched");

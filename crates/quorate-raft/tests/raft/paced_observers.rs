@@ -59,6 +59,7 @@ impl Leader {
             last_epoch: epoch,
             max_wait_ms: 500,
             high_watermark: Offset(1),
+            window: 1,
         };
         change(&mut fetch);
 

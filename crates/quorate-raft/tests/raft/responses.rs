@@ -15,6 +15,7 @@ fn fetch_response(error: ErrorCode, leadership: rpc::LeaderAndEpoch) -> rpc::Pee
         high_watermark: None,
         body: rpc::FetchResult::Nothing,
         has_damaged_batch: false,
+        max_window: 1,
     })
 }
 
@@ -85,6 +86,7 @@ fn responses_to_requests_of_an_earlier_role_only_update_the_epoch() {
         high_watermark: Some(Offset(2)),
         body: rpc::FetchResult::Records(vec![batch(0, 2, 4)]),
         has_damaged_batch: false,
+        max_window: 1,
     };
     node.respond(call, rpc::PeerResponse::Fetch(stale.clone()));
     assert_eq!(node.raft.log_end(), Offset(0), "the request belongs to an earlier role");

@@ -250,6 +250,7 @@ fn parse_request(
                 last_epoch: last.epoch,
                 max_wait_ms: parse_optional(args, "wait")?.unwrap_or(500),
                 high_watermark: Offset(parse_optional(args, "hw")?.unwrap_or(i64::MAX)),
+                window: 1,
             })
         }
     })

@@ -57,6 +57,7 @@ fn messages_and_votes_round_trip_as_text_and_as_bytes() {
         high_watermark: Some(Offset(1)),
         body: FetchResult::Records(batches),
         has_damaged_batch: false,
+        max_window: 1,
     }));
 }
 

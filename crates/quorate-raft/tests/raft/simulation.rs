@@ -57,6 +57,11 @@ fn random_cluster(seed: u64, rng: &mut Rng) -> SimulatedQuorum {
     if seed % 2 == 1 {
         cluster.nodes.values_mut().for_each(|node| node.config.max_unpaced_replicas = 0);
     }
+
+    // Nodes with different windows share a quorum.
+    for (id, node) in &mut cluster.nodes {
+        node.config.fetch_window = [1, 2, 8, 8, 8][(seed as usize + id.0 as usize) % 5];
+    }
     cluster
 }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_raft::Role;
 use quorate_raft::rpc::{self, FetchResult};
-use quorate_raft::{ReadId, RequestId, Role};
-use quorate_types::{ErrorCode, NodeId, Offset, OffsetAndEpoch};
+use quorate_types::{ErrorCode, NodeId, OffsetAndEpoch};
 
 use crate::node::{Input, endpoint, replica_key};
 use crate::test_node::{TestNode, config, empty_disk, three_voters};
@@ -60,46 +60,6 @@ fn a_leader_waits_for_slow_followers_for_a_limited_time_and_commits_nothing() {
         assert_eq!(time, expected);
         assert_eq!(node.high_watermark(), Some(1));
     }
-}
-
-/// A leader that has just committed an append after 100 ms, and the pending fetch of a voter.
-fn leader_after_slow_commit() -> (TestNode, RequestId) {
-    let mut node = TestNode::new();
-    node.become_leader();
-    node.receive_fetch(2, 1, node.epoch());
-    node.append(1);
-    node.advance_time(STEP);
-
-    let fetch = rpc::FetchRequest {
-        replica: Some(replica_key(2)),
-        epoch: node.raft.epoch(),
-        offset: Offset(2),
-        last_epoch: node.raft.epoch(),
-        max_wait_ms: 500,
-        high_watermark: Offset(1),
-    };
-    assert_eq!(node.send_request(rpc::Request::Fetch(fetch)), None);
-    assert_eq!(node.high_watermark(), Some(2));
-    let request = node.last_request_id();
-    (node, request)
-}
-
-#[test]
-fn the_news_of_a_commit_waits_briefly_for_the_next_records_but_not_during_a_read() {
-    let body_after = |event: fn(&mut TestNode)| {
-        let (mut node, request) = leader_after_slow_commit();
-        event(&mut node);
-        let Some(rpc::Response::Fetch(response)) = node.take_response(request) else {
-            panic!("the fetch is still pending");
-        };
-        assert_eq!(response.high_watermark, Some(Offset(2)));
-        response.body
-    };
-
-    let read = |node: &mut TestNode| node.handle_input(Input::Read { id: ReadId(1) });
-    assert_eq!(body_after(|node| node.append(1)), FetchResult::Records(Offset(2)..Offset(3)));
-    assert_eq!(body_after(|node| node.advance_time(STEP / 5)), FetchResult::Nothing);
-    assert_eq!(body_after(read), FetchResult::Nothing);
 }
 
 #[test]

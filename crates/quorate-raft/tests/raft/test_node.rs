@@ -287,6 +287,7 @@ impl TestNode {
             last_epoch: Epoch(last_epoch),
             max_wait_ms: 500,
             high_watermark: Offset(i64::MAX),
+            window: 1,
         };
         match self.send_request(rpc::Request::Fetch(fetch)) {
             Some(rpc::Response::Fetch(response)) => Some(response),
@@ -312,6 +313,7 @@ impl TestNode {
             high_watermark: high_watermark.map(Offset),
             body,
             has_damaged_batch: false,
+            max_window: 1,
         };
         self.respond(call, rpc::PeerResponse::Fetch(answer));
     }
@@ -329,6 +331,7 @@ impl TestNode {
             high_watermark: None,
             body: rpc::FetchResult::Nothing,
             has_damaged_batch: false,
+            max_window: 1,
         };
         self.respond(call, rpc::PeerResponse::Fetch(answer));
     }

@@ -14,6 +14,9 @@
 //!    [`Limits::max_unanswered_requests`], which all connections share. So a flood on some
 //!    connections does not make the others wait for long.
 //!
+//! Rules 2 to 4 do not apply to the few small requests that the node lets a voter pipeline. Each of
+//! those fetches carries an acknowledgement, for which a commit may wait.
+//!
 //! These limits only delay requests. `connection_quotas.rs` closes connections if all of them
 //! together hold too much memory, and [`FlowControl`] tells it how much this one holds.
 //! `request_memory.rs` limits the requests in the node.
@@ -36,6 +39,9 @@ use crate::limits::Limits;
 /// A connection counts like this much memory until its peer has logged in. That limits the number
 /// of such connections, which anybody can open.
 const LOGIN_BYTES: usize = 16 * 1024;
+
+/// A voter's fetch is far smaller.
+const MAX_PIPELINED_REQUEST_BYTES: usize = 16 * 1024;
 
 pub(crate) struct FlowControl {
     clock: Clock,
@@ -61,6 +67,8 @@ struct FlowState {
     /// The total cost of the requests in flight.
     in_flight_cost: usize,
     unanswered_request_count: usize,
+    /// How many requests may be in flight regardless of rules 2 to 4.
+    max_pipelined_requests: usize,
     /// The permits of unanswered requests, except the first.
     shared_permits: Vec<OwnedSemaphorePermit>,
     /// Bytes of responses that are queued because the peer does not read them yet.
@@ -125,6 +133,10 @@ impl FlowControl {
         }
     }
 
+    pub(crate) fn allow_pipelining(&self, requests: usize) {
+        self.state.lock().max_pipelined_requests = requests;
+    }
+
     /// Passes no request to the node for a while.
     pub(crate) fn throttle(&self, time: Duration) {
         let until = self.clock.mono() + time;
@@ -147,22 +159,29 @@ impl FlowControl {
             let response_bytes = self.state.lock().expected_response_bytes.unwrap_or(0);
             bytes.max(response_bytes).clamp(self.min_request_cost, self.max_in_flight_cost)
         };
-        self.wait_until(|state| {
-            state.in_flight_cost + cost <= self.max_in_flight_cost
-                && (state.unanswered_request_count == 0 || !is_large)
-        })
-        .await;
 
+        let may_pipeline = |state: &FlowState| {
+            bytes <= MAX_PIPELINED_REQUEST_BYTES
+                && state.in_flight.len() < state.max_pipelined_requests
+        };
+        let has_room = |state: &FlowState| {
+            state.in_flight_cost.saturating_add(cost) <= self.max_in_flight_cost
+                && (state.unanswered_request_count == 0 || !is_large)
+        };
+        self.wait_until(|state| may_pipeline(state) || has_room(state)).await;
+
+        let is_exempt =
+            |state: &FlowState| may_pipeline(state) || state.unanswered_request_count == 0;
         let shared_permit = tokio::select! {
             biased;
-            () = self.wait_until(|state| state.unanswered_request_count == 0) => None,
+            () = self.wait_until(is_exempt) => None,
             // The semaphore is never closed.
             permit = self.shared_request_permits.clone().acquire_owned() => permit.ok(),
         };
 
         let mut state = self.state.lock();
         state.in_flight.push_back(InFlightRequest { cost, bytes });
-        state.in_flight_cost += cost;
+        state.in_flight_cost = state.in_flight_cost.saturating_add(cost);
         state.unanswered_request_count += 1;
         state.shared_permits.extend(shared_permit);
     }
@@ -211,7 +230,7 @@ impl FlowControl {
                 let Some(request) = state.in_flight.pop_front() else {
                     break;
                 };
-                state.in_flight_cost -= request.cost;
+                state.in_flight_cost = state.in_flight_cost.saturating_sub(request.cost);
                 released += request.bytes;
             }
         }

@@ -98,6 +98,12 @@ impl Drop for FrameSender {
 }
 
 impl FrameSender {
+    pub(crate) fn allow_pipelining(&self, requests: usize) {
+        if let Some(flow) = &self.flow {
+            flow.allow_pipelining(requests);
+        }
+    }
+
     /// Accepts larger frames, since the peer has authenticated.
     pub(crate) fn set_authenticated(&self) {
         if let Some(flow) = &self.flow {

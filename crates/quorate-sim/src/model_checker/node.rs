@@ -332,6 +332,11 @@ impl ModelNode {
                 if let Some(vote) = self.pending_requests.remove(&to) {
                     let response = self.to_peer_response(body);
                     self.check_response(&response, vote)?;
+                    if let Some(end) =
+                        response.as_ref().ok().and_then(rpc::PeerResponse::records_end)
+                    {
+                        self.raft.handle(self.now, RaftInput::RecordsSent { to, end });
+                    }
                     sent.responses.push((to, response));
                 }
             }

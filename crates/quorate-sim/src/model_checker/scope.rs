@@ -81,6 +81,10 @@ pub struct SearchScope {
     pub observers: u8,
     /// The highest epoch of the search.
     pub epochs: u8,
+    /// How many fetches a voter keeps pending.
+    pub window: u8,
+    /// Whether the driver cuts each response after its first batch.
+    pub cut_responses: bool,
     /// Whether the voter set is in the log (`kraft.version` 1).
     pub dynamic: bool,
     /// Whether other events can happen before a disk operation is synced; otherwise each is synced
@@ -108,8 +112,8 @@ pub struct SearchScope {
 pub enum ScopeError {
     /// An unknown word.
     #[error(
-        "{word:?} is unknown; a scope can have voters=N, observers=N, epochs=N, dynamic, \
-         slow-disks, slow-reads, paced, settled, deposed, {}",
+        "{word:?} is unknown; a scope can have voters=N, observers=N, epochs=N, window=N, dynamic, \
+         slow-disks, slow-reads, cut-responses, paced, settled, deposed, {}",
         budget_names()
     )]
     Unknown {
@@ -179,16 +183,18 @@ impl SearchScope {
         raft.retry_backoff = short;
         raft.max_election_backoff = short * 10;
         raft.failover_election_delay = short;
+        raft.fetch_window = self.window;
+        if self.cut_responses {
+            raft.max_fetch_bytes = 1;
+        }
         raft.max_unpaced_replicas = if self.paced { 0 } else { usize::MAX };
 
         // The budget `losses` limits how many calls fail.
         raft.times_out_requests = false;
 
-        // The one depends on the order of the ids, and the other on the length of a past time,
-        // which fingerprints both ignore. Their effects are an early timeout and a late response,
-        // and the search includes those anyway.
+        // This rule depends on the order of the ids, which fingerprints ignore. Its effect is an
+        // early timeout, and the search includes those anyway.
         raft.breaks_election_ties = false;
-        raft.max_commit_announcement_delay = Duration::ZERO;
         raft
     }
 }
@@ -201,6 +207,8 @@ impl FromStr for SearchScope {
             voters: 3,
             observers: 0,
             epochs: 1,
+            window: 1,
+            cut_responses: false,
             dynamic: false,
             slow_disks: false,
             slow_reads: false,
@@ -222,6 +230,8 @@ impl FromStr for SearchScope {
                 ("voters", _) => scope.voters = number,
                 ("observers", _) => scope.observers = number,
                 ("epochs", _) => scope.epochs = number,
+                ("window", _) => scope.window = number,
+                ("cut-responses", _) => scope.cut_responses = true,
                 ("dynamic", _) => scope.dynamic = true,
                 ("slow-disks", _) => scope.slow_disks = true,
                 ("slow-reads", _) => scope.slow_reads = true,
@@ -232,7 +242,7 @@ impl FromStr for SearchScope {
             }
 
             let nodes = usize::from(scope.voters) + usize::from(scope.observers);
-            let few = scope.budgets.iter().all(|budget| *budget <= 7);
+            let few = scope.budgets.iter().all(|budget| *budget <= 7) && scope.window <= 7;
             if scope.voters == 0 || nodes > MAX_NODES || scope.epochs > 12 || !few {
                 return Err(out_of_range());
             }
@@ -251,10 +261,14 @@ impl fmt::Display for SearchScope {
         if self.observers > 0 {
             write!(f, " observers={}", self.observers)?;
         }
+        if self.window > 1 {
+            write!(f, " window={}", self.window)?;
+        }
         for (is_set, name) in [
             (self.dynamic, "dynamic"),
             (self.slow_disks, "slow-disks"),
             (self.slow_reads, "slow-reads"),
+            (self.cut_responses, "cut-responses"),
             (self.paced, "paced"),
             (self.settled, "settled"),
             (self.deposed, "deposed"),
