@@ -1,4 +1,4 @@
-//! Features that share code or files, run together. `docs/testing.md` lists the pairs.
+//! Features that share code or files, run together.
 //!
 //! Every cluster here has a manager, a placer of its own, brokers on the library, and TLS with
 //! SASL.

@@ -3,7 +3,7 @@
 //!
 //! Each event has a cluster of its own, with its own loopback addresses and directory, so several
 //! can run side by side. The number that begins its name is that of its row in
-//! `docs/performance.md`.
+//! `benches/README.md`.
 
 mod common_causes;
 mod cut;

@@ -25,7 +25,7 @@
 //! With [`has_liveness_phase`](super::RunOptions::has_liveness_phase) the run ends with a phase in
 //! which some workers stay broken and no operator helps. It checks that shards are served, that
 //! `health` and `health --without` give true answers, and that the cluster converges, and it
-//! reports the [`Availability`]. `docs/testing.md` lists its faults and bounds.
+//! reports the [`Availability`]. `docs/testing.md` describes the phase.
 //!
 //! With [`has_common_cause_phase`](super::RunOptions::has_common_cause_phase) one fault hits all
 //! workers, such as a bad release. Every shard must be served soon after that fault has ended.
