@@ -24,11 +24,11 @@ use std::process::ExitCode;
 
 use exports::{Crate, ItemId, Workspace, crate_of};
 
-/// The crate whose users need no other crate of the workspace.
-const FACADE: &str = "quorate";
+/// The crate that runs nodes. Its users need no other crate of the workspace.
+const MAIN_CRATE: &str = "quorate";
 
-/// The crates that are used together with the facade, so their signatures may name its types.
-const FACADE_COMPANIONS: &[&str] = &["quorate_cli", "quorate_sim"];
+/// The crates that are used together with `quorate`, so their signatures may name its types.
+const COMPANION_CRATES: &[&str] = &["quorate_cli", "quorate_sim"];
 
 /// The crates of third parties whose types may appear in public signatures. An incompatible upgrade
 /// of one of them is a breaking change of quorate.
@@ -154,13 +154,13 @@ fn promised_list(workspace: &Workspace, docs: &Path, name: &str) -> Result<Strin
 fn unimportable_types(workspace: &Workspace, name: &str) -> BTreeSet<String> {
     let exports = workspace.exports(name);
     let mut importable = exports.clone();
-    if name != FACADE {
+    if name != MAIN_CRATE {
         // The other crates are parts, which users combine. A lower part must be usable without the
         // crates above it.
         let is_available = |other: &str| match other {
-            FACADE => FACADE_COMPANIONS.contains(&name),
+            MAIN_CRATE => COMPANION_CRATES.contains(&name),
             "quorate_service" => false,
-            _ => !FACADE_COMPANIONS.contains(&other),
+            _ => !COMPANION_CRATES.contains(&other),
         };
         let parts = workspace.0.iter().filter(|(other, it)| !it.is_internal && is_available(other));
         importable.extend(parts.flat_map(|(part, _)| workspace.exports(part)));

@@ -12,7 +12,7 @@ fn krate(name: &str, exported: &[u64], mut index: Value, mut paths: Value) -> (S
     (name.to_owned(), Crate::new(json, name == "quorate_node").unwrap())
 }
 
-/// The problems of a facade with a method `Spec::clock` that returns the type `Clock` of the crate
+/// The problems of `quorate` with a method `Spec::clock` that returns the type `Clock` of the crate
 /// `origin`.
 fn problems(origin: &str, is_exported: bool) -> Vec<String> {
     let clock = json!({ "resolved_path": { "path": "Clock", "id": 5 } });
@@ -23,16 +23,16 @@ fn problems(origin: &str, is_exported: bool) -> Vec<String> {
         "4": { "crate_id": 0, "inner": { "use": { "id": 5 } } },
     });
     let paths = json!({
-        "1": { "crate_id": 0, "path": [FACADE, "Spec"] },
+        "1": { "crate_id": 0, "path": [MAIN_CRATE, "Spec"] },
         "5": { "crate_id": 1, "path": [origin, "Clock"] },
     });
-    let facade = krate(FACADE, if is_exported { &[1, 4] } else { &[1] }, index, paths);
+    let main_crate = krate(MAIN_CRATE, if is_exported { &[1, 4] } else { &[1] }, index, paths);
 
     let index = json!({ "1": { "crate_id": 0, "name": "Clock", "inner": { "struct": {} } } });
     let paths = json!({ "1": { "crate_id": 0, "path": ["quorate_node", "Clock"] } });
     let internal = krate("quorate_node", &[1], index, paths);
 
-    Vec::from_iter(unimportable_types(&Workspace([facade, internal].into()), FACADE))
+    Vec::from_iter(unimportable_types(&Workspace([main_crate, internal].into()), MAIN_CRATE))
 }
 
 #[test]

@@ -104,7 +104,7 @@ fn disable_huge_pages() {
 ///
 /// Returns the exit code: 0 for success, 1 for failure. Wrong usage ends the process with 2.
 ///
-/// `quorate` uses the allocator mimalloc. A `main` of your own has to set it itself.
+/// `quorate` uses the allocator mimalloc. A `main` of your own has to set the allocator itself.
 pub fn run(plugins: Plugins) -> ExitCode {
     #[cfg(target_os = "linux")]
     disable_huge_pages();
@@ -154,8 +154,8 @@ pub fn run(plugins: Plugins) -> ExitCode {
 /// Validates the contents of a controller's properties file as `quorate start` does, and returns
 /// the warnings. `file` is its name in the messages.
 ///
-/// It reads the keys, certificates and secrets that the file refers to, and resolves the host names
-/// in connection quotas. It opens no log directory and no listener.
+/// The check reads the keys, certificates and secrets that the file refers to, and resolves the
+/// host names in connection quotas, but opens no log directory and no listener.
 ///
 /// ```
 /// let error = quorate_cli::validate_config("c1.properties".as_ref(), b"node.id=one").unwrap_err();

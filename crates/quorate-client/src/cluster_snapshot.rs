@@ -85,8 +85,8 @@ impl ClusterSnapshot {
     /// Returns the reason if a partition is missing.
     ///
     /// # Errors
-    /// After [`MissingMetadata::Topic`] and [`MissingMetadata::Partition`] it may exist in a later
-    /// version.
+    /// After [`MissingMetadata::Topic`] and [`MissingMetadata::Partition`] the partition may appear
+    /// in a later version of the metadata.
     pub fn check_partition(&self, topic: &str, index: i32) -> Result<(), MissingMetadata> {
         if self.unauthorized_topics.contains(topic) {
             return Err(MissingMetadata::Rejected(ErrorCode::TopicAuthorizationFailed));

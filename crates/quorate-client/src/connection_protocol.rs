@@ -21,16 +21,17 @@ pub(crate) const FLEXIBLE_API_VERSIONS_VERSION: i16 = 3;
 
 /// The protocol of one connection, without I/O.
 ///
-/// 1. [`on_connected`](ConnectionProtocol::on_connected) requests the API versions of the server. A
-///    server that does not support our version of this request gets it again in its own. The
-///    request names the [expected cluster](ConnectionProtocol::with_cluster_id), if there is one.
+/// 1. [`on_connected`](ConnectionProtocol::on_connected) requests the API versions of the server.
+///    If the server does not support our version of this request, the request is resent in the
+///    server's version. The request names the
+///    [expected cluster](ConnectionProtocol::with_cluster_id), if there is one.
 /// 2. If there are credentials, the client logs in with SASL.
 /// 3. Then [`send`](ConnectionProtocol::send) encodes requests in the newest version that both
 ///    sides support.
 ///
 /// Pass each received frame to [`handle_frame`](ConnectionProtocol::handle_frame). Responses arrive
-/// in the order of the requests. After an error the connection has to be closed, except after one
-/// of `send`.
+/// in the order of the requests. After an error the connection has to be closed, unless the error
+/// came from `send`.
 #[derive(Debug)]
 pub struct ConnectionProtocol {
     client_id: String,
@@ -60,7 +61,7 @@ pub enum ProtocolEvent {
     /// The connection is ready for requests.
     Ready {
         /// After this time the login has to be renewed, because the SASL session is about to
-        /// expire. `None` if it does not expire.
+        /// expire. `None` if the session does not expire.
         renew_after: Option<Duration>,
     },
     /// The response to the oldest request.
@@ -97,7 +98,7 @@ pub enum ProtocolError {
     OtherCluster {
         /// The cluster of this client.
         expected: String,
-        /// The cluster of the server, unless it names that only after a login.
+        /// The cluster of the server, unless the server reveals its cluster id only after a login.
         found: Option<String>,
     },
     /// A response could not be decoded.
@@ -167,8 +168,8 @@ impl ConnectionProtocol {
     /// The frame of a request.
     ///
     /// # Errors
-    /// If there is no common version, or it cannot contain the request. The connection can still be
-    /// used.
+    /// If there is no common version, or that version cannot encode the request. The connection can
+    /// still be used.
     pub fn send<R: ApiRequest>(&mut self, request: &R) -> Result<Bytes, ProtocolError> {
         self.encode_in_common_version(request, false)
     }
@@ -265,8 +266,8 @@ impl ConnectionProtocol {
         self.log_in()
     }
 
-    /// Starts a login, if there are credentials. It follows the response to ApiVersions, and can be
-    /// repeated without pending requests to renew a session before it expires.
+    /// Starts a login, if there are credentials. The login follows the response to ApiVersions, and
+    /// can be repeated without pending requests to renew a session before it expires.
     ///
     /// # Errors
     /// If the server does not support SASL.

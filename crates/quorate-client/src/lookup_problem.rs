@@ -4,9 +4,9 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LookupProblem {
-    /// The lookup takes more than a second. The host may be well.
+    /// The lookup takes more than a second. The host itself may be healthy.
     Slow,
-    /// The lookup has ended without a response of a name server. The host may be well.
+    /// The lookup has ended without a response of a name server. The host itself may be healthy.
     Failed,
     /// A name server has responded that the host has no address.
     UnknownHost,

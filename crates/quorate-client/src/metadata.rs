@@ -58,6 +58,7 @@ pub struct LeaderIdAndEpoch {
 
 /// The metadata of a client. See the [crate's documentation](crate).
 #[derive(Debug)]
+#[doc(alias = "Metadata")]
 pub struct ClientMetadata {
     config: ClientMetadataConfig,
     rng: Rng,
@@ -98,7 +99,7 @@ impl ClientMetadata {
         }
     }
 
-    /// Records the use of a topic. The metadata of a new one is requested at once. Returns the
+    /// Records the use of a topic. The metadata of a new topic is requested at once. Returns the
     /// current version.
     pub fn add_topic(&mut self, now: MonoTime, topic: &str) -> UpdateVersion {
         if self.topics.add(now, topic) {
@@ -110,7 +111,7 @@ impl ClientMetadata {
     }
 
     /// Requests the metadata of all topics, as administrative clients and pattern subscriptions
-    /// need, or only that of the used ones.
+    /// need, or only the metadata of the topics in use.
     pub fn track_all_topics(&mut self, all: bool) {
         if all != self.topics.tracks_all() {
             self.topics.set_track_all(all);
@@ -215,9 +216,9 @@ impl ClientMetadata {
         }
     }
 
-    /// Handles a leader epoch from another source, for example the metadata of an offset. If it is
-    /// higher than the last seen one, an update is requested, and the leader is unknown until then.
-    /// Returns whether it is higher.
+    /// Handles a leader epoch from another source, for example the metadata of an offset. If the
+    /// epoch is higher than the last seen epoch, an update is requested, and the leader is unknown
+    /// until the update arrives. Returns whether the epoch is higher.
     pub fn on_leader_epoch(&mut self, topic: &str, partition: i32, epoch: LeaderEpoch) -> bool {
         let is_newer = self.epochs.raise_epoch(topic, partition, epoch);
         self.needs_full_update |= is_newer;
@@ -225,8 +226,8 @@ impl ClientMetadata {
     }
 
     /// Handles the current leader in a Produce or Fetch response, and the nodes in the same
-    /// response. Accepted if the epoch is newer, and the leader and the partition are known.
-    /// Returns whether it was accepted.
+    /// response. The leader is accepted if the epoch is newer, and the leader and the partition are
+    /// known. Returns whether the leader was accepted.
     pub fn on_current_leader(
         &mut self,
         topic: &str,

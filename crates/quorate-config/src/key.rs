@@ -50,7 +50,7 @@ pub struct ConfigKey {
     pub default: Option<&'static str>,
     /// The accepted values.
     pub(crate) validator: Validator,
-    /// Whether it is described only if it is set.
+    /// Whether the key is described only if it is set.
     pub is_internal: bool,
     /// The node settings that are its defaults, in order of precedence.
     pub synonyms: &'static [ConfigSynonym],
@@ -63,7 +63,7 @@ pub struct ConfigKey {
 /// How a key of nodes can be changed while they run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpdateMode {
-    /// Not at all: it is read from the properties file at the start.
+    /// Not at all: the value is read from the properties file at the start.
     ReadOnly,
     /// For one node, or for the whole cluster.
     ClusterWide,
@@ -76,7 +76,7 @@ pub enum UpdateMode {
 }
 
 impl ConfigKey {
-    /// A key of your own, without a default. It accepts all values of its type.
+    /// A key of your own, without a default. The key accepts all values of its type.
     ///
     /// ```
     /// use quorate_config::{ConfigKey, ConfigType, Validator};
@@ -116,7 +116,7 @@ impl ConfigKey {
         self.update_mode != UpdateMode::ReadOnly
     }
 
-    /// Whether it is a quota of nodes, which a properties file cannot have.
+    /// Whether the key is a quota of nodes, which a properties file cannot set.
     pub fn is_quota(&self) -> bool {
         self.update_mode == UpdateMode::Quota
     }

@@ -35,8 +35,8 @@ pub enum Scope {
     ClientMetrics,
     /// A broker or a controller.
     Node,
-    /// Keys that a node's properties file can have, and that Kafka's nodes do not define: those of
-    /// the authorizer, of older releases, and of quorate.
+    /// Keys that a node's properties file can have, and that Kafka's nodes do not define: the keys
+    /// of the authorizer, of older releases, and of quorate.
     File,
 }
 

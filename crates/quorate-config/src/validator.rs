@@ -34,7 +34,7 @@ pub enum ConfigType {
 pub enum Validator {
     /// All values.
     Any,
-    /// Numbers not below this one.
+    /// Numbers that are at least this value.
     AtLeast(i64),
     /// Numbers between these two, both included.
     Between(i64, i64),

@@ -11,7 +11,7 @@ const LEADER_EVENTS_MAX: usize = 100;
 /// The changes between two images.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct DeltaEvents {
-    /// The events, those of brokers first.
+    /// The events, with the broker events first.
     pub events: Vec<KafkaEvent>,
     /// Unclean leader elections.
     pub unclean_elections: u64,

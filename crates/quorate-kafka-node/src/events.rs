@@ -1,6 +1,6 @@
 //! Events of controllers and brokers for operators: fencing, topics, leaders, logins.
 //!
-//! They are reported after the fact and need no reaction. Tools print them, and tests wait for
+//! Events are reported after the fact and need no reaction. Tools print them, and tests wait for
 //! them.
 //!
 //! A node does not report the changes of the metadata that were committed before it started. Its
@@ -27,28 +27,28 @@ pub enum KafkaEvent {
     BrokerRegistered {
         /// The broker.
         broker: NodeId,
-        /// Whether it is a worker.
+        /// Whether the broker is a worker.
         is_worker: bool,
-        /// Its new epoch.
+        /// The broker's new epoch.
         epoch: BrokerEpoch,
     },
     /// A broker was unfenced: it may lead partitions.
     BrokerUnfenced {
         /// The broker.
         broker: NodeId,
-        /// Whether it is a worker.
+        /// Whether the broker is a worker.
         is_worker: bool,
     },
     /// A broker was fenced: it leads no partitions.
     BrokerFenced {
         /// The broker.
         broker: NodeId,
-        /// Whether it is a worker.
+        /// Whether the broker is a worker.
         is_worker: bool,
-        /// Whether it is in a controlled shutdown.
+        /// Whether the broker is in a controlled shutdown.
         shutting_down: bool,
-        /// Why. The log does not have that, so only the controller that has fenced the broker knows
-        /// it.
+        /// Why the broker was fenced. The log does not record the reason, so only the controller
+        /// that has fenced the broker knows it.
         reason: Option<FenceReason>,
     },
     /// The controller keeps shards away from a worker.
@@ -60,9 +60,9 @@ pub enum KafkaEvent {
     },
     /// A shard gets no worker for now, because it kills its owners.
     ShardQuarantined {
-        /// Its topic.
+        /// The shard's topic.
         topic: String,
-        /// Its index.
+        /// The shard's index.
         shard: i32,
     },
     /// The ejection of a worker has ended.
@@ -74,21 +74,21 @@ pub enum KafkaEvent {
     BrokerRemoved {
         /// The broker.
         broker: NodeId,
-        /// Whether it is a worker.
+        /// Whether the broker is a worker.
         is_worker: bool,
     },
     /// A topic was created.
     TopicCreated {
-        /// Its name.
+        /// The topic's name.
         topic: String,
-        /// Its id.
+        /// The topic's id.
         id: TopicId,
         /// The number of its partitions.
         partitions: usize,
     },
     /// A topic was deleted.
     TopicDeleted {
-        /// Its name.
+        /// The topic's name.
         topic: String,
     },
     /// A partition has another leader.
@@ -134,7 +134,7 @@ pub enum KafkaEvent {
 pub struct PublishedMetadata {
     /// The metadata.
     pub image: MetadataImage,
-    /// The offset after the last record in it.
+    /// The offset after the last record in the image.
     pub end: Offset,
 }
 

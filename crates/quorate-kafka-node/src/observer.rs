@@ -1,7 +1,8 @@
 //! Follows the metadata log without a vote, and builds images from it.
 //!
 //! An [`ObserverNode`] fetches from the controllers, but accepts no connections and does not
-//! register. A [`BrokerNode`](crate::broker::BrokerNode) consists of one and the parts of a broker.
+//! register. A [`BrokerNode`](crate::broker::BrokerNode) consists of an observer and the parts of a
+//! broker.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -68,8 +69,9 @@ pub struct ObserverNode {
 }
 
 impl ObserverNode {
-    /// Creates an observer from its recovered state. Its first image has everything that the first
-    /// leader that it reaches has committed. That leader may have been replaced without knowing it.
+    /// Creates an observer from its recovered state. The first image contains everything committed
+    /// by the first leader that the observer reaches. That leader may have been replaced without
+    /// knowing it.
     ///
     /// # Errors
     /// If the recovered state does not fit the configuration.
@@ -113,8 +115,8 @@ impl ObserverNode {
         self.quorum.set_credentials(credentials, nonces);
     }
 
-    /// Sets the levels of the user's program that this node supports. It stops if the cluster is at
-    /// another level.
+    /// Sets the levels of the user's program that this node supports. The node stops if the cluster
+    /// is at another level.
     pub fn set_program_levels(&mut self, levels: ProgramLevels) {
         self.program_levels = levels;
     }

@@ -10,7 +10,7 @@ use quorate_types::{Address, Endpoint, ErrorCode, NodeId};
 
 use crate::error_text;
 
-/// A voter is silent after this time without a fetch. One that runs fetches at least twice a
+/// A voter is silent after this time without a fetch. A running voter fetches at least twice a
 /// second.
 pub const MIN_SILENCE: Duration = Duration::from_secs(3);
 

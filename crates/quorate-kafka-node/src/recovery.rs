@@ -125,8 +125,8 @@ pub fn raise_program_level(image: &mut MetadataImage, level: i16) -> Result<(), 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct RecoveryConflicts {
-    /// The names of topics that both have created. That of the replaced recovery stays. A running
-    /// broker of Kafka's deletes its replicas of the other.
+    /// The names of topics that both have created. The topic of the replaced recovery stays. A
+    /// running broker of Kafka's deletes its replicas of the other topic.
     pub topics: Vec<String>,
     /// The names of topics that the replaced recovery began with, and that the chosen source lacks
     /// but may never have deleted. They are not recovered, so Kafka's brokers delete their

@@ -149,7 +149,7 @@ pub fn read_previous_broker_epoch(vfs: &dyn Vfs, log_dirs: &[PathBuf]) -> Option
 /// about the last run.
 ///
 /// # Errors
-/// If the file cannot be deleted. One that cannot be read counts as missing.
+/// If the file cannot be deleted. A file that cannot be read counts as missing.
 pub fn take_previous_broker_epoch(
     vfs: &dyn Vfs,
     log_dir: &Path,

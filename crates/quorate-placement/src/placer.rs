@@ -11,8 +11,8 @@ use crate::topic::TopicDescriber;
 /// A policy that chooses the brokers of new partitions, and whose rules hold when replicas move
 /// later.
 ///
-/// A placer has no state, since another controller may become active between two calls. It need not
-/// use the random number generator.
+/// A placer has no state, since another controller may become active between two calls. A placer
+/// need not use the random number generator.
 pub trait ReplicaPlacer: Send + Sync {
     /// Chooses the replicas of `spec.partitions` new partitions of `topic` among `brokers`, which
     /// have distinct ids and are in no particular order. Returns the replicas of each partition,
@@ -37,16 +37,16 @@ pub trait ReplicaPlacer: Send + Sync {
     /// topic, which is the default.
     ///
     /// A controller refuses a manual assignment with a violation, and a reassignment that raises
-    /// the count. The planner never raises the count, and lowers it where it can. It moves one
-    /// replica at a time, so count each misplaced replica. For example, if three replicas are on
-    /// forbidden brokers, the first move should lower the count from 3 to 2.
+    /// the count. The planner never raises the count, and lowers it where it can. The planner moves
+    /// one replica at a time, so count each misplaced replica. For example, if three replicas are
+    /// on forbidden brokers, the first move should lower the count from 3 to 2.
     ///
     /// - Whether the result is `None` depends only on the topic. Callers may find out with an empty
     ///   list.
     /// - The count depends only on the topic's name and configuration, and on the ids, racks and
     ///   labels of the brokers. Otherwise a restart or a new topic would move replicas.
-    /// - [`place`](Self::place) obeys the rules. If that is impossible, it refuses, or it violates
-    ///   a rule that is only a preference. The planner repairs that later.
+    /// - [`place`](Self::place) obeys the rules. If that is impossible, `place` either refuses or
+    ///   violates a rule that is only a preference. The planner repairs the violation later.
     fn check_rules(
         &self,
         topic: &dyn TopicDescriber,
@@ -60,7 +60,7 @@ pub trait ReplicaPlacer: Send + Sync {
 /// The partitions to place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PlacementSpec {
-    /// The index of the first new partition, which is the number of existing ones.
+    /// The index of the first new partition, which is the number of existing partitions.
     pub start_partition: i32,
     /// The number of partitions; a negative number means 0.
     pub partitions: i32,
@@ -93,7 +93,7 @@ impl PlacementSpec {
     }
 
     /// Checks the result of a placer: each partition has the correct number of replicas, which are
-    /// on different `brokers`, and the first one is not fenced.
+    /// on different `brokers`, and the first replica is not fenced.
     ///
     /// # Errors
     /// The first violation.
@@ -152,7 +152,7 @@ pub struct UsableBroker {
     pub leader_count: usize,
     /// The broker's labels by name, such as `disk` = `ssd`.
     pub labels: Arc<BTreeMap<String, String>>,
-    /// The broker's capacity, relative to that of others: twice the weight asks for twice the
+    /// The broker's capacity, relative to other brokers: twice the weight asks for twice the
     /// replicas and leaders.
     pub weight: u32,
 }
@@ -199,8 +199,8 @@ impl UsableBroker {
     }
 }
 
-/// Why no placement is possible. Clients get the error `INVALID_REPLICATION_FACTOR` for all of
-/// them.
+/// Why no placement is possible. Clients receive the error `INVALID_REPLICATION_FACTOR` for every
+/// variant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlacementError {

@@ -24,8 +24,8 @@ pub struct RuleViolations {
     /// A sentence for the client about the first violation; empty if the rules hold.
     pub reason: String,
     /// Whether the planner also spreads the replicas over the racks of the brokers that the rules
-    /// allow. If not, the rules replace the planner's rule about racks. It must be the same for all
-    /// partitions of a topic.
+    /// allow. If not, the rules replace the planner's rule about racks. The value must be the same
+    /// for all partitions of a topic.
     pub keeps_rack_spread: bool,
     /// For each level of failure domains, such as regions and zones, the number of domains that
     /// have a replica. The planner lowers none of these numbers merely for a better balance.

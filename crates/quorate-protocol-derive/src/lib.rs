@@ -32,7 +32,7 @@
 //! | `until = 4` | the last version with the field |
 //! | `tag = 0` | a tagged field, which is omitted if it has its default value |
 //! | `nullable = 7` | the first version in which the `Option` may be null (default: all versions) |
-//! | `default = -1` | the default value (default: that of the type) |
+//! | `default = -1` | the default value (default: the type's default) |
 //! | `ignorable` | the value is dropped silently in versions without the field |
 //! | `non_flexible` | the field is encoded as in a version that is not flexible |
 //!

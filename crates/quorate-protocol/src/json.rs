@@ -1,8 +1,8 @@
 //! Records as JSON, in the same format as Kafka: the fields of a version in the order of the
 //! record.
 //!
-//! `#[derive(ToJson)]` implements it from the same attributes as the wire format. [`Versioned`]
-//! implements serde's `Serialize`.
+//! `#[derive(ToJson)]` implements this trait from the same attributes as the wire format.
+//! [`Versioned`] implements serde's `Serialize`.
 //!
 //! ```
 //! use quorate_protocol::json::Versioned;

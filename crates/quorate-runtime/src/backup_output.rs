@@ -44,8 +44,8 @@ struct Stream {
 }
 
 impl BackupOutput {
-    /// Opens a path; `-` is the standard output. For a named pipe it waits for the reader. No file
-    /// is changed.
+    /// Opens a path; `-` is the standard output. For a named pipe, the call waits for the reader.
+    /// No file is changed.
     ///
     /// # Errors
     /// If the path is a directory, a disk, a terminal or an open file with content, or cannot be
@@ -107,7 +107,7 @@ impl BackupOutput {
     }
 
     /// Begins a backup that starts with this snapshot, or else at offset 0. Dropping the writer
-    /// cancels it.
+    /// cancels the backup.
     ///
     /// # Errors
     /// As [`BackupWriter::create`].

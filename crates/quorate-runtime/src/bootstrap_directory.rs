@@ -66,7 +66,7 @@ pub struct BootstrapDirectory<'a> {
     pub kind: &'a str,
     /// The id of the cluster, if it is configured. The node then takes part in no other cluster.
     pub cluster_id: Option<&'a str>,
-    /// The node and its peers. They are the initial voters if all are empty.
+    /// The node and its peers. They are the initial voters if all their directories are empty.
     pub peers: BTreeMap<NodeId, Address>,
     /// What the node does if the directory is empty.
     pub mode: StartMode,
@@ -76,8 +76,8 @@ pub struct BootstrapDirectory<'a> {
 
 impl BootstrapDirectory<'_> {
     /// Opens and locks the directory, and formats it if necessary. Returns its files, and the
-    /// discovery of its cluster, which has ended if the directory belongs to one. `new_cluster_id`
-    /// names a cluster that this node bootstraps.
+    /// discovery of its cluster, which has ended if the directory already belongs to a cluster.
+    /// `new_cluster_id` names a cluster that this node bootstraps.
     ///
     /// # Errors
     /// If the directory cannot be used, or its content does not fit the mode and the peers.

@@ -23,8 +23,8 @@ use crate::tls::ServerTls;
 /// - Frames that are being received or sent may hold `max_bytes`; other requests than Produce count
 ///   twice. Above that, the streams that have held most for longest without progress fail.
 /// - A request above 8 KiB counts while it is handled, until its stream is used again or dropped.
-///   Produce requests may hold half of `max_bytes`; the fetches of followers, those of consumers,
-///   Metadata and all others a sixteenth each. Further ones wait.
+///   Produce requests may hold half of `max_bytes`. Follower fetches, consumer fetches, Metadata
+///   and all other requests may hold a sixteenth each. Further requests wait.
 pub struct StreamMemory {
     limit: Arc<MemoryLimit>,
     // A Produce waits for the next Fetch of the followers, and a forwarded request for the
@@ -121,8 +121,8 @@ impl FramedStream {
         self.can_replicate = can_replicate;
     }
 
-    /// The subject of the client's trusted certificate after the principal mapping, if it has
-    /// presented one.
+    /// The subject of the client's trusted certificate after the principal mapping, if the client
+    /// has presented a certificate.
     pub fn certificate_subject(&self) -> Option<&str> {
         self.certificate_subject.as_deref()
     }
@@ -132,8 +132,8 @@ impl FramedStream {
         &self.progress
     }
 
-    /// The next frame without its prefix, or `None` if the peer has closed the connection. It is
-    /// cancel safe.
+    /// The next frame without its prefix, or `None` if the peer has closed the connection. This
+    /// method is cancel safe.
     ///
     /// # Errors
     /// If the connection breaks; `InvalidData` if the frame is longer than `max_bytes`;

@@ -8,8 +8,8 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Limits {
-    /// The largest frame that is accepted, in bytes (Kafka: `socket.request.max.bytes`). It is
-    /// never more than half of [`max_memory_bytes`](Limits::max_memory_bytes).
+    /// The largest frame that is accepted, in bytes (Kafka: `socket.request.max.bytes`). The
+    /// effective limit is never more than half of [`max_memory_bytes`](Limits::max_memory_bytes).
     pub max_frame_bytes: usize,
     /// The largest frame that is accepted before the peer has authenticated, on listeners that
     /// require SASL (Kafka: `sasl.server.max.receive.size`, whose default of 512 KiB is meant for
@@ -18,19 +18,21 @@ pub struct Limits {
     /// Requests of one connection that may be in flight. A request is in flight until its response
     /// is written.
     pub max_in_flight_per_connection: usize,
-    /// Requests of all connections that may wait for the node's response, besides one of each
-    /// connection.
+    /// Requests of all connections that may wait for the node's response, in addition to one
+    /// request per connection.
     pub max_unanswered_requests: usize,
     /// About how many bytes all accepted connections may hold: requests until their responses are
-    /// written, and responses until the peers have read them. Above it, connections are closed.
+    /// written, and responses until the peers have read them. Above this limit, connections are
+    /// closed.
     ///
-    /// The node gets requests of about a fifth of this at a time, and holds them until it drops
-    /// their frames, also if their connections are closed. Further requests wait, except those of
-    /// Raft and heartbeats.
+    /// The node receives requests of about a fifth of this size at a time, and holds them until it
+    /// drops their frames, even if their connections are closed. Further requests wait, except Raft
+    /// requests and heartbeats.
     pub max_memory_bytes: usize,
     /// The expected size of the first responses of a connection, if any request may have a large
-    /// one. A request in flight then counts at least like the recent responses, so a connection
-    /// with large ones has fewer in flight. With `None` only the sizes of the requests count.
+    /// response. A request in flight then counts as at least the size of the recent responses, so a
+    /// connection with large responses has fewer requests in flight. With `None` only the sizes of
+    /// the requests count.
     pub initial_response_bytes: Option<usize>,
     /// How long connecting to another node may take, including TLS. The lookup of its host name
     /// does not count.
@@ -49,7 +51,8 @@ pub struct Limits {
     /// The quotas of accepted connections.
     pub quotas: ConnectionQuotaConfig,
     /// How many file descriptors of the process accepted connections may use, regardless of the
-    /// quotas. Each uses one, and the node needs others for its files and its outbound connections.
+    /// quotas. Each connection uses one descriptor, and the node needs further descriptors for its
+    /// files and its outbound connections.
     pub max_accepted_connections: usize,
 }
 
@@ -83,7 +86,8 @@ pub struct ConnectionQuotaConfig {
     pub max_creation_rate: u32,
     /// Connections from one IP address (Kafka: `max.connections.per.ip`).
     pub max_per_ip: usize,
-    /// The same for single addresses (Kafka: `max.connections.per.ip.overrides`).
+    /// Overrides of that limit for individual addresses (Kafka:
+    /// `max.connections.per.ip.overrides`).
     pub max_per_ip_overrides: BTreeMap<IpAddr, usize>,
     /// Further limits of single listeners, by listener name.
     pub listeners: BTreeMap<String, ListenerQuotas>,

@@ -24,9 +24,10 @@ impl LoadedCertificates {
         LoadedCertificates { listeners: Arc::new(Mutex::new(listeners)), outbound }
     }
 
-    /// The certificates that new connections use, also after a reload. It reads no file.
+    /// The certificates that new connections use, also after a reload. The call reads no file.
     ///
-    /// They are sorted, and no two have the same listener, store, subject and serial number.
+    /// The certificates are sorted, and no two have the same listener, store, subject and serial
+    /// number.
     pub fn current(&self) -> Vec<LoadedCertificate> {
         let mut all = self.outbound.as_ref().map(ClientTls::certificates).unwrap_or_default();
         for (name, tls) in self.listeners.lock().iter() {
@@ -52,8 +53,8 @@ impl LoadedCertificates {
     }
 
     /// Sets or clears the reason why changed stores are rejected. Every node that uses one of these
-    /// listeners' configurations reports it in its health and its metrics, so it must not contain a
-    /// secret.
+    /// listeners' configurations reports the reason in its health and its metrics, so the reason
+    /// must not contain a secret.
     pub fn set_reload_error(&self, error: Option<&str>) {
         for (_, tls) in self.listeners.lock().iter() {
             *tls.reload_error().lock() = error.map(str::to_owned);

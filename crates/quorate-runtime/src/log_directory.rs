@@ -22,7 +22,7 @@ pub struct LogDirectory {
     pub id: DirectoryId,
     /// The log.
     pub log: MetadataLog,
-    /// The state that was recovered from it.
+    /// The state that was recovered from the directory.
     pub recovered_state: RecoveredState,
 }
 
@@ -30,7 +30,7 @@ impl LogDirectory {
     /// Opens a log directory in this file system, which must belong to this node and cluster.
     ///
     /// # Errors
-    /// If it belongs to others, or cannot be read.
+    /// If the directory belongs to another node or cluster, or cannot be read.
     pub fn open(
         vfs: Arc<dyn Vfs>,
         path: &Path,

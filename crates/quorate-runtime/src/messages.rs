@@ -12,21 +12,22 @@ use crate::inbox::{EventLoopMessage, Inbox};
 
 /// A channel to a node that
 /// [`NodeHandle::start_with_messages`](crate::NodeHandle::start_with_messages) is going to start.
-/// It is unbounded: a sender that can produce many messages must wait for their results.
+/// The channel is unbounded: a sender that can produce many messages must wait for their results.
 pub fn message_channel<T>() -> (MessageSender<T>, MessageReceiver<T>) {
     let (inbox, messages) = Inbox::new();
     let sender = MessageSender { inbox: inbox.clone(), message: PhantomData };
     (sender, MessageReceiver { inbox, messages, message: PhantomData })
 }
 
-/// Sends messages to a node's [`MessageHandler::handle_message`], in order. It never blocks.
+/// Sends messages to a node's [`MessageHandler::handle_message`], in order. Sending never blocks.
 pub struct MessageSender<T> {
     inbox: Inbox,
     message: PhantomData<fn(T)>,
 }
 
 impl<T: Send + 'static> MessageSender<T> {
-    /// Sends a message. It is dropped if the node has stopped, or stops before it has handled it.
+    /// Sends a message. The message is dropped if the node has stopped, or stops before handling
+    /// the message.
     pub fn send(&self, message: T) {
         self.inbox.send_message(EventLoopMessage::Message(Box::new(message)));
     }

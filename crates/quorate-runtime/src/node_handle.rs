@@ -317,7 +317,7 @@ impl<M> NodeHandle<M> {
         })
     }
 
-    /// The address of the node's first listener. Without one it is `0.0.0.0:0`.
+    /// The address of the node's first listener. Without a listener, the address is `0.0.0.0:0`.
     pub fn address(&self) -> SocketAddr {
         self.address
     }

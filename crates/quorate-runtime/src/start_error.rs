@@ -31,7 +31,7 @@ pub enum StartError {
     /// A listener cannot be opened, for example because its port is in use.
     #[error("cannot listen on {address}: {error}")]
     Listen {
-        /// Its address.
+        /// The listener's address.
         address: Address,
         /// The cause.
         error: io::Error,
@@ -49,8 +49,7 @@ pub enum StartError {
         /// The id of the controllers.
         reported: String,
     },
-    /// A controller does not accept the node: it rejects its certificate or its login, or denies it
-    /// a permission.
+    /// A controller rejects the node's certificate or login, or denies the node a permission.
     #[error(transparent)]
     Rejected(Box<dyn Error + Send + Sync>),
     /// The node has stopped before its start was complete.
@@ -130,7 +129,7 @@ pub enum DirectoryError {
         /// The directory.
         directory: PathBuf,
     },
-    /// The directory was restored, but a node that joins gets the state from the others.
+    /// The directory was restored, but a node that joins gets the state from the other nodes.
     #[error(
         "{directory} was restored from a backup, so it cannot join a cluster. Restore only the initial voters, \
          and start them without StartMode::JoinOnly; empty this directory and join again"
@@ -161,7 +160,7 @@ pub enum DirectoryError {
         /// Why the file cannot be read.
         cause: String,
     },
-    /// The directory could be one of a new static quorum, or a new disk for a dynamic one.
+    /// The directory could belong to a new static quorum, or be a new disk for a dynamic quorum.
     #[error(
         "{directory} is formatted, but has neither a log nor initial voters, so the controller cannot tell whether \
          its cluster exists. Empty the directory, and the controller bootstraps or joins the cluster; or format it \
@@ -177,7 +176,7 @@ pub enum DirectoryError {
         /// The directory.
         directory: PathBuf,
     },
-    /// The directory has a metadata log, but another one is configured for that.
+    /// The directory has a metadata log, but another directory is configured for the metadata log.
     #[error(
         "{directory}/__cluster_metadata-0 contains a metadata log, but the metadata log directory is {configured}; \
          set metadata.log.dir={directory}, or move the log away if it is obsolete"

@@ -119,7 +119,7 @@ impl SaslConfig {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MechanismConfig {
-    /// The users of PLAIN with their passwords. Those of SCRAM are in the metadata.
+    /// The users of PLAIN with their passwords. SCRAM users are in the metadata.
     pub users: BTreeMap<String, Secret>,
     /// The lifetime of a session (`connections.max.reauth.ms`); `None` if sessions do not expire.
     pub session_lifetime: Option<Duration>,

@@ -120,8 +120,8 @@ fn reason_to_keep(earlier: &LogSource, new: &LogSource) -> Option<String> {
     (!is_restored).then(|| format!("it belongs to {before}, and {now} was not restored from it"))
 }
 
-/// Writes a backup from the directory of a node that is not running, for example of the only one
-/// that is left. It does not change the directory.
+/// Writes a backup from the directory of a node that is not running, for example of the only
+/// surviving node. The directory is not changed.
 ///
 /// The backup contains all records in the directory. The node may miss the last requests that were
 /// acknowledged, unless it led the service, and may have records of requests that were not
@@ -209,13 +209,13 @@ fn apply_records<S: StateMachine>(
 /// same backup, and then start them as always. Requests that were completed before the backup are
 /// remembered. An interrupted call can be repeated.
 ///
-/// Restore no others: nodes that [only join](crate::StartMode::JoinOnly) start with empty
-/// directories. If the peers are a single node, start it
+/// Do not restore any other node: nodes that [only join](crate::StartMode::JoinOnly) start with
+/// empty directories. If the peers are a single node, start it
 /// [standalone](crate::StartMode::Standalone).
 ///
-/// When all of them are running, they bootstrap a deployment with a new id. Stop the nodes of the
-/// service that the backup was taken from: they are rejected, but a majority of them would still
-/// serve clients.
+/// When all restored nodes are running, they bootstrap a deployment with a new id. Stop the nodes
+/// of the service that the backup was taken from: the new deployment rejects them, but a majority
+/// of them would still serve clients.
 ///
 /// # Errors
 /// If the directory is not empty, or the backup is damaged or belongs to another service.

@@ -50,9 +50,9 @@ pub enum RequestError {
     /// still do so.
     #[error("there was no response in time; the request may have taken effect, or may still do so")]
     OutcomeUnknown,
-    /// The request was not sent, because it has waited for half of its timeout behind others of the
-    /// same client, which sends 512 at a time. The service is too slow for them, or has no leader.
-    /// The request had no effect.
+    /// The request was not sent, because it has waited for half of its timeout behind other
+    /// requests of the same client, which sends 512 at a time. The service is too slow for this
+    /// load, or has no leader. The request had no effect.
     #[error(
         "the request was not sent, because too many earlier ones of this client still wait for the service; it had no \
          effect; submit fewer requests, and check that the service has a leader"
@@ -60,17 +60,17 @@ pub enum RequestError {
     Overloaded,
     /// The request, its records or its response are too large. The request had no effect.
     ///
-    /// A request may have 8 MiB, or [`StateMachine::MAX_REQUEST_BYTES`]. It may lead to 10,000
-    /// records, which may have 8 MiB together with the response, because the log stores that for
-    /// retries. The response to a request without records may have 30 MiB.
+    /// A request may have 8 MiB, or [`StateMachine::MAX_REQUEST_BYTES`]. A request may produce
+    /// 10,000 records, which may have 8 MiB together with the response, because the log stores the
+    /// response for retries. The response to a request without records may have 30 MiB.
     #[error(
         "the request had no effect because it exceeds a limit: 8 MiB for the request unless the service sets less, \
          10,000 records, 8 MiB for the records together with the response, 30 MiB for a response without records"
     )]
     TooLarge,
-    /// An earlier attempt with this id was completed, but the service has not kept its response: it
-    /// keeps 256 MiB of responses, and none above 1 MiB to a request without records. This attempt
-    /// had no effect.
+    /// An earlier attempt with this id was completed, but the service has not kept its response.
+    /// The service keeps 256 MiB of responses, but drops a response above 1 MiB if its request
+    /// produced no records. This attempt had no effect.
     #[error(
         "an earlier attempt of the request was completed, but its response is no longer known; read the state to \
          see its outcome"
@@ -80,14 +80,14 @@ pub enum RequestError {
     /// effect.
     #[error("the service failed on this request; the log of the leader has the reason")]
     Failed,
-    /// This node did not receive the latest changes in time. Read from another one.
+    /// This node did not receive the latest changes in time. Read from another node.
     #[error("this node did not receive the latest changes in time")]
     NodeBehind,
     /// The leader has rejected the change of the voters. The request had no effect.
     #[error("the leader has rejected the change: {0}")]
     Rejected(String),
-    /// The addresses belong to different deployments, or all belong to another one than this
-    /// client's. The text names them. The request had no effect.
+    /// The addresses belong to different deployments, or all belong to a deployment other than this
+    /// client's. The text names the deployments. The request had no effect.
     #[error("{0}")]
     WrongCluster(String),
     /// One side cannot read the messages of the other: they run different versions of the service.
@@ -95,11 +95,12 @@ pub enum RequestError {
     Incompatible(String),
 }
 
-/// A client of a service. It finds the leader, and retries requests whose outcome it does not know,
-/// which take effect only once. Clones share the connections.
+/// A client of a service. The client finds the leader, and retries requests whose outcome it does
+/// not know. A retried request takes effect only once. Clones share the connections.
 ///
-/// A client stays with one deployment: the one with [its cluster id](Self::with_cluster_id), or
-/// else the one that it finds first. Restored nodes are a new deployment, and need a new client.
+/// A client stays with one deployment: the deployment with [its cluster id](Self::with_cluster_id),
+/// or else the first deployment that it finds. Restored nodes are a new deployment, and need a new
+/// client.
 pub struct Client<S> {
     connections: Arc<ClientConnections>,
     timeout: Duration,
@@ -167,9 +168,9 @@ impl<S: StateMachine> Client<S> {
         self.connections.connector.cluster_id()
     }
 
-    /// Retries requests for this long: 30 s by default, and at most, because the service remembers
-    /// a request for a minute. A request tries every node within this time, also if some do not
-    /// respond.
+    /// Sets how long a request is retried. The default of 30 s is also the maximum, because the
+    /// service remembers a request for a minute. A request tries every node within this time, even
+    /// if some nodes do not respond.
     ///
     /// A large request or response may take longer while it moves at 16 KiB/s or more, unless the
     /// request was sent twice or has an [id of yours](Self::submit_with_id).
@@ -188,12 +189,13 @@ impl<S: StateMachine> Client<S> {
     }
 
     /// Submits a request with an id. If a request with this id has taken effect before, returns its
-    /// response and changes nothing. The service remembers the last 100,000 requests, and all of
-    /// the last minute.
+    /// response and changes nothing. The service remembers the last 100,000 requests, and all
+    /// requests of the last minute.
     ///
     /// # Errors
     /// See [`RequestError`]. After [`RequestError::OutcomeUnknown`] submit the request again with
-    /// the same id. Its timeout must end within a minute after the first submission began.
+    /// the same id. The timeout of the retry must end within a minute after the first submission
+    /// began.
     pub async fn submit_with_id(
         &self,
         id: ServiceRequestId,

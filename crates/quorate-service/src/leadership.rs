@@ -10,7 +10,7 @@ use tokio::sync::watch;
 /// seconds, and a process can be paused for any time right after it has asked. Meanwhile another
 /// node may lead. But an epoch has at most one leader, and a later leader has a larger epoch. So
 /// send the epoch with all outside work as a fencing token, and let the receiver reject an epoch
-/// below the largest that it has seen. The service itself can compare it with
+/// below the largest that it has seen. The service itself can compare the token with
 /// [`Changes::epoch`](crate::Changes::epoch).
 ///
 /// ```
@@ -58,8 +58,8 @@ impl Leadership {
         }
     }
 
-    /// Waits until the node does not lead in this epoch: it has resigned, leads in a later one, or
-    /// has stopped.
+    /// Waits until the node does not lead in this epoch: it has resigned, leads in a later epoch,
+    /// or has stopped.
     pub async fn lost(&self, epoch: Epoch) {
         // The error means that the node has stopped.
         let _ = self.0.clone().wait_for(|current| *current != Some(epoch)).await;

@@ -69,8 +69,8 @@ impl<S: StateMachine> CommittedVersion<S> {
 }
 
 /// One running node of a service, from [`ServiceSpec::start`](crate::ServiceSpec::start). Dropping
-/// it stops the node as a crash would, and blocks until its threads have ended;
-/// [`shutdown`](RunningService::shutdown) does not.
+/// this value stops the node as a crash would, and blocks until its threads have ended;
+/// [`shutdown`](RunningService::shutdown) stops the node cleanly, without blocking.
 pub struct RunningService<S: StateMachine> {
     pub(crate) node: NodeHandle,
     pub(crate) directory: PathBuf,
@@ -105,8 +105,8 @@ impl ConnectionSecurity {
 }
 
 impl<S: StateMachine> RunningService<S> {
-    /// Submits a request and waits until its records are committed. Any node accepts it and
-    /// forwards it to the leader.
+    /// Submits a request and waits until its records are committed. Any node accepts the request
+    /// and forwards it to the leader.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -154,13 +154,16 @@ impl<S: StateMachine> RunningService<S> {
     }
 
     /// Writes the state with every change that was acknowledged before into one file, which
-    /// [`restore`](crate::restore) reads. `-`, a named pipe or a device gets it as a stream.
+    /// [`restore`](crate::restore) reads. `-`, a named pipe or a device receives the backup as a
+    /// stream.
     ///
-    /// An earlier backup at this path is replaced once the new one is complete, and only if the log
-    /// of this deployment continues it, or this deployment was restored from it.
+    /// An earlier backup at this path is replaced once the new backup is complete, and only if the
+    /// log of this deployment continues the earlier backup, or this deployment was restored from
+    /// that backup.
     ///
     /// # Errors
-    /// [`BackupError::Read`] if the state cannot be read, and others if the file cannot be written.
+    /// [`BackupError::Read`] if the state cannot be read, and other variants if the file cannot be
+    /// written.
     pub async fn backup(&self, path: impl AsRef<Path>) -> Result<OffsetAndEpoch, BackupError> {
         let read =
             |committed: &CommittedVersion<S>| (committed.version.to_full_state(), committed.end);
@@ -172,30 +175,30 @@ impl<S: StateMachine> RunningService<S> {
         written.unwrap_or_else(|panic| Err(BackupError::Record(CodecError::new(panic))))
     }
 
-    /// The committed state that this node knows. It may be older than what others have
-    /// read, and does not change while the node is cut off from the leader.
+    /// The committed state that this node knows. The state may be older than what others have read,
+    /// and does not change while the node is cut off from the leader.
     ///
-    /// `None` after a start, until the node has heard from a leader and has applied what that had
-    /// committed. So it stays `None` while no majority of the nodes runs. It is `Some` once
-    /// [`read`](Self::read) has succeeded.
+    /// `None` after a start, until the node has heard from a leader and has applied the records
+    /// that the leader had committed. The result therefore stays `None` while no majority of the
+    /// nodes runs, and is `Some` once [`read`](Self::read) has succeeded.
     pub fn local_state(&self) -> Option<CommittedState<S::State>> {
         self.committed_state.borrow().state_if_caught_up()
     }
 
-    /// Follows the committed state of this node, from the first one that
+    /// Follows the committed state of this node, beginning with the first state that
     /// [`local_state`](Self::local_state) returns.
     pub fn watch(&self) -> Watch<S> {
         Watch(self.committed_state.clone())
     }
 
     /// Tells in which epoch this node leads, and waits for that to change. The answer can be stale;
-    /// see [`Leadership`]. It does not keep the node running.
+    /// see [`Leadership`]. The returned value does not keep the node running.
     pub fn leadership(&self) -> Leadership {
         self.leadership.clone()
     }
 
     /// Accepts [clients](Client) at this address, which accepts no requests of nodes. Without a
-    /// host, as in `:7001`, it listens on all interfaces, with IPv4 and IPv6.
+    /// host, as in `:7001`, the node listens on all interfaces, with IPv4 and IPv6.
     ///
     /// # Errors
     /// If the address cannot be used.
@@ -227,7 +230,7 @@ impl<S: StateMachine> RunningService<S> {
         self.shutdown().await.map_err(io::Error::other)
     }
 
-    /// Removes a node that will not return. Stop it first, or it joins again.
+    /// Removes a node that will not return. Stop the node first, or it joins again.
     ///
     /// # Errors
     /// [`RequestError::Rejected`] if the node is not a voter, or if no majority of the remaining

@@ -81,36 +81,37 @@ impl<S: StateMachine> ServiceSpec<S> {
     }
 
     /// Listens for the other nodes at this address, such as `10.0.0.7:7101`, `[::1]:7101`, or
-    /// `:7101` for all interfaces. They still connect to the address in [`Peers`], which may be
-    /// translated on its way.
+    /// `:7101` for all interfaces. The other nodes still connect to the address in [`Peers`], which
+    /// may be translated on its way.
     ///
-    /// By default a node listens on the port that it has in the peers. It uses all interfaces,
-    /// unless its host there is `localhost` or a loopback address.
+    /// By default a node listens on the port of its entry in the peers. The node uses all
+    /// interfaces, unless its host there is `localhost` or a loopback address.
     pub fn with_bind_address(self, address: &str) -> ServiceSpec<S> {
         ServiceSpec { bind_address: Some(address.to_owned()), ..self }
     }
 
     /// Serves `/livez`, `/readyz` and `/metrics` over HTTP at this address, such as `:9404`,
     /// without authentication. The listener opens before the node reads its files, and closes with
-    /// the node. It needs the feature `http`.
+    /// the node. This method needs the feature `http`.
     #[cfg(feature = "http")]
     pub fn with_http_address(self, address: &str) -> ServiceSpec<S> {
         ServiceSpec { http_address: Some(address.to_owned()), ..self }
     }
 
-    /// Uses TLS between the nodes and to clients. All nodes need it. It needs the feature `tls`.
+    /// Uses TLS between the nodes and to clients. Enable TLS on all nodes. This method needs the
+    /// feature `tls`.
     #[cfg(feature = "tls")]
     pub fn with_tls(self, tls: &crate::Tls) -> ServiceSpec<S> {
         ServiceSpec { security: tls.security.clone(), ..self }
     }
 
-    /// Starts the node on the current tokio runtime. It returns without waiting for the other
+    /// Starts the node on the current tokio runtime. The call returns without waiting for the other
     /// nodes.
     ///
-    /// A new service begins when all of them are running with empty directories. Later a majority
-    /// is enough. A node that has lost its files joins the service again. Until a node knows which
-    /// is the case, it waits and logs for whom. A service with a single node needs
-    /// [`StartMode::Standalone`].
+    /// A new service begins when all nodes are running with empty directories. Later a majority is
+    /// enough. A node that has lost its files joins the service again. Until a node knows whether
+    /// the service is new, it waits, and logs which nodes it is waiting for. A service with a
+    /// single node needs [`StartMode::Standalone`].
     ///
     /// # Errors
     /// If the peers do not contain this node, if the directory does not fit

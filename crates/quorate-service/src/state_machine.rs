@@ -43,28 +43,29 @@ pub trait StateMachine: Sized + Send + 'static {
     /// The response to a request, including the errors of the service.
     type Response: Serialize + DeserializeOwned + Send + 'static;
 
-    /// The largest encoded request that is decoded; 8 MiB by default, and at most. A larger one
-    /// fails with [`RequestError::TooLarge`](crate::RequestError::TooLarge).
+    /// The size limit of an encoded request. The default of 8 MiB is also the maximum. A larger
+    /// request is not decoded, and fails with
+    /// [`RequestError::TooLarge`](crate::RequestError::TooLarge).
     ///
-    /// The leader decodes one request at a time. That can take ten times its size, and a hundred
-    /// times with types like `serde_json::Value`. So set what your requests need, if you do not
-    /// trust all clients.
+    /// The leader decodes one request at a time. Decoding can use ten times the request's size in
+    /// memory, and a hundred times with types like `serde_json::Value`. If you do not trust all
+    /// clients, lower the limit to what your requests need.
     const MAX_REQUEST_BYTES: usize = client_request::MAX_REQUEST_BYTES;
 
     /// Applies a record. The result may depend on nothing but the state and the record.
     ///
-    /// It must have no other effect. It runs several times for a record: on every node, on several
-    /// copies of the state, and again after a restart. It also runs for records that are never
-    /// committed.
+    /// This function must have no side effects, because it runs several times for a record: on
+    /// every node, on several copies of the state, and again after a restart. The function also
+    /// runs for records that are never committed.
     fn apply(state: &mut Self::State, record: &Self::Record);
 
-    /// The records that lead from the empty state to `state`. Unlike those of a request, they may
-    /// have any size.
+    /// The records that lead from the empty state to `state`. Unlike the records of a request, they
+    /// may have any size.
     fn snapshot(state: Self::State) -> impl Iterator<Item = Self::Record> + Send + 'static;
 
-    /// Handles a request: pushes records, which are applied at once, and returns the response. It
-    /// is sent when a majority of the nodes has the records on disk. All records of a request are
-    /// committed together.
+    /// Handles a request: pushes records, which are applied at once, and returns the response. The
+    /// response is sent when a majority of the nodes has the records on disk. All records of a
+    /// request are committed together.
     ///
     /// A panic fails this request only, and its records are dropped.
     ///
@@ -76,7 +77,7 @@ pub trait StateMachine: Sized + Send + 'static {
         request: &Self::Request,
     ) -> Result<Self::Response, EarlyReturn>;
 
-    /// The interval of [`tick`](Self::tick). By default it is never called.
+    /// The interval of [`tick`](Self::tick). By default `tick` is never called.
     fn tick_interval(&self) -> Option<Duration> {
         None
     }
@@ -94,7 +95,8 @@ pub trait StateMachine: Sized + Send + 'static {
     /// Encodes requests, responses and records; as JSON by default.
     ///
     /// Clients and nodes need the same encoding. The log contains records in the encoding of
-    /// earlier versions, so do not change it for them ([`encode_record`](Self::encode_record)).
+    /// earlier versions, so do not change the encoding of records
+    /// ([`encode_record`](Self::encode_record)).
     ///
     /// ```
     /// use quorate_service::prelude::*;
@@ -176,8 +178,8 @@ pub trait StateMachine: Sized + Send + 'static {
     }
 
     /// The name of the service, which is written to its files. Nodes of another service are
-    /// rejected. By default it is the name of the type, so return the old name if you rename the
-    /// type.
+    /// rejected. By default the name is the name of the type, so return the old name if you rename
+    /// the type.
     fn name() -> &'static str {
         let full_name = std::any::type_name::<Self>();
         let path = full_name.split('<').next().unwrap_or(full_name);
@@ -210,14 +212,14 @@ impl<S: StateMachine> Changes<'_, S> {
         self.proposal.now_ms()
     }
 
-    /// The offset of the next record in the log: a number that is larger than all earlier ones,
+    /// The offset of the next record in the log: a number that is larger than all earlier offsets,
     /// which can serve as a fencing token.
     pub fn next_offset(&self) -> Offset {
         self.proposal.next_offset()
     }
 
     /// The epoch of this leader. A request that only the leader may make can carry the epoch of its
-    /// sender ([`Leadership`](crate::Leadership)), and be rejected if that is another one.
+    /// sender ([`Leadership`](crate::Leadership)), and be rejected if the two epochs differ.
     pub fn epoch(&self) -> Epoch {
         self.proposal.epoch()
     }

@@ -10,18 +10,18 @@ use crate::service::ConnectionSecurity;
 
 /// The TLS configuration of a node, for [`ServiceSpec::with_tls`](crate::ServiceSpec::with_tls).
 ///
-/// A node accepts connections of others only if they present a certificate of the authority for
-/// nodes. Everybody with such a certificate can read and change the log, so clients must not have
-/// one.
+/// A node accepts connections from other nodes only if they present a certificate of the authority
+/// for nodes. Everybody with such a certificate can read and change the log, so clients must not
+/// have such a certificate.
 pub struct Tls {
     key: KeyStore,
     pub(crate) security: ConnectionSecurity,
 }
 
 impl Tls {
-    /// The node presents the certificate in `key` to others and to clients. It must be valid for
-    /// the node's host name. `node_authority` has signed the certificates of all nodes. Both are
-    /// PEM texts; `key` contains a private key and its certificates.
+    /// The node presents the certificate in `key` to other nodes and to clients. The certificate
+    /// must be valid for the node's host name. `node_authority` has signed the certificates of all
+    /// nodes. Both are PEM texts; `key` contains a private key and its certificates.
     ///
     /// # Errors
     /// If a text cannot be read, or the key does not belong to the certificate.

@@ -6,7 +6,7 @@
 pub struct EventCounts {
     /// Events of the simulator.
     pub events: u64,
-    /// Those before the faults ended.
+    /// Events before the faults ended.
     pub events_before_recovery: u64,
     /// Processes that were killed or lost power.
     pub crashes: u64,
@@ -30,6 +30,6 @@ pub struct EventCounts {
     pub diverged_logs: u64,
     /// Brokers that were fenced as crashed, before their sessions had ended.
     pub crash_fencings: u64,
-    /// Those of them that were alive.
+    /// Brokers that were fenced as crashed although they were alive.
     pub wrong_crash_fencings: u64,
 }

@@ -20,7 +20,7 @@ use crate::violation::CheckResult;
 /// A fault at a chosen event. As text it is `EVENT:KIND`, such as `1200:late`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Interruption {
-    /// The number of events before it.
+    /// The number of events before the fault.
     pub event: u64,
     /// The fault.
     pub kind: InterruptionKind,
@@ -31,7 +31,7 @@ pub struct Interruption {
 pub enum InterruptionKind {
     /// The process that would handle the event is killed.
     Kill,
-    /// Its machine loses power.
+    /// The machine that would handle the event loses power.
     PowerLoss,
     /// The event is late, and so is everything that waits behind it: on the same link, the same
     /// disk or in the same process.

@@ -58,10 +58,10 @@ pub enum StorageError {
     FileChanged {
         /// The file.
         path: PathBuf,
-        /// What has happened to it, as a participle.
+        /// What has happened to the file, as a participle.
         change: &'static str,
     },
-    /// A batch is corrupt and valid ones follow it, which a crash cannot cause.
+    /// A batch is corrupt and valid batches follow it, which a crash cannot cause.
     #[error(
         "{} is corrupt at position {position} ({error}), and a valid batch follows {}, so this is not a \
          torn write; {}",
@@ -77,7 +77,7 @@ pub enum StorageError {
         path: PathBuf,
         /// The position of the corrupt batch.
         position: u64,
-        /// What is wrong with it.
+        /// What is wrong with the batch.
         error: BatchError,
         /// The position of the next valid batch, or `None` if it is in the next segment.
         next_valid: Option<u64>,
@@ -89,7 +89,7 @@ pub enum StorageError {
         path: PathBuf,
         /// The position of the batch.
         position: u64,
-        /// What is wrong with it.
+        /// What is wrong with the batch.
         error: BatchError,
     },
     /// There is a gap between two segments.
@@ -158,7 +158,7 @@ pub enum StorageError {
     InvalidSnapshot {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the snapshot.
         error: SnapshotError,
     },
     /// A snapshot file has no footer.
@@ -172,10 +172,10 @@ pub enum StorageError {
     InvalidBackup {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it, and what to do.
+        /// What is wrong with the file, and what to do.
         problem: &'static str,
     },
-    /// A new backup does not continue the one that it would replace.
+    /// A new backup does not continue the backup that it would replace.
     #[error(
         "{} is not replaced, because it may be the last good backup: {reason}. If the present state is the \
          right one, move the file away and repeat the backup",
@@ -192,19 +192,19 @@ pub enum StorageError {
     Parse {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         error: ParseError,
     },
     /// The directory is already formatted.
     #[error("{} exists: the directory is already formatted", .path.display())]
     AlreadyFormatted {
-        /// Its `meta.properties`.
+        /// The directory's `meta.properties`.
         path: PathBuf,
     },
     /// The directory is not formatted.
     #[error("{} is missing: format the directory first", .path.display())]
     NotFormatted {
-        /// Its `meta.properties`.
+        /// The directory's `meta.properties`.
         path: PathBuf,
     },
     /// The directory does not exist.
@@ -234,11 +234,11 @@ pub enum StorageError {
         .path.display()
     )]
     ForeignDirectory {
-        /// Its `meta.properties`.
+        /// The directory's `meta.properties`.
         path: PathBuf,
         /// The property that differs.
         property: &'static str,
-        /// Its value in the file.
+        /// The value in the file.
         found: String,
         /// The value that was expected.
         expected: String,
@@ -296,7 +296,7 @@ pub enum ParseError {
     Value {
         /// The property or field.
         field: &'static str,
-        /// Its value.
+        /// The invalid value.
         value: String,
     },
     /// The file was written by newer software.

@@ -14,8 +14,9 @@
 //! control records that Raft needs at startup. The caller is responsible for elections, the high
 //! watermark, threads and clocks, and decides what to append, when to sync and where to truncate.
 //!
-//! - [`MetadataLog`] writes a log. Other threads read it with a [`LogReader`] and delete old data
-//!   with a [`RetentionCleaner`]. [`RecoveredState`] is the state of the log when it was opened.
+//! - [`MetadataLog`] writes a log. Other threads read the log with a [`LogReader`] and delete old
+//!   data with a [`RetentionCleaner`]. [`RecoveredState`] is the state of the log when it was
+//!   opened.
 //! - [`LogFiles`] reads the files of any log, also while a node is running on them.
 //! - [`QuorumState`] and [`MetaProperties`] represent the files `quorum-state` and
 //!   `meta.properties`.

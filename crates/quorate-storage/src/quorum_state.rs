@@ -15,7 +15,7 @@ use crate::error::ParseError;
 pub struct QuorumState {
     /// The epoch.
     pub epoch: Epoch,
-    /// Its leader, if known.
+    /// The leader of that epoch, if known.
     pub leader: Option<NodeId>,
     /// The candidate that this node voted for in the epoch. Version 0 does not contain its
     /// directory.

@@ -22,8 +22,8 @@ pub struct RecoveredState {
     /// The first batches of the epochs in the latest snapshot and in the log.
     pub history: EpochHistory,
     /// The `KRaftVersion` and `Voters` records of the latest snapshot and of the log after it, by
-    /// offset. Those of a snapshot have the offset before its end, which is −1 for the initial
-    /// snapshot `0-0`.
+    /// offset. The records of a snapshot have the offset before its end, which is −1 for the
+    /// initial snapshot `0-0`.
     pub control: Vec<(Offset, ControlRecord)>,
     /// The snapshots in ascending order, including the initial one, `0-0`.
     pub snapshots: Vec<SnapshotInfo>,
@@ -59,8 +59,8 @@ pub enum RecoveredVote {
     NeverVoted,
     /// The content of `quorum-state`.
     Known(QuorumState),
-    /// The node may have voted, but the vote cannot be read. With this directory it must never vote
-    /// or lead again. It may follow leaders from epoch `min_epoch` on.
+    /// The node may have voted, but the vote cannot be read. With this directory, the node must
+    /// never vote or lead again, but may follow leaders from epoch `min_epoch` on.
     Lost {
         /// The file, `quorum-state`.
         path: PathBuf,
@@ -112,19 +112,19 @@ pub enum RepairNote {
     TornTail {
         /// The segment.
         path: PathBuf,
-        /// The position where it is truncated.
+        /// The position where the segment is truncated.
         position: u64,
         /// How many bytes are removed.
         bytes: u64,
-        /// What was wrong with them.
+        /// What was wrong with the removed bytes.
         found: BatchError,
     },
     /// The log has a gap or a corrupt batch before the end of a snapshot, for example after an
-    /// interrupted deletion. It starts after the damage from now on.
+    /// interrupted deletion. The log starts after the damage from now on.
     DamageBeforeSnapshot {
         /// The damaged segment, or the one after the gap.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the segment.
         found: BatchError,
         /// The snapshot.
         snapshot: OffsetAndEpoch,
@@ -155,8 +155,8 @@ pub enum RepairNote {
         /// The snapshot.
         snapshot: OffsetAndEpoch,
     },
-    /// The log ends before the offset of a producer snapshot, which was the log's end when it was
-    /// written.
+    /// The log ends before the offset of a producer snapshot, which was the log's end when the
+    /// producer snapshot was written.
     LostTail {
         /// The file.
         path: PathBuf,
@@ -169,7 +169,7 @@ pub enum RepairNote {
     InvalidSnapshot {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         problem: String,
     },
     /// A snapshot that ends before the log's start is removed.

@@ -38,16 +38,16 @@ impl Backoff {
         self.retry_at = now + self.next_delay();
     }
 
-    /// The same, with a delay that deviates by up to 20 %. Many clients that fail together then do
-    /// not retry together.
+    /// Like [`on_failure`](Self::on_failure), but with a delay that deviates by up to 20 %. Many
+    /// clients that fail together then do not retry together.
     pub fn on_failure_with_jitter(&mut self, now: MonoTime, rng: &mut Rng) {
         let percent = 100 - JITTER_PERCENT + rng.below(2 * JITTER_PERCENT + 1);
         let micros = u64::try_from(self.next_delay().as_micros()).unwrap_or(u64::MAX);
         self.retry_at = now + Duration::from_micros(micros.saturating_mul(percent) / 100);
     }
 
-    /// Forgets the failures, so the next one has the initial delay. A delay that has begun still
-    /// lasts.
+    /// Forgets the failures, so the next failure causes the initial delay. A delay that has begun
+    /// still lasts.
     pub fn on_success(&mut self) {
         self.failures = 0;
     }

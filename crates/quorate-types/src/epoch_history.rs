@@ -18,11 +18,11 @@ pub struct EpochStart {
     pub checksum: u32,
 }
 
-/// The starts of the latest epochs of a log, also of those whose records are deleted.
+/// The starts of the latest epochs of a log, including epochs whose records are deleted.
 ///
-/// Raft takes two records with the same offset and epoch for the same record. That is wrong after
-/// directories were formatted again or replaced by old copies, because the epochs are then used a
-/// second time. The checksums tell such logs apart.
+/// Raft treats two records with the same offset and epoch as the same record. That assumption is
+/// wrong after directories were formatted again or replaced by old copies, because the epochs are
+/// then used a second time. The checksums tell such logs apart.
 ///
 /// ```
 /// use quorate_types::{Epoch, EpochHistory, EpochStart, Offset};
@@ -57,7 +57,8 @@ impl EpochHistory {
         &self.recoveries
     }
 
-    /// Adds the next epoch of the log. Ignores an epoch that does not start after the last one.
+    /// Adds the next epoch of the log. Ignores an epoch that does not start after the last known
+    /// epoch.
     pub fn add_epoch(&mut self, start: EpochStart) {
         let is_later = |last: &EpochStart| start.epoch > last.epoch && start.offset > last.offset;
         if !self.starts.last().is_none_or(is_later) {
@@ -70,7 +71,7 @@ impl EpochHistory {
         self.starts.push(start);
     }
 
-    /// The log has got a batch of data records of that epoch.
+    /// Records that a batch of data records of this epoch was appended to the log.
     pub fn add_data_batch(&mut self, epoch: Epoch) {
         if let Some(last) = self.starts.last()
             && last.epoch == epoch
@@ -79,7 +80,7 @@ impl EpochHistory {
         }
     }
 
-    /// The log is truncated to `end`.
+    /// Records that the log was truncated to `end`.
     pub fn truncate(&mut self, end: Offset) {
         self.starts.retain(|start| start.offset < end);
         self.committed_end = self.committed_end.min(end);

@@ -100,7 +100,7 @@ named_uuid! {
     DirectoryId
 }
 named_uuid! {
-    /// The incarnation id of a broker's or controller's process. Each start has another one.
+    /// The incarnation id of a broker's or controller's process. Each start generates a new id.
     IncarnationId
 }
 

@@ -7,9 +7,9 @@ use crate::{NodeId, Offset, OffsetAndEpoch};
 /// A recovery after the loss of a majority: a snapshot with the state of a surviving log and new
 /// voters.
 ///
-/// The headers of that snapshot and of all later ones list it. So every node of the recovered
-/// quorum can tell the logs from before the recovery, and knows which of them the snapshot may
-/// replace.
+/// The headers of that snapshot and of all later snapshots list the recovery. Every node of the
+/// recovered quorum can therefore recognize the logs from before the recovery, and knows which of
+/// them the snapshot may replace.
 ///
 /// ```
 /// use quorate_types::{OffsetAndEpoch, RecoveryPoint};
@@ -34,8 +34,8 @@ pub struct RecoveryPoint {
     pub is_from_backup: bool,
     /// The voters of the lost quorum, as far as they are known.
     pub old_voters: Vec<NodeId>,
-    /// The logs of other recoveries that this one has replaced, each from its start to its known
-    /// end.
+    /// The logs of other recoveries that this recovery has replaced, each from its start to its
+    /// known end.
     pub replaced_logs: Vec<RangeInclusive<OffsetAndEpoch>>,
 }
 
@@ -49,9 +49,9 @@ impl RecoveryPoint {
             && (end.offset < self.start.offset || end.epoch < self.start.epoch)
     }
 
-    /// Whether a log from before this recovery is newer than the source, so that the snapshot would
-    /// take records from it. The records of a replaced log were considered when the snapshot was
-    /// written.
+    /// Whether a log from before this recovery is newer than the source, so that replacing the log
+    /// with the snapshot would lose records. The records of a replaced log were considered when the
+    /// snapshot was written.
     pub fn lacks_records_of(&self, end: OffsetAndEpoch) -> bool {
         let is_replaced = self.replaced_logs.iter().any(|log| log.contains(&end));
         self.is_after(end) && end > self.source && !is_replaced

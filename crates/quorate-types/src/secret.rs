@@ -7,8 +7,8 @@ use zeroize::Zeroizing;
 /// A password or a key. The debug output hides it, and its memory is overwritten when it is
 /// dropped.
 ///
-/// `==` is for comparing configurations. It takes longer the more characters match, so it must not
-/// check what a client has sent; `quorate-sasl` does that in constant time.
+/// `==` is for comparing configurations. The comparison takes longer the more characters match, so
+/// it must not check what a client has sent; `quorate-sasl` does that in constant time.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Zeroizing<String>);
 

@@ -14,7 +14,7 @@ impl SecurityProtocol {
     /// SASL over TLS.
     pub const SASL_SSL: SecurityProtocol = SecurityProtocol(3);
 
-    /// Whether this is one of the four that exist.
+    /// Whether this is one of the four protocols that Kafka defines.
     pub fn is_known(self) -> bool {
         (0..=3).contains(&self.0)
     }

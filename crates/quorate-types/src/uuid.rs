@@ -82,7 +82,7 @@ impl fmt::Debug for Uuid {
     }
 }
 
-/// The text is no uuid in Kafka's format.
+/// The text is not a uuid in Kafka's format.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is no uuid: 22 characters of A-Z, a-z, 0-9, '-' and '_' are wanted")]
 pub struct InvalidUuid {

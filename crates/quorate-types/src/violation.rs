@@ -13,8 +13,8 @@ pub struct Violation<P> {
     pub property: P,
     /// What is wrong.
     pub details: String,
-    /// The input that shows it, with its seed, in lines. It is empty if the input is always the
-    /// same.
+    /// The input that reproduces the violation, with its seed, as lines of text. Empty if the input
+    /// is always the same.
     pub case: String,
     /// Whether the suite failed because it had nothing to check, for example because the
     /// implementation refused every case. `details` then says how to change the suite.

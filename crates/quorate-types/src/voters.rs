@@ -96,7 +96,7 @@ impl fmt::Display for VersionRange {
 pub struct Voter {
     /// The directory of the voter; `None` in a static quorum.
     pub directory: Option<DirectoryId>,
-    /// The endpoints. The first is the one of the default controller listener.
+    /// The endpoints. The first endpoint belongs to the default controller listener.
     pub endpoints: Vec<Endpoint>,
     /// The supported `kraft.version`s.
     pub kraft_versions: VersionRange,
@@ -149,7 +149,7 @@ impl VoterSet {
         self.voters.is_empty()
     }
 
-    /// The number of voters in a majority; 1 for an empty set, which never has one.
+    /// The number of voters in a majority; 1 for an empty set, which never has a majority.
     pub fn majority(&self) -> usize {
         self.voters.len() / 2 + 1
     }

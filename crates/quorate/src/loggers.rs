@@ -19,19 +19,21 @@ pub const REQUESTS: &str = "quorate.requests";
 pub const CONNECTIONS: &str = "quorate.connections";
 /// Administrative requests, unless they are denied, and the moves of the balancer.
 pub const AUDIT: &str = "quorate.audit";
-/// The same for the requests to a user's manager, which can be frequent.
+/// Like [`AUDIT`], but for requests to a user's manager, which can be frequent.
 pub const MANAGER: &str = "quorate.manager";
-/// Denied requests. Kafka's logger for them has this name.
+/// Denied requests. Kafka uses the same logger name.
 pub const AUTHORIZER: &str = "kafka.authorizer.logger";
 
-/// The other events of a controller, such as warnings, and the events of a broker. In the binary it
-/// has the level of the root logger.
+/// The other events of a controller, such as warnings, and the events of a broker. In the binary
+/// this target inherits the level of the root logger.
 pub const EVENTS: &str = "quorate.events";
 
-/// The target of the audit lines of changes. Keep it enabled: [`AUDIT`] or [`MANAGER`] decides when
-/// the request ends whether it is logged, so a later change of a level erases no line.
+/// The target of the audit lines of changes. Keep this target enabled. Whether a request is logged
+/// depends on the level of [`AUDIT`] or [`MANAGER`] when the request ends, so a later change of
+/// that level cannot suppress the line.
 pub const CHANGES: &str = "quorate.audit.changes";
 
-/// The same for the lines of denials and failures; [`AUTHORIZER`] decides for denials. Any client
-/// can cause them, so do not let them displace the changes.
+/// Like [`CHANGES`], but for the audit lines of denials and failures. The level of [`AUTHORIZER`]
+/// decides whether a denial is logged. Any client can cause these lines, so do not let them
+/// displace the lines of changes.
 pub const REJECTIONS: &str = "quorate.audit.rejections";

@@ -81,10 +81,10 @@ impl<M: Manager> ManagerClient<M> {
     /// Sends a request to the active controller, and returns the response once the changes are
     /// committed.
     ///
-    /// The request is retried while controllers are down or elect a leader, for 30 s by default. So
-    /// the manager can get it more than once. When three leaders have each received the request and
-    /// never responded, for example because the manager blocks, the call ends early with
-    /// [`ClientError::OutcomeUnknown`].
+    /// The request is retried while controllers are down or elect a leader, for 30 s by default.
+    /// The manager can therefore receive the request more than once. When three leaders have each
+    /// received the request and never responded, for example because the manager blocks, the call
+    /// ends early with [`ClientError::OutcomeUnknown`].
     ///
     /// # Errors
     /// See [`ManagerCallError`].
@@ -137,11 +137,13 @@ impl<M> fmt::Debug for ManagerClient<M> {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ManagerCallError {
-    /// The manager or its controller has refused the request, or it could not be encoded. This
-    /// attempt has changed nothing; an earlier one whose response was lost may have.
+    /// The manager or its controller has refused the request, or the request could not be encoded.
+    /// This attempt has changed nothing, but an earlier attempt whose response was lost may have
+    /// taken effect.
     #[error("{0}")]
     Refused(ApiError),
-    /// Controllers responded, but none could handle the request in time. It may have taken effect.
+    /// Controllers responded, but none could handle the request in time. The request may have taken
+    /// effect.
     #[error(
         "no controller has handled the request within {timeout:?}, but it may have taken effect; the last \
          response was {error}"

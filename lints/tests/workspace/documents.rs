@@ -17,7 +17,6 @@ const SOURCE_ENDINGS: [&str; 7] = [".rs", ".py", ".md", ".toml", ".patch", ".yml
 const FOREIGN_NAMES: &[&str] = &[
     "AWS_READ_TIMEOUT",
     "ClassNotFoundException",
-    "Db::status",
     "ErrorsPerSec",
     "EventQueueProcessingTimeMs",
     "NoSuchAlgorithmException",
@@ -209,7 +208,7 @@ fn named_item(code: &str) -> Option<Vec<&str>> {
 /// must occur in the crate that the path begins with, and a member must be defined in a file that
 /// names its type.
 fn is_defined(segments: &[&str], sources: &[Source]) -> bool {
-    // The facade `quorate` re-exports all crates, so its items can be anywhere.
+    // `quorate` re-exports all crates, so its items can be anywhere.
     let (directory, segments) = match segments {
         [first, rest @ ..] if first.starts_with("quorate_") && !rest.is_empty() => {
             (format!("crates/{}/", first.replace('_', "-")), rest)

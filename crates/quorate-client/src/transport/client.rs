@@ -45,17 +45,17 @@ pub struct PartitionLeader {
 
 /// A client of a Kafka cluster.
 ///
-/// It connects to servers when they are needed, and again after a connection broke or its login
-/// expired. A request is sent only once, since the client cannot know whether it is safe to retry.
-/// Clones share connections and metadata.
+/// The client connects to servers when they are needed, and again after a connection broke or its
+/// login expired. A request is sent only once, since the client cannot know whether it is safe to
+/// retry. Clones share connections and metadata.
 ///
-/// A server that does not accept a connection delays the next one by at most 250 ms. A server that
-/// leaves a request unanswered is tried last afterwards, also if the caller has dropped that
-/// request.
+/// A server that does not accept a connection delays the attempt on the next server by at most
+/// 250 ms. A server that leaves a request unanswered is tried last afterwards, even if the caller
+/// has dropped that request.
 ///
-/// A client stays within [one cluster](ConnectionConfig::cluster_id). Unless it is given the id,
-/// its first connection asks all its servers for theirs, and waits up to half a second for silent
-/// ones.
+/// A client stays within [one cluster](ConnectionConfig::cluster_id). Unless the cluster id is
+/// configured, the client asks all its servers for their cluster ids when it first connects, and
+/// waits up to half a second for servers that do not respond.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<ClientInner>,
@@ -130,8 +130,8 @@ impl Client {
         })
     }
 
-    /// The id of the cluster: the expected one, or else the one that the servers have named. `None`
-    /// until they have.
+    /// The configured cluster id, or else the id that the servers have reported. `None` until the
+    /// id is known.
     pub fn cluster_id(&self) -> Option<&str> {
         self.shared.connector.cluster_id()
     }
@@ -174,8 +174,8 @@ impl Client {
         Ok(self.shared.metadata().snapshot().clone())
     }
 
-    /// Reports an error code in a response, such as `NOT_LEADER_OR_FOLLOWER`. If it means that the
-    /// metadata is outdated, [`leader`](Client::leader) requests it again.
+    /// Reports an error code in a response, such as `NOT_LEADER_OR_FOLLOWER`. If the error means
+    /// that the metadata is outdated, [`leader`](Client::leader) requests the metadata again.
     pub fn invalidate_metadata_on_error(&self, error: ErrorCode) {
         self.shared.metadata().request_update_on_error(error);
     }
@@ -260,15 +260,15 @@ impl Client {
     /// controllers, otherwise through a broker, which forwards it.
     ///
     /// The client remembers the active controller, and needs no other permission than the request
-    /// does. Without ALTER on the cluster it cannot ask for the active controller and tries its
-    /// servers in turn, so list all of them.
+    /// does. Without ALTER on the cluster, the client cannot ask for the active controller and
+    /// tries its servers in turn, so list all controllers.
     ///
-    /// A controller that becomes silent during the request is left when a probe has had no response
-    /// for two seconds. The request is sent to another one only if it has not been sent yet, or if
-    /// the response says that the receiver is not the active controller. If all say so, that
-    /// response is returned. A slow request to a live controller is never retried.
-    /// CreateDelegationToken and changes of the voters are not retried after any response, because
-    /// a leader that resigns may have begun them.
+    /// If a controller becomes silent during the request, the client gives up on that controller
+    /// when a probe has had no response for two seconds. The request is sent to another controller
+    /// only if it has not been sent yet, or if the response says that the receiver is not the
+    /// active controller. If all controllers say so, that response is returned. A slow request to a
+    /// live controller is never retried. CreateDelegationToken and changes of the voters are not
+    /// retried after any response, because a leader that resigns may have begun them.
     ///
     /// # Errors
     /// If there is no active controller, or no valid response in time.
@@ -305,16 +305,17 @@ impl Client {
         }
     }
 
-    /// An end of the metadata log that covers every change which was acknowledged before this call,
-    /// and the epoch of the leader that has committed it. The servers must be controllers, which
-    /// may be Kafka's.
+    /// Returns an end offset of the metadata log that covers every change which was acknowledged
+    /// before this call, and the epoch of the leader that has committed it. The servers must be
+    /// controllers, which may be Kafka's.
     ///
-    /// It waits for the leader's next commit, which takes up to half a second in an idle cluster,
-    /// so a leader that is cut off never passes. The client needs the permission to fetch the log.
+    /// The call waits for the leader's next commit, which takes up to half a second in an idle
+    /// cluster, so a leader that is cut off is never confirmed. The client needs the permission to
+    /// fetch the log.
     ///
     /// Controllers that were formatted or recovered separately are several quorums with one cluster
-    /// id. To notice that, it then waits for the other servers, for at most `wait_for_others`. Only
-    /// a silent or cut off one needs that time.
+    /// id. To detect this split brain, the call then waits for the other servers, for at most
+    /// `wait_for_others`. Only a server that is silent or cut off uses up that time.
     ///
     /// # Errors
     /// If no leader is confirmed within `request_timeout`, or all servers refuse this client.
@@ -335,10 +336,10 @@ impl Client {
         Box::pin(self.shared.confirm_leader(cluster_id, wait_for_others))
     }
 
-    /// Like [`send_to_controller`](Self::send_to_controller), for an idempotent request. It is
-    /// retried while there is no response, or one that `is_transient`, for at most
-    /// `request_timeout` in all. If the last attempt has a transient response, that is returned. A
-    /// transfer that [makes progress](super::TransferProgress) may end after that time.
+    /// Like [`send_to_controller`](Self::send_to_controller), for an idempotent request. The
+    /// request is retried while there is no response, or the response `is_transient`, for at most
+    /// `request_timeout` in total. If the last attempt has a transient response, that response is
+    /// returned. A transfer that [makes progress](super::TransferProgress) may end after that time.
     ///
     /// # Errors
     /// At once after a [permanent](ClientError::is_permanent) error, such as a failed login.

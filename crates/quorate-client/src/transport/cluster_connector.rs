@@ -59,7 +59,7 @@ struct Comparison {
 }
 
 impl ClusterConnector {
-    /// A connector for the cluster in `config`, or else for that of these servers.
+    /// A connector for the cluster in `config`, or else for the cluster of these servers.
     pub fn new(
         bootstrap_servers: impl IntoIterator<Item = Address>,
         config: ConnectionConfig,
@@ -180,7 +180,7 @@ impl ClusterConnector {
 /// Checks that servers belong to one cluster, given the cluster id that each server has reported.
 ///
 /// # Errors
-/// [`ClientError::SeveralClusters`] if they have not.
+/// [`ClientError::SeveralClusters`] if the ids differ.
 pub fn check_one_cluster(
     cluster_ids: impl IntoIterator<Item = (Address, String)>,
 ) -> Result<(), ClientError> {

@@ -35,7 +35,7 @@ type AbandonedResponse = (oneshot::Receiver<ResponseResult>, Instant, Duration);
 /// A connection to one broker or controller.
 ///
 /// Requests can be sent concurrently; the server responds to them in order. After a timeout or an
-/// invalid response the connection is closed, also if the caller has stopped waiting. Use a
+/// invalid response the connection is closed, even if the caller has stopped waiting. Use a
 /// [`Client`](super::Client) to find servers and to connect again.
 #[derive(Debug)]
 pub struct Connection {

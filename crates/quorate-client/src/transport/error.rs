@@ -32,8 +32,8 @@ pub enum ClientError {
         /// The server's message.
         reason: String,
     },
-    /// The server belongs to another cluster than the expected one, or than the one that this
-    /// client has used so far. No request was sent.
+    /// The server does not belong to the expected cluster, or to the cluster that this client has
+    /// used so far. No request was sent.
     #[error(
         "{server} belongs to {}, not to {expected:?}; correct the address or the cluster id, or start this client \
          again if its cluster was replaced",
@@ -44,12 +44,12 @@ pub enum ClientError {
         server: Address,
         /// The cluster of this client.
         expected: String,
-        /// The cluster of the server, unless it names that only after a login.
+        /// The cluster of the server, unless the server reveals its cluster id only after a login.
         found: Option<String>,
     },
     /// The addresses belong to different clusters, and the client has no
-    /// [cluster id](super::ConnectionConfig::cluster_id) that says which one is right. No request
-    /// was sent.
+    /// [cluster id](super::ConnectionConfig::cluster_id) that says which cluster is right. No
+    /// request was sent.
     #[error(
         "the addresses belong to different clusters: {}; correct the addresses, or give the id of the right cluster",
         clusters_text(.clusters)
@@ -118,7 +118,7 @@ pub enum ClientError {
     FetchRefused {
         /// The controller.
         server: Address,
-        /// Its error.
+        /// The error that the controller has returned.
         error: quorate_types::ErrorCode,
     },
     /// The controllers have no leader.
@@ -129,7 +129,7 @@ pub enum ClientError {
         /// The reason.
         reason: String,
     },
-    /// The time was over while the client looked for the active controller or waited for its
+    /// The timeout expired while the client looked for the active controller or waited for its
     /// response. The request may have taken effect.
     #[error(
         "no active controller has responded to {api} within {timeout:?} ({reason}); the request may have taken \

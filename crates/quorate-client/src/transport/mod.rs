@@ -40,12 +40,12 @@ pub use self::tcp::connect_tcp;
 pub struct ConnectionConfig {
     /// `client.id`: the name of this client in the logs and metrics of servers.
     pub client_id: String,
-    /// The cluster that the servers must belong to. A [`Client`] ignores the others. Without an id
-    /// it refuses addresses of different clusters, and stays with the cluster that it has found
-    /// first.
+    /// The cluster that the servers must belong to. A [`Client`] ignores the servers of other
+    /// clusters. Without an id, the client refuses addresses of different clusters, and stays with
+    /// the cluster that it has found first.
     ///
-    /// Kafka's own controllers name their cluster only to clients with Alter on it. Other clients
-    /// cannot check them.
+    /// Kafka's own controllers name their cluster only to clients with Alter on the cluster. Other
+    /// clients cannot verify the cluster id of these controllers.
     pub cluster_id: Option<String>,
     /// The TLS configuration, if the servers use TLS.
     #[cfg(feature = "tls")]

@@ -25,8 +25,8 @@ const CREDIT_MAX: Duration = Duration::from_secs(30);
 /// The progress of large messages on a connection, which postpones timeouts. Clones share their
 /// state.
 ///
-/// Every 16 KiB of a message earn a second of credit, up to 30 s. A [timeout](Self::timeout) whose
-/// time is over waits until the credit is used up, or until the transfer has been silent for the
+/// Every 16 KiB of a message earn a second of credit, up to 30 s. A [timeout](Self::timeout) that
+/// has expired waits until the credit is used up, or until the transfer has been silent for the
 /// length of the timeout. For example, with a timeout of 2 s, a response of 1 MiB may take a
 /// minute, but fails after a pause of 2 s.
 #[derive(Debug, Clone, Default)]
@@ -65,7 +65,7 @@ impl TransferProgress {
     /// makes progress.
     ///
     /// # Errors
-    /// If the time is over.
+    /// If the timeout expires.
     pub async fn timeout<F: Future>(
         &self,
         started_at: Instant,

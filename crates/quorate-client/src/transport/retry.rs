@@ -31,8 +31,8 @@ impl RetryPolicy {
         RetryPolicy { time_limit, max_backoff }
     }
 
-    /// Returns the first result that is not transient, or the last one. It does not interrupt an
-    /// attempt.
+    /// Returns the first result that is not transient, or the last result. A running attempt is
+    /// never interrupted.
     pub async fn run<F: Future>(
         self,
         mut attempt: impl FnMut() -> F,
@@ -51,7 +51,7 @@ impl RetryPolicy {
         }
     }
 
-    /// The same for programs without `async`.
+    /// Like [`run`](Self::run), but for programs without `async`.
     #[allow(clippy::disallowed_methods, reason = "the caller has chosen to block")]
     pub fn run_blocking<T>(
         self,

@@ -16,9 +16,9 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Opens a TCP connection to the first address of a host that accepts it, with IPv4 or IPv6.
 ///
-/// An address that does not respond delays the next one by 250 ms, so it does not use up the
-/// caller's timeout. This function has no timeout of its own. To keep a slow lookup out of your
-/// timeout, call [`Resolver::resolve`] first.
+/// An address that does not respond delays the attempt on the next address by 250 ms, so it does
+/// not use up the caller's timeout. This function has no timeout of its own. To keep a slow lookup
+/// out of your timeout, call [`Resolver::resolve`] first.
 ///
 /// # Errors
 /// If the host has no address, or all have failed. The error is `ConnectionRefused` if any address

@@ -5,19 +5,19 @@
 //! encoded request and the response, so it costs the event loop almost nothing.
 //! [`AuditEvent::entries`] decodes them; call it on another thread.
 //!
-//! Any client can send a huge request that is rejected, and its event must not displace others in a
-//! queue. So such a request, and one that is partly rejected, is decoded at once, in linear time.
-//! Its event keeps only the entries: those of all changes, and of the first [`MAX_KEPT_REJECTIONS`]
-//! denials and failures. A large request that is rejected as a whole is not decoded at all: it has
-//! one entry, for the cluster.
+//! Any client can send a huge request that is rejected, and its event must not displace other
+//! events in a queue. So such a request, and a request that is partly rejected, is decoded at once,
+//! in linear time. Its event keeps only the entries of all changes, and of the first
+//! [`MAX_KEPT_REJECTIONS`] denials and failures. A large request that is rejected as a whole is not
+//! decoded at all: it has one entry, for the cluster.
 //!
 //! There is no event for a request that only validates, unless it is denied, and none for a request
-//! that a controller rejects because it is not the active one. The client retries that at the
+//! that a controller rejects because it is not active. The client retries such a request at the
 //! active controller.
 //!
-//! A broker reports one event for each permission that it denies itself. It applies a
-//! [`RejectionLimiter`] first, and reports the number of the others as [`SuppressedLines`]. A
-//! controller leaves the limit to the receiver of its events.
+//! A broker reports one event for each permission that it denies itself. The broker applies a
+//! [`RejectionLimiter`] first, and reports the number of the suppressed events as
+//! [`SuppressedLines`]. A controller leaves the limit to the receiver of its events.
 //!
 //! Entries contain no secrets: no values of configurations, no credentials, no payloads of a
 //! manager, and no error messages, because those can quote a value.
@@ -50,15 +50,15 @@ use crate::controller::authorization::error_response;
 /// of its request.
 const NAME_BYTES_MAX: usize = 512;
 
-/// How many entries of denials a large request keeps, and how many of failures. The others are
-/// [counted](AuditEvent::omitted_denials).
+/// How many entries of denials a large request keeps, and how many of failures. Further denials and
+/// failures are [counted](AuditEvent::omitted_denials).
 pub const MAX_KEPT_REJECTIONS: usize = 100;
 
 /// A larger request is kept only if it can have many changes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
 /// Whether a controller audits all requests of this API. That includes every API that is neither
-/// listed here as a read nor reserved for nodes, so a new one cannot be forgotten.
+/// listed here as a read nor reserved for nodes, so a new API cannot be forgotten.
 pub fn is_administrative(api: ApiKey) -> bool {
     let is_between_nodes = required_cluster_operation(api) == Some(AclOperation::CLUSTER_ACTION);
     let is_read = matches!(
@@ -80,9 +80,9 @@ pub fn is_administrative(api: ApiKey) -> bool {
 /// The sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// Its principal.
+    /// The client's principal.
     pub principal: Principal,
-    /// Its IP address, in the form that ACLs use.
+    /// The client's IP address, in the form that ACLs use.
     pub host: String,
 }
 
@@ -425,7 +425,7 @@ impl AuditEvent {
         self.counts.changes() > 0
     }
 
-    /// Whether the request has changed the level of a logger, which may be that of the audit log.
+    /// Whether the request has changed the level of a logger, which may be the audit logger.
     pub fn has_changed_log_levels(&self) -> bool {
         self.has_changed_log_levels
     }
@@ -458,8 +458,8 @@ impl AuditEvent {
     }
 
     /// One entry for each resource that the request has changed or failed to change; several if the
-    /// details of a change are too long for one. This decodes the request, so do not call it on a
-    /// controller's event loop.
+    /// details of a change are too long for one entry. This decodes the request, so do not call it
+    /// on a controller's event loop.
     pub fn entries(&self) -> Vec<AuditEntry<'_>> {
         let items = self.items.clone().unwrap_or_else(|| self.list_items(usize::MAX).0);
         let entry = |item: Item| {
@@ -526,9 +526,9 @@ impl fmt::Display for AuditEvent {
 
 /// The result of a request for one resource.
 ///
-/// It is displayed as one line of `key=value`. A value with other characters than those of plain
-/// names is quoted and escaped, so a client can forge neither a field nor a line. Long names are
-/// cut.
+/// An entry is displayed as one line of `key=value`. A value with characters that do not occur in
+/// plain names is quoted and escaped, so a client can forge neither a field nor a line. Long names
+/// are cut.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditEntry<'a> {
     /// The request.
@@ -543,8 +543,8 @@ pub struct AuditEntry<'a> {
 }
 
 impl AuditEntry<'_> {
-    /// The keys and values of the line, in its order, without quotes. Those without a value are
-    /// left out.
+    /// The keys and values of the line, in its order, without quotes. Keys without a value are left
+    /// out.
     pub fn fields(&self) -> Vec<(&'static str, Cow<'_, str>)> {
         let event = self.event;
         let principal = |caller: &Caller| {

@@ -85,7 +85,10 @@ impl RejectionLimiter {
         self.lines.allows_line(now, key, max_lines)
     }
 
-    /// Counts rejections without entries. The lines of the same event come before.
+    /// Counts the denials or failures that an audit event has omitted from its entries, so that
+    /// they appear in the number of suppressed lines. First pass the entries of the same event to
+    /// [`allows_line`](Self::allows_line): counting omitted lines uses up the limit, which would
+    /// suppress those entries too.
     pub fn add_omitted_lines(
         &mut self,
         principal: &Principal,

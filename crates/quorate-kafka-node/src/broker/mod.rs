@@ -87,7 +87,7 @@ impl BrokerNode {
         BrokerNode::create(config, new_broker, recovered, rng, now)
     }
 
-    /// The same for a worker, whose driver has a
+    /// Creates the node of a worker, whose driver has a
     /// [`ShardRunner`](quorate_broker::shards::ShardRunner). The driver runs its
     /// [calls](BrokerNode::poll_shard_call), and sets a [waker](BrokerNode::set_waker).
     ///
@@ -178,8 +178,8 @@ impl BrokerNode {
         self.broker.set_waker(waker);
     }
 
-    /// The next job for the storage, unless one is running. Call it after [`drive`](Node::drive),
-    /// and run the job on another thread.
+    /// The next job for the storage, unless one is running. Call this method after
+    /// [`drive`](Node::drive), and run the job on another thread.
     pub fn poll_storage_job(&mut self) -> Option<StorageJob> {
         self.broker.poll_storage_job()
     }
@@ -205,7 +205,8 @@ impl BrokerNode {
         self.broker.on_shard_loads(loads);
     }
 
-    /// The error of the last registration that was reported as rejected, until one succeeds.
+    /// The error of the last registration that was reported as rejected, until a registration
+    /// succeeds.
     pub fn registration_error(&self) -> Option<ErrorCode> {
         self.registration_error
     }

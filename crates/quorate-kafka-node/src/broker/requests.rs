@@ -55,7 +55,8 @@ impl BrokerClients {
 }
 
 impl BrokerNode {
-    /// Sets the served APIs, the logins and the authorizer. Call it before the first input.
+    /// Sets the served APIs, the logins and the authorizer. Call this method before the first
+    /// input.
     pub fn set_router_config(&mut self, config: RouterConfig) {
         let features = self.broker.lifecycle().config().features.clone();
         let router = Arc::make_mut(&mut self.clients.router);
@@ -63,7 +64,7 @@ impl BrokerNode {
         router.config = Arc::new(config);
     }
 
-    /// Sets the credentials for controllers that require a login. Call it before the first
+    /// Sets the credentials for controllers that require a login. Call this method before the first
     /// [`drive`](quorate_node::io::Node::drive).
     pub fn set_credentials(&mut self, credentials: Credentials, mut nonces: Nonces) {
         self.forwarder.set_credentials(&credentials, nonces.fork());

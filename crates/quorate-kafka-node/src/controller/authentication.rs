@@ -17,8 +17,8 @@ use crate::events::KafkaEvent;
 /// The listeners of a controller and its own credentials.
 #[derive(Debug, Clone, Default)]
 pub struct SecurityConfig {
-    /// The listeners, in the order of their indexes in [`AcceptedPeer::listener_index`]. The
-    /// first is the one for other controllers. If there is none, the node has one listener without
+    /// The listeners, in the order of their indexes in [`AcceptedPeer::listener_index`]. The first
+    /// listener serves other controllers. If the list is empty, the node has one listener without
     /// authentication.
     pub listeners: Vec<ListenerConfig>,
     /// The credentials for connections to other controllers, if they require a login.

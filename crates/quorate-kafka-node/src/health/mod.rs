@@ -56,8 +56,8 @@ pub const CERTIFICATE_WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 3
 /// are counted.
 pub const MAX_EXAMPLES: usize = 20;
 
-/// The cause and the remedy for a controller whose requests get `CLUSTER_AUTHORIZATION_FAILED`. It
-/// has no names.
+/// The cause and the remedy for a controller whose requests get `CLUSTER_AUTHORIZATION_FAILED`. The
+/// text contains no names.
 pub const UNAUTHORIZED_HINT: &str = "its peers reject its principal; add the principal to super.users, or grant it ClusterAction on the cluster";
 
 const FENCED_CAUSES: &str = "it has stopped, is starting, or does not reach the active controller";
@@ -154,8 +154,8 @@ pub fn broker_problems(image: &MetadataImage) -> Vec<Problem> {
 /// The node's own certificates that have expired, or expire within `warning_period`, and stores
 /// that it rejects.
 ///
-/// Authorities are left out: an old one stays in the trust store during a rotation, and peers do
-/// not check its expiry.
+/// Authorities are left out: an old authority stays in the trust store during a rotation, and peers
+/// do not check its expiry.
 pub fn certificate_problems(
     node: NodeId,
     certificates: &CertificateStatus,

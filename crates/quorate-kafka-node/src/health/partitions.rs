@@ -33,15 +33,15 @@ fn parse_min_isr(value: &str) -> Option<usize> {
 pub struct PartitionExample {
     /// The name of its topic.
     pub topic: Arc<str>,
-    /// Its index.
+    /// The partition's index.
     pub index: i32,
-    /// Its leader.
+    /// The partition's leader.
     pub leader: Option<NodeId>,
-    /// Its replicas.
+    /// The partition's replicas.
     pub replicas: Vec<NodeId>,
-    /// Its in-sync replicas.
+    /// The partition's in-sync replicas.
     pub isr: Vec<NodeId>,
-    /// Its effective minimum ISR.
+    /// The partition's effective minimum ISR.
     pub min_isr: usize,
     /// For a shard of a single-owner topic: its phase, its worker and its last failure, in words.
     /// The failure is text from the worker, so it has to be escaped.
@@ -104,16 +104,17 @@ impl PartitionList {
     }
 }
 
-/// The partitions that need attention. Each is in one list.
+/// The partitions that need attention. Each partition is in one list.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartitionHealth {
-    /// Those without a leader.
+    /// Partitions without a leader.
     pub offline: PartitionList,
-    /// Those with a leader that refuses writes with `acks=all`.
+    /// Partitions with a leader that refuses writes with `acks=all`.
     pub below_min_isr: PartitionList,
-    /// Those that have their minimum ISR, but a replica outside the ISR. They are no problem.
+    /// Partitions that have their minimum ISR, but a replica outside the ISR. They do not count as
+    /// a problem.
     pub under_replicated: PartitionList,
-    /// Those of single-owner topics, which are in none of the other lists.
+    /// Partitions of single-owner topics, which are in none of the other lists.
     pub shards: ShardHealth,
 }
 

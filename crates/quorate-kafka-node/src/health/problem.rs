@@ -53,7 +53,7 @@ problem_kinds! {
     SlowLink = "slowLink",
     /// Too few live voters would remain.
     NoMajority = "noMajority",
-    /// Its peers do not hear from a voter.
+    /// A voter's peers do not hear from it.
     SilentVoter = "silentVoter",
     /// No controller of the cluster responds at an address.
     UnreachableAddress = "unreachableAddress",
@@ -101,8 +101,8 @@ problem_kinds! {
 }
 
 impl ProblemKind {
-    /// Whether requests fail or data is lost because of it. The other kinds only make the next
-    /// failure worse.
+    /// Whether requests fail or data is lost because of this kind of problem. The other kinds only
+    /// make the next failure worse.
     pub fn is_critical(self) -> bool {
         use ProblemKind::*;
         matches!(
@@ -125,16 +125,16 @@ impl ProblemKind {
 /// One thing that is wrong. It is displayed as a sentence of the summary and the detail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Its kind.
+    /// The kind of the problem.
     pub kind: ProblemKind,
-    /// The controller or broker that it is about.
+    /// The controller or broker that the problem concerns.
     pub node: Option<NodeId>,
     /// A sentence without the full stop. It contains ids and numbers, but no names of topics, hosts
     /// or principals.
     pub summary: String,
     /// Addresses, subjects and errors. They may come from the network, so they have to be escaped.
     pub detail: Option<String>,
-    /// The partitions that it is about.
+    /// The partitions that the problem concerns.
     pub partitions: PartitionList,
 }
 

@@ -22,8 +22,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_controller::__private::{NoOwner, OwnerCandidates, SuccessorSearch};
-use quorate_controller::shards::WorkerRank;
+use quorate_controller::__private::{NoOwner, OwnerCandidates, SuccessorSearch, WorkerRank};
 use quorate_metadata::shards::{EjectionCause, ShardPhase};
 use quorate_metadata::{Delta, MetadataImage, Partition, PartitionId, Topic};
 use quorate_types::{MonoTime, NodeId, TopicId};
@@ -134,20 +133,20 @@ pub struct OverdueShards {
     deletions: BTreeSet<TopicId>,
 }
 
-/// The shards that need attention. Each is in one list.
+/// The shards that need attention. Each shard is in one list.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShardHealth {
-    /// Those that no worker may own.
+    /// Shards that no worker may own.
     pub unowned: PartitionList,
-    /// Those whose last attempt has failed. The controller keeps trying.
+    /// Shards whose last attempt has failed. The controller keeps trying.
     pub failing: PartitionList,
-    /// Those that get no worker for now, because they kill their owners.
+    /// Shards that get no worker for now, because they kill their owners.
     pub quarantined: PartitionList,
-    /// Those that are not served for another reason: a call takes long, or the owner has no lease.
+    /// Shards that are not served for another reason: a call takes long, or the owner has no lease.
     pub unserved: PartitionList,
-    /// Those that are served, and have been preparing on another worker for long.
+    /// Shards that are served, and have been preparing on another worker for long.
     pub stuck: PartitionList,
-    /// Those that hold up the deletion of their topic.
+    /// Shards that hold up the deletion of their topic.
     pub undeleted: PartitionList,
 }
 

@@ -10,8 +10,8 @@ use quorate_types::{NodeId, VersionRange};
 const NAMED_MAX: usize = 5;
 
 /// Sentences about the versions of the user's program and of quorate; none if all nodes support the
-/// same levels, and the highest is finalized. They are no problems, because a rolling upgrade waits
-/// for a healthy cluster between its steps.
+/// same levels, and the highest is finalized. These notes do not count as problems, because a
+/// rolling upgrade waits for a healthy cluster between its steps.
 ///
 /// The `retired` controllers are left out, because they do not block an upgrade.
 pub fn version_notes(image: &MetadataImage, retired: &[NodeId]) -> Vec<String> {

@@ -73,7 +73,7 @@ impl KafkaMetrics {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ControllerMetrics {
-    /// Whether it is the active controller.
+    /// Whether this node is the active controller.
     pub is_active: bool,
     /// The registered brokers.
     pub brokers: Vec<BrokerRegistrationMetrics>,
@@ -89,16 +89,17 @@ pub struct ControllerMetrics {
     /// deleted.
     pub leaderless_partition_count: usize,
     /// The number of partitions that have a leader and fewer in-sync replicas than their minimum
-    /// ISR. Counting them takes a pass over all partitions, so a node leaves it `None`; the HTTP
-    /// listener adds it.
+    /// ISR. Counting them takes a pass over all partitions, so a node leaves this field `None`; the
+    /// HTTP listener fills it in.
     pub under_min_isr_partition_count: Option<usize>,
-    /// The number of shards that are not served, apart from short handovers. The HTTP listener adds
-    /// it in the same way.
+    /// The number of shards that are not served, apart from short handovers. The HTTP listener
+    /// fills in this field too.
     pub unserved_shard_count: Option<usize>,
-    /// The number of those that are quarantined. The HTTP listener adds it in the same way.
+    /// The number of unserved shards that are quarantined. The HTTP listener fills in this field
+    /// too.
     pub quarantined_shard_count: Option<usize>,
-    /// The number of shards whose `prepare` or deletion takes too long. The HTTP listener adds it
-    /// in the same way.
+    /// The number of shards whose `prepare` or deletion takes too long. The HTTP listener fills in
+    /// this field too.
     pub stuck_shard_count: Option<usize>,
     /// The phases and deletions that take too long, for
     /// [`PartitionHealth::scan`](crate::health::PartitionHealth::scan).
@@ -108,7 +109,7 @@ pub struct ControllerMetrics {
     pub preferred_replica_imbalance_count: usize,
     /// The number of brokers and workers that are marked for a drain.
     pub draining_broker_count: usize,
-    /// The number of those that are demoted.
+    /// The number of brokers and workers that are demoted.
     pub demoted_broker_count: usize,
     /// Whether the balancer is paused.
     pub is_balancer_paused: bool,
@@ -179,18 +180,18 @@ pub struct BrokerRegistrationMetrics {
     pub state: BrokerRegistrationState,
     /// The time since its last heartbeat, at most a session timeout; only on the active controller.
     pub since_heartbeat: Option<Duration>,
-    /// Why it is ejected, if it is a worker that is.
+    /// Why the worker is ejected; `None` unless the node is an ejected worker.
     pub ejection: Option<EjectionCause>,
 }
 
 /// The state of a broker's registration, with Kafka's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrokerRegistrationState {
-    /// It is fenced.
+    /// The broker is fenced.
     Fenced = 10,
-    /// It is in controlled shutdown.
+    /// The broker is in controlled shutdown.
     ControlledShutdown = 20,
-    /// It is unfenced.
+    /// The broker is unfenced.
     Active = 30,
 }
 

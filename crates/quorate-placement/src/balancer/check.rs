@@ -10,13 +10,15 @@ use super::{BrokerAvailability, BrokerView, ClusterView, Move, MoveLimits, Shard
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidMove {
-    /// The view has no such shard or partition, or `from` does not have it, or `to` has it already.
+    /// The view has no such shard or partition, `from` is not its owner or leader, or `to` already
+    /// is.
     #[error("it does not lead from the present owner or leader to another one")]
     WrongSource,
-    /// A move of it is in flight or in the same plan, or the shard is not movable.
+    /// Another move of the shard or partition is in flight or in the same plan, or the shard is not
+    /// movable.
     #[error("it is moving already, or must not move now")]
     NotMovable,
-    /// The target is not active, or is no worker although it gets a shard.
+    /// The target is not active, or would receive a shard but is not a worker.
     #[error("the target is not an active worker or broker")]
     WrongTarget,
     /// The target would exceed its [limit](BrokerView::max_shards).
@@ -36,8 +38,8 @@ pub enum InvalidMove {
     OverLimit,
 }
 
-/// Checks the moves of one plan, in their order. A balancer can use it too, to propose only allowed
-/// moves.
+/// Checks the moves of one plan, in their order. A balancer can use the checker too, to propose
+/// only allowed moves.
 pub struct MoveChecker<'a> {
     view: &'a ClusterView<'a>,
     limits: MoveLimits,
@@ -72,11 +74,11 @@ impl<'a> MoveChecker<'a> {
         checker
     }
 
-    /// Checks a move, and counts it against the limits if it is allowed. It calls the placer, which
-    /// may panic.
+    /// Checks a move, and counts it against the limits if it is allowed. The check calls the
+    /// placer, which may panic.
     ///
     /// # Errors
-    /// Why the move is not allowed. It is then not counted.
+    /// Why the move is not allowed. A rejected move is not counted.
     pub fn admit(&mut self, next: &Move) -> Result<(), InvalidMove> {
         let topic = *self.topics.get(&next.topic).ok_or(InvalidMove::WrongSource)?;
         if self.admitted.contains(&(next.topic, next.partition)) {

@@ -11,18 +11,18 @@ use super::{
 use crate::placer::UsableBroker;
 use crate::rebalance::Weighted;
 
-/// The balancer of a controller that is given no other one.
+/// The balancer that a controller uses unless you supply your own.
 ///
-/// It moves shards with the planner of [`rebalance`](crate::rebalance), for two reasons:
-/// 1. The shard violates a rule, and would do so less on another worker.
+/// The balancer moves shards with the planner of [`rebalance`](crate::rebalance), for two reasons:
+/// 1. The shard violates a rule, and would cause fewer violations on another worker.
 /// 2. The load of a worker, divided by its weight, is more than 10 % off the mean of the workers
 ///    that may own the same topic. Shards then move until the loads differ by at most 4 %, or no
-///    shard is small enough to help. A shard without a reported load counts as a typical one, so
+///    shard is small enough to help. A shard without a reported load counts as a typical shard, so
 ///    shards are balanced by count if no load is known. An idle shard counts as a tenth of a
-///    typical one, and at least as 1. A huge shard gets a worker to itself, and the others are
-///    balanced.
+///    typical shard, and at least as 1. A huge shard gets a worker to itself, and the other workers
+///    are balanced.
 ///
-/// It moves the leaders of replicated partitions within their ISR, for two reasons:
+/// The balancer moves the leaders of replicated partitions within their ISR, for two reasons:
 /// 1. The leader is draining or demoted.
 /// 2. The preferred leader has been in sync for the
 ///    [`leader_return_delay`](ClusterView::leader_return_delay).

@@ -3,12 +3,12 @@
 //!
 //! A controller works in rounds:
 //! 1. It describes the cluster in a [`ClusterView`].
-//! 2. A [`Balancer`] returns the next moves. [`DefaultBalancer`] does so unless the user supplies
-//!    another one.
+//! 2. A [`Balancer`] returns the next moves. [`DefaultBalancer`] is used unless the user supplies
+//!    another balancer.
 //! 3. A [`MoveChecker`] drops the moves that are not allowed, and the controller starts the others.
 //!
-//! These moves cost a record each. Replicas cost their bytes, so only
-//! [`rebalance`](crate::rebalance) moves them.
+//! Each of these moves only writes a metadata record. Moving a replica copies its data, so only
+//! [`rebalance`](crate::rebalance) moves replicas.
 
 mod check;
 #[cfg(feature = "conformance")]
@@ -47,9 +47,9 @@ pub trait Balancer: Send + Sync {
 pub struct BalancerPlan {
     /// The moves to start now.
     pub moves: Vec<Move>,
-    /// Whether the balancer has begun to even out the load, and has not finished. The next view has
-    /// it as [`ClusterView::is_balancing`], so that a balancer can start and stop at different
-    /// thresholds.
+    /// Whether the balancer has begun to even out the load, and has not finished. The next view
+    /// returns this flag as [`ClusterView::is_balancing`], so that a balancer can start and stop at
+    /// different thresholds.
     pub is_balancing: bool,
     /// Sentences for an operator about what the balancer leaves undone, and why. Empty if nothing
     /// is left.
@@ -70,7 +70,8 @@ pub struct Move {
     pub topic: TopicId,
     /// The index of the shard or partition.
     pub partition: i32,
-    /// The present owner or leader. A move is dropped if that has changed since the view.
+    /// The present owner or leader. A move is dropped if the owner or leader has changed since the
+    /// view.
     pub from: NodeId,
     /// The new owner or leader.
     pub to: NodeId,
@@ -107,11 +108,12 @@ impl MoveReason {
 /// How much may move at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MoveLimits {
-    /// The most shards that move at a time, including those in flight.
+    /// The maximum number of shards that move at a time, including moves in flight.
     pub max_moves: usize,
-    /// The most shards that move to or from one worker at a time, including those in flight.
+    /// The maximum number of shards that move to or from one worker at a time, including moves in
+    /// flight.
     pub max_worker_moves: usize,
-    /// The most leaders of replicated partitions that move in one round.
+    /// The maximum number of leaders of replicated partitions that move in one round.
     pub max_leader_moves: usize,
 }
 

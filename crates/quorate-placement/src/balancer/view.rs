@@ -19,14 +19,14 @@ pub struct ClusterView<'a> {
     /// The placer whose [rules](ReplicaPlacer::check_rules) must hold.
     pub placer: &'a dyn ReplicaPlacer,
     /// [`BalancerPlan::is_balancing`](super::BalancerPlan::is_balancing) of the previous round;
-    /// false in the first one.
+    /// false in the first round.
     pub is_balancing: bool,
     /// Whether the controller is new and still waits for the first loads of some workers. Balancing
     /// by count would then undo the work of its predecessor.
     pub is_awaiting_loads: bool,
     /// How long a worker must have been active before it takes load from other active workers.
-    /// Until then it gets only shards that have to move, such as those of a worker that it
-    /// replaces.
+    /// Until then, the worker receives only shards that have to move, such as the shards of a
+    /// worker that it replaces.
     pub fill_delay: Duration,
     /// How long a broker must have been in sync before it gets its leaderships back. `None` if the
     /// balancer does not return leaders.
@@ -82,32 +82,35 @@ impl<'a> ClusterView<'a> {
 /// A broker or a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerView {
-    /// Its id, rack, labels and weight, as a placer sees them.
+    /// The broker's id, rack, labels and weight, as a placer sees them.
     pub broker: UsableBroker,
-    /// Whether it owns shards instead of replicas.
+    /// Whether the node is a worker, which owns shards instead of replicas.
     pub is_worker: bool,
-    /// Whether it may receive and keep work.
+    /// Whether the broker may receive and keep work.
     pub state: BrokerAvailability,
     /// How long a worker has been active, or a broker has been in sync, as far as the controller
     /// knows.
     pub in_sync_for: Duration,
-    /// The most shards that a worker may own and prepare at a time, if it has declared a limit.
+    /// The maximum number of shards that a worker may own and prepare at a time, if it has declared
+    /// a limit.
     pub max_shards: Option<usize>,
 }
 
-/// Whether a broker may receive and keep work. If several states apply, it has the last of them.
+/// Whether a broker may receive and keep work. If several states apply, the state that is listed
+/// last takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum BrokerAvailability {
-    /// It may receive shards and leaderships. No other state permits that.
+    /// The broker may receive shards and leaderships. No other state permits that.
     Active,
-    /// It keeps what it has.
+    /// The broker keeps its current work, but receives no new work.
     Cordoned,
-    /// It gives up its shards and leaderships.
+    /// The broker gives up its shards and leaderships.
     Demoted,
-    /// It gives up its shards and leaderships, because it is marked for a drain or is stopping.
+    /// The broker gives up its shards and leaderships, because it is marked for a drain or is
+    /// stopping.
     Draining,
-    /// It has no session. The controller replaces it without a balancer.
+    /// The broker has no session. The controller replaces the broker without a balancer.
     Fenced,
 }
 
@@ -123,7 +126,7 @@ impl BrokerAvailability {
 pub struct TopicView<'a> {
     /// The topic's id.
     pub id: TopicId,
-    /// Its name and configuration, for the rules.
+    /// The topic's name and configuration, for the rules.
     pub describer: &'a dyn TopicDescriber,
     /// The shards that have an owner, by ascending index.
     pub shards: Vec<ShardView>,
@@ -137,12 +140,12 @@ pub struct TopicView<'a> {
 pub struct ShardView {
     /// The shard's index.
     pub index: i32,
-    /// The worker that owns it.
+    /// The worker that owns the shard.
     pub owner: NodeId,
-    /// The worker that it is moving to, if a move is in flight.
+    /// The worker that the shard is moving to, if a move is in flight.
     pub target: Option<NodeId>,
-    /// Its load in thousandths of the application's unit, averaged over about a minute and across
-    /// its moves.
+    /// The shard's load in thousandths of the application's unit, averaged over about a minute and
+    /// across its moves.
     pub load: Option<u64>,
     /// Whether a move may start now. If not, the shard counts as load only.
     pub is_movable: bool,

@@ -1,7 +1,7 @@
 //! A conformance suite for placers.
 //!
 //! [`check`] tests a placer on 300 random clusters, and with thousands of partitions on clusters
-//! with even and uneven racks and loads. It names the first violated [`PlacerProperty`].
+//! with even and uneven racks and loads. The result names the first violated [`PlacerProperty`].
 //! [`placer_tests!`](crate::placer_tests) expands to one test for each property. A placer with
 //! other goals than an even distribution describes them with a [`PlacerSuite`].
 //!
@@ -148,7 +148,7 @@ impl PlacerSuite {
     /// The name and the effective configurations of the topics, for placers that depend on them.
     ///
     /// A `*` in the name stands for a number that differs for each topic, as in the default
-    /// `topic-*`. A placer that hashes the name needs one.
+    /// `topic-*`. A placer that hashes the name needs a `*`.
     #[must_use]
     pub fn topic(
         mut self,
@@ -160,7 +160,8 @@ impl PlacerSuite {
         self
     }
 
-    /// Gives brokers a label with one of these values. In random clusters, some brokers lack it.
+    /// Gives brokers a label with one of these values. In random clusters, some brokers lack the
+    /// label.
     ///
     /// Some clusters have brokers for each combination of labels and weights, so list few values.
     #[must_use]
@@ -179,8 +180,8 @@ impl PlacerSuite {
     }
 
     /// Adds a property of your own, which is reported as [`PlacerProperty::Custom`] with its name.
-    /// `check` gets each valid result for the random clusters, and returns what is wrong with it,
-    /// if anything. It may also panic.
+    /// `check` receives each valid result for the random clusters, and returns what is wrong with
+    /// the result, if anything. `check` may also panic.
     ///
     /// ```
     /// use quorate_placement::StripedPlacer;

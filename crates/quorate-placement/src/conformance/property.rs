@@ -9,7 +9,7 @@ use crate::placer::{InvalidPlacement, UsableBroker};
 /// A property of a placer, or of a balanced cluster.
 ///
 /// A controller and the planner rely on the properties up to [`PlacerProperty::Deterministic`]. The
-/// recommended ones hold for a good general placer, and
+/// recommended properties hold for a good general placer, and
 /// [`PlacerSuite::without`](super::PlacerSuite::without) switches each of them off.
 ///
 /// If a placer has [rules](crate::ReplicaPlacer::check_rules), the recommended properties apply as
@@ -22,8 +22,9 @@ use crate::placer::{InvalidPlacement, UsableBroker};
 pub enum PlacerProperty {
     /// Required: the placer does not panic.
     NoPanic,
-    /// Required: it returns the correct error if no placement is possible, and otherwise none. It
-    /// may always refuse with a reason instead, but not in all cases.
+    /// Required: the placer returns the correct error if no placement is possible, and no error
+    /// otherwise. The placer may instead refuse any single case with a reason, but must not refuse
+    /// every case.
     Errors,
     /// Required: the number of partitions and of their replicas is correct.
     Counts,
@@ -42,13 +43,13 @@ pub enum PlacerProperty {
     Deterministic,
     /// The properties that were added with [`PlacerSuite::property`](super::PlacerSuite::property).
     Custom,
-    /// Recommended: the placer refuses only if every placement violates its rules. Otherwise it has
-    /// a rule that it does not declare, and that the planner will break.
+    /// Recommended: the placer refuses only if every placement violates its rules. Otherwise the
+    /// placer has a rule that it does not declare, and that the planner will break.
     JustifiedRefusal,
-    /// Recommended: the replicas of a partition are distributed evenly among racks, as far as these
-    /// have brokers.
+    /// Recommended: the replicas of a partition are distributed evenly among racks, as far as the
+    /// racks have enough brokers.
     RackSpread,
-    /// Recommended: a fenced broker is used only if all unfenced ones of its rack are used.
+    /// Recommended: a fenced broker is used only if all unfenced brokers of its rack are used.
     UnfencedFirst,
     /// Recommended: the CPU time of a call does not grow quadratically with the brokers or with the
     /// partitions. A placer runs on Raft's thread, so a call of seconds deposes the leader. Sorting
@@ -56,8 +57,8 @@ pub enum PlacerProperty {
     LinearCost,
     /// Recommended: every rack has replicas, if there are many partitions.
     AllRacksUsed,
-    /// Recommended: of many partitions, each broker leads its share of those that it has replicas
-    /// of.
+    /// Recommended: with many partitions, each broker leads its share of the partitions that it has
+    /// replicas of.
     LeaderBalance,
     /// Recommended: each broker has its share of the replicas of many partitions.
     ReplicaBalance,
@@ -66,19 +67,19 @@ pub enum PlacerProperty {
     TopicBalance,
     /// Recommended: the partitions that a broker leads have their followers on all other brokers,
     /// as far as racks permit. With fixed followers, a few brokers get all the load of a failed
-    /// one.
+    /// broker.
     FollowerSpread,
     /// Recommended: a topic that grows by one partition at a time is distributed like a large
     /// topic.
     GrowthBalance,
-    /// Recommended: while a broker is fenced, each of the others leads its share of many
-    /// partitions. Brokers of equal weight also share the replicas equally.
+    /// Recommended: while a broker is fenced, each other broker leads its share of many partitions.
+    /// Brokers of equal weight also share the replicas equally.
     FencedLeaderBalance,
 }
 
 impl PlacerProperty {
-    /// All properties, in the order in which they are checked. The violation of a property often
-    /// causes that of a later one.
+    /// All properties, in the order in which they are checked. A placer that violates one property
+    /// often violates later properties as a result.
     pub const ALL: [PlacerProperty; 21] = [
         PlacerProperty::NoPanic,
         PlacerProperty::Errors,

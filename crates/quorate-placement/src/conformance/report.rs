@@ -45,20 +45,21 @@ pub struct PlacerReport {
     pub brokers: Vec<BrokerShare>,
     /// The worst effect of the failure of one broker; `None` if no leadership could move.
     pub broker_failure: Option<LeaderIncrease>,
-    /// The same for the failure of one rack. The brokers without a rack count as one rack.
+    /// The worst effect of the failure of one rack. The brokers without a rack count as one rack.
     pub rack_failure: Option<LeaderIncrease>,
     /// The number of different sets of replicas (*copysets*).
     pub replica_sets: usize,
     /// The probability, from 0 to 1, that a partition loses all its replicas if as many random
     /// brokers as there are replicas are lost at once (Cidon et al., "Copysets", USENIX ATC 2013).
     pub loss_probability: f64,
-    /// The mean CPU time of a call. It depends on the machine and the build, so assert nothing
-    /// about it.
+    /// The mean CPU time of a call. The time depends on the machine and the build, so assert
+    /// nothing about it.
     pub call_time: Duration,
 }
 
-/// What one broker has got, and its fair share. The fair shares follow the weights of the unfenced
-/// brokers that the placer's rules allow. They ignore racks, so they show what uneven racks cost.
+/// The replicas and leaderships that one broker has received, and its fair share. The fair shares
+/// follow the weights of the unfenced brokers that the placer's rules allow. The shares ignore
+/// racks, so they show what uneven racks cost.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct BrokerShare {
@@ -66,13 +67,13 @@ pub struct BrokerShare {
     pub id: NodeId,
     /// The broker's rack.
     pub rack: Option<Arc<str>>,
-    /// The number of its replicas, including the leaders.
+    /// The number of the broker's replicas, including the leaders.
     pub replicas: usize,
-    /// Its fair share of the replicas, which is at most one of each partition.
+    /// The broker's fair share of the replicas, which is at most one replica of each partition.
     pub fair_replicas: f64,
-    /// The number of partitions that it leads.
+    /// The number of partitions that the broker leads.
     pub leaders: usize,
-    /// Its fair share of the leaders.
+    /// The broker's fair share of the leaders.
     pub fair_leaders: f64,
 }
 
@@ -87,7 +88,7 @@ pub struct LeaderIncrease {
     pub broker: NodeId,
     /// The number of partitions that this broker has led before.
     pub before: usize,
-    /// The number of partitions that it takes over.
+    /// The number of partitions that the broker takes over.
     pub added: usize,
 }
 

@@ -27,12 +27,13 @@ const LISTED_MAX: usize = 10;
 /// | [`quorate.placement.spread`](Self::SPREAD_CONFIG) | `region:2,zone` | at most 2 replicas are in a region, and 1 in a zone |
 /// | [`quorate.placement.leaders`](Self::LEADERS_CONFIG) | `region=eu` | the preferred leader has these labels |
 ///
-/// Within the rules, it spreads the replicas of a partition evenly over the failure domains and
-/// then over the racks. Within those limits, brokers get replicas and leaders in proportion to
-/// their weights. A broker with weight 0 gets only those that no other broker can take.
+/// Within the rules, the placer spreads the replicas of a partition evenly over the failure domains
+/// and then over the racks. Within those limits, brokers get replicas and leaders in proportion to
+/// their weights. A broker with weight 0 receives only the replicas and leaderships that no other
+/// broker can take.
 ///
-/// If a topic has none of the configurations and all weights are equal, the result is that of
-/// [`StripedPlacer`].
+/// If a topic has none of the configurations and all weights are equal, the result is the same as
+/// with [`StripedPlacer`].
 ///
 /// ```
 /// use quorate_placement::{
@@ -64,8 +65,8 @@ impl LabelPlacer {
     /// unavailable, new partitions get another leader.
     pub const LEADERS_CONFIG: &'static str = "quorate.placement.leaders";
 
-    /// The name and the documentation of each topic configuration. They are strings, and an empty
-    /// one is not set.
+    /// The name and the documentation of each topic configuration. The values are strings, and an
+    /// empty value counts as unset.
     pub const CONFIGS: [(&'static str, &'static str); 3] = [
         (
             Self::POOL_CONFIG,
@@ -82,7 +83,7 @@ impl LabelPlacer {
         ),
     ];
 
-    /// Checks the syntax of a topic configuration. It accepts any value for a name that is not in
+    /// Checks the syntax of a topic configuration. Any value is accepted for a name that is not in
     /// [`Self::CONFIGS`].
     ///
     /// # Errors

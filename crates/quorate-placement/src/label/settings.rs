@@ -17,7 +17,7 @@ const LABELS_MAX: usize = 16;
 pub struct InvalidPlacementConfig {
     /// The configuration's name.
     pub name: &'static str,
-    /// Its value.
+    /// The invalid value.
     pub value: String,
     /// What is wrong, and the expected form.
     pub problem: String,

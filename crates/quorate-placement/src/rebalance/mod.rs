@@ -1,26 +1,26 @@
 //! Plans the moves of replicas that balance a cluster.
 //!
-//! [`rebalance`] returns new replicas for each partition. The result has the same
-//! properties as that of a placer, as far as the cluster permits:
+//! [`rebalance`] returns new replicas for each partition. The result has the same properties as a
+//! placer's result, as far as the cluster permits:
 //! 1. Replicas are only on the given brokers. Replicas on other brokers are moved first, so a
 //!    broker is drained by leaving it out.
-//! 2. No partition violates a placer's [rules](PlacementRules) more often than before, and it does
-//!    so less often if one move at a time can achieve that.
+//! 2. No partition violates a placer's [rules](PlacementRules) more often than before, and the
+//!    violations decrease where single moves can reduce them.
 //! 3. The replicas of a partition are distributed evenly among racks, unless a placer's rules
-//!    replace this one. A move for the balance never leaves a partition in fewer of the placer's
+//!    replace this rule. A move for the balance never leaves a partition in fewer of the placer's
 //!    [failure domains](crate::RuleViolations::domain_counts).
 //! 4. All brokers have the same number of replicas, or of bytes, for each unit of their weight.
 //!    Rules can divide a cluster into pools, each of which is then balanced by itself.
 //! 5. Likewise, all brokers are the preferred leader of the same number of partitions, or of bytes,
 //!    as far as they have replicas of them.
 //!
-//! Algorithm: while a broker has too much, the most loaded broker gives a replica to the least
-//! loaded broker that may have it. Then preferred leaders change within the replicas of their
-//! partitions, which moves no data. A plan ends when no move is left that improves the balance, so
-//! a second plan changes nothing.
+//! Algorithm: while a broker is overloaded, the most loaded broker gives a replica to the least
+//! loaded broker that may hold the replica. Then preferred leaders change within the replicas of
+//! their partitions, which moves no data. A plan ends when no move is left that improves the
+//! balance, so a second plan changes nothing.
 //!
-//! For [`Goal::EachTopic`], the algorithm first runs for each topic alone. Then it runs for the
-//! cluster, with only those moves that make no topic less even.
+//! For [`Goal::EachTopic`], the algorithm first runs for each topic alone. Then the algorithm runs
+//! for the cluster, with only those moves that make no topic less even.
 //!
 //! The directories of a broker are balanced by the same function: each directory is a broker
 //! without a rack, and each replica is a partition with one replica.
@@ -51,11 +51,12 @@ pub struct AssignedPartition {
     pub replicas: Vec<NodeId>,
     /// The size of one replica in bytes.
     pub replica_bytes: u64,
-    /// Whether its replicas and its preferred leader may change. If not, they count as load only.
+    /// Whether the partition's replicas and its preferred leader may change. If not, they count as
+    /// load only.
     pub is_movable: bool,
 }
 
-/// What brokers have equal amounts of in a balanced cluster.
+/// The quantity that a plan distributes evenly among the brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Measure {
     /// The number of replicas differs by at most 1. The sizes of the moved replicas are chosen such
@@ -63,7 +64,8 @@ pub enum Measure {
     #[default]
     Replicas,
     /// The bytes differ by at most a tenth of the average. The leaders of large partitions are
-    /// spread by their bytes too, and those of empty and very small ones even out the numbers.
+    /// spread by their bytes too, and the leaders of empty and very small partitions even out the
+    /// leader counts.
     Bytes,
 }
 
@@ -74,11 +76,11 @@ pub enum Goal {
     #[default]
     Totals,
     /// Each topic with movable partitions is distributed evenly, and the totals only break ties.
-    /// This is for a few topics of a cluster: they could balance the totals only by ending up on a
-    /// few brokers.
+    /// Use this goal to move only a few topics of a cluster, because these topics could balance the
+    /// totals only by ending up on a few brokers.
     EachTopic,
-    /// Nothing else changes. A new replica has the position of the one that it replaces, unless a
-    /// rule asks for another preferred leader.
+    /// Nothing else changes. A new replica takes the position of the replica that it replaces,
+    /// unless a rule asks for another preferred leader.
     DrainOnly,
 }
 
@@ -86,14 +88,14 @@ pub enum Goal {
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct RebalanceOptions<'a> {
-    /// What brokers have equal amounts of.
+    /// The quantity that a plan distributes evenly among the brokers.
     pub measure: Measure,
     /// What the plan achieves.
     pub goal: Goal,
-    /// The only brokers that get replicas, also if another one is in a better rack. `None` means
-    /// all.
+    /// The only brokers that receive replicas, even if another broker is in a better rack. `None`
+    /// means all brokers.
     pub receivers: Option<&'a [NodeId]>,
-    /// The rules of a placer. `None` means that no topic has any.
+    /// The rules of a placer. `None` means that no topic has rules.
     pub rules: Option<PlacementRules<'a>>,
     /// Ends a plan for [`Goal::Totals`] after about this many moves of replicas and leaders, which
     /// saves time in a large cluster. Drains are always complete. `None` means no limit.

@@ -18,9 +18,9 @@ pub struct PlacementRules<'a> {
     /// The topics, by [`topic_number`](super::AssignedPartition::topic_number). Other topics have
     /// no rules.
     pub topics: &'a [&'a dyn TopicDescriber],
-    /// The brokers that are drained, as far as they are known. A replica that violates a rule on
-    /// one of them may move to a broker where it does so too. A replica on an unknown broker is
-    /// assumed to violate nothing.
+    /// The brokers that are drained, as far as they are known. A replica that violates a rule on a
+    /// drained broker may move to a broker where it also violates a rule. A replica on an unknown
+    /// broker is assumed to violate nothing.
     pub removed: &'a [UsableBroker],
 }
 

@@ -59,7 +59,8 @@ impl BatchHeader {
         self.base_offset + i64::from(self.count)
     }
 
-    /// Checks that the batch continues a log with this end and last epoch. Returns the new ones.
+    /// Checks that the batch continues a log with this end and last epoch. Returns the new end and
+    /// epoch.
     pub fn check_continues(&self, end: OffsetAndEpoch) -> Result<OffsetAndEpoch, BatchError> {
         if self.base_offset != end.offset {
             return Err(BatchError::Gap { expected: end.offset.0, found: self.base_offset.0 });

@@ -19,7 +19,8 @@ const TRANSACTIONAL_BIT: i16 = 0x10;
 /// The id of zstd, Kafka's newest compression codec.
 const CODEC_MAX: u8 = 4;
 
-/// The idempotent producer of a batch, and the position of the batch among its others (KIP-98).
+/// The idempotent producer of a batch, and the position of the batch among the producer's batches
+/// (KIP-98).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProducerSequence {
     /// The id from InitProducerId.
@@ -44,7 +45,7 @@ pub struct UserBatchHeader {
     pub attributes: i16,
     /// The number of offsets that the batch occupies, at least 1.
     pub offset_count: i64,
-    /// The number of records. Compaction makes it smaller than `offset_count`.
+    /// The number of records. Compaction makes this number smaller than `offset_count`.
     pub record_count: i32,
     /// The timestamp of the first record.
     pub base_timestamp: WallTime,
@@ -337,8 +338,9 @@ impl UserBatch {
     }
 
     /// Iterates over the records in a stream of the uncompressed [`payload`](Self::payload),
-    /// without keeping any of it in memory. It ends after the first error: a malformed record, an
-    /// offset that does not increase, bytes after the last record, or an error of the stream.
+    /// without keeping any of it in memory. The iterator ends after the first error: a malformed
+    /// record, an offset that does not increase, bytes after the last record, or an error of the
+    /// stream.
     pub fn scan_records<R: BufRead>(
         &self,
         uncompressed: R,

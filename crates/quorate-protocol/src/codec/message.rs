@@ -9,7 +9,7 @@ use super::{
 
 /// A message: request, response, metadata record, or the body of a control record.
 ///
-/// `#[derive(Message)]` implements it; see the [module](super) for an example.
+/// `#[derive(Message)]` implements this trait; see the [module](super) for an example.
 pub trait Message: Wire + Default + Clone + PartialEq + std::fmt::Debug {
     /// The API key or the record key; `None` for messages without a key.
     const KEY: Option<i16>;

@@ -19,8 +19,8 @@ pub(super) const MAX_STRING_LENGTH: usize = i16::MAX as usize;
 
 /// A cursor over a frame.
 ///
-/// It never reads beyond the end of the frame, and limits all allocations together to eight times
-/// the frame's size plus 16 KiB.
+/// The reader never reads beyond the end of the frame, and limits all allocations together to eight
+/// times the frame's size plus 16 KiB.
 ///
 /// ```
 /// use quorate_protocol::codec::{DecodeErrorKind, Reader};

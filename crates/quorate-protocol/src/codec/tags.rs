@@ -15,7 +15,7 @@ pub struct RawTaggedField {
 
 /// The unknown tagged fields of a struct, in ascending order of their tags.
 ///
-/// They are nearly always empty, so the type has the size of a pointer.
+/// Unknown tags are rare, so the type has the size of a pointer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UnknownTags(Option<Box<RawTaggedFields>>);
 
@@ -104,7 +104,7 @@ impl<'a> TagWriter<'a> {
         TagWriter { unknown }
     }
 
-    /// Writes a known field. Its tag must be greater than the previous one.
+    /// Writes a known field. Its tag must be greater than the previous tag.
     pub fn write_known<T: Wire, S: Sink>(
         &mut self,
         tag: u32,

@@ -19,8 +19,8 @@ pub struct ShardLoads {
 }
 
 impl ShardLoads {
-    /// The most loads in one heartbeat. The controller handles them in one step, while other
-    /// heartbeats wait.
+    /// The maximum number of loads in one heartbeat. The controller handles them in one step, while
+    /// other heartbeats wait.
     pub const MAX_LOADS: usize = 1024;
 }
 
@@ -36,7 +36,7 @@ pub struct ShardLoad {
     pub topic_id: Uuid,
     /// The shard's index.
     pub index: i32,
-    /// Its average load on this owner, in thousandths of a unit that all workers share; not
+    /// The shard's average load on this owner, in thousandths of a unit that all workers share; not
     /// negative.
     pub load: i64,
     /// The number of measurements in that average, one for each second; at most
@@ -55,12 +55,12 @@ impl ShardLoad {
     /// is less than 60.
     pub const WINDOW: i16 = 60;
 
-    /// With this many measurements, those of earlier owners no longer count.
+    /// With this many measurements, the measurements of earlier owners no longer count.
     pub const MAX_COUNT: i16 = 3 * ShardLoad::WINDOW;
 }
 
 /// The labels and the weight that a broker or worker sets for itself, in the request
-/// BrokerRegistration. The controller stores them apart from those of operators, which take
+/// BrokerRegistration. The controller stores them apart from the settings of operators, which take
 /// precedence.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]

@@ -6,7 +6,8 @@ use crate::codec::{Message, UnknownTags};
 /// A cluster id in the request and the response of ApiVersions. Most other requests name no
 /// cluster, so a server that has got the address of another would handle them.
 ///
-/// A server of another cluster than the one in the request responds with INCONSISTENT_CLUSTER_ID.
+/// A server that does not belong to the cluster in the request responds with
+/// INCONSISTENT_CLUSTER_ID.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct ClusterIdentity {

@@ -38,32 +38,32 @@ pub struct HealthReport {
     pub directory_id: Uuid,
     /// The id of this start of its process.
     pub incarnation_id: Uuid,
-    /// Its cluster.
+    /// The controller's cluster.
     pub cluster_id: String,
-    /// Its live leader; -1 if it has none.
+    /// The controller's live leader; -1 if it has none.
     pub leader_id: i32,
-    /// Its epoch.
+    /// The controller's epoch.
     pub epoch: i32,
-    /// Whether it leads, or hears from a leader.
+    /// Whether the controller leads, or hears from a leader.
     pub has_leader: bool,
-    /// Whether it is ready, as its readiness probe reports.
+    /// Whether the controller is ready, as its readiness probe reports.
     pub is_ready: bool,
-    /// Whether it joins the voters, and its addition is not committed yet.
+    /// Whether the controller joins the voters, and its addition is not committed yet.
     pub is_joining: bool,
-    /// Whether it has no leader, and a peer rejects its principal.
+    /// Whether the controller has no leader, and a peer rejects its principal.
     pub is_unauthorized: bool,
     /// The voters in its log.
     pub voters: Vec<VoterAddress>,
     /// The `host:port` of its bootstrap servers and of the registered controllers. Some may be gone
     /// for good.
     pub known_controllers: Vec<String>,
-    /// The problems of its storage, and a split brain that it has noticed.
+    /// The problems of the controller's storage, and a split brain that it has noticed.
     pub own_problems: Vec<ProblemData>,
-    /// The problems of the quorum that it sees.
+    /// The problems of the quorum that the controller sees.
     pub quorum_problems: Vec<ProblemData>,
     /// The problems of its certificates.
     pub certificate_problems: Vec<ProblemData>,
-    /// The end of the metadata that it has published, or has checked; 0 if it has none.
+    /// The end of the metadata that the controller has published, or has checked; 0 if it has none.
     pub metadata_end: i64,
     /// The result of the check of brokers and partitions, if it was requested.
     pub metadata: MetadataReport,
@@ -78,7 +78,7 @@ pub struct VoterAddress {
     pub id: i32,
     /// The id of its directory; zero in a static quorum.
     pub directory_id: Uuid,
-    /// Its `host:port` on the listener of the request; null if it has none there.
+    /// The voter's `host:port` on the listener of the request; null if it has none there.
     pub address: Option<String>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
@@ -109,15 +109,15 @@ pub struct MetadataReport {
 /// A problem of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Fields)]
 pub struct ProblemData {
-    /// The name of its kind, as `quorate health --json` prints it.
+    /// The name of the problem's kind, as `quorate health --json` prints it.
     pub kind: String,
-    /// The node that it concerns; -1 for none.
+    /// The node that the problem concerns; -1 for none.
     pub node_id: i32,
     /// The problem in a sentence.
     pub summary: String,
-    /// More about it, such as what to do.
+    /// More about the problem, such as what to do.
     pub detail: Option<String>,
-    /// The number of partitions that have it.
+    /// The number of partitions that have the problem.
     pub partition_count: i64,
     /// Some of these partitions.
     pub partitions: Vec<PartitionExampleData>,
@@ -130,15 +130,15 @@ pub struct ProblemData {
 pub struct PartitionExampleData {
     /// The name of its topic.
     pub topic: String,
-    /// Its index.
+    /// The partition's index.
     pub index: i32,
-    /// Its leader; -1 for none.
+    /// The partition's leader; -1 for none.
     pub leader_id: i32,
-    /// Its replicas.
+    /// The partition's replicas.
     pub replicas: Vec<i32>,
-    /// Its in-sync replicas.
+    /// The partition's in-sync replicas.
     pub isr: Vec<i32>,
-    /// Its `min.insync.replicas`.
+    /// The partition's `min.insync.replicas`.
     pub min_isr: i32,
     /// The state of a shard in words; empty for a partition with replicas.
     #[field(tag = 0)]

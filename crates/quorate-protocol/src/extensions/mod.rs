@@ -1,7 +1,7 @@
 //! What quorate adds to Kafka's messages. `docs/protocol.md` in the repository describes the bytes.
 //!
-//! An [`Extension`] is a message in a tagged field of one of Kafka's. Kafka skips a tag that it
-//! does not know (KIP-482), and numbers its own tags from 0.
+//! An [`Extension`] is a message in a tagged field of one of Kafka's messages. Kafka skips a tag
+//! that it does not know (KIP-482), and numbers its own tags from 0.
 //!
 //! | Tag | In | Extension |
 //! |---|---|---|

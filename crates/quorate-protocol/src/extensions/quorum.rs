@@ -68,9 +68,9 @@ impl Extension for BootstrapStatusResponse {
 pub struct BootstrapPeer {
     /// The node.
     pub id: i32,
-    /// Its host.
+    /// The peer's host.
     pub host: String,
-    /// Its port.
+    /// The peer's port.
     pub port: u16,
     /// The directory of an initial voter; zero for a peer.
     pub directory_id: Uuid,
@@ -78,8 +78,8 @@ pub struct BootstrapPeer {
     pub unknown_tags: UnknownTags,
 }
 
-/// The new disk of the voter that a RemoveRaftVoter request removes. The leader adds it right after
-/// the removal.
+/// The new disk of the voter that a RemoveRaftVoter request removes. The leader adds the new disk
+/// right after the removal.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct VoterReplacement {
@@ -87,9 +87,9 @@ pub struct VoterReplacement {
     pub directory_id: Uuid,
     /// The endpoints of the voter.
     pub listeners: Vec<VoterEndpoint>,
-    /// The lowest `kraft.version` that it supports.
+    /// The lowest `kraft.version` that the voter supports.
     pub min_kraft_version: i16,
-    /// The highest `kraft.version` that it supports.
+    /// The highest `kraft.version` that the voter supports.
     pub max_kraft_version: i16,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

@@ -6,13 +6,13 @@ use quorate_types::Uuid;
 use super::Extension;
 use crate::codec::{Fields, Message, UnknownTags};
 
-/// Marks a broker as a worker: it owns shards, and has no replicas. It is in the request
-/// BrokerRegistration and in its record.
+/// Marks a broker as a worker: it owns shards, and has no replicas. This extension is in the
+/// request BrokerRegistration and in its record.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct WorkerRegistration {
-    /// The length of the worker's session in milliseconds. The controller sets it, and ignores it
-    /// in a request.
+    /// The length of the worker's session in milliseconds. The controller sets this field, and
+    /// ignores its value in a request.
     pub session_timeout_ms: i64,
     /// Whether the worker relies on a lease.
     pub has_lease: bool,
@@ -38,9 +38,9 @@ impl Extension for WorkerRegistration {
 /// A label of a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Fields)]
 pub struct WorkerLabel {
-    /// Its name, such as `zone`.
+    /// The label's name, such as `zone`.
     pub name: String,
-    /// Its value.
+    /// The label's value.
     pub value: String,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
@@ -79,8 +79,8 @@ pub struct ShardReports {
 }
 
 impl ShardReports {
-    /// The most reports in one heartbeat. The controller handles them in one step, while other
-    /// heartbeats wait.
+    /// The maximum number of reports in one heartbeat. The controller handles them in one step,
+    /// while other heartbeats wait.
     pub const MAX_REPORTS: usize = 256;
 }
 
@@ -112,7 +112,7 @@ impl ShardReport {
     pub const OPENED: i8 = 0;
     /// The owner has closed the shard, and its grant has ended.
     pub const CLOSED: i8 = 1;
-    /// The same for a deleted topic: the owner has deleted the shard's data.
+    /// Like `CLOSED`, but for a deleted topic: the owner has deleted the shard's data.
     pub const DELETED: i8 = 2;
     /// The owner could not open, serve or close the shard, and its grant has ended.
     pub const FAILED: i8 = 3;
@@ -120,8 +120,8 @@ impl ShardReport {
     pub const PREPARED: i8 = 4;
     /// The target of a move could not prepare for the shard.
     pub const PREPARE_FAILED: i8 = 5;
-    /// The owner is about to open a shard that may have killed earlier owners. It begins when this
-    /// is acknowledged.
+    /// The owner is about to open a shard that may have killed earlier owners. The owner begins
+    /// when this report is acknowledged.
     pub const OPENING: i8 = 6;
 
     /// The longest reason, in bytes.
@@ -153,7 +153,8 @@ impl Extension for LeaseRenewal {
     const MAX_BYTES: usize = 1024;
 }
 
-/// The workers that keep asking a standby for the leader. The standby sends it with its Fetch.
+/// The workers that keep asking a standby for the leader. The standby sends this list with its
+/// Fetch.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct SearchingWorkers {
@@ -176,9 +177,10 @@ pub struct ShardFailureData {
     pub failure_count: i32,
     /// The controller's own notes on the crashes in which the shard was involved; empty for none.
     pub crash_history: Bytes,
-    /// Whether it may be what crashes its owners, so that it waits for a suitable worker.
+    /// Whether the shard is suspected of crashing its owners, so that it waits for a suitable
+    /// worker.
     pub is_suspect: bool,
-    /// When its quarantine ends, in milliseconds since 1970; -1 if it is not quarantined.
+    /// When the shard's quarantine ends, in milliseconds since 1970; -1 if it is not quarantined.
     #[field(default = -1)]
     pub quarantine_end_ms: i64,
     /// The worker of the last attempt; -1 for none.
@@ -210,8 +212,8 @@ pub struct WorkerEjectionData {
     pub unknown_tags: UnknownTags,
 }
 
-/// Who had a shard open when its session ended. It is the value of an entry in the table
-/// `quorate:last-owners`.
+/// The worker that had a shard open when its session ended. It is the value of an entry in the
+/// table `quorate:last-owners`.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct LastOwnerData {

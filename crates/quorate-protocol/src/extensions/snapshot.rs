@@ -57,18 +57,18 @@ pub struct RecoveryPointData {
     pub is_from_backup: bool,
     /// The ids of the voters before the recovery.
     pub old_voters: Vec<i32>,
-    /// The logs of earlier recoveries that this one replaces.
+    /// The logs of earlier recoveries that this recovery replaces.
     pub replaced_logs: Vec<ReplacedLogData>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }
 
-/// The log of a recovery that a later one has replaced.
+/// The log of a recovery that a later recovery has replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Fields)]
 pub struct ReplacedLogData {
-    /// Its start.
+    /// The replaced log's start.
     pub start: OffsetAndEpochData,
-    /// Its end.
+    /// The replaced log's end.
     pub end: OffsetAndEpochData,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

@@ -16,7 +16,7 @@ macro_rules! apis {
                 #[doc = concat!("Key ", $key, ": [`", stringify!($request), "`].")]
                 $name,
             )*
-            /// An API without messages in this crate. If Kafka 4.4 has it, its name and the
+            /// An API without messages in this crate. If Kafka 4.4 has the API, its name and the
             /// versions of its headers are still known.
             Other(i16),
         }
@@ -283,7 +283,7 @@ apis! {
 
 /// A request of one API, or a [`Request`] of any.
 pub trait ApiRequest {
-    /// The response to it.
+    /// The response to the request.
     type Response: TryFrom<Response>;
 
     /// The API.

@@ -17,8 +17,8 @@ pub struct ApiVersionsRequest {
     /// The cluster that the client expects at this address; null if it does not know.
     #[field(since = 5, default = None, ignorable)]
     pub cluster_id: Option<String>,
-    /// The node that the client expects at this address; -1 if it does not know. It names both or
-    /// neither.
+    /// The node that the client expects at this address; -1 if it does not know. A client names
+    /// both the cluster and the node, or neither.
     #[field(since = 5, default = -1, ignorable)]
     pub node_id: i32,
     /// Unknown tagged fields.

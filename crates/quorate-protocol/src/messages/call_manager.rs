@@ -6,7 +6,7 @@ use quorate_types::ErrorCode;
 
 use crate::codec::{Message, UnknownTags};
 
-/// Carries a request to the manager. Only a controller with a manager offers it.
+/// Carries a request to the manager. Only a controller with a manager offers this API.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(key = 10000, versions = 0, flexible = 0)]
 pub struct CallManagerRequest {

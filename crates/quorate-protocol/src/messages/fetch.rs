@@ -49,9 +49,9 @@ impl FetchRequest {
     /// A fetch from the metadata log without a replica id, so it acknowledges no records. It does
     /// not wait.
     ///
-    /// Only the leader of `epoch` serves it. Other controllers reject it, and name the leader and
-    /// the epoch that they know. `from` is the first offset to read, with the epoch of the record
-    /// before that offset.
+    /// Only the leader of `epoch` serves the fetch. Other controllers reject the fetch, and name
+    /// the leader and the epoch that they know. `from` is the first offset to read, with the epoch
+    /// of the record before that offset.
     pub fn anonymous(cluster_id: &str, epoch: Epoch, from: OffsetAndEpoch) -> FetchRequest {
         let partition = FetchPartition {
             current_leader_epoch: epoch.0,

@@ -108,7 +108,7 @@ pub struct BrokerRegistrationChangeRecord {
     /// -1 unfences the broker, 1 fences it, 0 leaves it as it is.
     #[field(tag = 0)]
     pub fenced: i8,
-    /// 1 starts a controlled shutdown, 0 leaves it as it is.
+    /// 1 starts a controlled shutdown, 0 leaves the state unchanged.
     #[field(since = 1, tag = 1)]
     pub in_controlled_shutdown: i8,
     /// The ids of the broker's log directories; empty leaves them as they are.

@@ -81,7 +81,8 @@ impl VersionedRecord {
         Ok(counter.size())
     }
 
-    /// Appends the value of a data record of the log. After an error `sink` may have a part of it.
+    /// Appends the value of a data record of the log. After an error `sink` may contain a part of
+    /// the value.
     pub fn write_frame<S: Sink>(&self, sink: &mut S) -> Result<(), EncodeError> {
         sink.put_uvarint(FRAME_VERSION);
         sink.put_uvarint(self.data.key() as u32);

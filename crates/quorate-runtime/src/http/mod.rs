@@ -1,5 +1,5 @@
-//! The HTTP listener of a node: probes, metrics, and a status page if the node has one. It needs
-//! the feature `http`.
+//! The HTTP listener of a node: probes, metrics, and a status page if the node has one. This module
+//! needs the feature `http`.
 //!
 //! | Path | 200 | 503 |
 //! |---|---|---|
@@ -14,11 +14,11 @@
 //! out:
 //!
 //! 1. The listener has a thread of its own, and accepts at most 2,000 connections a second. Each
-//!    serves one request.
+//!    connection serves one request.
 //! 2. Only the sampler asks the event loop: twice a second, and up to 20 times a second for
 //!    `/metrics`.
 //! 3. Probes are answered from the last sample, and never wait.
-//! 4. If there are too many connections, a new one replaces the oldest.
+//! 4. If there are too many connections, a new connection replaces the oldest.
 //! 5. The bodies of `/metrics` and of the status are computed on other threads, only on request,
 //!    and once for all requests that wait. The status is computed at most once a second.
 //!
@@ -105,15 +105,16 @@ impl NodeReport for NodeMetrics {
 /// A file of a status page. It can load only other files of its listener, and `/status.json`.
 #[derive(Debug, Clone, Copy)]
 pub struct StaticFile {
-    /// Its path, such as `/`.
+    /// The file's path, such as `/`.
     pub path: &'static str,
-    /// Its media type, such as `text/html; charset=utf-8`.
+    /// The file's media type, such as `text/html; charset=utf-8`.
     pub content_type: &'static str,
-    /// Its content.
+    /// The file's content.
     pub content: &'static str,
 }
 
-/// The HTTP listener of a node. Clones share it, and it closes when the last one is dropped.
+/// The HTTP listener of a node. Clones share the listener, which closes when the last clone is
+/// dropped.
 #[derive(Clone)]
 pub struct HttpServer(Arc<ServerThread>);
 
@@ -229,7 +230,7 @@ pub fn serve_files(server: &HttpServer, files: &'static [StaticFile]) {
     *server.0.content.files.lock() = files;
 }
 
-/// Serves a running node, instead of any earlier one. `into_report` gets each sample of its
+/// Serves a running node, instead of any earlier node. `into_report` receives each sample of its
 /// metrics.
 pub fn serve_node<M: Send + 'static, R: NodeReport>(
     server: &HttpServer,

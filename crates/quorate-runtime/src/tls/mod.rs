@@ -10,8 +10,8 @@
 //! certificate's subject instead of its alternative names are not, because rustls does not support
 //! them.
 //!
-//! Sessions are not resumed if the other side has to present a certificate: it would not be
-//! verified again, so an expired certificate would still be accepted.
+//! Sessions are not resumed if the other side has to present a certificate: the certificate would
+//! not be verified again, so an expired certificate would still be accepted.
 
 mod connect;
 mod handshake_thread;
@@ -137,12 +137,12 @@ impl fmt::Debug for KeyStore {
 /// Whether clients present a certificate (`ssl.client.auth`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ClientAuth {
-    /// They do not.
+    /// Clients present no certificate.
     #[default]
     None,
-    /// They may. One that is not trusted is rejected.
+    /// Clients may present a certificate. An untrusted certificate is rejected.
     Requested,
-    /// They must.
+    /// Clients must present a certificate.
     Required,
 }
 

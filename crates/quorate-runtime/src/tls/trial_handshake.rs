@@ -14,8 +14,8 @@ const MAX_ROUND_TRIPS: usize = 5;
 
 impl ServerTls {
     /// Performs a handshake in memory between a node's listener and the same node's `client`, as if
-    /// a peer with the same settings connected to `host`. Call it on new configurations before you
-    /// [reload](Self::reload) them.
+    /// a peer with the same settings connected to `host`. Call this method on new configurations
+    /// before you [reload](Self::reload) them.
     ///
     /// # Errors
     /// [`TlsError::UnusableCertificate`] if the certificate has to be issued again. Other errors

@@ -77,7 +77,7 @@ pub struct Simulation<S: StateMachine> {
 pub struct Step<'a, S: StateMachine> {
     /// The state before the step.
     pub before: &'a S::State,
-    /// The state after it.
+    /// The state after the step.
     pub after: &'a S::State,
     /// The request, or `None` for a tick.
     pub request: Option<&'a S::Request>,
@@ -187,8 +187,8 @@ impl<S: StateMachine> SimulationBuilder<S> {
     }
 
     /// Like [`requests`](Self::requests), for requests that refer to the state, such as to ids that
-    /// the service has assigned. The generator gets the committed state. Other requests may change
-    /// it before this one is handled.
+    /// the service has assigned. The generator receives the committed state. Other requests may
+    /// change the state before the generated request is handled.
     pub fn requests_from_state(
         self,
         new_request: impl Fn(&mut Rng, &S::State) -> S::Request + 'static,
@@ -221,11 +221,11 @@ impl<S: StateMachine<State: PartialEq + fmt::Debug>> Simulation<S> {
     }
 
     /// Adds a condition that the committed state must reach without further requests, for example
-    /// that all leases have expired. The run fails if it does not return `Ok` once `within` this
-    /// virtual time.
+    /// that all leases have expired. The run fails unless the condition returns `Ok` at least once
+    /// `within` this virtual time.
     ///
     /// The time begins when all requests and faults have ended and the nodes have recovered. All
-    /// clocks are then set to the one that was furthest ahead, so `within` need not allow for
+    /// clocks are then set to the clock that was furthest ahead, so `within` need not allow for
     /// clocks that have jumped.
     #[must_use]
     pub fn eventually(

@@ -20,7 +20,7 @@ use crate::machine::ClockRate;
 use crate::simulation::Simulation;
 use crate::violation::{CheckResult, InvariantViolation};
 
-/// The options of a run. A run ignores those of another workload.
+/// The options of a run. A run ignores the options of other workloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RunOptions {
@@ -37,15 +37,16 @@ pub struct RunOptions {
     pub broker_count: Option<usize>,
 
     /// With shards: whether the run ends with the liveness phase, in which faults last and no
-    /// operator helps; off by default. It takes about two and a half minutes of virtual time.
+    /// operator helps; off by default. The phase takes about two and a half minutes of virtual
+    /// time.
     pub has_liveness_phase: bool,
     /// With shards: whether a fault with a common cause hits all workers after the other faults,
-    /// such as a bad release; off by default. It takes about a minute of virtual time.
+    /// such as a bad release; off by default. The phase takes about a minute of virtual time.
     pub has_common_cause_phase: bool,
     /// With shards: whether the run ends with links or disks that stay slow; off by default. The
     /// whole run then has three controllers with the default timeouts.
     pub has_slowness_phase: bool,
-    /// With shards: whether the workers have a lease; on by default. Without one, a run with a
+    /// With shards: whether the workers have a lease; on by default. Without a lease, a run with a
     /// pause or a partition fails.
     pub has_lease: bool,
     /// With shards: how long each call of the owner may take; one second by default. Sessions last

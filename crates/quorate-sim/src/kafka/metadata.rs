@@ -47,7 +47,8 @@ pub struct MetadataStats {
     /// How long the recovery took.
     #[serde(rename = "recovered_ms", serialize_with = "serialize_ms")]
     pub recovered_after: Option<Duration>,
-    /// Whether an operator error has exceeded Raft, so that acknowledged changes may be lost.
+    /// Whether an operator error has broken Raft's assumptions, so that acknowledged changes may be
+    /// lost.
     #[serde(rename = "raft_exceeded")]
     pub is_raft_exceeded: bool,
 }

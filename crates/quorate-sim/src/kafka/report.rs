@@ -72,8 +72,7 @@ struct RunJson<'a, S> {
 }
 
 impl<S> RunReport<S> {
-    /// The arguments with which the program that has made this run repeats it, and prints its
-    /// trace.
+    /// The command line arguments that make the same program replay this run and print its trace.
     pub fn replay_arguments(&self) -> String {
         let options = &self.options;
         let arguments = [

@@ -40,20 +40,20 @@ const CLUSTER_ID_BYTES_MAX: u64 = i16::MAX as u64;
 /// The size of a read.
 const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 
-/// What a backup says about itself.
+/// The metadata that is stored in a backup file about the backup itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupInfo {
-    /// When it was taken.
+    /// When the backup was taken.
     pub created_at: WallTime,
-    /// The checksum of the file, which also tells it from other backups.
+    /// The checksum of the file, which also distinguishes the backup from other backups.
     pub checksum: u32,
     /// The size of the file in bytes.
     pub size: u64,
 }
 
-/// Writes a backup under a temporary name. The file gets its name when it is complete, and is
-/// removed if the writer is dropped before.
+/// Writes a backup under a temporary name. The file is renamed when it is complete, and is removed
+/// if the writer is dropped earlier.
 #[derive(Debug)]
 pub struct BackupWriter<'a> {
     vfs: &'a dyn Vfs,
@@ -73,8 +73,7 @@ impl<'a> BackupWriter<'a> {
     /// random, because another backup to the same path may be running.
     ///
     /// # Errors
-    /// If the file cannot be written, or `path` holds anything but a backup, which it would
-    /// replace.
+    /// If the file cannot be written, or `path` holds anything but a backup.
     pub fn create(
         vfs: &'a dyn Vfs,
         path: &Path,
@@ -144,10 +143,11 @@ impl<'a> BackupWriter<'a> {
         self.write(batch.bytes())
     }
 
-    /// Completes the file, makes it durable, reads it back, and gives it its name.
+    /// Completes the file, makes it durable, reads it back, and renames it to its final name.
     ///
-    /// That replaces an earlier backup, unless that is intact and has more records, or
-    /// `reason_to_keep` returns a reason. It gets the earlier backup and the new one.
+    /// The rename replaces an earlier backup, unless the earlier backup is intact and has more
+    /// records, or `reason_to_keep` returns a reason. That function receives the earlier backup and
+    /// the new backup.
     ///
     /// # Errors
     /// [`StorageError::BackupNotReplaced`]. Also if the snapshot is incomplete, or the file cannot

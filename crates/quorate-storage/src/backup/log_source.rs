@@ -55,11 +55,11 @@ pub struct LogSource {
 }
 
 impl LogSource {
-    /// Reads and verifies a backup, a log directory, or the directory of the metadata log within
-    /// one.
+    /// Reads and verifies a backup, a log directory, or the directory of the metadata log within a
+    /// log directory.
     ///
     /// # Errors
-    /// If the path holds no log, or one with damage that a crash cannot cause.
+    /// If the path holds no log, or a log with damage that a crash cannot cause.
     pub fn open(vfs: &dyn Vfs, path: &Path) -> Result<LogSource, StorageError> {
         if vfs.exists(path) {
             return LogSource::open_backup(vfs, path);
@@ -119,7 +119,8 @@ impl LogSource {
         OffsetAndEpoch { offset: self.state.end, epoch: self.state.last_epoch() }
     }
 
-    /// The highest epoch that the node has known. Failed elections raise it above that of the log.
+    /// The highest epoch that the node has known. Failed elections raise this epoch above the log's
+    /// last epoch.
     pub fn highest_epoch(&self) -> Epoch {
         match &self.state.vote {
             RecoveredVote::Known(vote) => vote.epoch.max(self.state.last_epoch()),

@@ -74,7 +74,8 @@ impl MetadataLog {
     /// them.
     ///
     /// # Errors
-    /// [`StorageError::FileChanged`] if it would not. Any other error leaves that open.
+    /// [`StorageError::FileChanged`] if a restart would not find the writes. After any other error,
+    /// the result of the check is unknown.
     pub fn check_last_segment(&self) -> Result<(), StorageError> {
         let last = OpenSegment::of(&self.state.read().last_segment);
         last.check(&*self.vfs)
@@ -106,8 +107,8 @@ impl MetadataLog {
     /// disk that hangs or fails.
     ///
     /// # Errors
-    /// If a write or sync fails. The log is [stopped](MetadataLog::is_stopped) only if it was its
-    /// own.
+    /// If a write or sync fails. The log is [stopped](MetadataLog::is_stopped) only if the failed
+    /// operation was on the log's segments.
     pub fn probe_disk(&mut self) -> Result<(), StorageError> {
         // The next append waits for this probe, so a log without new writes is synced only after
         // a failure.
@@ -129,7 +130,7 @@ impl MetadataLog {
         lock.sync().context("sync", &path)
     }
 
-    /// The space for the log, if the file system tells it.
+    /// The space for the log, if the file system reports it.
     ///
     /// # Errors
     /// If the log could not create a file.
@@ -157,7 +158,7 @@ impl MetadataLog {
 }
 
 impl LogReader {
-    /// Verifies the checksums of about `max_bytes` of batches, starting at `from`. Call it
+    /// Verifies the checksums of about `max_bytes` of batches, starting at `from`. Call this method
     /// repeatedly in the background to detect corruption before the batches are needed.
     ///
     /// Returns the offset for the next call, which wraps around to the start of the log after

@@ -23,17 +23,17 @@ use crate::vfs::{LockGuard, OpenMode, Vfs, replace_file};
 /// entries.
 const EMPTY_PRODUCER_SNAPSHOT: [u8; 10] = [0, 1, 0x48, 0x67, 0x4b, 0xc7, 0, 0, 0, 0];
 
-/// The metadata log of a node. One thread writes it, in the order that Raft requires: appends, one
-/// sync for several appends, truncations, votes. Other threads use a [`LogReader`], and one of them
-/// a [`RetentionCleaner`].
+/// The metadata log of a node. One thread writes the log, in the order that Raft requires: appends,
+/// one sync for several appends, truncations, votes. Other threads use a [`LogReader`], and one of
+/// them uses a [`RetentionCleaner`].
 ///
 /// - There are no gaps between segments. Only the last segment is written to.
-/// - A segment is synced before the next one is created, so syncing the last one makes the whole
-///   log durable.
+/// - A segment is synced before the next segment is created, so syncing the last segment makes the
+///   whole log durable.
 /// - Segments are removed from the end, and each removal is durable before the next, so a crash
 ///   leaves no gap.
 /// - After a failed write or sync the log is stopped, and every call returns an error. The sync is
-///   not repeated: Linux marks the pages of a failed sync as clean, so the second one would succeed
+///   not repeated: Linux marks the pages of a failed sync as clean, so a second sync would succeed
 ///   although the data of the first is lost.
 ///
 /// ```
@@ -100,14 +100,14 @@ impl MetadataLog {
         }
     }
 
-    /// The lock of the log directory. Keep it in any other thread that writes to the directory: the
-    /// directory stays locked until the log and all clones of the lock are dropped.
+    /// The lock of the log directory. Hold the lock in any other thread that writes to the
+    /// directory: the directory stays locked until the log and all clones of the lock are dropped.
     pub fn directory_lock(&self) -> Arc<dyn LockGuard> {
         self.lock.clone()
     }
 
-    /// Appends batches and returns the new end of the log. They are durable after
-    /// [`MetadataLog::sync`]. If one of them does not continue the log, none is written.
+    /// Appends batches and returns the new end of the log. The batches are durable after
+    /// [`MetadataLog::sync`]. If any batch does not continue the log, none is written.
     pub fn append(&mut self, batches: &[Bytes]) -> Result<Offset, StorageError> {
         self.check_running()?;
         let headers = self.validate_batches(batches)?;

@@ -16,10 +16,10 @@ use crate::vfs::{Vfs, VfsFile, read_chunk};
 /// batch.
 const READ_BYTES_MIN: u64 = 64 * 1024;
 
-/// Reads a log while it is written. Clones are cheap, and any thread can use one.
+/// Reads a log while it is written. Clones are cheap, and any thread can use a clone.
 ///
-/// It also returns unsynced batches. A read during a truncation returns the old batches, an error,
-/// or some old batches followed by new ones of a later epoch.
+/// The reader also returns unsynced batches. A read during a truncation returns the old batches, an
+/// error, or some old batches followed by new batches of a later epoch.
 #[derive(Debug, Clone)]
 pub struct LogReader {
     pub(super) vfs: Arc<dyn Vfs>,
@@ -38,8 +38,8 @@ impl LogReader {
         self.state.read().end
     }
 
-    /// Reads whole batches, starting with the one that contains `from`: at most `max_bytes` and 8
-    /// MiB, but at least one batch. Returns none only at the log's end, or while the log is
+    /// Reads whole batches, starting with the batch that contains `from`: at most `max_bytes` and
+    /// 8 MiB, but at least one batch. Returns no batches only at the log's end, or while the log is
     /// truncated there. Checksums are verified. A read ends at the end of a segment and before a
     /// corrupt batch, even if there are more batches.
     pub fn read(&self, from: Offset, max_bytes: usize) -> Result<Vec<BatchView>, StorageError> {
@@ -115,7 +115,7 @@ impl LogReader {
         self.state.read().snapshots.clone()
     }
 
-    /// Opens a snapshot. It stays readable after it is deleted.
+    /// Opens a snapshot. An open snapshot stays readable after it is deleted.
     pub fn open_snapshot(&self, id: OffsetAndEpoch) -> Result<SnapshotFile, StorageError> {
         if !self.state.read().snapshots.iter().any(|snapshot| snapshot.id == id) {
             return Err(StorageError::SnapshotNotFound { id });

@@ -39,7 +39,7 @@ impl Default for Retention {
 }
 
 /// Deletes old snapshots and segments of a log that another thread writes. The writer never waits
-/// for it.
+/// for the cleaner.
 ///
 /// Deletions are not synced, since a durable snapshot covers the deleted data. Files that remain
 /// after a power failure or an error are found at the next start, and deleted later.
@@ -73,7 +73,7 @@ impl RetentionCleaner {
     }
 
     /// Moves the log's start to the end of a snapshot. Deletes earlier snapshots, and segments that
-    /// end before it.
+    /// end before the new start.
     ///
     /// # Errors
     /// If the snapshot does not exist or is ahead of the log, or a file cannot be removed. The log

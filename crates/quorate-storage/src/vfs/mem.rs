@@ -63,8 +63,8 @@ impl MemVfs {
         MemVfs::default()
     }
 
-    /// Another disk with the files as they are now, like a backup. All its data is synced, and it
-    /// has neither the locks nor the faults of this one.
+    /// Another disk with the files as they are now, like a backup. All its data is synced, and the
+    /// copy has neither the locks nor the faults of this disk.
     ///
     /// ```
     /// use std::path::Path;
@@ -99,7 +99,7 @@ impl MemVfs {
         self.disk().faults.free_space = bytes;
     }
 
-    /// After `successful` more syncs of files or directories, the next `failing` ones fail.
+    /// After `successful` more syncs of files or directories, the next `failing` syncs fail.
     pub fn fail_syncs(&self, successful: u64, failing: u64) {
         self.disk().faults.failing_syncs = Some((successful, failing));
     }

@@ -3,7 +3,7 @@
 //! The trait is small and synchronous, so the same code can run on a simulated disk, [`MemVfs`],
 //! which loses unsynced data. Only what POSIX guarantees is assumed: data is durable after
 //! [`VfsFile::sync`], and names after [`Vfs::sync_dir`]. After a failed sync, the state of all data
-//! written since the last successful one is unknown.
+//! written since the last successful sync is unknown.
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
@@ -24,7 +24,7 @@ pub use os::OsVfs;
 /// How to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
-    /// For reading; it must exist.
+    /// For reading; the file must exist.
     Read,
     /// For reading and writing; created if it does not exist.
     Write,
@@ -37,7 +37,7 @@ pub enum OpenMode {
 pub struct DirEntry {
     /// The name within the directory. Names that are not Unicode are not listed.
     pub name: String,
-    /// Whether it is a directory.
+    /// Whether the entry is a directory.
     pub is_dir: bool,
 }
 
@@ -46,7 +46,7 @@ pub struct DirEntry {
 pub struct DiskSpace {
     /// The bytes that this process can still write.
     pub available_bytes: u64,
-    /// The bytes that it holds when it is full.
+    /// The capacity of the file system in bytes.
     pub total_bytes: u64,
 }
 
@@ -127,8 +127,8 @@ pub trait VfsFile: fmt::Debug + Send + Sync {
     fn sync(&self) -> io::Result<()>;
 
     /// A number that is equal for two open handles only if they belong to one file, such as its
-    /// device and inode. Without it, a node does not notice that a file was replaced by another one
-    /// of the same length.
+    /// device and inode. Without this number, a node does not notice that a file was replaced by
+    /// another file of the same length.
     fn identity(&self) -> io::Result<Option<u128>> {
         Ok(None)
     }

@@ -79,11 +79,11 @@ impl AdminClient {
     }
 
     /// Like [`update_labels`](Self::update_labels), but also [sets the weight](Self::set_weight) if
-    /// there is one. Both change atomically, so the balancer never sees the new labels with the old
-    /// weight.
+    /// a weight is given. Both change atomically, so the balancer never sees the new labels with
+    /// the old weight.
     ///
     /// # Errors
-    /// Those of both methods.
+    /// The errors of `update_labels` and `set_weight`.
     pub async fn update_labels_and_weight(
         &self,
         id: NodeId,

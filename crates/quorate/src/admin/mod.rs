@@ -229,7 +229,8 @@ pub enum AdminError {
         api: ApiKey,
     },
     /// The login failed, no active controller responded in time, or the request was
-    /// [given up](ClientError::OutcomeUnknown). In the last two cases it may have taken effect.
+    /// [given up](ClientError::OutcomeUnknown). In the last two cases the request may have taken
+    /// effect.
     #[error(transparent)]
     Client(#[from] ClientError),
 }

@@ -49,11 +49,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub struct TakenBackup {
     /// The cluster.
     pub cluster_id: String,
-    /// The offset after its last record, and the epoch of that record.
+    /// The offset after the backup's last record, and the epoch of that record.
     pub end: OffsetAndEpoch,
-    /// Its size.
+    /// The size of the backup.
     pub size_bytes: u64,
-    /// Whether it went to the standard output. Any other text there would damage it.
+    /// Whether the backup was written to the standard output. Any other text there would corrupt
+    /// the backup.
     pub is_standard_output: bool,
 }
 
@@ -70,13 +71,13 @@ pub enum TakeBackupError {
     /// The servers are brokers. Only controllers send the metadata log.
     #[error("{servers} is a broker; a backup needs the address of a controller")]
     Broker {
-        /// Their addresses.
+        /// The addresses of the brokers.
         servers: String,
     },
     /// The controller did not return the cluster's id.
     #[error("cannot get the cluster id: {error}; {PERMISSION_HINT}")]
     ClusterId {
-        /// Its error.
+        /// The error that the controller has returned.
         error: String,
     },
     /// The principal may not read the log.
@@ -85,17 +86,17 @@ pub enum TakeBackupError {
     /// The controllers belong to another cluster than the expected one.
     #[error("the controllers belong to another cluster; correct their addresses or the cluster id")]
     OtherCluster,
-    /// A controller has responded, but no leader has within the timeout.
+    /// A controller has responded, but no leader has responded within the timeout.
     #[error("no leader was found")]
     NoLeader(#[source] ClientError),
     /// The last attempt within the timeout was interrupted, for example by an election.
     #[error("{reason}")]
     Interrupted {
-        /// By what.
+        /// The cause of the interruption.
         reason: String,
     },
-    /// No controller can be reached, it rejects this client, there are two leaders, or the
-    /// addresses belong to different clusters.
+    /// No controller can be reached, a controller rejects this client, there are two leaders, or
+    /// the addresses belong to different clusters.
     #[error(transparent)]
     Client(#[from] ClientError),
 }

@@ -34,8 +34,8 @@ use quorate_types::NodeId;
 use self::survey::{Survey, SurveyedController, describe};
 use crate::client_options::ClientOptions;
 
-/// Asks every controller, so it also works without a leader. With an authorizer it needs Describe
-/// on the cluster.
+/// Checks the health of a cluster. The check queries every controller, so it also works without a
+/// leader. If the controllers have an authorizer, the check needs Describe on the cluster.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct HealthCheck {
@@ -47,7 +47,8 @@ pub struct HealthCheck {
 
 impl HealthCheck {
     /// A check of the cluster of these controllers: `host:port`, separated by commas. The other
-    /// voters are found through them. An address without a response is a problem in the result.
+    /// voters are found through them. An address that does not respond is reported as a problem in
+    /// the result.
     pub fn new(controllers: &str) -> HealthCheck {
         HealthCheck {
             controllers: controllers.split(',').map(|it| it.trim().to_owned()).collect(),
@@ -82,20 +83,21 @@ impl HealthCheck {
     }
 
     /// Whether [`without_node`](Self::without_node) ignores partitions that need all their
-    /// replicas, such as those with only one. Writes to them fail while the node is stopped.
+    /// replicas, such as partitions with a single replica. Writes to these partitions fail while
+    /// the node is stopped.
     pub fn with_non_redundant_ignored(self, is_ignored: bool) -> HealthCheck {
         HealthCheck { ignores_non_redundant: is_ignored, ..self }
     }
 
-    /// What is wrong now: with the quorum, the disks, the certificates, the brokers and the
+    /// Finds the current problems of the quorum, the disks, the certificates, the brokers and the
     /// partitions.
     pub async fn cluster(&self) -> ClusterHealth {
         self.run(None).await
     }
 
-    /// Why this controller or broker must not be stopped now. Without it, a majority of live voters
-    /// must remain, and every partition must keep a leader and its minimum ISR. Each shard needs
-    /// another live worker that may own it, and that is not ejected.
+    /// Finds the reasons why this controller or broker must not be stopped now. Without the node, a
+    /// majority of live voters must remain, and every partition must keep a leader and its minimum
+    /// ISR. Each shard needs another live worker that may own it, and that is not ejected.
     pub async fn without_node(&self, node: NodeId) -> ClusterHealth {
         self.run(Some(node)).await
     }
@@ -140,7 +142,8 @@ impl HealthCheck {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct ClusterHealth {
-    /// The problems, the critical ones first. A part that could not be checked is one too.
+    /// The problems, the critical ones first. A part that could not be checked also counts as a
+    /// problem.
     pub problems: Vec<Problem>,
     /// Sentences about what was checked or assumed.
     pub notes: Vec<String>,

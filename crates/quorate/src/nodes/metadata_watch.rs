@@ -27,7 +27,8 @@ impl LatestMetadata {
     }
 }
 
-/// Follows the metadata of a running controller or broker. It does not keep the node running.
+/// Follows the metadata of a running controller or broker. The watch does not keep the node
+/// running.
 ///
 /// ```no_run
 /// # async fn run(broker: quorate::BrokerHandle) {
@@ -41,9 +42,9 @@ impl LatestMetadata {
 pub struct MetadataWatch(watch::Receiver<Option<PublishedMetadata>>);
 
 impl MetadataWatch {
-    /// Waits for metadata that it has not returned yet; the first call returns the current one. It
-    /// skips versions if the caller is slow, and a version may differ only in its offset. `None`
-    /// when the node has stopped. It is cancel safe.
+    /// Waits for metadata that this watch has not returned yet. The first call returns the current
+    /// metadata. A slow caller skips versions, and two versions may differ only in their offset.
+    /// Returns `None` when the node has stopped. This method is cancel safe.
     pub async fn next(&mut self) -> Option<PublishedMetadata> {
         self.0.changed().await.ok()?;
         self.0.borrow_and_update().clone()

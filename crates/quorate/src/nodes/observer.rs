@@ -65,7 +65,7 @@ const MEMORY_LOG_BYTES: u64 = 4 * 1024 * 1024;
 #[must_use]
 #[non_exhaustive]
 pub struct ObserverSpec {
-    /// Addresses of controllers. One is enough, since they know each other.
+    /// Addresses of controllers. One address is enough, since the controllers know each other.
     pub bootstrap_servers: Vec<Address>,
     /// The name of the listener to use if the controllers have several.
     pub controller_listener: String,
@@ -77,11 +77,11 @@ pub struct ObserverSpec {
 }
 
 impl ObserverSpec {
-    /// An observer of the controllers at these addresses: `host:port`, separated by commas. It
-    /// keeps the log in memory.
+    /// An observer of the controllers at these addresses: `host:port`, separated by commas. The
+    /// observer keeps the log in memory.
     ///
     /// # Errors
-    /// If an address has another form.
+    /// If an address is not `host:port`.
     pub fn new(controllers: &str) -> Result<ObserverSpec, ObserverError> {
         let servers: Result<Vec<Address>, _> = controllers.split(',').map(str::parse).collect();
         Ok(ObserverSpec::from_servers(servers?))
@@ -105,7 +105,7 @@ impl ObserverSpec {
         ObserverSpec { client_security: security, ..self }
     }
 
-    /// Follows only the cluster with this id, and ignores the controllers of others.
+    /// Follows only the cluster with this id, and ignores the controllers of other clusters.
     ///
     /// By default the observer reads the id from its directory, or asks the controllers, which must
     /// agree. Kafka's controllers require Alter on the cluster for that.
@@ -125,18 +125,18 @@ impl ObserverSpec {
     }
 
     /// Keeps the log in a directory instead of in memory, so that only new records are fetched
-    /// after a restart. The directory must be empty, or that of an earlier observer.
+    /// after a restart. The directory must be empty, or belong to an earlier observer.
     pub fn with_log_dir(self, directory: impl Into<PathBuf>) -> ObserverSpec {
         ObserverSpec { log_dir: Some(directory.into()), ..self }
     }
 
-    /// Starts the observer on the current tokio runtime. It waits for controllers that are down
-    /// without a time limit, and logs why. Dropping the future cancels the start.
+    /// Starts the observer on the current tokio runtime. If the controllers are down, the call
+    /// waits without a time limit, and logs why. Dropping the future cancels the start.
     ///
     /// # Errors
-    /// If a controller rejects this client, an address is that of a broker, or the directory cannot
-    /// be used. Also if the addresses belong to different clusters and no id says which one is
-    /// right, or all belong to another one.
+    /// If a controller rejects this client, an address belongs to a broker, or the directory cannot
+    /// be used. Also if the addresses belong to different clusters and no id selects a cluster, or
+    /// if all addresses belong to the wrong cluster.
     pub async fn start(self) -> Result<RunningObserver, ObserverError> {
         self.start_boxed().await
     }
@@ -362,8 +362,8 @@ pub enum ObserverError {
     /// An address has another form than `host:port`.
     #[error(transparent)]
     Address(#[from] InvalidAddress),
-    /// No controller can be reached, it does not accept this client, or the addresses belong to
-    /// other clusters.
+    /// No controller can be reached, a controller does not accept this client, or the addresses
+    /// belong to other clusters.
     #[error(transparent)]
     Client(#[from] ClientError),
     /// The server is a broker. Only controllers send the metadata log.
@@ -382,7 +382,7 @@ pub enum ObserverError {
     ClusterId {
         /// The controller.
         address: Address,
-        /// Its error.
+        /// The error that the controller has returned.
         error: ErrorCode,
     },
     /// The directory, a thread or a socket cannot be used.
@@ -431,7 +431,7 @@ fn controller_hint(controllers: &[Address]) -> String {
 pub struct MetadataUpdate {
     /// The metadata before and after, and the differences.
     pub delta: Delta,
-    /// The offset after the last record in it.
+    /// The offset after the last record in this update.
     pub end: Offset,
 }
 
@@ -444,11 +444,11 @@ impl MetadataUpdate {
 
 /// Follows the metadata of a cluster, whose controllers may be those of Kafka or of quorate.
 ///
-/// It fetches the metadata log as brokers do, but does not register, so the cluster does not depend
-/// on it. The first update contains the whole metadata, with every change that was acknowledged
-/// before the start. For that it waits for the leader's next commit, up to half a second. Each of
-/// the others has what has changed. The records of one fetch are one update. If updates are not
-/// received, the observer stops fetching until they are.
+/// The observer fetches the metadata log as brokers do, but does not register, so the cluster does
+/// not depend on the observer. The first update contains the whole metadata, with every change that
+/// was acknowledged before the start. To guarantee that, the observer waits for the leader's next
+/// commit, for up to half a second. Each later update contains the changes from one fetch. If you
+/// stop receiving updates, the observer stops fetching until you resume.
 ///
 /// An observer finds new leaders by itself. While no controller can be reached it keeps trying, and
 /// logs warnings with `tracing`.
@@ -487,7 +487,8 @@ impl RunningObserver {
 
     /// Waits for the next update.
     ///
-    /// Returns an error if the observer has failed, and then `None`. It can be started again.
+    /// Returns an error if the observer has failed, and then `None`. The observer can be started
+    /// again.
     pub async fn next(&mut self) -> Option<Result<MetadataUpdate, NodeError>> {
         match self.updates.recv().await {
             Some(update) => Some(Ok(update)),
@@ -495,7 +496,8 @@ impl RunningObserver {
         }
     }
 
-    /// Stops the observer and closes its files. Dropping it does the same, but blocks meanwhile.
+    /// Stops the observer and closes its files. Dropping the observer does the same, but blocks the
+    /// calling thread.
     ///
     /// # Errors
     /// If the observer had failed before, or its files could not be closed in time.

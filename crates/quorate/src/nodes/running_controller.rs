@@ -23,9 +23,9 @@ use crate::backup::{TakeBackupError, TakenBackup, take_backup};
 use crate::box_future::BoxFuture;
 use crate::health::HealthCheck;
 
-/// A running controller, from [`ControllerSpec::start`](crate::ControllerSpec::start). Dropping it
-/// is a [`crash`](Self::crash), which blocks the calling thread. In async code, await
-/// [`shutdown`](Self::shutdown).
+/// A running controller, from [`ControllerSpec::start`](crate::ControllerSpec::start). Dropping
+/// this value causes a [`crash`](Self::crash), which blocks the calling thread. In async code,
+/// await [`shutdown`](Self::shutdown).
 #[doc(alias = "ControllerServer")]
 pub struct RunningController {
     id: NodeId,
@@ -112,7 +112,7 @@ impl RunningController {
         self.published.watch()
     }
 
-    /// Reads the node's metrics. It has none while its directory is empty.
+    /// Reads the node's metrics. There are no metrics while the node's directory is empty.
     pub fn metrics(&self) -> &MetricsReader<KafkaMetrics> {
         self.handle.metrics()
     }
@@ -178,9 +178,9 @@ impl RunningController {
     }
 
     /// Stops the node as a crash of its process would: nothing is flushed, and other nodes are not
-    /// notified. It blocks until the threads have ended, so that the directory and the ports are
-    /// free. That takes as long as the current job of the disk, and on a runtime with one thread a
-    /// second for each listener.
+    /// notified. The call blocks until the threads have ended, so that the directory and the ports
+    /// are free. That takes as long as the current disk job, plus a second for each listener on a
+    /// single-threaded runtime.
     pub fn crash(self) {
         self.handle.crash();
     }

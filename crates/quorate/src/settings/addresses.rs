@@ -7,12 +7,12 @@ use quorate_types::{DirectoryId, Endpoint, NodeId};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressError {
-    /// The text has another form.
+    /// The text does not have the expected form.
     #[error("{text} is not of the form {expected}")]
     Malformed {
         /// The text.
         text: String,
-        /// The form that it must have.
+        /// The expected form.
         expected: &'static str,
     },
     /// The id in this voter is negative.
@@ -23,7 +23,7 @@ pub enum AddressError {
     ReservedDirectory {
         /// The text.
         text: String,
-        /// The id in it.
+        /// The directory id in the text.
         directory: DirectoryId,
     },
 }

@@ -24,8 +24,8 @@ const QUOTA_KEYS: [&str; 3] =
     ["max.connections", "max.connections.per.ip", "max.connection.creation.rate"];
 
 impl BrokerSpec {
-    /// Reads a broker's properties file with Kafka's keys, and opens its listeners. It logs unknown
-    /// keys as warnings.
+    /// Reads a broker's properties file with Kafka's keys, and opens its listeners. Unknown keys
+    /// are logged as warnings.
     ///
     /// With `process.roles=broker,controller`, the broker has a
     /// [controller](BrokerSpec::with_controller) in its process. The directories must be formatted,
@@ -42,7 +42,8 @@ impl BrokerSpec {
         BrokerSpec::from_settings(&settings)
     }
 
-    /// The same for settings that you have loaded, for example to read keys of your own.
+    /// Like [`from_properties`](Self::from_properties), but for settings that you have loaded, for
+    /// example to read keys of your own.
     ///
     /// # Errors
     /// As [`from_properties`](BrokerSpec::from_properties).

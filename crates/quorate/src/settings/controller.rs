@@ -18,13 +18,13 @@ use super::{ProcessRoles, Settings, SettingsError, addresses, related_settings};
 pub struct ControllerSettings {
     /// The node id.
     pub node: NodeId,
-    /// The listeners; at least one. Other controllers use the first one.
+    /// The listeners; at least one. Other controllers use the first listener.
     pub listeners: Vec<ListenerSettings>,
     /// The voters, or the servers that know them.
     pub quorum: QuorumServers,
     /// The directory of the metadata log.
     pub metadata_log_dir: PathBuf,
-    /// All log directories, sorted, including that of the metadata log.
+    /// All log directories, sorted, including the metadata log directory.
     pub log_dirs: Vec<PathBuf>,
     /// The address of the metrics listener.
     pub metrics_address: Option<Address>,

@@ -25,7 +25,7 @@ const QUEUED_REQUEST_BYTES_MIN: usize = 16 * 1024 * 1024;
 
 impl ControllerSpec {
     /// Reads a controller's properties file with Kafka's keys, and opens its listeners. It logs
-    /// unknown keys as warnings. It needs the feature `properties`.
+    /// unknown keys as warnings. This method needs the feature `properties`.
     ///
     /// The directories must be formatted, by `quorate format` or by Kafka's tool; the cluster's id
     /// comes from them. The controller reloads its key and trust stores when they change.
@@ -41,7 +41,7 @@ impl ControllerSpec {
         ControllerSpec::from_settings(&settings)
     }
 
-    /// The same for settings that you have loaded. With
+    /// Like [`from_properties`](Self::from_properties), but for settings that you have loaded. With
     /// [settings from the environment](Settings::from_environment) the directories may be empty:
     /// the controllers in `controller.quorum.voters` then bootstrap or join the cluster.
     ///

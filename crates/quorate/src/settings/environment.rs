@@ -41,7 +41,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// Selects the variables among these, such as those of [`std::env::vars_os`].
+    /// Selects the node's variables from `variables`, for example from [`std::env::vars_os`].
     pub fn new<T: Into<OsString>>(variables: impl IntoIterator<Item = (T, T)>) -> Environment {
         let to_text = |text: T| text.into().to_string_lossy().into_owned();
         let mut variables: BTreeMap<String, String> =
@@ -63,8 +63,8 @@ impl Environment {
         Environment { variables, system_properties }
     }
 
-    /// The names of the variables that set one of Kafka's keys. Others, such as `KAFKA_HOME`, may
-    /// have another purpose.
+    /// The names of the variables that set one of Kafka's keys. Other variables, such as
+    /// `KAFKA_HOME`, may have another purpose.
     pub fn known_variables(&self) -> Vec<&str> {
         let names = self.variables.keys().map(String::as_str);
         names

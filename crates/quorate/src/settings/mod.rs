@@ -70,7 +70,7 @@ pub use self::{
 };
 
 /// Why a configuration cannot be used: a line for each problem, with the file, the line and the
-/// key. It contains no secrets.
+/// key. The error contains no secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct SettingsError {
@@ -238,8 +238,8 @@ impl Settings {
             .collect()
     }
 
-    /// The value of an integer key; `None` if it has none, or the type cannot represent it, such as
-    /// a negative number that means "no limit".
+    /// The value of an integer key; `None` if the key has no value, or `T` cannot represent the
+    /// value, such as a negative number that means "no limit".
     pub fn integer_value<T: TryFrom<i64>>(&self, name: &str) -> Option<T> {
         T::try_from(java::parse_long(self.text_value(name)?)?).ok()
     }

@@ -44,7 +44,7 @@ pub struct NodeSettings {
     pub quorum: QuorumServers,
     /// The directory of the metadata log.
     pub metadata_log_dir: PathBuf,
-    /// All log directories, sorted, including that of the metadata log.
+    /// All log directories, sorted, including the metadata log directory.
     pub log_dirs: Vec<PathBuf>,
 }
 

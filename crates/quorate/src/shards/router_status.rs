@@ -13,11 +13,11 @@ pub struct RouterStatus {
     /// Whether the routes still follow the controllers, or try to. If not, restart the process.
     ///
     /// Use this for readiness too. A router cannot tell whether it is cut off or all controllers
-    /// are down, and in an outage its last routes are right. So a probe of the contact would take
-    /// all routers out of service for nothing.
+    /// are down, and in an outage its last routes are right. A probe that required contact with the
+    /// controllers would therefore take all routers out of service needlessly.
     pub is_running: bool,
     /// The time since the active controller has last responded, normally below a second. The routes
-    /// can be outdated by that much. `None` if they have stopped.
+    /// can be outdated by that much. `None` if the routes have stopped.
     pub since_controller_contact: Option<Duration>,
     /// The shards that a worker serves, or whose [last owner](super::Route::is_last_owner) is
     /// tried.

@@ -46,7 +46,7 @@ pub struct Route {
     /// The epoch of the owner's grant, or the leader epoch.
     pub epoch: LeaderEpoch,
     /// Whether the worker's session has ended, and the shard has no successor yet. The worker may
-    /// be dead. If it is only cut off from the controllers, it can still
+    /// be dead. If the worker is only cut off from the controllers, it can still
     /// [confirm its grant](super::Grant::confirm) and serve the request.
     pub is_last_owner: bool,
 }
@@ -59,7 +59,7 @@ impl Route {
         Route::of(image, topic, index, &topic.partition(index)?)
     }
 
-    /// What a request brings to the worker, for
+    /// The shard reference that a request carries to the worker, for
     /// [`WorkerHandle::shard`](super::WorkerHandle::shard).
     pub fn shard(&self) -> ShardRef {
         ShardRef { index: self.index, shard_count: self.shard_count, topic_id: self.topic_id }
@@ -126,8 +126,8 @@ pub enum RouteError {
     Stopped,
 }
 
-/// The owners of all shards, kept up to date by an [observer](RunningObserver). Clones share it,
-/// and the last one stops it.
+/// The owners of all shards, kept up to date by an [observer](RunningObserver). Clones share the
+/// observer, which stops when the last clone is dropped.
 ///
 /// All methods also work for replicated topics whose brokers
 /// [advertise an address](crate::BrokerSpec::with_address). Read "partition" for "shard" there, and
@@ -157,8 +157,8 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Follows the controllers at these addresses: `host:port`, separated by commas. It returns
-    /// when it has their metadata, and waits for that without a time limit.
+    /// Follows the controllers at these addresses: `host:port`, separated by commas. The call
+    /// waits, without a time limit, until the metadata has arrived.
     ///
     /// # Errors
     /// As [`ObserverSpec::start`].
@@ -166,8 +166,8 @@ impl Routes {
         Routes::start(ObserverSpec::new(controllers)?).await
     }
 
-    /// The same with an observer of your own configuration, for example with TLS, with
-    /// [the levels of your program](ObserverSpec::with_program_levels) or with
+    /// Like [`follow`](Self::follow), but with an observer that you configure, for example with
+    /// TLS, with [the levels of your program](ObserverSpec::with_program_levels) or with
     /// [the id of the cluster](ObserverSpec::with_cluster_id).
     ///
     /// # Errors
@@ -190,17 +190,17 @@ impl Routes {
         })
     }
 
-    /// The owner of a key: that of the shard with the index `hash % shard_count`. All routers need
-    /// the same hash function, in all their versions; the hashers of the standard library do not
-    /// promise that.
+    /// The owner of a key, which is the owner of the shard with the index `hash % shard_count`. All
+    /// routers need the same hash function, in all their versions; the hashers of the standard
+    /// library do not promise that.
     ///
-    /// It waits while the shard moves, or has neither an owner nor a
+    /// The call waits while the shard moves, or has neither an owner nor a
     /// [last owner](Route::is_last_owner). The wait has no time limit, and is cancel safe.
     ///
     /// # Errors
-    /// If there is no such topic. The controllers confirm that first, so a topic is found as soon
-    /// as its creation is acknowledged. That takes about half a second, and as long as no
-    /// controller responds.
+    /// If there is no such topic. The controllers first confirm that the topic is missing, so a
+    /// topic is found as soon as its creation is acknowledged. The confirmation takes about half a
+    /// second. If no controller responds, the call keeps waiting.
     pub async fn owner_of_hash(&self, topic: &str, hash: u64) -> Result<Route, RouteError> {
         self.owner_with(topic, |shard_count| (hash % shard_count as u64) as i32).await
     }
@@ -214,11 +214,13 @@ impl Routes {
         self.owner_with(topic, |_| index).await
     }
 
-    /// Like [`owner_of_hash`](Self::owner_of_hash), with your own mapping. `choose_index` gets the
-    /// number of shards, which is at least 1. It is called again when the metadata changes.
+    /// Like [`owner_of_hash`](Self::owner_of_hash), with your own mapping. `choose_index` receives
+    /// the number of shards, which is at least 1. The function is called again when the metadata
+    /// changes.
     ///
     /// # Errors
-    /// Also if the topic has no shard with that index.
+    /// As [`owner_of_hash`](Self::owner_of_hash), and also if the topic has no shard with that
+    /// index.
     pub async fn owner_with(
         &self,
         topic: &str,
@@ -279,8 +281,8 @@ impl Routes {
         })
     }
 
-    /// The routes of all shards that have one now, by topic and index. They include those to
-    /// [last owners](Route::is_last_owner).
+    /// The routes of all shards that have a route now, by topic and index. The list includes routes
+    /// to [last owners](Route::is_last_owner).
     pub fn all(&self) -> Vec<Route> {
         let image = self.image();
         let mut routes = Vec::new();
@@ -298,8 +300,8 @@ impl Routes {
         self.images.borrow().clone()
     }
 
-    /// The state of the routes, for probes and metrics. It asks the observer's own thread, and no
-    /// controller.
+    /// The state of the routes, for probes and metrics. The call queries the observer's own thread,
+    /// and contacts no controller.
     pub async fn status(&self) -> RouterStatus {
         let quorum = self.metrics.read().await.map(|metrics| metrics.node.quorum);
 

@@ -70,8 +70,8 @@ impl WorkerSpec {
         self
     }
 
-    /// Joins only the cluster with this id, and ignores the controllers of others. Without an id,
-    /// the worker refuses addresses of different clusters.
+    /// Joins only the cluster with this id, and ignores the controllers of other clusters. Without
+    /// an id, the worker refuses addresses of different clusters.
     pub fn with_cluster_id(mut self, cluster_id: &str) -> WorkerSpec {
         self.broker = self.broker.with_cluster_id(cluster_id);
         self
@@ -79,21 +79,22 @@ impl WorkerSpec {
 
     /// Adds a label, which placers see, and a manager in
     /// [`broker_settings`](quorate_metadata::MetadataImage::broker_settings). An operator's label
-    /// of the same name wins. The address and the labels have at most 8 KiB together.
+    /// of the same name takes precedence. The address and the labels have at most 8 KiB together.
     pub fn with_label(mut self, name: impl Into<String>, value: impl Into<String>) -> WorkerSpec {
         self.config.labels.insert(name.into(), value.into());
         self
     }
 
-    /// Sets this worker's share of the load, relative to the default of 100: from 1 to 1,000,000.
-    /// An operator's weight wins.
+    /// Sets this worker's share of the load, relative to the default of 100: from 1 to 1,000,000. A
+    /// weight set by an operator takes precedence.
     pub fn with_weight(mut self, weight: u32) -> WorkerSpec {
         self.broker = self.broker.with_weight(weight);
         self
     }
 
-    /// Sets the most shards that the controller assigns to this worker, including those that move
-    /// to it or away from it. There is no limit by default, and [`start`](Self::start) refuses 0.
+    /// Sets the maximum number of shards that the controller assigns to this worker, including
+    /// shards that are moving to or from the worker. There is no limit by default, and
+    /// [`start`](Self::start) refuses 0.
     ///
     /// The limit is hard: when all workers are full, the remaining shards have no owner, and the
     /// health check reports the missing capacity. A [lost](super::CloseReason::Lost) shard no
@@ -114,10 +115,10 @@ impl WorkerSpec {
         self
     }
 
-    /// Sets the id, in place of a random one. A new process with the same id waits for the session
-    /// of the previous one, and the registration of a dead one stays until it is unregistered.
-    /// Choose an id below 2³⁰: what operators set for a larger one is removed a day after the
-    /// worker has left, as for a drawn id.
+    /// Sets a fixed id instead of a random id. A new process with the same id waits until the
+    /// session of the previous process has ended, and a dead worker stays registered until it is
+    /// unregistered. Choose an id below 2³⁰. A larger id is treated like a random id: the
+    /// operator's settings for that id are removed a day after the worker has left.
     pub fn with_id(mut self, id: NodeId) -> WorkerSpec {
         self.broker.node = id;
         self.broker.raft.local.id = id;
@@ -125,8 +126,8 @@ impl WorkerSpec {
         self
     }
 
-    /// Lets grants stay valid while the controllers cannot be reached. Reads then go on in an
-    /// outage of any length, but **they can be stale**: another worker may have the shard.
+    /// Lets grants stay valid while the controllers cannot be reached. Reads then continue during
+    /// an outage of any length, but **they can be stale**: another worker may own the shard.
     /// [`Grant::confirm`](crate::shards::Grant::confirm) serves through an outage without that
     /// risk.
     pub fn without_lease(mut self) -> WorkerSpec {
@@ -161,30 +162,30 @@ impl WorkerSpec {
         self
     }
 
-    /// Sets how connections to controllers are encrypted and authenticated. If they have an
-    /// authorizer, the worker needs Write on the topics with the prefix `quorate:worker:`, or on
+    /// Sets how connections to controllers are encrypted and authenticated. If the controllers have
+    /// an authorizer, the worker needs Write on the topics with the prefix `quorate:worker:`, or on
     /// `quorate:worker:ID` if it has [an id](Self::with_id).
     pub fn with_client_security(mut self, security: ClientSecurity) -> WorkerSpec {
         self.broker = self.broker.with_client_security(security);
         self
     }
 
-    /// Changes the broker that this worker is, for example to serve Kafka's clients on a listener,
-    /// or to set its rack. The directories and the heartbeat interval are not used.
+    /// Configures the worker's underlying broker, for example to serve Kafka's clients on a
+    /// listener, or to set its rack. The directories and the heartbeat interval are not used.
     pub fn with_broker(mut self, change: impl FnOnce(BrokerSpec) -> BrokerSpec) -> WorkerSpec {
         self.broker = change(self.broker);
         self
     }
 
-    /// Starts the worker. Returns when it can get shards. The calls of `owner` run on the current
-    /// tokio runtime, and heartbeats on threads of their own.
+    /// Starts the worker. Returns when the worker is ready to be assigned shards. The calls of
+    /// `owner` run on the current tokio runtime, and heartbeats on threads of their own.
     ///
-    /// It waits for controllers without a time limit, and logs why. Dropping the future stops the
-    /// worker.
+    /// The call waits for controllers without a time limit, and logs why. Dropping the future stops
+    /// the worker.
     ///
     /// # Errors
     /// If the settings are invalid, if the controllers belong to different clusters or to the wrong
-    /// one, or if they do not allow workers or this client.
+    /// cluster, or if they do not allow workers or this client.
     pub async fn start<O: ShardOwner>(self, owner: O) -> Result<RunningWorker<O>, StartError> {
         let runner = ShardRunner::new(owner);
         let (broker, status) = self.start_broker_boxed(runner.clone()).await?;
@@ -406,8 +407,8 @@ impl<O: ShardOwner> WorkerHandle<O> {
     /// [check its grant](crate::shards::Grant::check).
     ///
     /// # Errors
-    /// If it is not open here, has begun to close, or the lease has expired. Also if the router had
-    /// another topic id or number of shards than this worker.
+    /// If the shard is not open here, has begun to close, or the lease has expired. Also if the
+    /// router had another topic id or number of shards than this worker.
     pub fn shard(&self, topic: &str, routed: ShardRef) -> Result<OpenShard<O::Shard>, NotOwner> {
         self.runner.shard(topic, routed)
     }
@@ -430,8 +431,9 @@ impl<O: ShardOwner> WorkerHandle<O> {
     /// A shard for the worker's own tasks, or for a protocol that has only a name and an index,
     /// such as Kafka's.
     ///
-    /// **It accepts a request from an outdated router.** If clients map keys to shards, a write can
-    /// then go to a shard in which nobody looks for it. Use [`shard`](Self::shard) for those.
+    /// **This method accepts a request from an outdated router.** If clients map keys to shards, a
+    /// write can then go to a shard in which nobody looks for the key. Use [`shard`](Self::shard)
+    /// for such clients.
     ///
     /// # Errors
     /// If the shard is not open here, has begun to close, or the lease has expired.
@@ -448,8 +450,8 @@ impl<O: ShardOwner> WorkerHandle<O> {
         self.runner.open_shards()
     }
 
-    /// The state of the worker, for probes and metrics. It asks the worker's own thread, and no
-    /// controller.
+    /// The state of the worker, for probes and metrics. The call queries the worker's own thread,
+    /// and contacts no controller.
     pub async fn status(&self) -> WorkerStatus {
         self.status.read().await
     }
@@ -479,7 +481,7 @@ impl<O: ShardOwner> WorkerHandle<O> {
         self.broker.stopped().await;
     }
 
-    /// The broker that this worker is, to accept the connections of Kafka's clients.
+    /// The worker's underlying broker, which accepts the connections of Kafka's clients.
     pub fn broker(&self) -> &BrokerHandle {
         &self.broker
     }
@@ -503,8 +505,9 @@ impl<O: ShardOwner> fmt::Debug for WorkerHandle<O> {
 
 /// The owner of a running worker. It has all methods of a [`WorkerHandle`].
 ///
-/// Dropping it is a crash, which blocks the calling thread: its grants end, no shard is closed, and
-/// the controller waits for its session. Await [`leave`](Self::leave) instead.
+/// Dropping this value crashes the worker and blocks the calling thread: the grants end, no shard
+/// is closed, and the controller waits for the worker's session to expire. Await
+/// [`leave`](Self::leave) instead.
 pub struct RunningWorker<O: ShardOwner> {
     handle: WorkerHandle<O>,
     broker: RunningBroker,
@@ -519,16 +522,16 @@ impl<O: ShardOwner> RunningWorker<O> {
     /// Hands all shards over to other workers, and unregisters. Keep serving requests until this
     /// returns: each shard is open here until its next owner has prepared.
     ///
-    /// It returns within the [leave timeout](WorkerSpec::with_leave_timeout), and logs what it
-    /// waits for. When half of that has passed, the worker
+    /// The call returns within the [leave timeout](WorkerSpec::with_leave_timeout), and logs what
+    /// it waits for. When half of the timeout has passed, the worker
     /// [tells running requests to end](crate::shards::Grant::closing), and closes the remaining
-    /// shards without waiting for their next owners. Dropping the future is a crash.
+    /// shards without waiting for their next owners. Dropping the future crashes the worker.
     ///
     /// # Errors
     /// - If shards are still open at the timeout, or their `close` has failed or timed out. The
     ///   error names them.
     /// - If no controller has responded for six seconds, or until the timeout. The worker has
-    ///   closed its shards anyway, and the controller waits for its session.
+    ///   closed its shards anyway, and the controller waits for the worker's session to expire.
     /// - If the worker had stopped by itself.
     pub async fn leave(self) -> Result<(), NodeError> {
         self.broker.shutdown().await

@@ -33,25 +33,27 @@ const METHODS: [&str; 4] = ["prepare", "discard", "open", "close"];
 pub struct WorkerStatus {
     /// Whether the worker has not stopped. Use this for a liveness probe.
     pub is_running: bool,
-    /// Whether it is registered and not fenced, as far as it knows. A worker that is cut off does
-    /// not learn that its session has ended; its lease expires before that.
+    /// Whether the worker is registered and not fenced, as far as it knows. A worker that is cut
+    /// off does not learn that its session has ended; its lease expires before that.
     pub has_session: bool,
-    /// Whether the controller has begun to hand its shards over, because it leaves.
+    /// Whether the controller has begun to hand over the worker's shards, because the worker is
+    /// leaving.
     pub is_leaving: bool,
-    /// Whether a shard has stayed open on it for a few seconds, or the controller had no shard to
-    /// try it with. Once true, it stays true until the process ends.
+    /// Whether a shard has stayed open on the worker for a few seconds, or the controller had no
+    /// shard to try the worker with. Once true, the flag stays true until the process ends.
     pub has_passed_trial: bool,
-    /// Why the controller has ejected it, according to its newest metadata.
+    /// Why the controller has ejected the worker, according to the worker's newest metadata.
     pub ejection: Option<EjectionCause>,
-    /// How long its lease is still valid: zero if it has expired, and `None` for a worker without a
-    /// lease.
+    /// How long the worker's lease is still valid: zero if it has expired, and `None` for a worker
+    /// without a lease.
     pub lease_remaining: Option<Duration>,
-    /// The time since the active controller has last sent metadata, or confirmed that there is
-    /// none. It is normally below a second, and `None` if the worker has stopped.
+    /// The time since the active controller has last sent metadata, or confirmed that there is no
+    /// new metadata. The value is normally below a second, and `None` if the worker has stopped.
     pub since_controller_contact: Option<Duration>,
-    /// Its shards, according to its newest metadata.
+    /// The worker's shards, according to its newest metadata.
     pub shards: ShardCounts,
-    /// The calls of its owner, by the method's name: `prepare`, `discard`, `open` and `close`.
+    /// The calls of the worker's `ShardOwner`, by the method's name: `prepare`, `discard`, `open`
+    /// and `close`.
     pub calls: BTreeMap<&'static str, CallStats>,
 }
 
@@ -62,9 +64,9 @@ impl WorkerStatus {
     ///
     /// A worker serves its trial shard before it is ready, so routers must be able to reach it.
     ///
-    /// It does not depend on the lease or the contact. Otherwise an outage of the controllers would
-    /// take all workers out of service at once, although they can still serve. Alert on those
-    /// instead.
+    /// Readiness does not depend on the lease or on contact with the controllers. Otherwise an
+    /// outage of the controllers would take all workers out of service at once, although they can
+    /// still serve. Alert on `lease_remaining` and `since_controller_contact` instead.
     pub fn is_ready(&self) -> bool {
         // Slow controllers can cost all workers their leases at once.
         let is_broken = self.ejection.is_some_and(|cause| cause != EjectionCause::NoLease);
@@ -84,13 +86,14 @@ impl WorkerStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ShardCounts {
-    /// They move to this worker, which warms up or waits for their owner to close.
+    /// Shards that are moving to this worker, which is warming up or waiting for the current owner
+    /// to close them.
     pub preparing: usize,
-    /// This worker owns them, and does not serve them yet.
+    /// Shards that this worker owns, but does not serve yet.
     pub opening: usize,
-    /// This worker serves them, also while their next owner warms up.
+    /// Shards that this worker serves, including shards whose next owner is warming up.
     pub open: usize,
-    /// This worker closes them.
+    /// Shards that this worker is closing.
     pub closing: usize,
 }
 
@@ -121,8 +124,8 @@ pub struct CallStats {
     /// The calls that have returned an error, panicked or timed out. A `prepare` whose move was
     /// cancelled counts too.
     pub failed: u64,
-    /// The durations of the calls that have ended. That of `close` includes the wait for the
-    /// shard's last request.
+    /// The durations of the calls that have ended. The duration of `close` includes the wait for
+    /// the shard's last request.
     pub duration: Histogram,
 }
 

@@ -29,9 +29,9 @@ pub(super) struct ConnectedClient {
 
 /// A request of an authenticated client, with the metadata and the ACLs at the time of its arrival.
 ///
-/// Nothing in its body has been checked. Its handler asks for the permission on each topic in it.
-/// [`authorize`](Self::authorize) and the methods `can_…` report each denial as an
-/// [audit event](crate::audit) of the broker, with a rate limit.
+/// Nothing in the request's body has been checked. The handler must check the permission for each
+/// topic in the request. [`authorize`](Self::authorize) and the methods `can_…` report each denial
+/// as an [audit event](crate::audit) of the broker, with a rate limit.
 #[derive(Clone)]
 pub struct ClientRequest {
     pub(super) router: Arc<RequestRouter>,
@@ -71,9 +71,9 @@ impl ClientRequest {
     /// Decodes the body. Its records are slices of the frame.
     ///
     /// # Errors
-    /// If the body is malformed, or `quorate_protocol` does not know the API or the version. If it
-    /// has more than 100,000 topics, partitions and other entries, unless it is a follower's Fetch.
-    /// Close the connection then.
+    /// If the body is malformed, or `quorate_protocol` does not know the API or the version. Also
+    /// if the request has more than 100,000 topics, partitions and other entries, unless it is a
+    /// follower's Fetch. Close the connection then.
     pub fn decode(&self) -> Result<Request, DecodeError> {
         // A follower may have any number of partitions. A small request has few entries, whoever
         // sends it.
@@ -128,8 +128,8 @@ impl ClientRequest {
         key.parse(&resolver.effective_config_with_own_value(key, own).value?).ok()
     }
 
-    /// All permissions of the client. Its checks report no denial, so use it to filter a listing,
-    /// or to try a permission that has an alternative.
+    /// All permissions of the client. The checks of this authorizer report no denial, so use it to
+    /// filter a listing, or to try a permission that has an alternative.
     pub fn authorizer(&self) -> ClientAuthorizer<'_> {
         self.router.authorizer_for(&self.client)
     }
@@ -175,8 +175,8 @@ impl ClientRequest {
         self.authorize(AclOperation::DESCRIBE, ResourceType::TOPIC, topic)
     }
 
-    /// Whether the client may fetch as a follower. Check it before you trust the replica id of a
-    /// Fetch: a follower reads uncommitted records and moves the high watermark.
+    /// Whether the client may fetch as a follower. Check this permission before you trust the
+    /// replica id of a Fetch: a follower reads uncommitted records and moves the high watermark.
     pub fn can_replicate(&self) -> bool {
         self.authorize(AclOperation::CLUSTER_ACTION, ResourceType::CLUSTER, CLUSTER_NAME)
     }

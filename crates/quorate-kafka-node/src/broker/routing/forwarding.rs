@@ -73,8 +73,8 @@ impl ForwardedRequest {
     }
 
     /// How long the client's next request must wait after this response frame, because the client
-    /// has exceeded its `controller_mutation_rate` (KIP-599). The controller cannot do that: it
-    /// sees only the broker's connection.
+    /// has exceeded its `controller_mutation_rate` (KIP-599). The controller cannot enforce the
+    /// wait, because it sees only the broker's connection.
     pub fn throttle_time(&self, response: &Bytes) -> Option<Duration> {
         let api = self.0.api();
         if !matches!(api, ApiKey::CreateTopics | ApiKey::CreatePartitions | ApiKey::DeleteTopics) {

@@ -1,7 +1,7 @@
 //! Routes the requests of a broker's clients.
 //!
 //! A [`RequestRouter`] is an immutable view of a broker: its settings and one image. The node
-//! replaces it when anything changes, so any number of threads can route without a lock. A
+//! replaces the router when anything changes, so any number of threads can route without a lock. A
 //! [`ClientSession`] is the state of one connection. [`ClientSession::route`] decides about each
 //! frame, in this order:
 //!
@@ -57,19 +57,19 @@ const LOCAL_APIS: [ApiKey; 12] = [
 #[non_exhaustive]
 pub struct RouterConfig {
     /// The APIs that the storage handles, with the versions that ApiVersions lists. They take
-    /// precedence over those of the router, except for ApiVersions and SASL.
+    /// precedence over the router's own APIs, except for ApiVersions and SASL.
     pub served_apis: BTreeMap<ApiKey, VersionRange>,
     /// The listeners whose clients must log in, by name.
     pub sasl_listeners: BTreeMap<String, SaslConfig>,
     /// The settings of the authorizer. Without them and without a plugin, every request is allowed.
     pub authorizer: Option<AuthorizerConfig>,
-    /// An authorizer that replaces the standard one.
+    /// An authorizer that replaces the standard authorizer.
     pub authorizer_plugin: Option<AuthorizerPlugin>,
     /// `delegation.token.secret.key`. Without it, nobody can log in with a delegation token.
     pub token_key: Option<Secret>,
     /// The broker's settings as DescribeConfigs returns them.
     pub described_settings: Vec<NodeSetting>,
-    /// The keys of topics that DescribeConfigs knows. It hides the values of others.
+    /// The keys of topics that DescribeConfigs knows. The values of other keys are hidden.
     pub topic_config_keys: TopicConfigKeys,
 }
 

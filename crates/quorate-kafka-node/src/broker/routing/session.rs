@@ -120,8 +120,8 @@ struct SaslLogin {
 
 impl ClientSession {
     /// A new connection to a listener, from an IP address of 4 or 16 bytes. `certificate_subject`
-    /// is that of the client's trusted TLS certificate. `nonces` must not be shared with another
-    /// session.
+    /// is the subject of the client's trusted TLS certificate. `nonces` must not be shared with
+    /// another session.
     pub fn new(
         router: &RequestRouter,
         listener: &str,

@@ -40,7 +40,7 @@ use super::Balancer;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BalancerProperty {
-    /// It does not panic. Required.
+    /// The balancer does not panic. Required.
     NoPanic,
     /// The same arguments give the same plan. Required.
     Deterministic,
@@ -55,27 +55,27 @@ pub enum BalancerProperty {
     Limits,
     /// The cluster comes to rest after each event. Required.
     Converges,
-    /// At rest, a draining or demoted broker leads no partition that another one could lead.
+    /// At rest, a draining or demoted broker leads no partition that another broker could lead.
     Drains,
     /// At rest, no shard violates a rule that an active worker would meet.
     RepairsRules,
-    /// At rest, no worker has a quarter more load for its weight than another one, if a move could
-    /// clearly reduce that.
+    /// At rest, no worker has a quarter more load for its weight than another worker, if a move
+    /// could clearly reduce the difference.
     Balance,
-    /// At rest, each partition is led by its preferred leader, if that has been in sync for the
-    /// delay.
+    /// At rest, each partition is led by its preferred leader, if that broker has been in sync for
+    /// the delay.
     ReturnsLeaders,
-    /// A new worker and a broker that has just restarted get only what has to move, until their
-    /// delay has passed.
+    /// A new worker and a broker that has just restarted receive only work that has to move, until
+    /// their delay has passed.
     Delays,
     /// Loads that vary by 5 % cause no move in a cluster at rest, as long as all workers stay
     /// within 9 % of each other.
     IgnoresNoise,
-    /// A new controller moves nothing in a cluster at rest, neither before it has the loads nor
-    /// afterwards.
+    /// A new controller moves nothing in a cluster at rest, neither before it has received the
+    /// loads nor afterwards.
     Failover,
-    /// If each worker is replaced by a new one within the fill delay, there are at most 1.5 moves
-    /// for each shard.
+    /// If each worker is replaced by a new worker within the fill delay, there are at most 1.5
+    /// moves for each shard.
     RollingReplacement,
 }
 

@@ -29,8 +29,8 @@ pub enum Disaster {
     Majority,
     /// All controllers are lost. The brokers keep running.
     AllControllers,
-    /// As before, but the first recovery misses the broker with the newest log. The others follow
-    /// it for a while, and then it is replaced.
+    /// Like `AllControllers`, but the first recovery misses the broker with the newest log. The
+    /// other brokers follow the first recovery for a while, until a second recovery replaces it.
     MissedBroker,
     /// All controllers get new addresses. The brokers are restarted to learn them.
     NewAddresses,

@@ -26,8 +26,8 @@ pub trait ManagerWorkload {
     /// The plugins of all controllers, with the manager.
     fn plugins(&self) -> Plugins;
 
-    /// The next request, given the committed metadata. It may be lost or arrive twice, and nobody
-    /// reads its response.
+    /// The next request, given the committed metadata. The request may be lost or arrive twice, and
+    /// nobody reads its response.
     fn next_request(
         &mut self,
         rng: &mut Rng,

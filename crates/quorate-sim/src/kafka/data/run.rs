@@ -54,9 +54,9 @@ pub fn run<R: Replication>(seed: u64, options: RunOptions) -> RunReport<DataStat
     run_seed::<R>(seed, options, Plugins::default(), None, None)
 }
 
-/// The same with a manager in the controllers, which gets the requests of `workload` throughout.
-/// The active controller is also killed and cut off. A panic of the manager, or a tick that exceeds
-/// a batch, is a violation.
+/// Like [`run`], but with a manager in the controllers, which receives the requests of `workload`
+/// throughout. The active controller is also killed and cut off. A panic of the manager, or a tick
+/// that exceeds a batch, is a violation.
 pub fn run_with_manager<R: Replication>(
     seed: u64,
     options: RunOptions,
@@ -65,7 +65,8 @@ pub fn run_with_manager<R: Replication>(
     run_seed::<R>(seed, options, workload.plugins(), Some(Box::new(workload)), None)
 }
 
-/// Like [`run`]. After the faults the quorum is lost and recovered, and then as many faults follow.
+/// Like [`run`]. After the faults the quorum is lost and recovered, and then the same number of
+/// faults follows.
 pub fn run_with_disaster<R: Replication>(
     seed: u64,
     options: RunOptions,

@@ -39,13 +39,13 @@ const LIVENESS_CLIENT_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// Your workers and their clients in one run.
 ///
-/// It outlives all workers. So it holds what they share, such as a storage in memory, and what the
-/// clients know, such as the acknowledged writes.
+/// The workload outlives all workers, so it holds what the workers share, such as a storage in
+/// memory, and what the clients know, such as the acknowledged writes.
 pub trait ShardWorkload: Send + Sync + 'static {
     /// The code of a worker.
     type Owner: ShardOwner;
 
-    /// The owner of a new worker process. It can spawn tasks, which end with the process.
+    /// The owner of a new worker process. The owner can spawn tasks, which end with the process.
     fn new_owner(&self, context: WorkerContext) -> Self::Owner;
 
     /// Handles one request of a client on `worker`, and checks its result. The shard was opened
@@ -71,8 +71,8 @@ pub trait ShardWorkload: Send + Sync + 'static {
     /// [levels](Plugins::with_program_levels); none by default.
     ///
     /// The cluster starts with [`plugins`](Self::plugins). Before each fault, some controllers and
-    /// a worker are upgraded or rolled back. After the faults all get the next version, and its
-    /// highest level is finalized. A new worker learns its version from
+    /// a worker are upgraded or rolled back. After the faults all nodes are upgraded to the next
+    /// version, and its highest level is finalized. A new worker learns its version from
     /// [`WorkerContext::program_levels`].
     fn next_version(&self) -> Option<Plugins> {
         None
@@ -90,7 +90,7 @@ impl<O: ShardOwner> SimulatedWorker<O> {
     /// check.
     ///
     /// # Errors
-    /// If it is not open here, has begun to close, or the lease has expired.
+    /// If the shard is not open here, has begun to close, or the lease has expired.
     pub fn shard(&self, topic: &str, index: i32) -> Result<OpenShard<O::Shard>, NotOwner> {
         self.runner.shard_without_route_check(topic, index)
     }
@@ -100,7 +100,7 @@ impl<O: ShardOwner> SimulatedWorker<O> {
     /// worker's metadata, as if the router were cut off together with the worker.
     ///
     /// # Errors
-    /// If it is not open here, or has begun to close.
+    /// If the shard is not open here, or has begun to close.
     pub fn unconfirmed_shard(
         &self,
         topic: &str,
@@ -117,7 +117,7 @@ impl<O: ShardOwner> SimulatedWorker<O> {
         &self.runner.owner().owner.owner
     }
 
-    /// The context that its owner has got.
+    /// The context that was passed to the worker's owner.
     pub fn context(&self) -> &WorkerContext {
         &self.context
     }
@@ -170,7 +170,7 @@ impl WorkerContext {
         self.id
     }
 
-    /// The levels that this worker supports: those of the plugins of
+    /// The levels that this worker supports, which come from the plugins of
     /// [its version](ShardWorkload::next_version).
     pub fn program_levels(&self) -> ProgramLevels {
         self.levels
@@ -182,7 +182,8 @@ impl WorkerContext {
     }
 
     /// Whether the liveness phase has begun. If your storage fails at random, it has to work from
-    /// then on: the checks rely on healthy workers, and the simulator itself breaks the others.
+    /// then on: the checks rely on healthy workers, and the simulator itself breaks the other
+    /// workers.
     pub fn is_liveness_phase(&self) -> bool {
         self.faults.lock().is_liveness_phase
     }
@@ -198,9 +199,9 @@ impl WorkerContext {
         self.shared.lock().image.clone()
     }
 
-    /// Sends a request to the manager over the simulated network. Like a real client, it retries
-    /// for up to 30 s while there is no response or a transient error, so the manager can get the
-    /// request more than once.
+    /// Sends a request to the manager over the simulated network. Like a real client, the call
+    /// retries for up to 30 s while there is no response or a transient error, so the manager can
+    /// receive the request more than once.
     ///
     /// # Errors
     /// The error of the controller or its manager, or `REQUEST_TIMED_OUT`.

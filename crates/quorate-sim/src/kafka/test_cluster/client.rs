@@ -53,7 +53,7 @@ impl TestCluster {
     /// Connects to a node.
     ///
     /// # Panics
-    /// If it is not running.
+    /// If the node is not running.
     pub fn connect(&mut self, node: NodeId) -> ConnId {
         assert!(self.is_running(node), "{node} is not running");
         self.last_conn += 1;

@@ -36,12 +36,12 @@ pub struct MachineConfig {
     pub static_voters: Option<VoterSet>,
     /// `controller.quorum.auto.join.enable`
     pub auto_join: bool,
-    /// Whether a controller replaces the voter with its id and another directory, as one that
-    /// starts from variables does.
+    /// Whether a controller replaces the voter with its id and another directory, as a controller
+    /// does when it is configured by environment variables.
     pub replaces_previous_disk: bool,
     /// When the node writes snapshots and deletes old segments.
     pub snapshot_config: SnapshotConfig,
-    /// The segments of its log.
+    /// The segments of the node's log.
     pub log_config: LogConfig,
     /// `metadata.max.idle.interval.ms`; `None` for no NoOp records.
     pub noop_interval: Option<Duration>,

@@ -23,16 +23,16 @@ use crate::net::ConnectionId;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum NodeActivity {
-    /// It published metadata.
+    /// The node published metadata.
     Published(Box<PublishedMetadata>),
-    /// It sent a request.
+    /// The node sent a request.
     Request {
         /// The connection. Its responses have the order of its requests.
         connection: ConnectionId,
         /// The request with its header.
         frame: Bytes,
     },
-    /// It sent a response.
+    /// The node sent a response.
     Response {
         /// The connection.
         connection: ConnectionId,
@@ -41,9 +41,9 @@ pub enum NodeActivity {
         /// The response with its header.
         frame: Bytes,
     },
-    /// It stopped reading a connection for that time (KIP-219).
+    /// The node stopped reading a connection for that time (KIP-219).
     Throttled(Duration),
-    /// It probed a listener.
+    /// The node probed a listener.
     Probe(Address),
 }
 
@@ -100,7 +100,7 @@ impl TestCluster {
     /// The current metrics of a node.
     ///
     /// # Panics
-    /// If it is not running.
+    /// If the node is not running.
     pub fn metrics(&self, id: NodeId) -> KafkaMetrics {
         let process = self.machine(id).process.as_ref();
         let now = self.simulation.clock(id);

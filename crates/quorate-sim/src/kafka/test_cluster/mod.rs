@@ -195,7 +195,8 @@ impl TestCluster {
         (cluster, active)
     }
 
-    /// Adds a machine with that disk, without starting it. It replaces a machine with the same id.
+    /// Adds a machine with that disk, without starting it. The new machine replaces a machine with
+    /// the same id.
     pub fn add_machine(&mut self, id: NodeId, disk: MemVfs, is_controller: bool) {
         if self.simulation.machines.contains_key(&id) {
             self.replace_disk(id, disk.clone());
@@ -240,12 +241,12 @@ impl TestCluster {
         self.simulation.cluster.addresses.insert(address, id);
     }
 
-    /// Lets an address lead nowhere.
+    /// Removes an address, so that it no longer leads to any machine.
     pub fn remove_address(&mut self, address: &Address) {
         self.simulation.cluster.addresses.remove(address);
     }
 
-    /// Starts the node of a machine. If one is running, it is killed first.
+    /// Starts the node of a machine. If the node is already running, it is killed first.
     ///
     /// # Panics
     /// If the node does not start.
@@ -276,7 +277,7 @@ impl TestCluster {
         self.simulation.start(id)
     }
 
-    /// Requests a node to shut down. It may need some time for that.
+    /// Requests a node to shut down. The shutdown may take some time.
     pub fn stop(&mut self, id: NodeId) {
         self.simulation.cluster.node_mut(id).is_stop_requested = true;
         expect_no_violation(self.simulation.shut_down(id));
@@ -285,8 +286,8 @@ impl TestCluster {
 
 /// Faults. Those of single files are injected through [`TestCluster::disk`].
 impl TestCluster {
-    /// Reports to a node that its DNS lookups of these machines have a problem, and no others.
-    /// Connections still work.
+    /// Reports to a node that its DNS lookups of these machines have a problem, and that all other
+    /// lookups work. Connections still work.
     pub fn report_lookup_problem(&mut self, id: NodeId, peers: &[NodeId], problem: LookupProblem) {
         let problems = peers.iter().map(|peer| (address(*peer).host, problem)).collect();
         let pid = self.simulation.machines[&id].pid;
@@ -331,8 +332,8 @@ impl TestCluster {
         self.simulation.net.block(CLIENT_ID, id);
     }
 
-    /// Resets the connections of a machine, and refuses new ones to and from it for some time. Its
-    /// node keeps running.
+    /// Resets the connections of a machine, and refuses new connections to and from the machine for
+    /// some time. Its node keeps running.
     pub fn refuse_connections(&mut self, id: NodeId, time: Duration) {
         self.simulation.refuse_connections(id, time);
     }
@@ -342,8 +343,8 @@ impl TestCluster {
         self.simulation.heal_network();
     }
 
-    /// Kills the node of a machine and gives it another disk. Raft assumes that a voter never loses
-    /// its state, so for a controller this exceeds Raft.
+    /// Kills the node of a machine and gives the machine another disk. Raft assumes that a voter
+    /// never loses its state, so replacing a controller's disk breaks Raft's assumptions.
     pub fn replace_disk(&mut self, id: NodeId, disk: MemVfs) {
         self.kill(id);
         let is_replaced_by_recovery = self.simulation.invariants.lacks_recovered_log(id);
@@ -361,7 +362,7 @@ impl TestCluster {
     }
 
     /// Gives a controller a new disk that continues the log of the sources, as `quorate recover`
-    /// does, and starts it. It is the only voter.
+    /// does, and starts the controller as the only voter.
     pub fn recover(&mut self, id: NodeId, sources: &[SourceDisk]) {
         self.recover_and_return_plan(id, sources);
     }
@@ -398,9 +399,9 @@ impl TestCluster {
         self.simulation.cluster.allows_faults = true;
     }
 
-    /// Stops checking the invariants of Raft. They assume that the nodes of this cluster have
-    /// written all logs, that each has the id of its machine, and that only they send requests for
-    /// elections.
+    /// Stops checking the invariants of Raft. The invariants assume that the nodes of this cluster
+    /// have written all logs, that each node has the id of its machine, and that only these nodes
+    /// send requests for elections.
     pub fn disable_invariants(&mut self) {
         self.simulation.invariants.disable();
     }
@@ -418,7 +419,8 @@ impl TestCluster {
         self.run_until(time, |_| false);
     }
 
-    /// Lets time pass until a condition holds, at most `within`. Returns whether it holds.
+    /// Lets time pass until a condition holds, at most `within`. Returns whether the condition
+    /// holds.
     pub fn run_until(&mut self, within: Duration, holds: impl Fn(&TestCluster) -> bool) -> bool {
         let until = self.now() + within;
         while !holds(self) {

@@ -43,14 +43,14 @@ pub enum VfsProperty {
     NoPanic,
     /// [`Vfs::create_dir_all`] creates a directory and its parents, and succeeds if it exists.
     Directories,
-    /// Opening for writing creates a missing file and keeps the content of an existing one, unless
+    /// Opening for writing creates a missing file and keeps the content of an existing file, unless
     /// it should be truncated.
     OpenModes,
-    /// Files have the written content, also if it replaces a part or starts after the end. Every
-    /// open file shows it at once.
+    /// Files have the written content, even if a write overwrites a part or starts after the end.
+    /// Every open handle sees the write at once.
     Writes,
-    /// A read at the end of a file, or after it, returns no bytes. One shortly before the end
-    /// returns the rest. And [`Vfs::read_all`] fails for a longer file than expected.
+    /// A read at the end of a file, or after it, returns no bytes. A read shortly before the end
+    /// returns the rest. [`Vfs::read_all`] fails for a longer file than expected.
     ReadsAtEnd,
     /// Bytes after the new end are gone after [`VfsFile::truncate`], also if the file grows again.
     Truncate,
@@ -83,15 +83,15 @@ pub enum VfsProperty {
     /// A metadata log has all synced records after a power failure.
     SyncedRecords,
     /// A simulated power failure loses content that is not synced, at least sometimes. Otherwise
-    /// tests with it do not find a missing sync.
+    /// tests cannot detect a missing sync.
     LosesUnsyncedContent,
-    /// The same for the names of files.
+    /// A simulated power failure also loses file names that are not synced, at least sometimes.
     LosesUnsyncedNames,
 }
 
 impl VfsProperty {
-    /// All properties, in the order in which they are checked. The violation of one often causes
-    /// that of a later one.
+    /// All properties, in the order in which they are checked. A file system that violates one
+    /// property often violates later properties as a result.
     pub const ALL: [VfsProperty; 20] = [
         VfsProperty::NoPanic,
         VfsProperty::Directories,
@@ -147,8 +147,8 @@ impl VfsSuite {
         }
     }
 
-    /// Also checks which data survives a power failure. `fail` simulates one, and then makes the
-    /// disk usable again. It may keep a part of the data that is not synced.
+    /// Also checks which data survives a power failure. `fail` simulates a power failure, and then
+    /// makes the disk usable again. `fail` may keep a part of the data that is not synced.
     #[must_use]
     pub fn power_failure(mut self, fail: impl Fn() + 'static) -> VfsSuite {
         self.power_failure = Some(Box::new(fail));

@@ -25,8 +25,8 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 /// The connection of a client or a follower to one of the broker's listeners.
 ///
-/// It handles one request at a time, as Kafka does, which keeps the responses in order. After an
-/// error it closes the socket and logs the reason, and
+/// The connection handles one request at a time, as Kafka does, which keeps the responses in order.
+/// After an error, the connection closes the socket and logs the reason, and
 /// [`next_request`](ClientConnection::next_request) returns `None`. The same happens if a future of
 /// one of its methods is dropped before it completes. Drop the connection to close it.
 pub struct ClientConnection {
@@ -64,11 +64,12 @@ impl ClientConnection {
         self.peer
     }
 
-    /// The next request of an API that you [serve](crate::BrokerSpec::with_served_api). All others
-    /// are answered meanwhile. `None` if the connection is closed or the broker has stopped.
+    /// Waits for the next request of an API that you [serve](crate::BrokerSpec::with_served_api).
+    /// Meanwhile the library responds to all other requests. Returns `None` if the connection is
+    /// closed or the broker has stopped.
     ///
-    /// Respond before you call it again, unless the request has no response, like Produce with
-    /// `acks=0`.
+    /// Respond before you call this method again, unless the request has no response, like Produce
+    /// with `acks=0`.
     pub async fn next_request(&mut self) -> Option<ClientRequest> {
         let state = self.state.take()?;
         let result = self.stop_token.run_until_cancelled(self.read_request(state)).await?;

@@ -127,8 +127,8 @@ impl SharedBroker {
 pub struct BrokerHandle(pub(super) Arc<SharedBroker>);
 
 impl BrokerHandle {
-    /// The next connection of any listener, or `None` once the broker has stopped. It is cancel
-    /// safe.
+    /// Waits for the next connection on any listener. Returns `None` once the broker has stopped.
+    /// This method is cancel safe.
     pub async fn accept(&self) -> Option<ClientConnection> {
         let accepted = self.0.stop_token.run_until_cancelled(self.0.listeners.accept());
         let (listener, socket, peer) = accepted.await?;
@@ -136,7 +136,7 @@ impl BrokerHandle {
     }
 
     /// The session of a connection that you have accepted yourself, or `None` if the broker has no
-    /// listener of that name. `certificate_subject` is that of the client's verified TLS
+    /// listener of that name. `certificate_subject` is the subject of the client's verified TLS
     /// certificate.
     pub fn session(
         &self,
@@ -153,8 +153,8 @@ impl BrokerHandle {
     /// credentials. Connect again once the connection is not [usable](Connection::is_usable).
     ///
     /// # Errors
-    /// If that broker is not registered with such a listener, cannot be reached, or rejects this
-    /// one.
+    /// If the other broker is not registered with such a listener, cannot be reached, or rejects
+    /// this broker.
     pub async fn connect_to_broker(&self, broker: NodeId) -> Result<Connection, ClientError> {
         let listener = self.0.listeners.specs.first().map_or("", |spec| &spec.endpoint.name);
         let image = self.metadata().image;
@@ -169,12 +169,12 @@ impl BrokerHandle {
         Connection::open(&address, &config).await
     }
 
-    /// An id for a producer that no broker of the cluster has handed out before, for
-    /// InitProducerId. The broker gets them from the controller in blocks (KIP-730).
+    /// Allocates a producer id for InitProducerId. No broker of the cluster has handed out the id
+    /// before. Brokers obtain the ids from the controller in blocks (KIP-730).
     ///
     /// # Errors
-    /// `COORDINATOR_LOAD_IN_PROGRESS`, after which producers retry, if there is no new block in
-    /// time.
+    /// `COORDINATOR_LOAD_IN_PROGRESS` if no new block arrives in time. Producers retry after this
+    /// error.
     pub async fn next_producer_id(&self) -> Result<i64, ErrorCode> {
         let next = async {
             let mut ids = self.0.producer_ids.lock().await;
@@ -306,8 +306,8 @@ impl Drop for ShutdownGuard {
     }
 }
 
-/// The owner of a running broker. It has all methods of a [`BrokerHandle`]. Dropping it is a
-/// [`crash`](RunningBroker::crash), which blocks the calling thread. In async code, await
+/// The owner of a running broker, with all methods of a [`BrokerHandle`]. Dropping this value
+/// causes a [`crash`](RunningBroker::crash), which blocks the calling thread. In async code, await
 /// [`shutdown`](Self::shutdown).
 #[doc(alias = "BrokerServer")]
 pub struct RunningBroker {
@@ -345,8 +345,8 @@ impl RunningBroker {
         &self.metrics
     }
 
-    /// The controller in the same process, if there is one. If it fails, the broker continues with
-    /// the others.
+    /// The controller in the same process, if there is one. If this controller fails, the broker
+    /// continues with the other controllers.
     pub fn controller(&self) -> Option<&RunningController> {
         self.threads.as_ref()?.controller.as_ref()
     }
@@ -354,8 +354,9 @@ impl RunningBroker {
     /// Stops the broker cleanly. Keep serving its connections until this returns: followers catch
     /// up through them.
     ///
-    /// 1. The controller moves the leaderships to other brokers. If it does not respond within the
-    ///    [shutdown timeout](BrokerSpec::with_shutdown_timeout), the broker logs that and goes on.
+    /// 1. The controller moves the leaderships to other brokers. If the controller does not respond
+    ///    within the [shutdown timeout](BrokerSpec::with_shutdown_timeout), the broker logs the
+    ///    timeout and continues.
     /// 2. The storage is [closed](quorate_broker::replicas::ReplicaStorage::close).
     /// 3. Every directory gets a clean-shutdown file, so that the broker stays eligible as a leader
     ///    (KIP-966).
@@ -396,9 +397,9 @@ impl RunningBroker {
     /// Stops the broker as a crash of its process would: the storage is dropped without being
     /// closed, and nobody is notified.
     ///
-    /// It blocks until the threads have ended: at most two seconds for the current job of the
-    /// storage, and ten in all if the disk of the metadata log hangs. The directories stay locked
-    /// for as long as a thread may write to them.
+    /// The call blocks until the threads have ended: at most two seconds for the current job of the
+    /// storage, and ten seconds in total if the disk of the metadata log hangs. The directories
+    /// stay locked for as long as a thread may write to them.
     pub fn crash(self) {
         drop(self);
     }

@@ -54,7 +54,8 @@ impl Session {
         Session { broker, client, throttled_until: None }
     }
 
-    /// Whether the client has logged in, or need not. Limit the time until then.
+    /// Whether the client has logged in, or needs no login. Limit how long a connection may stay
+    /// unauthenticated.
     pub fn is_authenticated(&self) -> bool {
         self.client.is_authenticated()
     }
@@ -63,7 +64,8 @@ impl Session {
         self.client.can_replicate(&self.broker.router.load())
     }
 
-    /// The size of the largest frame to accept next. It is small until the client has logged in.
+    /// The size of the largest frame to accept next. The limit is small until the client has logged
+    /// in.
     pub fn max_frame_bytes(&self) -> usize {
         if self.client.is_authenticated() {
             self.broker.limits.max_frame_bytes
@@ -75,9 +77,10 @@ impl Session {
     /// Routes a frame without its length prefix. Send the responses of a connection in the order of
     /// its requests.
     ///
-    /// A request of yours is returned at once; that takes no lock and copies nothing of its body.
-    /// This waits only for the response to a forwarded request, for at most a minute, after a
-    /// failed login, and while the client is throttled for its `controller_mutation_rate`.
+    /// A request for an API that you serve is returned immediately, without taking a lock or
+    /// copying the body. The call waits in only three cases: for the response to a forwarded
+    /// request (at most a minute), after a failed login, and while the client is throttled for its
+    /// `controller_mutation_rate`.
     ///
     /// # Errors
     /// If the connection must be closed.

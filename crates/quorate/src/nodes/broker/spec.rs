@@ -32,10 +32,10 @@ use crate::nodes::{ControllerSpec, ListenerSecurity, ListenerSpec, parse_address
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct BrokerListener {
-    /// Its name, its advertised address and its security.
+    /// The listener's name, advertised address and security settings.
     pub spec: ListenerSpec,
-    /// Its socket. Without one the listener is only advertised: accept its connections yourself,
-    /// and pass their frames to a [`Session`](crate::Session).
+    /// The listening socket. Without a socket, the listener is only advertised: accept its
+    /// connections yourself, and pass their frames to a [`Session`](crate::Session).
     pub socket: Option<TcpListener>,
 }
 
@@ -80,10 +80,11 @@ pub struct BrokerListener {
 #[must_use]
 #[non_exhaustive]
 pub struct BrokerSpec {
-    /// `log.dirs`: the directories of the replicas. One that cannot be read at the start stays
-    /// offline.
+    /// `log.dirs`: the directories of the replicas. A directory that cannot be read at the start
+    /// stays offline.
     pub log_dirs: Vec<PathBuf>,
-    /// `metadata.log.dir`. It may be one of `log_dirs`. The broker stops if it fails.
+    /// `metadata.log.dir`, which may be one of `log_dirs`. The broker stops if this directory
+    /// fails.
     pub metadata_log_dir: PathBuf,
     /// `broker.rack`
     pub rack: Option<String>,
@@ -108,13 +109,13 @@ pub struct BrokerSpec {
     pub max_replica_lag_time: Duration,
     /// Settings of the metadata cache, which client requests are answered from.
     pub metadata_cache: MetadataCacheConfig,
-    /// The defaults of topics by Kafka's keys for brokers, such as `min.insync.replicas`.
-    /// `num.partitions` and `default.replication.factor` apply to topics that are created
-    /// automatically.
+    /// The default configuration of topics, under Kafka's broker keys, such as
+    /// `min.insync.replicas`. `num.partitions` and `default.replication.factor` apply to topics
+    /// that are created automatically.
     pub topic_defaults: BTreeMap<String, String>,
-    /// Limits of connections. A [`ClientConnection`](crate::ClientConnection) obeys the sizes of
-    /// frames, the timeouts and the memory, which is at least 1.25 times the largest frame. It does
-    /// not obey the quotas: the number of connections is up to your accept loop.
+    /// Limits of connections. A [`ClientConnection`](crate::ClientConnection) enforces the frame
+    /// sizes, the timeouts and the memory limit, which is at least 1.25 times the largest frame.
+    /// The connection quotas are not enforced: the number of connections is up to your accept loop.
     pub limits: Limits,
     /// The clock, which all nodes of a process share.
     pub clock: Clock,
@@ -142,12 +143,12 @@ pub struct BrokerSpec {
 }
 
 impl BrokerSpec {
-    /// A broker of the controllers at these addresses: `host:port`, separated by commas. It has no
-    /// listener yet. If its directory is empty, [`start`](Self::start) asks a controller for the
-    /// cluster's id, and formats the directory.
+    /// A broker of the controllers at these addresses: `host:port`, separated by commas. The broker
+    /// has no listener yet. If its directory is empty, [`start`](Self::start) asks a controller for
+    /// the cluster's id, and formats the directory.
     ///
-    /// The broker may have the id of a controller. For that it fetches the metadata log without an
-    /// id, so DescribeQuorum does not list it.
+    /// The broker may have the id of a controller. To allow that, the broker fetches the metadata
+    /// log without an id, so DescribeQuorum does not list the broker.
     ///
     /// # Errors
     /// If an address is invalid or repeated.
@@ -161,7 +162,8 @@ impl BrokerSpec {
     }
 
     /// A broker whose directory was [formatted](crate::FormatOptions) for this cluster, as Kafka's
-    /// are. It has Kafka's defaults and no listener, and finds the controllers through `bootstrap`.
+    /// are. The broker has Kafka's defaults and no listener, and finds the controllers through
+    /// `bootstrap`.
     pub fn formatted(
         node: NodeId,
         cluster_id: &str,
@@ -224,7 +226,7 @@ impl BrokerSpec {
         &mut self.listeners
     }
 
-    /// Adds a listener without TLS and SASL. If the port of `endpoint` is 0, that of the socket is
+    /// Adds a listener without TLS and SASL. If the port of `endpoint` is 0, the socket's port is
     /// advertised.
     ///
     /// Other brokers connect to the first listener. A worker that has no Kafka clients needs no
@@ -254,14 +256,15 @@ impl BrokerSpec {
     /// Adds a label that placers see, such as `disk` = `ssd`. Neither part can be empty, or contain
     /// `,` or `=`.
     ///
-    /// An operator's label of the same name wins. Kafka's own controllers ignore labels.
+    /// An operator's label of the same name takes precedence. Kafka's own controllers ignore
+    /// labels.
     pub fn with_label(mut self, name: impl Into<String>, value: impl Into<String>) -> BrokerSpec {
         self.labels.insert(name.into(), value.into());
         self
     }
 
     /// Sets the broker's share of the replicas, relative to the default of 100: from 1 to
-    /// 1,000,000. An operator's weight wins.
+    /// 1,000,000. A weight set by an operator takes precedence.
     pub fn with_weight(mut self, weight: u32) -> BrokerSpec {
         self.weight = Some(weight);
         self
@@ -320,9 +323,9 @@ impl BrokerSpec {
         self
     }
 
-    /// Lists these versions of an API in ApiVersions, and passes its requests to you. Any API of
-    /// Kafka can be served, also one that the library would answer, except ApiVersions and those of
-    /// SASL.
+    /// Lists these versions of an API in ApiVersions, and passes its requests to you. You can serve
+    /// any Kafka API except ApiVersions and the SASL APIs, even an API that the library would
+    /// otherwise handle.
     pub fn with_served_api(mut self, api: ApiKey, versions: RangeInclusive<i16>) -> BrokerSpec {
         let (min, max) = versions.into_inner();
         // A known API can also be named by its key.
@@ -350,14 +353,14 @@ impl BrokerSpec {
     ///
     /// Controllers check the forwarded requests, so give them the same authorizer with
     /// [`Plugins::with_authorizer`](quorate_controller::Plugins::with_authorizer). A controller in
-    /// this process that has no plugin gets this one.
+    /// this process uses the broker's authorizer unless it has an authorizer plugin.
     pub fn with_authorizer(mut self, authorizer: impl Authorizer + 'static) -> BrokerSpec {
         self.router.authorizer_plugin = Some(AuthorizerPlugin::new(authorizer));
         self
     }
 
-    /// Describes a configuration of your own that topics can have; without the key its values are
-    /// hidden. Controllers get the same key from
+    /// Describes a custom topic configuration. Without the key, the values of that configuration
+    /// are hidden. Controllers get the same key from
     /// [`Plugins::with_topic_config`](quorate_controller::Plugins::with_topic_config).
     ///
     /// # Panics
@@ -368,8 +371,8 @@ impl BrokerSpec {
         self
     }
 
-    /// Passes each event to a function too, before it is logged. It runs on the thread that sends
-    /// heartbeats, so it must not block.
+    /// Passes each event to your handler before the event is logged. The handler runs on the thread
+    /// that sends heartbeats, so it must not block.
     pub fn with_event_handler(
         mut self,
         handler: impl FnMut(&KafkaEvent) + Send + 'static,
@@ -378,20 +381,21 @@ impl BrokerSpec {
         self
     }
 
-    /// Runs a controller in the same process (`process.roles=broker,controller`). It starts before
-    /// the broker and stops after it.
+    /// Runs a controller in the same process (`process.roles=broker,controller`). The controller
+    /// starts before the broker and stops after it.
     ///
-    /// The two may share their id and their directories. The metadata log on disk is the
-    /// controller's; the broker keeps its copy in memory. The controller needs its cluster id and a
-    /// formatted directory.
+    /// The broker and the controller may share their id and their directories. The metadata log on
+    /// disk is the controller's; the broker keeps its copy in memory. The controller needs its
+    /// cluster id and a formatted directory.
     pub fn with_controller(mut self, mut spec: ControllerSpec) -> BrokerSpec {
         spec.start_mode = None;
         self.controller = Some(spec);
         self
     }
 
-    /// Starts the broker only in the cluster with this id, and ignores the controllers of others.
-    /// Without an id, a broker with an empty directory refuses addresses of different clusters.
+    /// Starts the broker only in the cluster with this id, and ignores the controllers of other
+    /// clusters. Without an id, a broker with an empty directory refuses addresses of different
+    /// clusters.
     pub fn with_cluster_id(mut self, cluster_id: &str) -> BrokerSpec {
         cluster_id.clone_into(&mut self.cluster_id);
         self
@@ -423,7 +427,7 @@ impl BrokerSpec {
     }
 
     /// Sets how long a controlled shutdown may take before the broker stops anyway; five minutes by
-    /// default. The storage has as long to close.
+    /// default. The storage is given the same amount of time to close.
     pub fn with_shutdown_timeout(mut self, timeout: Duration) -> BrokerSpec {
         self.shutdown_timeout = timeout;
         self

@@ -95,12 +95,12 @@ pub(crate) async fn failed_start(broker: RunningBroker) -> StartError {
 
 impl BrokerSpec {
     /// Starts the broker. Returns when its storage has recovered and the controller has unfenced
-    /// it. The connections of clients use the current tokio runtime; those to controllers have a
-    /// thread of their own.
+    /// it. The connections of clients use the current tokio runtime; connections to controllers run
+    /// on a thread of their own.
     ///
-    /// It waits for controllers without a time limit, and logs why. Dropping the future stops the
-    /// broker, so you can use `tokio::time::timeout`. After a crash it also waits until the
-    /// session of the previous process has expired (`broker.session.timeout.ms` of the
+    /// The call waits for controllers without a time limit, and logs why. Dropping the future stops
+    /// the broker, so you can use `tokio::time::timeout`. After a crash, the call also waits until
+    /// the session of the previous process has expired (`broker.session.timeout.ms` of the
     /// controllers). Kafka's controllers require that wait after a controlled shutdown too.
     ///
     /// # Errors

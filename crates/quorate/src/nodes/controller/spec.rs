@@ -68,7 +68,7 @@ impl ListenerSecurity {
 pub struct ListenerSpec {
     /// The listener's name, and the host and port that it is reached at.
     pub endpoint: Endpoint,
-    /// How its connections are encrypted and authenticated.
+    /// How the listener's connections are encrypted and authenticated.
     pub security: ListenerSecurity,
 }
 
@@ -104,10 +104,10 @@ impl ListenerSpec {
 pub struct ControllerSpec {
     /// `metadata.log.dir`
     pub metadata_log_dir: PathBuf,
-    /// The file system of that directory.
+    /// The file system of the metadata log directory.
     pub vfs: Arc<dyn Vfs>,
-    /// The listeners; at least one. The other controllers connect to the first one, and their first
-    /// ones have the same name. Brokers and tools can use all of them.
+    /// The listeners; at least one. The other controllers connect to the first listener, which has
+    /// the same name on every controller. Brokers and tools can use any listener.
     pub listeners: Vec<ListenerSpec>,
     /// `controller.quorum.bootstrap.servers`
     pub bootstrap_servers: Vec<Address>,
@@ -124,7 +124,7 @@ pub struct ControllerSpec {
     /// Limits of connections. Dynamic configs of the cluster override the quotas.
     pub limits: Limits,
     /// `quorate.status.page.names.enable`: whether the status page shows the names of topics, hosts
-    /// and racks, and the cluster's id. By default it does so only without an authorizer.
+    /// and racks, and the cluster's id. By default the page shows them only without an authorizer.
     pub status_page_names: Option<bool>,
 
     pub(crate) node: NodeId,
@@ -147,12 +147,12 @@ pub struct ControllerSpec {
 }
 
 impl ControllerSpec {
-    /// One of the controllers at these addresses: `host:port`, separated by commas. The first is
-    /// that of controller 1, the second that of controller 2, and so on. All controllers need the
-    /// same list. The directory needs no formatting.
+    /// One of the controllers at these addresses: `host:port`, separated by commas. The first
+    /// address belongs to controller 1, the second to controller 2, and so on. All controllers need
+    /// the same list. The directory needs no formatting.
     ///
     /// # Errors
-    /// If an address is invalid or repeated, or none is that of `node`.
+    /// If an address is invalid or repeated, or the list has no address for `node`.
     pub fn new(
         node: NodeId,
         directory: impl Into<PathBuf>,
@@ -184,7 +184,7 @@ impl ControllerSpec {
     }
 
     /// The only controller of its cluster, for a laptop or a test; see [`StartMode::Standalone`].
-    /// Its id is 1. With the port 0 it listens on a free one, which
+    /// Its id is 1. With port 0, the controller listens on a free port, which
     /// [`RunningController::address`](crate::RunningController::address) returns.
     ///
     /// # Errors
@@ -203,7 +203,7 @@ impl ControllerSpec {
     }
 
     /// A controller whose directory was [formatted](crate::FormatOptions) for this cluster, as
-    /// Kafka's are. It has Kafka's defaults, and one listener.
+    /// Kafka's are. The controller has Kafka's defaults, and one listener.
     pub fn formatted(
         node: NodeId,
         cluster_id: &str,
@@ -262,28 +262,28 @@ impl ControllerSpec {
     }
 
     /// Sets what the controller does if its directory is empty. The peers of a
-    /// [formatted](Self::formatted) one are its [`static_voters`](Self::static_voters); a quorum
-    /// that they bootstrap is dynamic all the same.
+    /// [formatted](Self::formatted) controller are its [`static_voters`](Self::static_voters); a
+    /// quorum that they bootstrap is dynamic nevertheless.
     pub fn with_start_mode(mut self, start_mode: StartMode) -> ControllerSpec {
         self.start_mode = Some(start_mode);
         self
     }
 
-    /// Bootstraps or joins only the cluster with this id. All controllers need the same.
+    /// Bootstraps or joins only the cluster with this id. All controllers need the same id.
     pub fn with_cluster_id(mut self, cluster_id: &str) -> ControllerSpec {
         cluster_id.clone_into(&mut self.cluster_id);
         self
     }
 
-    /// Sets your manager, placer, policies and authorizer. All controllers need the same.
+    /// Sets your manager, placer, policies and authorizer. All controllers need the same plugins.
     pub fn with_plugins(mut self, plugins: Plugins) -> ControllerSpec {
         self.settings.plugins = plugins;
         self
     }
 
     /// `quorate.shards.enable`: allows [workers and single-owner topics](crate::shards), as a
-    /// manager does too. All controllers need it. From then on, Kafka's own brokers and controllers
-    /// cannot join the cluster.
+    /// manager does too. All controllers need this setting. From then on, Kafka's own brokers and
+    /// controllers cannot join the cluster.
     pub fn with_shards(mut self) -> ControllerSpec {
         self.settings.shards_enable = true;
         self
@@ -329,7 +329,7 @@ impl ControllerSpec {
         self
     }
 
-    /// Sets a default for topics or a limit for groups by Kafka's key for brokers, for example
+    /// Sets a default for topics or a limit for groups under Kafka's broker key, for example
     /// `min.insync.replicas` or `log.retention.hours`.
     pub fn with_static_config(
         mut self,
@@ -390,11 +390,11 @@ impl ControllerSpec {
     }
 
     /// `quorate.fence.crashed.brokers`: fences a broker, or a worker without a lease, as soon as
-    /// its process is gone: it has closed its connections, and its listeners refuse new ones. Set
-    /// it on all controllers.
+    /// its process is gone: the process has closed its connections, and its listeners refuse new
+    /// connections. Enable this setting on all controllers.
     ///
-    /// The active controller then connects to the addresses that brokers and workers advertise. It
-    /// sends nothing there.
+    /// The active controller then connects to the addresses that brokers and workers advertise, but
+    /// sends no data.
     pub fn with_fencing_of_crashed_brokers(mut self) -> ControllerSpec {
         self.settings.fence_crashed_brokers = true;
         self
@@ -413,8 +413,8 @@ impl ControllerSpec {
         self
     }
 
-    /// Passes each event to a function too, before it is logged. It runs on the event loop, so it
-    /// must not block.
+    /// Passes each event to your handler before the event is logged. The handler runs on the event
+    /// loop, so it must not block.
     pub fn with_event_handler(
         mut self,
         handler: impl FnMut(&KafkaEvent) + Send + 'static,
@@ -425,15 +425,15 @@ impl ControllerSpec {
 
     /// Serves the controller's probes, metrics and status page. The server responds from the time
     /// it is opened, so also while the controller loads its log or waits for its peers. The running
-    /// node keeps it open. It needs the feature `http`.
+    /// node keeps it open. This method needs the feature `http`.
     #[cfg(feature = "http")]
     pub fn with_http_server(mut self, server: HttpServer) -> ControllerSpec {
         self.http = Some(server);
         self
     }
 
-    /// The server of the probes, for example to add metrics of your own. It needs the feature
-    /// `http`.
+    /// The server of the probes, for example to add metrics of your own. This method needs the
+    /// feature `http`.
     #[cfg(feature = "http")]
     pub fn http_server(&self) -> Option<&HttpServer> {
         self.http.as_ref()

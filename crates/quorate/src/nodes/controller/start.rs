@@ -48,7 +48,7 @@ use crate::nodes::{
 
 impl ControllerSpec {
     /// Opens the listeners and the directory, and starts the controller on the current tokio
-    /// runtime. It returns without waiting for the other controllers; the first metadata of
+    /// runtime. The call returns without waiting for the other controllers; the first metadata of
     /// [`RunningController::watch`] shows that there is a cluster.
     ///
     /// | The directory | The other controllers | The controller |
@@ -58,15 +58,15 @@ impl ControllerSpec {
     /// | is empty | do not all respond | waits without a time limit, and logs for whom |
     /// | belongs to a cluster, or was written by `quorate recover` | | continues in that cluster |
     ///
-    /// [`with_start_mode`](Self::with_start_mode) changes the rows of an empty directory, and a
-    /// [formatted](Self::formatted) controller refuses one.
+    /// [`with_start_mode`](Self::with_start_mode) changes the rows for an empty directory, and a
+    /// [formatted](Self::formatted) controller refuses an empty directory.
     ///
     /// The controllers ask each other on the first listener, with its TLS and its login. Under SASL
     /// they need PLAIN, and with an authorizer they must be super users: a new cluster has neither
     /// SCRAM users nor ACLs.
     ///
     /// # Errors
-    /// If its files, sockets or threads cannot be used, or the directory does not fit
+    /// If the controller's files, sockets or threads cannot be used, or the directory does not fit
     /// ([`DirectoryError`]).
     ///
     /// # Panics

@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const HANDSHAKE_FAILS: &str = "a TLS handshake of this controller with itself fails";
 
-/// Why key or trust stores cannot be used. It contains no secrets.
+/// Why key or trust stores cannot be used. The error contains no secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct CertificateError {

@@ -15,13 +15,14 @@ use crate::ControllerSpec;
 
 impl ControllerSpec {
     /// Uses mutual TLS on the listeners that the controller has now, and on its connections to the
-    /// others. `key` is a PEM file with a private key and its certificates, which must be valid for
-    /// the controller's host name. `authority` is one with the certificates that have signed those
-    /// of all peers and clients. It needs the feature `tls`.
+    /// other controllers. `key` is a PEM file with a private key and its certificates, which must
+    /// be valid for the controller's host name. `authority` is a PEM file with the certificates
+    /// that have signed the certificates of all peers and clients. This method needs the feature
+    /// `tls`.
     ///
-    /// The controller reloads the files when they change. It keeps the previous ones if the new
-    /// certificate is not valid now, has another subject, lacks a name, or fails a handshake of the
-    /// controller with itself.
+    /// The controller reloads the files when they change. The previous certificates stay in use if
+    /// the new certificate is not valid now, has another subject, lacks a name, or fails a
+    /// handshake of the controller with itself.
     ///
     /// # Errors
     /// If a file cannot be read, the key does not belong to the certificate, or a listener cannot

@@ -15,14 +15,15 @@ use crate::settings::{
 
 impl RunningController {
     /// Reads the settings again with `load_settings`, and reloads all certificates that they name.
-    /// Returns how many listeners use TLS. It needs the features `properties` and `tls`.
+    /// Returns how many listeners use TLS. This method needs the features `properties` and `tls`.
     ///
-    /// The `quorate` binary calls it after SIGHUP. New contents of the same stores need no call.
-    /// On a combined node it reloads the controller's certificates, and not the broker's.
+    /// The `quorate` binary calls this method after SIGHUP. No call is needed if only the contents
+    /// of the stores change. On a combined node, the method reloads the controller's certificates,
+    /// and not the broker's.
     ///
     /// # Errors
-    /// If the settings or a store are invalid, or the controller has no stores in files. Then none
-    /// is replaced.
+    /// If the settings or a store are invalid, or the controller has no stores in files. No
+    /// certificate is replaced in that case.
     pub async fn reload_certificates(
         &self,
         load_settings: impl FnOnce() -> Result<Settings, SettingsError> + Send + 'static,
