@@ -20,13 +20,13 @@ use crate::manager_state::ManagerState;
 /// Your [`CommandHandler`] must do the following. The suite in the module `conformance` checks each
 /// row.
 ///
-/// | In | it | or else |
+/// | Place | Requirement | Failure if omitted |
 /// |---|---|---|
 /// | `bootstrap` | finalizes `metadata.version` in an empty log | brokers do not know the versions of the records |
 /// | `apply` | applies Kafka's records to the image, with [`MetadataStateMachine`](quorate_metadata::MetadataStateMachine) | the managers do not see their own decisions |
 /// | `new_soft_state` | calls [`ManagerState::new`] with the image | a broker that dies during a failover is never fenced |
 /// | `on_record_appended` | calls [`ManagerState::on_record_appended`] | a broker stays excluded from elections after it has registered |
-/// | `on_command_appended` | calls [`ManagerState::on_heartbeat_appended`] | a broker stops while others still take it for a leader |
+/// | `on_command_appended` | calls [`ManagerState::on_heartbeat_appended`] | a broker stops while others still treat it as a leader |
 /// | `on_command_expired` | calls [`ManagerState::on_heartbeat_expired`] | an overloaded controller fences live brokers |
 /// | a periodic task | calls [`run_session_expiry`](crate::cluster::ClusterControlManager::run_session_expiry) | dead brokers keep their partitions |
 /// | a task that a new leader runs at once | calls [`run_missing_leader_election`](crate::replication::ReplicationControlManager::run_missing_leader_election) | partitions stay without a leader after an interrupted fencing |
@@ -45,12 +45,12 @@ pub trait ControllerContext: CommandHandler {
 
     /// The rules for the partitions of a topic. The default is [`TopicRules::from_image`].
     ///
-    /// The ELR (KIP-966) relies on two things. Without them a replica that lacks acknowledged
-    /// records can be elected as if it had them all.
+    /// The ELR (KIP-966) relies on two things. Otherwise a replica that lacks acknowledged records
+    /// can be elected as if it had them all.
     ///
     /// - **Brokers use the same minimum ISR.** A replica that leaves an ISR below the minimum stays
-    ///   eligible because the leader commits nothing more. A leader with a lower minimum would go
-    ///   on. Brokers read `min.insync.replicas` from the image.
+    ///   eligible because the leader commits nothing more. A leader with a lower minimum would
+    ///   continue to commit. Brokers read `min.insync.replicas` from the image.
     /// - **A change of the minimum clears the ELR,** in the same batch. Use
     ///   [`set_topic_config`](crate::replication::ReplicationControlManager::set_topic_config) or
     ///   [`clear_elr`](crate::replication::ReplicationControlManager::clear_elr).
@@ -70,7 +70,7 @@ pub trait ControllerContext: CommandHandler {
     }
 
     /// The value of the topic configuration `key` that a placer sees, if the topic's own value is
-    /// `own`. Override it if your configurations have defaults.
+    /// `own`. Override this method if your configurations have defaults.
     fn effective_topic_config(
         &self,
         state: &Self::State,
@@ -88,13 +88,13 @@ pub struct TopicRules {
     /// `min.insync.replicas`: the leader of a smaller ISR commits no records.
     pub min_isr: usize,
     /// `unclean.leader.election.enable`: whether a replica that may lack acknowledged records can
-    /// become leader if no other can.
+    /// become leader if no other replica can.
     pub allows_unclean_election: bool,
 }
 
 impl TopicRules {
-    /// The rules by the topic's configuration, or else by the cluster's. The defaults are a minimum
-    /// of 1 and no unclean elections. Invalid values are skipped.
+    /// Reads the rules from the topic's configuration, falling back to the cluster's configuration.
+    /// The defaults are a minimum of 1 and no unclean elections. Invalid values are skipped.
     pub fn from_image(image: &MetadataImage, topic: &str) -> TopicRules {
         let configs = image.configs();
         let values =

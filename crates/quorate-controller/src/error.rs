@@ -116,8 +116,8 @@ pub(crate) fn error_code_and_message(
     })
 }
 
-/// The error of a policy or a user's manager. Clients would read one without an error code as a
-/// success, so it becomes POLICY_VIOLATION.
+/// The error of a policy or a user's manager. Clients would read an error without an error code as
+/// a success, so such an error becomes POLICY_VIOLATION.
 pub(crate) fn policy_error(error: ApiError) -> ApiError {
     let code = match error.code {
         ErrorCode::None => ErrorCode::PolicyViolation,

@@ -1,8 +1,8 @@
 //! The decisions of a KRaft controller: which brokers are alive, where replicas go, and who leads.
 //!
-//! A controller turns requests into metadata records. [`QuorumController`] is a complete one: the
-//! `quorate` binary and the simulator run this very type. You can give it your own replica
-//! placer, and your own [`manager`] with requests and replicated tables.
+//! A controller turns requests into metadata records. [`QuorumController`] is ready to use:
+//! the `quorate` binary and the simulator run this type. You can give it your own replica placer,
+//! and your own [`manager`] with requests and replicated tables.
 //!
 //! The controller does no I/O. `quorate-engine` runs it on a replicated log: `RaftEngine` on
 //! `quorate-raft`, `Engine` on any other log, and `SingleNode` in tests. `docs/controller.md` and
@@ -141,6 +141,7 @@ pub mod __private {
         check_finalized_tables, default_feature_levels, invalid_feature_update, nodes_in_service,
         take_kraft_version_update,
     };
+    pub use crate::manager_state::worker_rank;
     pub use crate::quorum_controller::command::{
         command_api_error, is_command, not_controller_error, queue_deadline,
     };
@@ -148,5 +149,6 @@ pub mod __private {
         error_response, no_authorizer_error, response_if_empty,
     };
     pub use crate::shards::candidates::{NoOwner, OwnerCandidates};
+    pub use crate::shards::health::worker::WorkerRank;
     pub use crate::shards::successors::{SuccessorSearch, describe_topic};
 }

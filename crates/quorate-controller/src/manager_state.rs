@@ -12,7 +12,8 @@ use crate::partitions::isr_removals::IsrRemovals;
 use crate::rejection_log::RejectionLog;
 use crate::shards::{ReportedLoads, ShardLeaderState, WorkerRank, is_revocation};
 
-/// The state of the managers that only the active controller has. It is lost with the leadership.
+/// The state of the managers that only the active controller has. The state is lost when the
+/// controller steps down.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ManagerState {
@@ -39,12 +40,6 @@ impl ManagerState {
         }
     }
 
-    /// How far an operator can rely on a worker to take shards over. A worker whose last attempt
-    /// has failed counts as suspended until it opens a shard. An ejection is in the image instead.
-    pub fn worker_rank(&self, id: NodeId) -> WorkerRank {
-        self.shards.proven_rank(id)
-    }
-
     /// Whether a balancer may move a shard to the worker now: it is trusted, or is probing and has
     /// no trial yet.
     pub(crate) fn accepts_shard_moves(
@@ -59,8 +54,8 @@ impl ManagerState {
             && !self.sessions.is_overdue(id, now)
     }
 
-    /// Whether unowned shards wait for more workers, because the first one has just started. That
-    /// takes up to three seconds.
+    /// Whether unowned shards wait for more workers, because the first worker has just started. The
+    /// wait takes up to three seconds.
     #[cfg(feature = "test-util")]
     pub(crate) fn is_waiting_for_workers(&self) -> bool {
         self.shards.is_cold_start()
@@ -98,7 +93,7 @@ impl ManagerState {
     }
 
     /// Reports that all records of a heartbeat are appended, and end before `end`. If the heartbeat
-    /// starts a controlled shutdown, the broker may stop once the others have applied those
+    /// starts a controlled shutdown, the broker may stop once the other brokers have applied those
     /// records.
     pub fn on_heartbeat_appended(
         &mut self,
@@ -130,4 +125,10 @@ impl ManagerState {
             self.sessions.record_heartbeat(id, epoch, received_at, applied);
         }
     }
+}
+
+/// How far an operator can rely on a worker to take shards over. A worker whose last attempt has
+/// failed counts as suspended until it opens a shard. Ejections are recorded in the image instead.
+pub fn worker_rank(managers: &ManagerState, id: NodeId) -> WorkerRank {
+    managers.shards.proven_rank(id)
 }

@@ -42,9 +42,9 @@ pub struct RejectionLog {
 struct ApiRejections {
     /// The latest rejection of each node, oldest first.
     latest: Vec<(NodeId, ApiError)>,
-    /// The time of each line of the last [`INTERVAL`].
+    /// The time of each log line that was written within the last [`INTERVAL`].
     recent_lines: BTreeMap<(NodeId, i16), MonoTime>,
-    /// The number of rejections since the last line.
+    /// The number of rejections since the last log line.
     suppressed: u64,
 }
 
@@ -132,7 +132,7 @@ impl ApiRejections {
 /// The level is not `warn`, because some rejections are routine. For example, a crashed broker is
 /// rejected until the session of its previous process has expired.
 fn log_rejection(api: ApiKey, node: NodeId, error: &ApiError, suppressed: u64) {
-    // A message can quote the request, which must not be able to forge a line.
+    // A message can quote the request, which must not be able to forge a log line.
     let mut reason = error.to_string().replace(char::is_control, " ");
     if suppressed > 0 {
         reason += &format!(" ({suppressed} earlier rejections were not logged)");

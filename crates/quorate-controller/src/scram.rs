@@ -1,6 +1,6 @@
 //! AlterUserScramCredentials stores the keys that verify a password, but never the password.
 //!
-//! A request has the salted password. The two stored keys are derived from it (RFC 5802):
+//! A request contains the salted password. The two stored keys are derived from it (RFC 5802):
 //! `StoredKey = H(HMAC(salted, "Client Key"))` and `ServerKey = HMAC(salted, "Server Key")`.
 
 use std::collections::BTreeMap;

@@ -46,7 +46,7 @@ from_request!(DeleteAclsFilter);
 from_request!(DescribeAclsRequest);
 
 impl<'a> AclFilter<'a> {
-    /// Checks that the numbers are known. The messages are Kafka's.
+    /// Checks that the filter's enum values are known. The messages are Kafka's.
     pub(super) fn validate_filter(&self) -> Result<(), ApiError> {
         let reject = |message: &str| Err(ApiError::new(ErrorCode::InvalidRequest, message));
         if !self.resource_type.is_known() || !self.pattern_type.is_known() {
@@ -109,7 +109,8 @@ impl<'a> AclFilter<'a> {
     }
 
     fn matches_entry(&self, acl: &Acl) -> bool {
-        let is = |wanted: Option<&str>, text: &Arc<str>| wanted.is_none_or(|it| *it == **text);
+        let is =
+            |wanted: Option<&str>, text: &Arc<str>| wanted.is_none_or(|wanted| *wanted == **text);
         is(self.principal, &acl.principal)
             && is(self.client_host, &acl.host)
             && (self.operation == AclOperation::ANY || self.operation == acl.operation)

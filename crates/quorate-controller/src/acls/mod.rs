@@ -1,6 +1,6 @@
 //! CreateAcls, DeleteAcls and DescribeAcls.
 //!
-//! Each ACL of a CreateAcls request is checked independently. Creating one that exists succeeds
+//! Each ACL of a CreateAcls request is checked independently. Creating an existing ACL succeeds
 //! without a record. DeleteAcls deletes all ACLs that its filters match, or none if there are more
 //! than 10,000.
 
@@ -92,7 +92,7 @@ pub(crate) fn delete_acls(
     Ok(DeleteAclsResponse { filter_results, ..Default::default() })
 }
 
-/// Handles DescribeAcls. It only reads.
+/// Handles DescribeAcls, which is read-only.
 pub fn describe_acls(acls: &Acls, request: &DescribeAclsRequest) -> DescribeAclsResponse {
     let filter = AclFilter::from(request);
     let mut patterns: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
@@ -125,7 +125,7 @@ pub fn describe_acls(acls: &Acls, request: &DescribeAclsRequest) -> DescribeAcls
     });
 
     DescribeAclsResponse {
-        // As in Kafka, not null.
+        // Kafka sends an empty message here, not null.
         error_message: Some(String::new()),
         resources: resources.collect(),
         ..Default::default()
@@ -168,7 +168,8 @@ fn validate_new_acl(creation: &AclCreation, version: MetadataVersion) -> Result<
         return reject("Host pattern cannot be null or empty".to_owned());
     }
 
-    // Older brokers would take a network for the name of a host, and ignore a rule that denies it.
+    // Older brokers would mistake a CIDR range for a host name, and so ignore a rule that denies
+    // the range.
     if acl.host.contains('/') {
         if !version.has_network_acls() {
             let message = format!(

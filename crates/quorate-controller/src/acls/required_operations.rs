@@ -54,7 +54,8 @@ pub fn required_cluster_operation(api: ApiKey) -> Option<AclOperation> {
     })
 }
 
-/// The operation on the cluster that an API needs, if the client is not allowed it.
+/// Returns the cluster operation that the API requires, if the client lacks permission for that
+/// operation.
 pub fn denied_cluster_operation(
     plugins: &Plugins,
     authorizer: &ClientAuthorizer<'_>,

@@ -2,20 +2,22 @@
 //!
 //! A periodic task takes these steps, for one plan at a time:
 //!
-//! 1. It does nothing unless workers have shards, a marked broker leads, or leaders are to be
-//!    returned. It also skips a plan if the last one was empty and nothing has changed.
-//! 2. It hands a [`PlanJob`] with a clone of the image to the driver, for another thread.
-//! 3. It polls for the result, checks each move against the present state, and starts those that
-//!    are still allowed.
+//! 1. Skip planning unless workers own shards, a marked broker leads, or leaders should return to
+//!    their preferred replicas. Also skip it if the last plan was empty and nothing has changed.
+//! 2. Hand a [`PlanJob`] with a clone of the image to the driver, which runs the job on another
+//!    thread.
+//! 3. Poll for the result, check each move against the current state, and start the moves that are
+//!    still allowed.
 //!
 //! # Rules
 //!
 //! - **The balancer's code never runs on the event loop.** A plan for a large cluster takes longer
 //!   than a heartbeat may wait, and a user's balancer may hang.
-//! - **Moves that fail are repeated ever more rarely.** The view shows their shards as not movable,
-//!   so every balancer turns to others.
-//! - **A worker earns its shards.** The view shows a worker as cordoned while it is on trial,
-//!   failing or ejected. Of the moves to a new worker only the first is started, as its trial.
+//! - **Failed moves are retried with exponential backoff.** Meanwhile the view shows their shards
+//!   as not movable, so every balancer chooses other shards.
+//! - **Only healthy workers receive shards.** The view shows a worker as cordoned while it is on
+//!   trial, failing or ejected. Of the moves to a new worker only the first is started, as its
+//!   trial.
 //! - **The controller drains workers itself,** so that a worker can leave whatever the balancer
 //!   does. The view shows their shards as not movable.
 //! - **Nothing here is replicated.** Marks, settings and moves in flight are in the log, so a new
@@ -52,28 +54,29 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(100);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A plan that takes longer is given up.
+/// A plan that takes longer than this is abandoned.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A thread cannot be stopped, and each plan that hangs holds one and an image.
+/// Limits the plans that hang. A thread cannot be stopped, so each such plan retains a thread and
+/// an image.
 const RUNNING_PLANS_MAX: usize = 4;
 
 const DROPPED_JOB: &str = "the driver has dropped its job, or could not start a thread for it; \
                            a driver must run each EngineOutput::Job";
 
-/// Events that nobody takes are dropped beyond this number.
+/// The capacity of the event queue. New events are dropped while the queue is full.
 const EVENTS_MAX: usize = 16;
 
-/// A broker counts as in sync with this share of its replicas. Otherwise one reassignment would
-/// keep all its leaderships away.
+/// A broker counts as in sync if this share of its replicas is in the ISR. If all replicas were
+/// required, a single reassignment would keep every leadership away from the broker.
 const IN_SYNC_PERCENT: usize = 90;
 
-/// What the active controller knows about its balancer. It is lost with the leadership.
+/// The balancer's state in the active controller. The state is lost when the controller steps down.
 #[derive(Debug, Default)]
 pub struct BalancerState {
     events: VecDeque<BalancerEvent>,
     running: Option<RunningPlan>,
-    /// The input of the last plan, if that had no moves.
+    /// The input of the last plan, if that plan had no moves.
     idle_input: Option<Arc<PlanInput>>,
     next_plan: MonoTime,
     next_leader_moves: MonoTime,
@@ -103,12 +106,12 @@ struct StartedMoves {
 }
 
 impl BalancerState {
-    /// The next event for the log.
+    /// Removes and returns the oldest queued event, for the driver to log.
     pub fn take_event(&mut self) -> Option<BalancerEvent> {
         self.events.pop_front()
     }
 
-    /// What the balancer does, and why it does not.
+    /// The balancer's counters, and the reasons why it is blocked.
     pub fn status(&self) -> &BalancerStatus {
         &self.status
     }
@@ -119,7 +122,7 @@ impl BalancerState {
         }
     }
 
-    /// The plan, or the reason of its failure, if the plan has just ended.
+    /// If the running plan has just ended, returns its result or the reason for its failure.
     fn poll_plan(
         &mut self,
         now: MonoTime,
@@ -137,7 +140,8 @@ impl BalancerState {
         };
         let input = self.running.take()?.input;
 
-        // Plans take at most half of a processor.
+        // Wait at least as long as this plan took, so that planning uses at most half of a
+        // processor.
         let has_moves = result.as_ref().is_ok_and(|plan| !plan.moves.is_empty());
         let is_busy = result.is_ok() && (has_moves || self.status.moves_in_flight > 0);
         self.next_plan = now + elapsed.max(plan_interval(is_busy, interval));
@@ -176,7 +180,8 @@ impl BalancerState {
     }
 
     fn set_obstacles(&mut self, obstacles: Vec<String>) {
-        // Their numbers change with each plan, so only their appearance is logged.
+        // The texts contain counts that change with each plan, so log them only when the list of
+        // obstacles grows.
         if obstacles.len() > self.status.obstacles.len() {
             self.push_event(BalancerEvent::Blocked { obstacles: obstacles.clone() });
         }
@@ -203,7 +208,8 @@ impl BalancerState {
         now: MonoTime,
     ) -> Option<PlanInput> {
         let leads = |id| image.topics().broker_counts(id).leaders > 0;
-        let workers = || image.brokers().filter(|it| it.worker.is_some()).map(|it| it.id);
+        let workers =
+            || image.brokers().filter(|broker| broker.worker.is_some()).map(|broker| broker.id);
         let moves_leaders = (settings.returns_leaders && image.topics().not_preferred_count() > 0)
             || image.marked_brokers().any(|(id, _)| image.worker(id).is_none() && leads(id));
         if settings.is_paused || !(moves_leaders || workers().any(leads)) {
@@ -250,7 +256,8 @@ pub(crate) fn run_task(
     if progress.is_none()
         && let Some(result) = proposal.soft_state_mut().balancer.poll_plan(now, settings.interval)
     {
-        // Every driver sees the errors of tasks. A demotion must not stay undone in silence.
+        // Fail the task, because every driver reports task errors. Otherwise a demotion could
+        // silently have no effect.
         let plan = result.map_err(|reason| {
             proposal.abandon(format_args!("the balancer's plan has failed: {reason}"))
         })?;
@@ -258,7 +265,7 @@ pub(crate) fn run_task(
     }
 
     match progress {
-        // The pause may have come while the plan was computed.
+        // The balancer may have been paused while the plan was computed.
         Some(_) if settings.is_paused => {}
         Some(progress) => start_moves(controller, proposal, &settings, progress)?,
         None => begin_plan_if_due(controller, proposal, settings),
@@ -271,7 +278,7 @@ pub(crate) fn run_task(
     })
 }
 
-/// The time until the next plan. It is shorter than the configured one while shards move.
+/// The time until the next plan, which is shorter than the configured interval while shards move.
 fn plan_interval(is_busy: bool, configured: Duration) -> Duration {
     if is_busy { BUSY_INTERVAL.min(configured) } else { configured }
 }
@@ -296,7 +303,7 @@ fn begin_plan_if_due(
     }
 
     let reported = &soft.managers.loads;
-    let workers = image.brokers().filter(|it| it.worker.is_some()).map(|it| it.id);
+    let workers = image.brokers().filter(|broker| broker.worker.is_some()).map(|broker| broker.id);
     let mut owners = workers.filter(|id| image.topics().broker_counts(*id).leaders > 0);
     state.loads.update(reported, owners.any(|id| !reported.has_all_of(id)), now);
 
@@ -309,8 +316,8 @@ fn begin_plan_if_due(
     state.status.failed_move_count += state.recent_moves.update(&image, now);
     state.status.moves_in_flight = state.recent_moves.in_flight_count();
 
-    // If this plan is skipped because the moves are still warming up, their successors must not
-    // wait for a whole interval.
+    // If this plan is skipped because the moves in flight are still preparing, the next moves must
+    // not wait for a whole interval.
     state.next_plan = now + plan_interval(state.status.moves_in_flight > 0, settings.interval);
 
     let Some(input) = state.plan_input(&image, &soft.managers, settings, now).map(Arc::new) else {
@@ -319,7 +326,7 @@ fn begin_plan_if_due(
         return state.status.obstacles.clear();
     };
     if state.idle_input.as_ref().is_some_and(|idle| input.is_like(idle)) {
-        // The newer image frees the memory of the older one.
+        // Keep the newer input, so that the memory of the older image is freed.
         state.idle_input = Some(input);
         return;
     }
@@ -349,7 +356,7 @@ fn start_moves(
         if proposal.is_budget_spent() {
             return Err(proposal.pause(StartedMoves { next: at, ..progress }));
         }
-        // The checks take longer than the record.
+        // Checking a move costs more time than writing its record.
         proposal.spend_budget(4);
         if !controller.replication().start_move(proposal, planned)? {
             continue;

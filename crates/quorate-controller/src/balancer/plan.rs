@@ -22,7 +22,8 @@ use crate::shards::ReportedLoads;
 use crate::shards::successors::describe_topic;
 use crate::{Plugins, QuorumController};
 
-/// The most sentences of a balancer that are kept, and their length. They reach logs and responses.
+/// Limits on the number and length of a balancer's explanations, which appear in logs and
+/// responses.
 const OBSTACLES_MAX: usize = 8;
 const TEXT_CHARS_MAX: usize = 500;
 
@@ -44,7 +45,7 @@ pub(super) struct Conditions {
     pub has_partitions: bool,
     pub is_balancing: bool,
     pub is_awaiting_loads: bool,
-    /// The workers that get no shards for now.
+    /// The workers that may receive no shards for now.
     pub excluded_workers: BTreeSet<NodeId>,
     pub held_shards: BTreeSet<PartitionId>,
     /// The number of brokers and workers that have been in sync for their delay.
@@ -56,16 +57,16 @@ pub(super) struct Conditions {
 pub(super) struct CheckedPlan {
     /// The moves that the view and the limits allow.
     pub moves: Vec<Move>,
-    /// The number of the others, and what is wrong with the first one that does not only exceed a
-    /// limit.
+    /// The number of refused moves. `refusal` describes the first move that was refused for a
+    /// reason other than a limit.
     pub refused_count: usize,
     pub refusal: Option<String>,
     pub is_balancing: bool,
     pub obstacles: Vec<String>,
 }
 
-/// A plan to compute. It calls the balancer and the placer, so [run](Self::run) it on a thread that
-/// nothing waits for.
+/// A plan to compute. The job calls the balancer and the placer, so [run](Self::run) it on a thread
+/// that nothing waits for.
 pub(super) struct PlanJob {
     input: Arc<PlanInput>,
     plugins: Plugins,
@@ -121,7 +122,8 @@ impl PlanJob {
             topics.iter().map(|(topic, describer)| self.input.topic_view(*topic, describer)),
         );
 
-        let draining = brokers.iter().filter(|it| it.state.is_leaving()).map(|it| it.broker.id);
+        let draining =
+            brokers.iter().filter(|view| view.state.is_leaving()).map(|view| view.broker.id);
         let draining = BTreeSet::from_iter(draining);
         for shard in topics.iter_mut().flat_map(|topic| &mut topic.shards) {
             shard.is_movable &= !draining.contains(&shard.owner);
@@ -139,7 +141,12 @@ impl PlanJob {
             refused_count: 0,
             refusal: None,
             is_balancing: plan.is_balancing,
-            obstacles: plan.obstacles.iter().take(OBSTACLES_MAX).map(|it| shorten(it)).collect(),
+            obstacles: plan
+                .obstacles
+                .iter()
+                .take(OBSTACLES_MAX)
+                .map(|obstacle| shorten(obstacle))
+                .collect(),
         };
 
         let mut checker = MoveChecker::new(&view, &conditions.limits);
@@ -209,8 +216,11 @@ impl PlanInput {
                 view.shards.push(self.shard_view(id, leader, ShardPhase::of(&partition)));
             } else if !partition.is_reassigning() {
                 let replicas = partition.replicas.to_vec();
-                let out_of_sync =
-                    replicas.iter().copied().filter(|it| !partition.is_in_isr(*it)).collect();
+                let out_of_sync = replicas
+                    .iter()
+                    .copied()
+                    .filter(|replica| !partition.is_in_isr(*replica))
+                    .collect();
                 view.partitions.push(PartitionView { index, leader, replicas, out_of_sync });
             }
         }
@@ -227,5 +237,5 @@ impl PlanInput {
 
 /// A user's text, on one line of a limited length.
 fn shorten(text: &str) -> String {
-    text.chars().take(TEXT_CHARS_MAX).map(|it| if it.is_control() { ' ' } else { it }).collect()
+    text.chars().take(TEXT_CHARS_MAX).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
 }

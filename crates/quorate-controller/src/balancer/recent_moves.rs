@@ -1,8 +1,9 @@
-//! Follows the shards that the balancer has moved, so that it neither flaps nor repeats what fails.
+//! Tracks the shards that the balancer has moved, to prevent flapping and endless retries of a
+//! failing move.
 //!
-//! A move has failed if its shard does not reach the target, or leaves it within [`SETTLE_TIME`].
-//! The shard then gets a pause, which doubles with each further failure. If the cause is the
-//! worker, the controller ejects it.
+//! A move has failed if its shard does not reach the target, or leaves the target within
+//! [`SETTLE_TIME`]. The shard then waits with exponential backoff. If the cause is the worker, the
+//! controller ejects that worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,12 +12,12 @@ use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::{Backoff, MonoTime, NodeId};
 
-/// How long a shard stays after a move.
+/// The cooldown of a shard after a move.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 
-/// A failure is forgotten when such a pause has passed without another.
+/// The longest backoff. A shard's failures are forgotten this long after its last backoff ended.
 const PAUSE_MAX: Duration = Duration::from_secs(640);
 
 #[derive(Debug, Default)]
@@ -36,7 +37,7 @@ impl RecentMoves {
         self.moves.insert(shard, RecentMove { target, opened_at: None });
     }
 
-    /// Looks at what has become of the moves. Returns how many have failed since the last call.
+    /// Checks the progress of the moves. Returns how many moves have failed since the last call.
     pub(super) fn update(&mut self, image: &MetadataImage, now: MonoTime) -> u64 {
         let mut failed = Vec::new();
         self.moves.retain(|id, recent| {
@@ -50,9 +51,11 @@ impl RecentMoves {
                 return true;
             }
 
-            // A target that has left, or a topic that is deleted, says nothing about the next
-            // attempt. The death of a target does, because the shard may have killed it.
-            let has_left = image.broker(recent.target).is_none_or(|it| it.in_controlled_shutdown);
+            // The move does not count as failed if the target has left gracefully or the topic is
+            // being deleted. A dead target does count, because the shard may have crashed the
+            // worker.
+            let has_left =
+                image.broker(recent.target).is_none_or(|target| target.in_controlled_shutdown);
             if !has_left && !image.is_being_deleted(id.topic) {
                 failed.push(*id);
             }
@@ -71,13 +74,14 @@ impl RecentMoves {
         self.moves.values().filter(|recent| recent.opened_at.is_none()).count()
     }
 
-    /// The shards that do not move now.
+    /// The shards that the balancer must not move now: they are in flight, in cooldown or in
+    /// backoff.
     pub(super) fn held_shards(&self, now: MonoTime) -> BTreeSet<PartitionId> {
         let failed = self.shard_pauses.iter().filter(|(_, pause)| now < pause.retry_at());
         self.moves.keys().chain(failed.map(|(id, _)| id)).copied().collect()
     }
 
-    /// A sentence about the pauses, if there are any.
+    /// Explains to the operator how many shards are in backoff, if there are any.
     pub(super) fn obstacles(&self, now: MonoTime) -> Option<String> {
         let shards = self.shard_pauses.values().filter(|pause| now < pause.retry_at()).count();
         (shards > 0).then(|| {

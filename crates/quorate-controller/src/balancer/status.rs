@@ -7,31 +7,32 @@ use std::time::Duration;
 use quorate_metadata::MetadataImage;
 use quorate_placement::balancer::Move;
 
-/// The moves of a plan that an event names. The others are counted.
+/// The maximum number of moves that an event lists. Further moves are only counted.
 const MAX_EXAMPLES: usize = 8;
 
-/// The state of the balancer on the active controller. The counts begin with its leadership.
+/// The state of the balancer on the active controller. The counters start at zero when the
+/// controller becomes active.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BalancerStatus {
-    /// The shards that it is moving.
+    /// The number of shards that the balancer is moving.
     pub moves_in_flight: usize,
-    /// The moves that it has started, by the
-    /// [name of their reason](quorate_placement::balancer::MoveReason::name).
+    /// The number of started moves, by the [name of their
+    /// reason](quorate_placement::balancer::MoveReason::name).
     pub started_moves: BTreeMap<&'static str, u64>,
     /// The started moves whose shard has not reached its target, or has not stayed there.
     pub failed_move_count: u64,
-    /// The planned moves that were not allowed, or no longer.
+    /// The planned moves that were invalid, or had become invalid before they could start.
     pub dropped_move_count: u64,
     /// The plans that have ended.
     pub plan_count: u64,
-    /// Those that have panicked or taken too long.
+    /// The plans that have failed, for example with a panic or a timeout.
     pub failed_plan_count: u64,
     /// How long the last plan has taken, in steps of about 10 ms.
     pub last_plan_time: Duration,
-    /// What was wrong with the last plan. It can contain a user's text.
+    /// What was wrong with the last plan. The message can contain text from a user's balancer.
     pub failure: Option<String>,
-    /// Sentences about what the last plan has left undone, and why. They can name topics.
+    /// Explanations of what the last plan has left undone, and why. They can contain topic names.
     pub obstacles: Vec<String>,
 }
 
@@ -39,19 +40,19 @@ pub struct BalancerStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BalancerEvent {
-    /// It has started the moves of a plan.
+    /// The balancer has started the moves of a plan.
     MovesStarted {
-        /// Their number.
+        /// The number of started moves.
         count: usize,
-        /// The first ones, each with the name of its topic.
+        /// The first few moves, each with the name of its topic.
         examples: Vec<(String, Move)>,
     },
-    /// It leaves more undone than before.
+    /// The balancer reports more obstacles than before.
     Blocked {
-        /// Sentences about what, and why.
+        /// Explanations of what the balancer leaves undone, and why.
         obstacles: Vec<String>,
     },
-    /// A plan has failed in another way than the one before.
+    /// A plan has failed, and the previous plan did not fail for the same reason.
     PlanFailed {
         /// The reason.
         reason: String,
@@ -60,7 +61,9 @@ pub enum BalancerEvent {
 
 impl BalancerEvent {
     pub(super) fn for_moves(image: &MetadataImage, moves: &[Move]) -> Option<BalancerEvent> {
-        let named = |it: &Move| Some((image.topics().by_id(it.topic)?.name().to_string(), *it));
+        let named = |planned: &Move| {
+            Some((image.topics().by_id(planned.topic)?.name().to_string(), *planned))
+        };
         let examples = moves.iter().filter_map(named).take(MAX_EXAMPLES).collect();
         (!moves.is_empty()).then_some(BalancerEvent::MovesStarted { count: moves.len(), examples })
     }

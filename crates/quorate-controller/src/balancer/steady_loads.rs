@@ -1,4 +1,4 @@
-//! Keeps loads from the balancer while all of them change quickly.
+//! Withholds new load reports from the balancer while the total load changes quickly.
 //!
 //! Workers measure and report at different moments. When traffic begins everywhere, the worker that
 //! has reported last seems to have many times the load of the others, and would lose its shards for
@@ -13,8 +13,8 @@ use crate::shards::ReportedLoads;
 /// The reports of two workers differ in age by up to a measurement and a heartbeat.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// If the sum of all loads changes by less in that time, the age of a report cannot make a worker
-/// look uneven.
+/// If the sum of all loads changes by at most this much per `CHECK_INTERVAL`, the age of a report
+/// cannot make a worker look uneven.
 const CHANGE_PERCENT_MAX: u128 = 10;
 
 /// The reported loads at the last moment at which their sum was steady.

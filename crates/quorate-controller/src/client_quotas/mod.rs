@@ -43,7 +43,7 @@ const USER_AND_CLIENT_QUOTAS: [(&str, QuotaValueType); 4] = [
 const IP_QUOTAS: [(&str, QuotaValueType); 1] = [("connection_creation_rate", QuotaValueType::Int)];
 
 /// The host names in a request. Like Kafka, the controller accepts a name only if it has an
-/// address. The server resolves the names first, and passes on those with an address in
+/// address. The server resolves the names first, and passes on the resolvable names in
 /// [`RequestContext::resolved_hosts`].
 pub fn hosts_to_resolve(request: &AlterClientQuotasRequest) -> BTreeSet<String> {
     request
@@ -164,7 +164,8 @@ fn allowed_quota_keys(entity: &QuotaEntity) -> Result<QuotaKeys, ApiError> {
     }
 }
 
-/// A host that brokers cannot resolve keeps other quotas from being enforced.
+/// Whether brokers can resolve the host. An unresolvable host keeps them from enforcing other
+/// quotas.
 fn is_resolvable_host(host: &str, context: &RequestContext) -> bool {
     match Host::parse(host) {
         Host::Address(_) => true,
@@ -173,8 +174,8 @@ fn is_resolvable_host(host: &str, context: &RequestContext) -> bool {
     }
 }
 
-/// Whether the request only removes quotas, of an entity that has some. This must be possible even
-/// if the host name no longer has an address, because brokers cannot load its quotas then.
+/// Whether the request only removes quotas from an entity that has quotas. This must be possible
+/// even if the host name no longer has an address, because brokers cannot load its quotas then.
 fn only_removes_quotas(proposal: &Proposal<'_>, entity: &QuotaEntity, ops: &[OpData]) -> bool {
     let mut limits = proposal.state().client_quotas().limits(entity);
     ops.iter().all(|op| op.remove) && limits.next().is_some()

@@ -6,15 +6,16 @@
 //! the next request must wait.
 //!
 //! - *Strict* requests are rejected while the bucket is in debt, topic by topic.
-//! - Older clients do not know that error. Their requests succeed, with a throttle time.
+//! - Older clients do not know `THROTTLING_QUOTA_EXCEEDED`. Their requests succeed, with a throttle
+//!   time.
 //!
 //! The first quota that is set applies: user and client, user and any client, user, any user and
 //! client, any user and any client, any user, client, any client. All clients of a user share the
 //! user's quota, and all users of a client share the client's.
 //!
-//! Only the active controller has the buckets. It keeps no full buckets, so there are no more than
-//! are in use. A client can invent any number of client ids, so their number and size have limits
-//! too.
+//! Only the active controller stores the buckets. It discards full buckets, so only recently used
+//! buckets take memory. A client can invent any number of client ids, so the number of buckets and
+//! the length of their keys are limited too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,16 +29,18 @@ use crate::{ApiError, ControllerCommand};
 /// The key of the quota.
 const CONTROLLER_MUTATION_RATE: &str = "controller_mutation_rate";
 
-/// The number of buckets from which on full ones are removed.
+/// Full buckets are removed only when there are more buckets than this.
 const BUCKET_SWEEP_THRESHOLD: usize = 1024;
 
-/// The number of buckets that a sweep keeps. It drops those that would be full first.
+/// The maximum number of buckets after a sweep. The sweep drops the buckets that are closest to
+/// full.
 const BUCKETS_MAX: usize = 10_000;
 
-/// Client ids that begin with the same this many characters share a bucket.
+/// Client ids are truncated to this length, so longer ids with the same prefix share a bucket.
 const CLIENT_ID_CHARS_MAX: usize = 256;
 
-/// The user and the client of a bucket; empty if the quota is not specific to one.
+/// The user and the client id of a bucket. A part is empty if the quota does not depend on that
+/// part.
 type BucketOwner = (String, String);
 
 /// The tokens of one user or client.
@@ -49,7 +52,7 @@ struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// The bucket at `now`. It has at most the tokens of one `window`.
+    /// The bucket at `now`, capped at the tokens of one `window`.
     fn refill(self, rate: f64, window: Duration, now: MonoTime) -> TokenBucket {
         let most = rate * window.as_secs_f64();
         let come = rate * now.since(self.refilled_at).as_secs_f64();
@@ -73,7 +76,7 @@ pub struct ControllerMutationQuotaManager {
     buckets: BTreeMap<BucketOwner, TokenBucket>,
     /// The previous values of the buckets that can still be rolled back.
     undo_log: Vec<(BucketOwner, Option<TokenBucket>)>,
-    /// The number of buckets at which full ones are removed next.
+    /// The number of buckets at which the next sweep runs.
     sweep_threshold: usize,
 }
 
@@ -173,8 +176,8 @@ impl ControllerMutationQuota {
         let mut bucket = quota.refilled_bucket(owner, *rate, now);
         let owes = |bucket: &TokenBucket| bucket.tokens < 0.0;
 
-        // Only an existing debt rejects a request. Otherwise one that is larger than the bucket
-        // could never succeed.
+        // Only an existing debt rejects a request. Otherwise a request that is larger than the
+        // bucket could never succeed.
         if self.is_strict && owes(&bucket) {
             self.throttle_time = throttle_time(&bucket);
             let message = "The throttling quota has been exceeded.";

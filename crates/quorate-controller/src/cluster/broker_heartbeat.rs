@@ -8,7 +8,7 @@
 //! The response waits for the commit of all earlier records, with one exception. A broker that is
 //! unfenced and stays so does not wait for the steps of a long operation, if its registration is
 //! committed. Its response says nothing about partitions or other brokers. The permission to shut
-//! down does, so it always waits.
+//! down depends on both, so that response always waits.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ struct HeartbeatProgress {
 enum HeartbeatStage {
     /// The broker leaves its partitions and is fenced.
     Fencing(IsrRemovalCursor),
-    /// Partitions without a leader get one, which may be this broker.
+    /// Leaderless partitions elect a leader, which may be this broker.
     Electing(SelectionPosition),
     /// The broker leaves its partitions before it shuts down.
     ShuttingDown(SelectionPosition),
@@ -77,8 +77,9 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         proposal.allow_split();
         let received_at = received_at.min(proposal.now());
 
-        // A successor starts the worker's session without knowing of this renewal, so no successor
-        // may be active yet. A stale rejection would make the worker give up its shards.
+        // A newer active controller would start the worker's session without knowing of this
+        // renewal, so confirm that there is no such controller yet. A stale rejection would make
+        // the worker give up its shards.
         let id = NodeId(request.broker_id);
         let tags = request.unknown_tags.as_slice();
         let has_reports = tags.iter().any(|field| field.tag == ShardReports::TAG);
@@ -86,15 +87,16 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             proposal.require_confirmation();
         }
 
-        // Every step checks this, because a new process may have registered since the last one.
+        // Every step checks the epoch, because a new process may have registered since the previous
+        // step.
         let epoch = BrokerEpoch(request.broker_epoch);
         let broker = match check_broker_epoch(proposal.image(), id, epoch) {
             Ok(broker) => broker,
             Err(error) => return Ok(reject_heartbeat(proposal, id, error)),
         };
 
-        // Its sender is gone, or has given up on the response. Elections that it has begun must
-        // still be completed.
+        // A heartbeat from before a crash is rejected: its sender is gone, or has given up on the
+        // response. But a heartbeat that has already begun elections must complete them.
         if proposal.managers().sessions.has_crashed_after(broker.id, received_at)
             && proposal.progress::<HeartbeatProgress>().is_none()
         {
@@ -139,7 +141,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             return Err(proposal.pause(HeartbeatProgress { next_state, stage }));
         }
 
-        // An outdated heartbeat must not overwrite the directories of a newer one.
+        // An outdated heartbeat must not overwrite the directories of a newer heartbeat.
         if !is_outdated {
             update_cordoned_directories(proposal, request)?;
         }
@@ -224,7 +226,7 @@ fn start_state_change<C: ControllerContext>(
     }
 
     // A broker that is being fenced for an expired session has turned out to be alive. It may be
-    // the only one that can lead some of the partitions that it has left.
+    // the only broker that can lead some of the partitions that it has left.
     let is_cancelled = !changes && proposal.managers_mut().isr_removals.cancel_isr_removal(id);
 
     let start = SelectionPosition::default();
@@ -240,7 +242,7 @@ fn start_state_change<C: ControllerContext>(
         BrokerControlState::Unfenced if is_cancelled => HeartbeatStage::Electing(start),
         BrokerControlState::ControlledShutdown if changes => {
             // The record keeps the broker from being elected again. A previous active controller
-            // may have written it.
+            // may have written the record already.
             if !proposal.image().broker(id).is_some_and(|broker| broker.in_controlled_shutdown) {
                 proposal.push_metadata(controlled_shutdown_record(id, epoch))?;
             }
@@ -272,13 +274,13 @@ fn update_cordoned_directories<C: ControllerContext>(
 
 /// Whether both images have the same registration of the broker, from the same record.
 pub(super) fn has_same_registration(
-    one: &MetadataImage,
-    other: &MetadataImage,
+    stable: &MetadataImage,
+    latest: &MetadataImage,
     id: NodeId,
 ) -> bool {
     // The offset decides whether the broker has caught up, but `==` ignores it.
-    one.broker(id).zip(other.broker(id)).is_some_and(|(one, other)| {
-        one == other && one.registration_offset == other.registration_offset
+    stable.broker(id).zip(latest.broker(id)).is_some_and(|(stable, latest)| {
+        stable == latest && stable.registration_offset == latest.registration_offset
     })
 }
 

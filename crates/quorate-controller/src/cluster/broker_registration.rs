@@ -21,7 +21,8 @@ use crate::records::{RegistrationRecordFields, register_broker_record};
 use crate::replication::IsrRemovalReason;
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
-    /// Handles BrokerRegistration. `version` is the request's, and `kraft_version` the quorum's.
+    /// Handles BrokerRegistration. `version` is the API version of the request, and `kraft_version`
+    /// is the quorum's finalized level.
     ///
     /// The request must pass these checks, in this order. If a check fails, nothing is written, the
     /// response contains the error code, and the [`RejectionLog`](crate::RejectionLog) the reason.
@@ -30,17 +31,17 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// 2. No other process with this broker id has an active session, unless that process is fenced
     ///    and the request presents its epoch from the clean-shutdown file.
     /// 3. The broker does not migrate from ZooKeeper.
-    /// 4. Its directory ids are valid and unique, also among all brokers. A worker has none; it
-    ///    needs the feature for tables, an id that has no replicas, and an address that is no
-    ///    wildcard.
-    /// 5. Its listeners are complete, and its own labels and weight are valid.
-    /// 6. Its range for each feature includes the finalized level, and there is one for
-    ///    `metadata.version`.
+    /// 4. The broker's directory ids are valid and unique, also among all brokers. A worker has no
+    ///    directories. A worker needs the feature for tables, an id that has no replicas, and an
+    ///    address that is not a wildcard.
+    /// 5. The broker's listeners are complete, and its own labels and weight are valid.
+    /// 6. The broker's range for each feature includes the finalized level, and there is a range
+    ///    for `metadata.version`.
     /// 7. Features without a range are not finalized.
     ///
     /// A new process starts fenced. Its epoch is the first offset of the batch that registers it.
-    /// Before that the previous process leaves the ISRs, which may take several steps. The same
-    /// process keeps its epoch and its state.
+    /// Before that the previous process leaves the ISRs, which may take several steps. A process
+    /// that registers again keeps its epoch and its state.
     pub fn handle_broker_registration(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -59,8 +60,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
         let fields = match proposal.image().broker(id) {
             Some(same) if same.incarnation == IncarnationId(request.incarnation_id) => {
-                // Kafka accepts this too. Each line costs its sender a record, which limits the
-                // rate.
+                // Kafka accepts this too. The warning needs no rate limit, because each
+                // registration also has to write a record.
                 if same.in_controlled_shutdown {
                     tracing::warn!(
                         target: "quorate.brokers",
@@ -73,14 +74,15 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                     epoch: same.epoch,
                     fenced: same.fenced,
                     in_controlled_shutdown: same.in_controlled_shutdown,
-                    // Its lease relies on the length of its session.
+                    // Keep the registered session timeout, on which the worker's lease relies.
                     worker: same.worker.as_deref().map(Into::into),
                 }
             }
             previous => {
                 // A broker remembers its epoch only if it has synced its logs and stopped cleanly.
                 let is_clean = version >= 3
-                    && previous.is_some_and(|it| it.epoch.0 == request.previous_broker_epoch);
+                    && previous
+                        .is_some_and(|broker| broker.epoch.0 == request.previous_broker_epoch);
                 let reason =
                     if is_clean { IsrRemovalReason::Clean } else { IsrRemovalReason::Unclean };
                 let epoch = BrokerEpoch(proposal.next_offset().0);
@@ -204,7 +206,7 @@ fn reject_registration<C: ControllerContext>(
 /// copy of a running broker's directory lacks that epoch. The proof works once, because the
 /// registration changes the epoch. A worker has no such file, and its lease relies on the session.
 ///
-/// `in_controlled_shutdown` is no condition: a broker that leads nothing stops without that flag.
+/// `in_controlled_shutdown` is not required: a broker that leads nothing stops without that flag.
 fn has_stopped_cleanly(existing: &BrokerRegistration, request: &BrokerRegistrationRequest) -> bool {
     existing.fenced
         && existing.worker.is_none()
@@ -216,7 +218,7 @@ fn check_worker(
     request: &BrokerRegistrationRequest,
     worker: &WorkerRegistration,
 ) -> Result<(), ApiError> {
-    // Kafka's controllers would take it for a broker, and honour no lease.
+    // Kafka's controllers would mistake a worker for a broker, and honour no lease.
     if !image.features().has_tables() {
         let message = format!("a worker needs the feature {}", Features::TABLES);
         return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));

@@ -1,16 +1,16 @@
-//! How long the labels, the weight and the mark of a broker or worker stay.
+//! The lifetime of the labels, the weight and the mark of a broker or worker.
 //!
-//! | Event | What it has registered | What an operator has set |
+//! | Event | What the node has registered | What an operator has set |
 //! |---|---|---|
-//! | it registers | is replaced | stays |
+//! | the node registers | is replaced | stays |
 //! | a worker leaves, or is removed as absent | is removed | stays |
 //! | a drawn id has not been registered for a day | | is removed |
-//! | an operator unregisters it | is removed | is removed |
+//! | an operator unregisters the node | is removed | is removed |
 //!
 //! # Rules
 //!
-//! - **Nothing that a worker sends removes what an operator has set.** It could shed a label that
-//!   keeps shards from it.
+//! - **Nothing that a worker sends removes what an operator has set.** Otherwise a worker could
+//!   drop a label that keeps certain shards away from that worker.
 //! - **The id decides whether the settings expire,** not the worker's claim to have drawn it. An
 //!   ACL can bind a worker to its id, and such a worker must not get rid of its settings by staying
 //!   away.
@@ -33,7 +33,8 @@ use quorate_types::{BrokerEpoch, NodeId};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::{config_record, unregister_broker_record};
 
-/// How long the settings of a drawn id outlive its registration. Its worker may only be cut off.
+/// How long the settings of a randomly drawn id outlive its registration. The worker may be only
+/// temporarily unreachable.
 const DRAWN_ID_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The labels, weight and address that a broker sets for itself, as dynamic configurations.
@@ -62,7 +63,7 @@ pub(super) fn push_registered_settings<C: ControllerContext>(
     push_config(proposal, id, UNREGISTERED_SINCE_CONFIG, None)
 }
 
-/// Removes a registration with the labels, weight and address that it has brought.
+/// Removes a registration with the labels, weight and address that the node has registered.
 pub(super) fn push_unregistration<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: NodeId,
@@ -74,7 +75,7 @@ pub(super) fn push_unregistration<C: ControllerContext>(
     push_config(proposal, id, REGISTERED_WEIGHT_CONFIG, None)
 }
 
-/// Removes all settings of an id. The registration must be gone, so that no state has a draining
+/// Removes all settings of an id. Remove the registration first, so that no state has a draining
 /// broker without its mark.
 pub(super) fn push_settings_removal<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
@@ -83,8 +84,8 @@ pub(super) fn push_settings_removal<C: ControllerContext>(
     BROKER_CONFIGS.into_iter().try_for_each(|key| push_config(proposal, id, key, None))
 }
 
-/// Records since when the drawn ids with settings are not registered, and removes the settings that
-/// have expired.
+/// For each drawn id that has settings but no registration, records the start of the absence, or
+/// removes the settings if they have expired.
 pub(super) fn expire_settings<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
 ) -> Result<(), EarlyReturn> {
@@ -107,8 +108,8 @@ pub(super) fn expire_settings<C: ControllerContext>(
 
     let now_ms = proposal.wall_time().0;
     for (id, since_ms) in absent {
-        // The next run does the rest. The shards must not wait for it, nor the batch become too
-        // large.
+        // Leave the rest to the next run, so that shard maintenance is not delayed and the batch
+        // stays small enough.
         if proposal.is_budget_spent() {
             break;
         }

@@ -1,4 +1,4 @@
-//! DescribeCluster on a controller returns the registered controllers. It only reads.
+//! DescribeCluster on a controller returns the registered controllers. The request is read-only.
 
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::{AclOperation, MetadataImage};
@@ -29,7 +29,8 @@ pub struct DescribeClusterContext<'a> {
     pub authorizer: ClientAuthorizer<'a>,
 }
 
-/// Returns the registered controllers that have a listener with the same name.
+/// Returns the registered controllers that have a listener named like the listener that received
+/// the request.
 pub fn describe_cluster(
     context: &DescribeClusterContext<'_>,
     request: &DescribeClusterRequest,

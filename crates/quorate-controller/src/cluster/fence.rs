@@ -22,7 +22,7 @@ struct FencingProgress {
 }
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
-    /// Removes the broker from as many ISRs as this step allows, and fences it after the last one.
+    /// Removes the broker from as many ISRs as this step allows, and fences it after the last ISR.
     /// Returns the cursor for the next step, if there are more. Does nothing if the broker is not
     /// registered with `epoch`, or is a worker whose lease may still be valid.
     ///
@@ -48,7 +48,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
 
     /// The periodic task that fences every broker whose session has expired or that has crashed,
     /// one after the other, in steps. A heartbeat before the last step cancels the fencing. Returns
-    /// the delay of the next run. The first one is due after
+    /// the delay of the next run. The first run is due after
     /// [`check_interval`](crate::heartbeat::BrokerSessionConfig::check_interval).
     pub fn run_session_expiry(
         &self,
@@ -65,12 +65,13 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             find_overdue_workers(proposal);
         }
 
-        // All of them start to leave first, so that no leader moves from one of them to the next.
+        // Mark all expired brokers as leaving first, so that no leadership moves from one expired
+        // broker to the next.
         for (id, _) in &expired {
             proposal.managers_mut().isr_removals.start_isr_removal(*id);
         }
 
-        // The list is made anew in each step, so the progress may be that of another broker.
+        // The list is rebuilt in each step, so the saved progress may belong to another broker.
         let earlier = proposal.progress::<FencingProgress>();
         for broker @ (id, epoch) in expired {
             let from = match earlier {
@@ -86,8 +87,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     }
 
     /// Handles UnregisterBroker: removes the registration in steps, whether the broker is alive or
-    /// not. A worker whose lease may still be valid is refused. Its labels, weight and mark are
-    /// removed too, also those of a worker that has left: the next broker with that id may be
+    /// not. A worker whose lease may still be valid is refused. The broker's labels, weight and
+    /// mark are removed too, even for a worker that has left: the next broker with that id may be
     /// another machine.
     pub fn handle_unregister_broker(
         &self,
@@ -111,7 +112,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             });
         };
 
-        // Every step checks this, because the worker may have returned since the last one.
+        // Every step checks the lease, because the worker may have returned since the previous
+        // step.
         if holds_lease(proposal, id) {
             return Ok(UnregisterBrokerResponse {
                 error_code: ErrorCode::InvalidRequest,
@@ -136,8 +138,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         Ok(done)
     }
 
-    /// Removes the registration of a broker or worker that has no replicas or shards, so that it
-    /// takes one step. Its labels, weight and mark are removed too, also if it is not registered.
+    /// Removes the registration of a broker or worker that has no replicas or shards, in a single
+    /// step. Its labels, weight and mark are removed too, even if the broker is not registered.
     ///
     /// # Errors
     /// If the broker still has replicas or shards.

@@ -1,8 +1,8 @@
 //! The cluster manager registers brokers and controllers, and fences and unfences brokers.
 //!
-//! It asks the [`heartbeat`](crate::heartbeat) manager which state a broker should have, lets the
-//! [`replication`](crate::replication) manager move its partitions, and writes the change of its
-//! registration.
+//! The cluster manager asks the [`heartbeat`](crate::heartbeat) manager which state a broker should
+//! have, lets the [`replication`](crate::replication) manager move its partitions, and writes the
+//! change of its registration.
 //!
 //! # The registration of a broker
 //!
@@ -12,7 +12,7 @@
 //! | fenced | a new process registers, and presents this epoch from its clean-shutdown file | the same | fenced |
 //! | any other with a session | a new process registers | none: it is rejected | unchanged |
 //! | any | the same process registers again | the registration, with the same epoch | unchanged |
-//! | fenced | a heartbeat, after it has applied its registration | it is unfenced; partitions without a leader get one | unfenced |
+//! | fenced | a heartbeat, after it has applied its registration | it is unfenced; partitions without a leader elect a leader | unfenced |
 //! | unfenced | a heartbeat requests shutdown, and it leads a partition | its shutdown begins; it leaves the ISRs | controlled shutdown |
 //! | unfenced | a heartbeat requests a fence, or a shutdown while it leads nothing | it leaves the ISRs; it is fenced | fenced |
 //! | controlled shutdown | a heartbeat, after the other brokers have applied the new leaders | it is fenced | fenced |
@@ -25,18 +25,19 @@
 //!
 //! # Rules
 //!
-//! - **A broker's epoch is an offset of the log.** So every new process has a higher one, also
+//! - **A broker's epoch is an offset of the log.** So every new process has a higher epoch, even
 //!   under another active controller, and requests of the previous process are rejected.
-//! - **A new process waits for the session of the previous one.** Otherwise two processes that were
-//!   given the same id would replace each other for ever. A clean shutdown proves that the
+//! - **A new process waits for the session of the previous process.** Otherwise two processes that
+//!   were given the same id would replace each other for ever. A clean shutdown proves that the
 //!   previous process is gone, so its successor does not wait.
 //! - **A broker leaves the ISRs before it is fenced or replaced.** That takes several steps, and a
-//!   new active controller does not continue them. In this order it finds a broker that is still
-//!   unfenced, and fences it again. In the other order a fenced broker would remain a leader.
+//!   new active controller does not continue them. In this order the new controller finds a broker
+//!   that is still unfenced, and fences it again. In the other order a fenced broker would remain a
+//!   leader.
 //! - **Brokers whose sessions have expired start to leave together.** Otherwise a partition would
 //!   move from one dead broker to the next.
 //! - **A worker with a lease is neither fenced nor unregistered while it has shards and a
-//!   session.** It serves reads from its memory until then.
+//!   session.** The worker serves reads from its memory during that time.
 //! - **After an unclean shutdown a broker also leaves the ELRs.** It may have lost records that it
 //!   had acknowledged (KIP-966).
 
@@ -55,8 +56,8 @@ use crate::context::ControllerContext;
 use crate::replication::ReplicationControlManager;
 use crate::shards::ShardControlManager;
 
-/// The cluster manager of the controller `C`; see the [module](self). It has no state of its own,
-/// so create one where you need it.
+/// The cluster manager of the controller `C`; see the [module](self). The manager is stateless, so
+/// create an instance wherever you need it.
 ///
 /// A rejected request is a response with an error code, and the
 /// [`RejectionLog`](crate::RejectionLog) explains that code. The methods return an error only to
@@ -68,7 +69,7 @@ pub struct ClusterControlManager<'a, C> {
 }
 
 impl<'a, C: ControllerContext> ClusterControlManager<'a, C> {
-    /// The manager in `controller`. It rejects brokers of other clusters than `cluster_id`.
+    /// Creates the manager for `controller`. Brokers with another `cluster_id` are rejected.
     pub fn new(controller: &'a C, cluster_id: &'a str) -> ClusterControlManager<'a, C> {
         ClusterControlManager {
             replication: ReplicationControlManager::new(controller),

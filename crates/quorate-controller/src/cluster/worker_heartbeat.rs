@@ -1,23 +1,23 @@
 //! The heartbeat of a worker. It also carries the worker's reports and loads, and renews its lease.
 //!
 //! 1. The session is extended, if the worker follows the log and its renewals reach it.
-//! 2. The reports take their shards to the next phase.
-//! 3. A fenced worker is unfenced. One that is marked or leaves starts its next moves, and one that
-//!    leaves is unregistered after the last.
+//! 2. The reports advance their shards to the next phase.
+//! 3. A fenced worker is unfenced. A marked or leaving worker starts its next moves, and a leaving
+//!    worker is unregistered after its last move.
 //! 4. The response renews the lease, and names an offset that the worker must apply first.
 //!
 //! # Rules
 //!
 //! - **The lease is renewed only together with the session,** which counts from a later time and is
 //!   longer. The node must send the response only after a majority has confirmed this controller.
-//!   Then its successor has become active after the heartbeat was sent, and the session that it
-//!   starts outlasts the lease too.
-//! - **The renewal names an offset after every revocation, committed or not.** Fencing takes shards
-//!   in steps, and a heartbeat can cancel it. So a worker can have lost shards without ever being
-//!   fenced, and must learn that first.
+//!   Any later controller then becomes active after the heartbeat was sent, so the session that the
+//!   later controller starts outlasts the lease too.
+//! - **The renewal names an offset after every revocation, committed or not.** Fencing revokes
+//!   shards in steps, and a heartbeat can cancel the fencing. So a worker can have lost shards
+//!   without ever being fenced, and must learn of the loss first.
 //! - **A worker must have applied the whole log of its last renewal before its session is extended
-//!   again.** One that does not follow the log would never learn that it has to open or close a
-//!   shard. A worker that is catching up has more time (`heartbeat/log_progress.rs`).
+//!   again.** A worker that does not follow the log would never learn that it has to open or close
+//!   a shard. A worker that is catching up has more time (`heartbeat/log_progress.rs`).
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::BrokerRegistration;
@@ -47,7 +47,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let id = worker.id;
         let epoch = worker.epoch;
         let reports = ShardReports::find_in(&request.unknown_tags);
-        let reports = reports.filter(|it| it.reports.len() <= ShardReports::MAX_REPORTS);
+        let reports = reports.filter(|batch| batch.reports.len() <= ShardReports::MAX_REPORTS);
         let Some(ShardReports {
             reports,
             lacks_lease,
@@ -72,7 +72,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let managers = proposal.managers();
         let is_caught_up = is_eligible && managers.sessions.has_applied_last_renewal(id, applied);
 
-        // Without a lease it serves nothing, and a longer session would only delay its successors.
+        // A worker without a lease serves nothing, and a longer session would only delay the next
+        // owners of its shards.
         let may_lag = is_eligible
             && is_catching_up
             && !lacks_lease
@@ -84,7 +85,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
             proposal.managers_mut().shards.on_session_extended(id, now);
         } else if may_lag {
-            // For the shard manager it stays overdue, so it receives no further shards.
+            // The shard manager still counts the worker as overdue, and assigns it no further
+            // shards.
             proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
         }
 
@@ -97,7 +99,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             proposal.managers_mut().isr_removals.cancel_isr_removal(id);
         }
 
-        // The record keeps the reports from giving it new shards.
+        // Push this record first, so that applying the reports assigns no new shards to the leaving
+        // worker.
         if request.want_shut_down && !worker.in_controlled_shutdown {
             proposal.push_metadata(controlled_shutdown_record(id, epoch))?;
         }
@@ -126,8 +129,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
                 .add_to(&mut response.unknown_tags);
         }
 
-        // The response acknowledges reports, so with any it waits until their effects are
-        // committed.
+        // The response acknowledges the reports. If there are reports, it must wait until their
+        // effects are committed.
         if reports.is_empty() {
             proposal.respond_early_if(|stable, latest| {
                 has_same_registration(C::image(stable), C::image(latest), id)

@@ -1,4 +1,5 @@
-//! The periodic task for workers and their shards: everything that no report and no request starts.
+//! The periodic task for workers and their shards. It does the work that no report or request
+//! triggers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,14 +11,14 @@ use super::broker_settings::{expire_settings, push_unregistration};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::shards::{end_recovery_lease_wait, find_overdue_workers};
 
-/// How long a worker with a drawn id stays registered without a session. Operators see meanwhile
-/// that it is gone.
+/// How long a worker with a drawn id stays registered without a session. The delay lets operators
+/// see that the worker is gone.
 const ABSENT_WORKER_RETENTION: Duration = Duration::from_secs(60);
 
 impl<C: ControllerContext> ClusterControlManager<'_, C> {
-    /// The periodic task of a controller with single-owner topics, in steps. It removes workers
-    /// with a drawn id that are gone, and later their settings. It gives unowned shards to workers,
-    /// and completes the deletion of topics. Returns the delay of the next run.
+    /// The periodic task of a controller with single-owner topics, in steps. The task removes
+    /// workers with a drawn id that are gone, and later their settings. It also assigns unowned
+    /// shards to workers, and completes the deletion of topics. Returns the delay of the next run.
     pub fn run_shard_maintenance(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -49,8 +50,9 @@ fn remove_absent_workers<C: ControllerContext>(
         }
     }
 
-    // Routers need the address of a last owner. Finding those takes a pass over the unowned shards,
-    // so it is done once for all absent workers, and their retention begins again.
+    // The last owner of an unowned shard stays registered, because routers need its address.
+    // Finding the last owners takes a pass over the unowned shards, so one pass serves all absent
+    // workers, and restarts the retention of each last owner.
     let is_due = |since| now.since(since) >= ABSENT_WORKER_RETENTION;
     let is_any_due = absent.iter().any(|(_, _, since)| is_due(*since));
     let last_owners = if is_any_due { image.last_owners() } else { BTreeSet::new() };

@@ -106,8 +106,8 @@ pub(crate) fn legacy_alter_configs(
     Ok(AlterConfigsResponse { responses, ..Default::default() })
 }
 
-/// All changes that replace the configuration of a resource, and those among them that the request
-/// names. A policy sees only the latter.
+/// Returns all changes that replace the configuration of a resource, and the subset that the
+/// request names. A policy sees only that subset.
 fn replaced_values(
     image: &MetadataImage,
     topic_keys: &TopicConfigKeys,
@@ -144,8 +144,9 @@ fn replaced_values(
     (values, altered)
 }
 
-/// Handles the resources in order. The changes of one are applied before the next one is checked.
-/// After changes of `min.insync.replicas`, the affected ELRs are cleared at the end.
+/// Handles the resources in order. The changes of each resource are applied before the next
+/// resource is checked. After changes of `min.insync.replicas`, the affected ELRs are cleared at
+/// the end.
 fn alter_each_resource<R>(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,

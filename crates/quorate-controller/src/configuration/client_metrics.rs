@@ -40,7 +40,7 @@ pub(crate) fn check_client_metrics_configs(
     }
 
     let interval = all.get(INTERVAL_MS_CONFIG).and_then(|value| java::parse_int(value));
-    if let Some(interval) = interval.filter(|it| !(100..=3_600_000).contains(it)) {
+    if let Some(interval) = interval.filter(|interval| !(100..=3_600_000).contains(interval)) {
         let message = format!(
             "Invalid value {interval} for {INTERVAL_MS_CONFIG}, interval must be between 100 and 3600000 \
              (1 hour)"
@@ -48,7 +48,8 @@ pub(crate) fn check_client_metrics_configs(
         return reject(ErrorCode::InvalidRequest, message);
     }
 
-    // We refuse a few patterns that Kafka accepts, and may have stored.
+    // Stored patterns are not checked again: we reject a few patterns that Kafka accepts and may
+    // have stored.
     let stored = BTreeSet::from_iter(java::split_list(stored_match.unwrap_or_default()));
     let selectors = java::split_list(all.get(MATCH_CONFIG).copied().unwrap_or_default());
     match selectors

@@ -16,7 +16,7 @@ pub(crate) enum ConfigChange {
     Set(String),
     /// Removes the value.
     Delete,
-    /// Adds members to a list, except for those that it has.
+    /// Adds members to a list, unless the list already contains them.
     Append(Option<String>),
     /// Removes members from a list.
     Subtract(Option<String>),
@@ -59,7 +59,7 @@ pub(super) fn is_known_key(topic_keys: &TopicConfigKeys, kind: ConfigKind, name:
 }
 
 /// Whether a requested value must be validated and written. As in Kafka, a value that equals the
-/// stored one counts too if the resource is a node, or if the key is unknown.
+/// stored value counts as a change if the resource is a node, or if the key is unknown.
 pub(super) fn is_change(
     image: &MetadataImage,
     topic_keys: &TopicConfigKeys,
@@ -114,8 +114,8 @@ pub(crate) fn apply_config_changes(
     Ok(values)
 }
 
-/// The members of a list before APPEND or SUBTRACT. Kafka's controller supports these only for
-/// topics and nodes.
+/// The members of a list before APPEND or SUBTRACT. Kafka's controller supports these operations
+/// only for topics and nodes.
 fn current_list_members<'a>(
     topic_keys: &TopicConfigKeys,
     resource: &ConfigResource,

@@ -1,4 +1,4 @@
-//! DescribeConfigs returns configured and effective values. It only reads.
+//! DescribeConfigs returns configured and effective values. The request is read-only.
 //!
 //! Topics and groups are described from their definitions. A node describes only itself.
 
@@ -24,8 +24,8 @@ use super::topic_config_keys::TopicConfigKeys;
 use crate::ApiError;
 use crate::acls::required_operations::authorization_error;
 
-/// The most configurations in one response, which is built on Raft's thread. About 2,700 topics
-/// have as many.
+/// The most configurations in one response, which is built on Raft's thread. The limit corresponds
+/// to about 2,700 topics.
 const MAX_DESCRIBED_CONFIGS: usize = 100_000;
 
 /// The state that DescribeConfigs depends on.
@@ -35,19 +35,20 @@ pub struct DescribeConfigsContext<'a> {
     pub image: &'a MetadataImage,
     /// The node that responds. Its settings are the defaults of topic configurations.
     pub node_id: NodeId,
-    /// Its static settings, as in [`ControllerConfig::static_configs`](crate::ControllerConfig).
+    /// The node's static settings, as in
+    /// [`ControllerConfig::static_configs`](crate::ControllerConfig).
     pub static_configs: &'a BTreeMap<String, String>,
-    /// Its settings as DescribeConfigs returns them.
+    /// The node's settings as DescribeConfigs returns them.
     pub described_settings: &'a [NodeSetting],
-    /// The keys of topics that it knows.
+    /// The topic configuration keys that the node knows.
     pub topic_config_keys: &'a TopicConfigKeys,
-    /// Its loggers; `None` if their levels cannot be changed.
+    /// The node's loggers; `None` if their levels cannot be changed.
     pub loggers: Option<&'a dyn Loggers>,
     /// The client's permissions.
     pub authorizer: ClientAuthorizer<'a>,
 }
 
-/// Describes the named resources, up to a limit. The others are rejected.
+/// Describes the named resources, up to a limit. Resources beyond the limit are rejected.
 pub fn describe_configs(
     context: &DescribeConfigsContext<'_>,
     request: &DescribeConfigsRequest,
@@ -63,7 +64,7 @@ pub fn describe_configs(
         let (error_code, error_message, configs) = match described {
             Ok(mut configs) => {
                 if !request.include_synonyms {
-                    configs.iter_mut().for_each(|it| it.synonyms.clear());
+                    configs.iter_mut().for_each(|config| config.synonyms.clear());
                 }
                 (ErrorCode::None, Some(String::new()), configs)
             }
@@ -195,7 +196,8 @@ fn describe_group_configs(
     let known = config_keys(Scope::Group).iter().filter_map(|key| {
         let set = own.get(key.name).map(|value| (*value).to_owned());
         let (default, defaults) = group_config_default(context, key);
-        let is_set_on_node = defaults.iter().any(|it| it.source != ConfigSource::Default.to_wire());
+        let is_set_on_node =
+            defaults.iter().any(|synonym| synonym.source != ConfigSource::Default.to_wire());
         if key.is_internal && set.is_none() && !is_set_on_node {
             return None;
         }

@@ -60,7 +60,7 @@ impl NodeSetting {
     }
 }
 
-/// The type of one of Kafka's keys, or of one for labels, marks and the balancer.
+/// The type of one of Kafka's keys, or of a quorate key for labels, marks and the balancer.
 fn known_config_type(name: &str) -> Option<ConfigType> {
     broker_config_type(name).or_else(|| is_balancing_config(name).then_some(ConfigType::String))
 }
@@ -70,7 +70,7 @@ fn is_sensitive_type(config_type: Option<ConfigType>) -> bool {
     matches!(config_type, None | Some(ConfigType::Password))
 }
 
-/// The number of an unknown type.
+/// The wire value of an unknown type.
 const UNKNOWN_CONFIG_TYPE: i8 = 0;
 
 /// The resource with the dynamic configurations of the cluster, or of the node that responds.
@@ -112,7 +112,7 @@ fn config_value_in_source(
         ConfigSource::StaticBroker => {
             let mut own = context.described_settings.iter();
             match own.find(|own| own.is_set && own.name == name) {
-                // Secret values are not known, only that they are set.
+                // A secret value is not stored, so we know only that it is set.
                 Some(own) => Some(own.value.clone().unwrap_or_default()),
                 None => context.static_configs.get(name).cloned(),
             }
@@ -133,7 +133,7 @@ fn config_value_in_source(
 }
 
 /// All values that are set for `name`, unparsed and in order of precedence. As in Kafka, values of
-/// the same configuration in other units are listed only after one with this name.
+/// the same configuration in other units are listed only after a value with this name.
 pub(super) fn config_synonyms(
     context: &DescribeConfigsContext<'_>,
     name: &str,
@@ -163,7 +163,7 @@ pub(super) fn config_synonyms(
 }
 
 /// Describes the dynamic configurations of the cluster if `name` is empty, otherwise the
-/// configurations of the node that responds. It does not know those of other nodes.
+/// configurations of the node that responds. A node cannot describe other nodes.
 pub(super) fn describe_node_configs(
     context: &DescribeConfigsContext<'_>,
     name: &str,
@@ -173,7 +173,7 @@ pub(super) fn describe_node_configs(
         let set = effective_dynamic_configs(context, DynamicScope::ClusterWide);
         let described = set.into_iter().map(|(key, value)| {
             let mut synonyms = config_synonyms(context, key);
-            synonyms.retain(|it| it.source == ConfigSource::DynamicCluster.to_wire());
+            synonyms.retain(|synonym| synonym.source == ConfigSource::DynamicCluster.to_wire());
             described_node_config(key, known_config_type(key), Some(value.to_string()), synonyms)
         });
         return Ok(described.collect());
@@ -195,8 +195,8 @@ pub(super) fn describe_node_configs(
     let own: BTreeMap<&str, &NodeSetting> =
         context.described_settings.iter().map(|own| (own.name.as_str(), own)).collect();
     let mut keys: BTreeSet<&str> = own.keys().copied().collect();
-    let listed = config_keys(Scope::Node).iter().filter(|it| !it.is_quota() && !it.is_internal);
-    keys.extend(listed.map(|it| it.name));
+    let listed = config_keys(Scope::Node).iter().filter(|key| !key.is_quota() && !key.is_internal);
+    keys.extend(listed.map(|key| key.name));
     for scope in [DynamicScope::PerBroker, DynamicScope::ClusterWide] {
         keys.extend(effective_dynamic_configs(context, scope).into_iter().map(|(key, _)| key));
     }
@@ -219,12 +219,14 @@ pub(super) fn effective_node_value(
 ) -> Option<String> {
     let value = synonyms.iter().find(|synonym| synonym.name == name)?.value.clone()?;
     // Kafka returns internal configurations and quotas unparsed.
-    let Some(config) = config_key(Scope::Node, name).filter(|it| !it.is_internal && !it.is_quota())
+    let Some(config) =
+        config_key(Scope::Node, name).filter(|key| !key.is_internal && !key.is_quota())
     else {
         return Some(value);
     };
 
-    // A dynamic default of groups is not checked against the node's limits, so they apply here.
+    // A dynamic default of groups is not checked against the node's limits when it is set, so clamp
+    // the value here.
     if let Some(of_group) = name.strip_prefix("group.")
         && config.is_dynamic()
         && let Some(number) = java::parse_long(&value)

@@ -1,8 +1,8 @@
 //! The effective values of topic configurations.
 //!
 //! The first value that is set counts: the topic's own, this node's, the cluster's, the node's
-//! static setting, the default. Those of the node and the cluster have the names of the key's
-//! synonyms, in their order.
+//! static setting, the default. For the node and the cluster, the value is looked up under each of
+//! the key's synonyms, in order.
 
 use std::collections::BTreeMap;
 
@@ -88,8 +88,9 @@ impl<'a> TopicConfigResolver<'a> {
             [ConfigSource::DynamicBroker, ConfigSource::DynamicCluster, ConfigSource::StaticBroker];
         let of_nodes = node_sources.into_iter().flat_map(|source| self.synonym_layers(key, source));
 
-        let is_valid =
-            |layer: &ConfigLayer| layer.value.as_ref().is_some_and(|it| key.parse(it).is_ok());
+        let is_valid = |layer: &ConfigLayer| {
+            layer.value.as_ref().is_some_and(|value| key.parse(value).is_ok())
+        };
         let first = of_topic.into_iter().chain(of_nodes).find(is_valid);
         first.unwrap_or_else(|| ConfigLayer {
             value: key.default.map(str::to_string),
@@ -97,7 +98,7 @@ impl<'a> TopicConfigResolver<'a> {
         })
     }
 
-    /// The value without the topic's own and without dynamic values.
+    /// The static value or the default, ignoring the topic's own value and all dynamic values.
     pub(super) fn static_or_default_value(&self, key: &ConfigKey) -> Option<String> {
         let mut set = self.synonym_layers(key, ConfigSource::StaticBroker);
         set.next().map_or_else(|| key.default.map(str::to_string), |layer| layer.value)

@@ -1,6 +1,6 @@
 //! Validates the configurations of a group.
 //!
-//! Settings of the node are their defaults (`group.consumer.session.timeout.ms`) and their limits
+//! Node settings provide their defaults (`group.consumer.session.timeout.ms`) and their limits
 //! (`group.consumer.min.session.timeout.ms`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use quorate_types::ErrorCode;
 
 use crate::ApiError;
 
-/// The task assignor of a streams group, one of those in [`STREAMS_ASSIGNORS`].
+/// The task assignor of a streams group, which must be listed in [`STREAMS_ASSIGNORS`].
 pub(super) const STREAMS_ASSIGNOR_NAME: &str = "streams.assignor.name";
 const STREAMS_ASSIGNORS: &str = "group.streams.assignors";
 const BUILT_IN_STREAMS_ASSIGNOR: &str = "sticky";

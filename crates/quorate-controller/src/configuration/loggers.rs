@@ -64,16 +64,16 @@ impl fmt::Display for LogLevel {
 
 /// The loggers of a program. The engine's thread calls these methods, so they must not block.
 pub trait Loggers: fmt::Debug + Send + Sync {
-    /// Every logger, including [`ROOT_LOGGER`], with its effective level.
+    /// Every logger, including `root`, with its effective level.
     fn logger_levels(&self) -> BTreeMap<String, LogLevel>;
 
-    /// Sets the level of a logger from [`levels`](Loggers::logger_levels). `None` resets it to the
-    /// root logger's level; the root logger itself always has one.
+    /// Sets the level of a logger from [`logger_levels`](Loggers::logger_levels). `None` resets it
+    /// to the root logger's level; the root logger itself always has a level.
     fn set_logger_level(&self, logger: &str, level: Option<LogLevel>);
 }
 
-/// Handles a request that only names loggers, which any controller does itself. `None` for other
-/// requests.
+/// Handles a request that names only loggers. Any controller can do so, even if it is not active.
+/// Returns `None` for other requests.
 pub fn alter_broker_loggers(
     config: &ControllerConfig,
     request: &IncrementalAlterConfigsRequest,

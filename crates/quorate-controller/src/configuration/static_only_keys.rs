@@ -2,7 +2,7 @@
 //! apply.
 //!
 //! Kafka's brokers apply dynamic TLS and SASL settings, and forward each such change to the
-//! controller. So those of a registered broker are accepted.
+//! controller. So these settings are accepted for a registered broker.
 
 use quorate_metadata::{ConfigKind, ConfigResource, MetadataImage};
 use quorate_types::{ErrorCode, NodeId};
@@ -24,8 +24,8 @@ pub fn is_sasl_key(key: &str) -> bool {
     is_of_mechanism || of_listener.map_or(key, |(_, key)| key).starts_with("sasl.")
 }
 
-/// Rejects new values of such keys for a node that exists, or for all nodes. Old values can be
-/// deleted, or written back unchanged.
+/// Rejects new values of static-only keys for a node that exists, or for all nodes. Old values can
+/// be deleted, or written back unchanged.
 pub(super) fn reject_static_only_keys(
     image: &MetadataImage,
     resource: &ConfigResource,

@@ -10,7 +10,7 @@ pub(super) const REMOTE_LOG_STORAGE_SYSTEM_ENABLE: &str = "remote.log.storage.sy
 const LOCAL_RETENTION_EQUALS_TOTAL: i64 = -2;
 
 /// Checks a topic's configuration. `value` returns effective values, `was_tiered` says whether the
-/// topic is tiered now, `allowed` whether topics can be.
+/// topic is tiered now, and `allowed` whether the node permits tiered topics.
 pub(super) fn check_tiered_topic(
     value: impl Fn(&str) -> Option<String>,
     was_tiered: bool,
@@ -40,7 +40,7 @@ pub(super) fn check_tiered_topic(
     }
 
     let policy = value(CLEANUP_POLICY).unwrap_or_default();
-    if java::split_list(&policy).iter().any(|it| *it != "delete") {
+    if java::split_list(&policy).iter().any(|policy| *policy != "delete") {
         return Err(format!(
             "Remote log storage only supports topics with {CLEANUP_POLICY}=delete or \
              {CLEANUP_POLICY} being an empty list."
@@ -55,7 +55,7 @@ pub(super) fn check_tiered_topic(
     Ok(())
 }
 
-/// The local retention must not exceed the total. If segments are no longer copied, it must be
+/// The local retention must not exceed the total. If segments are no longer copied, the two must be
 /// equal.
 fn check_local_retention(
     value: impl Fn(&str) -> Option<String>,

@@ -1,9 +1,10 @@
-//! The keys that the configuration of a topic can have: Kafka's and those of a user.
+//! The keys that the configuration of a topic can have: Kafka's keys and user-defined keys.
 
 use quorate_config::{ConfigKey, ConfigType, Scope, config_key, config_keys};
 use quorate_placement::LabelPlacer;
 
-/// Kafka's keys of topics, those of the [`LabelPlacer`], and any that were [added](Self::add).
+/// The topic configuration keys: Kafka's keys, the keys of the [`LabelPlacer`], and any keys that
+/// were [added](Self::add).
 #[derive(Debug, Clone)]
 pub struct TopicConfigKeys {
     added: Vec<ConfigKey>,
@@ -12,7 +13,8 @@ pub struct TopicConfigKeys {
 impl Default for TopicConfigKeys {
     fn default() -> TopicConfigKeys {
         let placement_keys = LabelPlacer::CONFIGS.map(|(name, _)| {
-            // They are described only if they are set, so other topics have exactly Kafka's keys.
+            // Internal keys are described only if they are set, so other topics have exactly
+            // Kafka's keys.
             let mut key = ConfigKey::new(name, ConfigType::String);
             key.is_internal = true;
             key
@@ -22,11 +24,12 @@ impl Default for TopicConfigKeys {
 }
 
 impl TopicConfigKeys {
-    /// Adds a key of your own. Give its name a prefix, so that no later release of Kafka has it.
+    /// Adds a key of your own. Give its name a prefix, so that it cannot collide with a key of a
+    /// later Kafka release.
     ///
     /// # Panics
-    /// If the name is taken, or the key does not accept its own default. Also if it is a password:
-    /// the configuration of a topic is stored and described in plain text.
+    /// If the name is taken, or the key does not accept its own default. Also if the key is a
+    /// password: the configuration of a topic is stored and described in plain text.
     #[track_caller]
     pub fn add(&mut self, key: ConfigKey) {
         let name = key.name;
@@ -44,7 +47,7 @@ impl TopicConfigKeys {
         config_key(Scope::Topic, name).or_else(|| self.added.iter().find(|key| key.name == name))
     }
 
-    /// Kafka's keys, then the added ones.
+    /// Kafka's keys, then the added keys.
     pub fn iter(&self) -> impl Iterator<Item = &ConfigKey> {
         config_keys(Scope::Topic).iter().chain(&self.added)
     }

@@ -12,7 +12,7 @@ use super::config_change::NewConfigValues;
 use super::group_configs;
 use crate::ApiError;
 
-/// The size of one entry of a time index. An index file must have room for one.
+/// The size of one entry of a time index. An index file must have room for at least one entry.
 const MIN_INDEX_BYTES: i32 = 12;
 
 /// Rejects new values that stock brokers or controllers fail to load.
@@ -44,7 +44,7 @@ fn config_load_error(kind: ConfigKind, name: &str, value: &str) -> Option<&'stat
             .is_some_and(|bytes| bytes < MIN_INDEX_BYTES)
             .then_some("an index of less than 12 bytes"),
 
-        // Kafka's controllers parse it untrimmed, and fail over if that is not possible.
+        // Kafka's controllers parse the value untrimmed, and fail over if parsing fails.
         (ConfigKind::TOPIC | ConfigKind::BROKER, MIN_INSYNC_REPLICAS) => {
             let is_number = java::trim(value) == value && java::parse_int(value).is_some();
             (!is_number).then_some("blanks beside the number")

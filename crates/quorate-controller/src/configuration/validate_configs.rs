@@ -23,9 +23,9 @@ use crate::{ApiError, QuorumController, RequestContext};
 /// Whether the resource must exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResourceExistence<'a> {
-    /// No: it is being created, or the caller has checked.
+    /// The resource is being created, or the caller has already checked that it exists.
     NotChecked,
-    /// Yes. A node can also be one of these voters.
+    /// The resource must exist. The listed voters count as existing nodes.
     MustExist(&'a RequestContext, &'a [NodeId]),
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn check_config_changes(
     Ok(values)
 }
 
-/// Checks new values. `altered` are those that the request names.
+/// Checks new values. `altered` contains the values that the request names.
 pub(crate) fn check_config_values(
     controller: &QuorumController,
     image: &MetadataImage,
@@ -243,8 +243,9 @@ fn check_resource_exists(
     resource: &ConfigResource,
 ) -> Result<(), ApiError> {
     // A change of a topic that is being deleted would be acknowledged, and vanish with it.
-    let has_topic =
-        |name| image.topics().by_name(name).is_some_and(|it| !image.is_being_deleted(it.id()));
+    let has_topic = |name| {
+        image.topics().by_name(name).is_some_and(|topic| !image.is_being_deleted(topic.id()))
+    };
 
     match resource.kind {
         ConfigKind::TOPIC if !has_topic(&resource.name) => {

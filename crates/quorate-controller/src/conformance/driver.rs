@@ -1,4 +1,4 @@
-//! Plays the brokers of a controller on a single node.
+//! Simulates the brokers of a controller on a single node.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
 //! A conformance suite for implementations of [`ControllerContext`].
 //!
-//! [`ContextSuite`] runs your controller on a [`SingleNode`](quorate_engine::SingleNode), plays
-//! three brokers, and names the first violated [`ContextProperty`]. It needs a function that turns
-//! a [`ManagerRequest`] into your command. It looks only at the state, never at your responses.
+//! [`ContextSuite`] runs your controller on a [`SingleNode`](quorate_engine::SingleNode), simulates
+//! three brokers, and names the first violated [`ContextProperty`]. The suite needs a function that
+//! turns a [`ManagerRequest`] into your command. It looks only at the state, never at your
+//! responses.
 //!
 //! `tests/own_records` in this crate runs the suite on a small controller.
 
@@ -30,11 +31,12 @@ pub enum ManagerRequest {
     Heartbeat(BrokerHeartbeatRequest),
     /// Create a topic with this name, six partitions and three replicas.
     CreateTopic(CreatableTopic),
-    /// Change the minimum ISR of a topic. A controller that cannot do so has no command for it.
+    /// Change the minimum ISR of a topic. A controller that cannot do so has no command for this
+    /// request.
     SetMinIsr {
         /// The name of the topic.
         topic: String,
-        /// Its new `min.insync.replicas`.
+        /// The topic's new `min.insync.replicas`.
         min_isr: usize,
     },
 }
@@ -59,10 +61,10 @@ pub enum ContextProperty {
     ExpiredHeartbeats,
     /// A controlled shutdown ends when the other brokers have applied the new leaders, not before.
     ControlledShutdown,
-    /// A new active controller at once elects leaders of the partitions that an interrupted fencing
-    /// has left without one.
+    /// A new active controller immediately elects leaders for the partitions that an interrupted
+    /// fencing has left leaderless.
     MissingLeaders,
-    /// With ELR on, the minimum ISR of a topic is the one that brokers read from the image.
+    /// With ELR on, the minimum ISR of a topic equals the value that brokers read from the image.
     /// Otherwise a leader could commit records that the ELR lacks.
     MinIsrOfBrokers,
     /// With ELR on, a change of the minimum ISR clears the topic's ELRs, for the same reason.
@@ -70,7 +72,7 @@ pub enum ContextProperty {
 }
 
 impl ContextProperty {
-    /// All properties. The check of each relies on those before it.
+    /// All properties. The check of each property relies on the earlier properties.
     pub const ALL: [ContextProperty; 11] = [
         ContextProperty::Bootstrap,
         ContextProperty::RecordsReachImage,
@@ -97,7 +99,7 @@ impl<C: ControllerContext> ContextSuite<C> {
     /// A suite for the controllers of `new_controller`, which accept brokers of `cluster_id`.
     ///
     /// `to_command` returns the command for a request that was received at the given time, or
-    /// `None` if the controller has none.
+    /// `None` if the controller has no such command.
     pub fn new(
         cluster_id: &str,
         new_controller: impl Fn() -> C + 'static,
@@ -118,7 +120,7 @@ impl<C: ControllerContext> ContextSuite<C> {
     /// Checks one property, with a new controller.
     ///
     /// # Errors
-    /// If it is violated, or the controller panics or fails on the way to it.
+    /// If the property is violated, or the controller panics or fails while the check is set up.
     pub fn check_property(
         &self,
         property: ContextProperty,

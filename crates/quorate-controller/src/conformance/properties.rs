@@ -16,7 +16,7 @@ use crate::records::{config_record, topic_record};
 const BROKERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const TOPIC: &str = "conformance";
 
-/// `controller` is like the one in `driver`, for calls of its hooks.
+/// Checks one property. `controller` is a second instance, whose hooks the checks call directly.
 pub(super) fn check<C: ControllerContext>(
     property: ContextProperty,
     driver: &mut Driver<C>,
@@ -100,8 +100,9 @@ fn records_reach_image<C: ControllerContext>(driver: &Driver<C>) -> Result<(), S
     for (offset, record) in (0..).map(|index| driver.node.end() + index).zip(records) {
         let name = record.data.name();
         let failed = |error: &dyn std::error::Error| format!("a {name} cannot be applied: {error}");
-        MetadataStateMachine::apply(&mut expected, &record, offset).map_err(|it| failed(&it))?;
-        C::apply(&mut state, &C::record(record), offset).map_err(|it| failed(&it))?;
+        MetadataStateMachine::apply(&mut expected, &record, offset)
+            .map_err(|error| failed(&error))?;
+        C::apply(&mut state, &C::record(record), offset).map_err(|error| failed(&error))?;
 
         if *C::image(&state) != expected {
             return Err(format!("a {name} does not change the image as it changes Kafka's"));
@@ -196,7 +197,8 @@ fn controlled_shutdown<C: ControllerContext>(driver: &mut Driver<C>) -> Result<(
         driver.send(ManagerRequest::Heartbeat(request))
     };
 
-    // The first heartbeat moves the leaders. The others have not applied that at the second.
+    // The first heartbeat moves the leaders. At the second heartbeat, the other brokers have not
+    // applied those moves yet.
     request_shutdown(driver)?;
     request_shutdown(driver)?;
     require(
@@ -270,13 +272,14 @@ fn min_isr_change_clears_elr<C: ControllerContext>(driver: &mut Driver<C>) -> Re
     }
     let has_elr = |driver: &Driver<C>| {
         let topic = driver.image().topics().by_name(TOPIC);
-        topic.is_some_and(|topic| topic.partitions().any(|(_, it)| !it.elr.is_empty()))
+        topic
+            .is_some_and(|topic| topic.partitions().any(|(_, partition)| !partition.elr.is_empty()))
     };
 
     driver.send(driver.fence_request(BROKERS[0]))?;
     require(has_elr(driver), "the command for SetMinIsr does not raise the minimum ISR to 3")?;
 
-    // From now on the two other brokers commit records that the fenced one does not get.
+    // From now on the two other brokers commit records that the fenced broker does not receive.
     set_min_isr(driver, 2)?;
     require(
         !has_elr(driver),

@@ -8,12 +8,12 @@
 //! These requests are rejected, in this order:
 //!
 //! 1. The client was authenticated by a token, or is anonymous and not forwarded by a broker.
-//! 2. It requests a token for another owner without permission.
+//! 2. The client requests a token for another owner without permission.
 //! 3. There is no key.
 //! 4. The metadata.version does not support tokens.
 //! 5. To create: the type of the owner's or of a renewer's principal is invalid.
 //! 6. To renew or expire: there is no such token, the client is neither its owner nor a renewer, or
-//!    it has expired. An expired token can still be removed.
+//!    the token has expired. An expired token can still be removed.
 
 mod token_secrets;
 
@@ -142,7 +142,7 @@ fn can_send_token_requests(context: &RequestContext) -> bool {
     !context.is_token_authenticated && (context.is_forwarded || !is_anonymous)
 }
 
-/// Whether the client may create tokens for `token_owner`.
+/// Whether the client may create tokens for `owner`.
 fn can_create_token_for(authorizer: &ClientAuthorizer<'_>, owner: &Principal) -> bool {
     authorizer.allows(AclOperation::CREATE_TOKENS, ResourceType::USER, &owner.to_string())
 }
@@ -231,7 +231,7 @@ fn apply_token_expiry(
     let (id, token, _) = find_token(controller, proposal, &request.hmac, context)?;
     check_renewer(&token, context)?;
 
-    // A negative period removes the token at once, also one that has expired.
+    // A negative period removes the token at once, even if the token has expired.
     let now = proposal.wall_time();
     if request.expiry_time_period_ms < 0 {
         proposal.push(remove_token_record(id))?;

@@ -1,7 +1,7 @@
 //! The secrets of delegation tokens.
 //!
 //! Clients identify a token only by its secret, which is not in the log. The active controller
-//! derives each secret once, so that it finds a token without looking at the others.
+//! derives each secret once, so that it finds a token without scanning all tokens.
 
 use std::collections::BTreeMap;
 use std::fmt;

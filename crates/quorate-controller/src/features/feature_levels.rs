@@ -1,4 +1,4 @@
-//! The default levels of features, and the requirements of levels. Both equal those of Kafka 4.4.
+//! The default levels of features, and the requirements of levels. Both match Kafka 4.4.
 
 use quorate_metadata::{Features, MetadataVersion};
 

@@ -41,7 +41,7 @@ pub(super) fn check_program_support(
     retired: &[NodeId],
     level: i16,
 ) -> Result<(), FeatureSupportError> {
-    // The registration of this controller may be that of its previous process.
+    // The registration of this controller may stem from its previous process.
     let own = config.program_levels();
     let mut nodes = Vec::new();
     if !own.range().contains(level) {

@@ -41,7 +41,8 @@ pub fn check_finalized_levels(
     Ok(config.program_levels().check(image, is_caught_up)?)
 }
 
-/// A leader without tables would refuse all requests to the manager, and maintain no shards.
+/// Checks that the controller supports tables if the cluster has enabled them. An active controller
+/// without that support would refuse all requests to the manager, and maintain no shards.
 pub fn check_finalized_tables(
     config: &ControllerConfig,
     image: &MetadataImage,

@@ -2,20 +2,21 @@
 //! `quorate.tables.version`.
 //!
 //! Kafka cannot read the record of a table, so all nodes must support the feature before the first
-//! one is written. The user does nothing for it:
+//! such record is written. The feature is enabled automatically:
 //!
 //! 1. A controller with a manager or with `quorate.shards.enable` lists the feature in its
 //!    registration. No other controller does.
-//! 2. A broker of quorate that finds such a registration in the log lists it too. So a cluster
-//!    without a manager never mentions the feature.
-//! 3. The active controller finalizes it when every voter has registered, and all registered nodes
-//!    list it. While one of Kafka's nodes is registered, tables are refused and nothing else
-//!    changes. The same batch sets the first level of the user's program, so no entry is written
-//!    before the level is known.
+//! 2. A broker of quorate that finds such a registration in the log lists the feature too. So a
+//!    cluster without a manager never mentions the feature.
+//! 3. The active controller finalizes the feature when every voter has registered, and all
+//!    registered nodes list the feature. While one of Kafka's nodes is registered, tables are
+//!    refused and nothing else changes. The same batch sets the first level of the user's program,
+//!    so no entry is written before the level is known.
 //! 4. From then on a node without the feature cannot register, and the feature cannot be lowered.
 //!
 //! Controllers that are not voters count too, because they may still follow the log. The exception
-//! is a retired controller, which no longer fetches. If it returns without the feature, it stops.
+//! is a retired controller, which no longer fetches. A retired controller that returns without the
+//! feature stops.
 
 use std::time::Duration;
 
@@ -62,8 +63,8 @@ pub(crate) enum TablesDisabled {
     NotFinalized,
 }
 
-/// The error for a client. In a new cluster the nodes are still registering, so most reasons let it
-/// try again.
+/// The error for a client. In a new cluster the nodes are still registering, so most reasons map to
+/// a retriable error.
 impl From<TablesDisabled> for ApiError {
     fn from(reason: TablesDisabled) -> ApiError {
         let code = match reason {
@@ -78,7 +79,7 @@ impl From<TablesDisabled> for ApiError {
 /// controllers have registered, so the caller should try again.
 ///
 /// # Errors
-/// With what the feature waits for.
+/// The reason why the feature is not finalized yet.
 pub(crate) fn check_tables_enabled(
     config: &ControllerConfig,
     image: &MetadataImage,

@@ -20,7 +20,7 @@ use crate::{ApiError, ControllerConfig, QuorumController, RequestContext};
 
 /// Removes the update of `kraft.version` from a request and returns it.
 ///
-/// The quorum handles it, and this crate the remaining updates.
+/// The Raft quorum handles that update, and this crate handles the remaining updates.
 pub fn take_kraft_version_update(request: &mut UpdateFeaturesRequest) -> Option<FeatureUpdateKey> {
     let is_kraft = |update: &mut FeatureUpdateKey| update.feature == Features::KRAFT;
     request.feature_updates.extract_if(.., is_kraft).last()
@@ -111,7 +111,8 @@ pub(crate) fn unify_min_insync_replicas(
         .cloned()
         .collect();
 
-    // Without a value of the cluster each node would use its static setting, and those can differ.
+    // Without a cluster-wide value each node would use its static setting, and the static settings
+    // can differ.
     if configs.cluster_config(MIN_INSYNC_REPLICAS).is_none() {
         let value = static_min_insync_replicas(&controller.config().static_configs);
         let cluster = ConfigResource::cluster();
@@ -170,7 +171,8 @@ fn check_feature_update(
         return reject(&FeatureSupportError::UnknownVoters.to_string());
     };
 
-    // Kafka counts every registered controller, and its features get the same verdict here.
+    // For Kafka's features, retired controllers count too, because Kafka counts every registered
+    // controller.
     let retired: &[NodeId] = match name {
         Features::PROGRAM | Features::TABLES => &proposal.soft_state().retired_controllers,
         _ => &[],
@@ -311,7 +313,7 @@ pub enum FeatureSupportError {
         role: &'static str,
         /// The node.
         id: NodeId,
-        /// Its levels.
+        /// The levels that the node supports.
         supported: VersionRange,
     },
     /// Nodes run a version of the user's program that does not support the level.
@@ -337,7 +339,8 @@ pub enum FeatureSupportError {
     UnknownVoters,
 }
 
-/// A controller from [`QuorumController::new`] does not know its own id.
+/// Names a node in an error message. A controller from [`QuorumController::new`] does not know its
+/// own id.
 pub(super) fn node_name(role: &str, id: NodeId) -> String {
     if id.0 < 0 { "The active controller".to_owned() } else { format!("{role} {id}") }
 }
@@ -346,7 +349,7 @@ pub(super) fn node_name(role: &str, id: NodeId) -> String {
 /// controllers. Each of the `voters` must have registered.
 ///
 /// # Errors
-/// For the first node that does not support it, or may not.
+/// For the first node that does not support the level, or whose support is unknown.
 pub fn check_feature_support(
     config: &ControllerConfig,
     image: &MetadataImage,

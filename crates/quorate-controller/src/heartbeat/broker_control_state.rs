@@ -8,13 +8,13 @@ use quorate_types::Offset;
 /// The state of a broker as the controller sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BrokerControlState {
-    /// It cannot lead partitions or join ISRs.
+    /// The broker cannot lead partitions or join ISRs.
     Fenced,
-    /// It can lead partitions and join ISRs.
+    /// The broker can lead partitions and join ISRs.
     Unfenced,
-    /// Its partitions get other leaders before it may stop.
+    /// The broker's leaderships move away before it may stop.
     ControlledShutdown,
-    /// It may stop.
+    /// The broker may stop.
     ShutdownNow,
 }
 

@@ -1,12 +1,13 @@
 //! How far a worker must have applied the log to keep its session and its lease.
 //!
-//! A renewal of the lease waits only for the records that may have taken something from the worker.
-//! If it waited for the whole log, a slow link or a slow commit would interrupt the lease.
+//! A renewal of the lease waits only for the records that may have revoked something from the
+//! worker. If the renewal waited for the whole log, a slow link or a slow commit would interrupt
+//! the lease.
 //!
 //! The session needs more: each renewal makes the end of the log a *target*, which the worker must
-//! have applied by its next heartbeat. Behind a narrow link, one large topic makes all workers miss
-//! their targets. Fencing them would only write more log, so a worker that is catching up has
-//! longer.
+//! have applied by its next heartbeat. On a slow link, one large topic makes all workers miss their
+//! targets. Fencing them would only write more log, so a worker that is catching up is allowed more
+//! time.
 
 use std::time::Duration;
 
@@ -23,22 +24,25 @@ pub(super) struct LogProgress {
     target_time: MonoTime,
     /// When the log ended at the previous target.
     reached_time: MonoTime,
-    /// An offset after the last revocation; `None` if there has been another one since.
+    /// An offset after the last revocation; `None` if there has been a revocation since the last
+    /// renewal.
     revocation_end: Option<Offset>,
 }
 
 impl LogProgress {
-    /// What earlier controllers have revoked is unknown, so the whole log counts.
+    /// What earlier controllers have revoked is unknown, so the first renewal waits for the whole
+    /// log.
     pub(super) fn new(log_end: Offset, now: MonoTime) -> LogProgress {
         LogProgress { target: log_end, target_time: now, reached_time: now, revocation_end: None }
     }
 
-    /// A record may take something from the worker.
+    /// Notes that a record may revoke something from the worker.
     pub(super) fn on_revocation(&mut self) {
         self.revocation_end = None;
     }
 
-    /// The offset for a renewal of a worker whose last applied offset is `applied`.
+    /// Returns the offset that a renewal must wait for. `applied` is the worker's last applied
+    /// offset.
     pub(super) fn renew(
         &mut self,
         applied: Option<Offset>,
@@ -56,7 +60,7 @@ impl LogProgress {
         applied.is_some_and(|applied| applied >= self.target - 1)
     }
 
-    /// How long the worker has had its target.
+    /// The time since the current target was set.
     pub(super) fn target_age(&self, now: MonoTime) -> Duration {
         now.since(self.target_time)
     }

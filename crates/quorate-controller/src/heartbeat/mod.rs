@@ -1,7 +1,8 @@
 //! The heartbeat manager knows which brokers are alive, and which state each should have.
 //!
-//! It writes no records and calls no other manager. Heartbeats never reach the log, so idle brokers
-//! cost no replication. The cluster manager turns its decisions into records.
+//! The heartbeat manager writes no records and calls no other manager. Heartbeats never reach the
+//! log, so idle brokers cost no replication. The cluster manager turns the heartbeat manager's
+//! decisions into records.
 //!
 //! # The states of a broker
 //!
@@ -14,8 +15,8 @@
 //! | controlled shutdown | leads no partition, and every active broker has applied the leader changes | shutdown now |
 //! | any | otherwise | unchanged |
 //!
-//! A broker whose session expires is fenced, whatever its state. So is one for which the controller
-//! [reports a crash](BrokerHeartbeatManager::on_broker_crashed).
+//! A broker whose session expires is fenced, whatever its state. So is a broker for which the
+//! controller [reports a crash](BrokerHeartbeatManager::on_broker_crashed).
 //!
 //! # Rules
 //!
@@ -23,15 +24,15 @@
 //!   could act as the leader of partitions that its previous process has lost.
 //! - **A controlled shutdown waits for the other brokers.** Until they have applied the new
 //!   leaders, they send clients and fetches to the broker that stops.
-//! - **A new active controller starts a full session for every unfenced broker.** It does not know
-//!   the last heartbeats, and brokers need time to find it. A fenced broker gets no session, so a
-//!   new process of it can register at once.
+//! - **A new active controller starts a full session for every unfenced broker.** The controller
+//!   does not know the last heartbeats, and brokers need time to find it. A fenced broker gets no
+//!   session, so its next process can register at once.
 //! - **After a stall, every session continues for two heartbeat intervals.** The heartbeats of that
 //!   time may still wait in the controller's sockets.
-//! - **A heartbeat with a stale broker epoch does not extend the session.** It comes from a process
-//!   that has been replaced, and says nothing about the current one.
-//! - **A heartbeat from before a crash has no effect.** It may have waited in the queue, and would
-//!   unfence a dead broker.
+//! - **A heartbeat with a stale broker epoch does not extend the session.** Such a heartbeat comes
+//!   from a process that has been replaced, and says nothing about the current process.
+//! - **A heartbeat from before a crash has no effect.** The heartbeat may have waited in the queue,
+//!   and would unfence a dead broker.
 //! - **After a crash the session lasts until the next heartbeat is overdue.** If the evidence was
 //!   wrong, a second process with the same id could otherwise replace a live broker.
 //!

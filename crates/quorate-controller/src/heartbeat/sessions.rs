@@ -49,16 +49,17 @@ impl BrokerSessionConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FenceReason {
-    /// The broker has requested it, mostly to shut down.
+    /// The broker has requested to be fenced, usually in order to shut down.
     Requested,
     /// No heartbeat has arrived within the session timeout.
     SessionExpired,
-    /// There was [evidence](BrokerHeartbeatManager::on_broker_crashed) that its process is gone.
+    /// There was [evidence](BrokerHeartbeatManager::on_broker_crashed) that the broker's process is
+    /// gone.
     Crashed,
 }
 
 impl FenceReason {
-    /// Its name in structured logs: `requested`, `session_expired` or `crashed`.
+    /// The reason's name in structured logs: `requested`, `session_expired` or `crashed`.
     pub fn name(self) -> &'static str {
         match self {
             FenceReason::Requested => "requested",
@@ -81,24 +82,24 @@ impl fmt::Display for FenceReason {
 /// The state of one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BrokerHeartbeatState {
-    /// The epoch of its registration.
+    /// The epoch of the broker's registration.
     pub broker_epoch: BrokerEpoch,
-    /// The time of the last heartbeat. `None` before the first one, and after the session has
+    /// The time of the last heartbeat. `None` before the first heartbeat, and after the session has
     /// expired.
     pub last_heartbeat: Option<MonoTime>,
     /// The last offset that the broker has applied, as it reports.
     pub applied_offset: Option<Offset>,
     /// The last offset of the records that started the controlled shutdown.
     pub(crate) controlled_shutdown_offset: Option<Offset>,
-    /// Why this controller has last fenced it, if it has.
+    /// Why this controller last fenced the broker; `None` if it has never done so.
     pub fence_reason: Option<FenceReason>,
-    /// The length of its session. That of a worker is in its registration.
+    /// The session timeout. A worker's timeout comes from its registration.
     timeout: Duration,
-    /// Of a worker whose lease this controller has renewed.
+    /// Set only for a worker whose lease this controller has renewed.
     log_progress: Option<LogProgress>,
-    /// The longest time between two of its recent heartbeats.
+    /// The longest time between two recent heartbeats of the broker.
     recent_silence: Duration,
-    /// Whether it has closed its connections since its last heartbeat.
+    /// Whether the broker has closed its connections since its last heartbeat.
     is_disconnected: bool,
     /// Set from the evidence of a crash until the next heartbeat.
     crash: Option<Crash>,
@@ -108,19 +109,19 @@ pub struct BrokerHeartbeatState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Crash {
     detected_at: MonoTime,
-    /// Until then a broker that is alive after all sends its next heartbeat.
+    /// If the broker is alive after all, its next heartbeat is due by this time.
     session_end: MonoTime,
     is_fenced: bool,
 }
 
 impl BrokerHeartbeatState {
-    /// The last moment of its session, if it has one.
+    /// The last moment of the broker's session, if there is a session.
     fn session_end(&self) -> Option<MonoTime> {
         let end = self.last_heartbeat? + self.timeout;
         Some(self.crash.map_or(end, |crash| crash.session_end.min(end)))
     }
 
-    /// Whether it has a session that has not expired.
+    /// Whether the broker has a session that has not expired.
     fn is_alive(&self, now: MonoTime) -> bool {
         self.session_end().is_some_and(|end| now <= end)
     }
@@ -152,7 +153,7 @@ pub struct BrokerHeartbeatManager {
     /// The time of the last check for expired sessions.
     last_expiry_check: MonoTime,
     brokers: BTreeMap<NodeId, BrokerHeartbeatState>,
-    /// Whether a record since the last renewal may have taken something from any worker.
+    /// Whether a record since the last renewal may have revoked something from any worker.
     has_general_revocation: bool,
 }
 
@@ -165,7 +166,8 @@ impl BrokerHeartbeatManager {
     ) -> BrokerHeartbeatManager {
         let mut brokers = BTreeMap::new();
         for broker in image.brokers() {
-            let timeout = broker.worker.as_ref().map_or(config.timeout, |it| it.session_timeout);
+            let timeout =
+                broker.worker.as_ref().map_or(config.timeout, |worker| worker.session_timeout);
             let mut state = BrokerHeartbeatState::new(broker.epoch, timeout);
             if !broker.fenced {
                 state.last_heartbeat = Some(now);
@@ -187,7 +189,7 @@ impl BrokerHeartbeatManager {
     }
 
     /// Records a heartbeat and the offset that the broker has applied. A heartbeat with a stale
-    /// broker epoch does not extend the session, nor does one from before a crash.
+    /// broker epoch does not extend the session, nor does a heartbeat from before a crash.
     pub fn record_heartbeat(
         &mut self,
         id: NodeId,
@@ -198,7 +200,8 @@ impl BrokerHeartbeatManager {
         let new = BrokerHeartbeatState::new(epoch, self.config.timeout);
         let state = self.brokers.entry(id).or_insert(new);
         if state.broker_epoch < epoch {
-            // This registration is handled, but not appended yet.
+            // The registration with this epoch has been handled, but its record is not appended
+            // yet.
             *state = new;
         }
 
@@ -206,30 +209,31 @@ impl BrokerHeartbeatManager {
             return;
         }
 
-        // One pause of the broker fades within a few heartbeats.
+        // The maximum decays, so a single long pause is forgotten within a few heartbeats.
         if let Some(last) = state.last_heartbeat {
             state.recent_silence = received_at.since(last).max(state.recent_silence * 3 / 4);
         }
 
-        // Heartbeats can be handled out of order, and an older one must not shorten the session.
+        // Heartbeats can be handled out of order, and an older heartbeat must not shorten the
+        // session.
         state.last_heartbeat = state.last_heartbeat.max(Some(received_at));
         state.applied_offset = applied;
         state.is_disconnected = false;
         state.crash = None;
     }
 
-    /// Records that the broker has closed its connections, so that it may have crashed. Until its
-    /// next heartbeat a worker gets no shards: workers often die together, and its shards would
-    /// wait for the session of the next.
+    /// Records that the broker has closed its connections, and so may have crashed. A disconnected
+    /// worker receives no shards until its next heartbeat. Workers often die together, and a shard
+    /// that moved to another dead worker would wait for that worker's session to expire too.
     pub fn on_broker_disconnected(&mut self, id: NodeId) {
         if let Some(state) = self.brokers.get_mut(&id) {
             state.is_disconnected = true;
         }
     }
 
-    /// Records evidence that the broker's process is gone. The next
-    /// [expiry of sessions](crate::cluster::ClusterControlManager::run_session_expiry) fences it,
-    /// so run that at once.
+    /// Records evidence that the broker's process is gone. The next [expiry of
+    /// sessions](crate::cluster::ClusterControlManager::run_session_expiry) fences the broker, so
+    /// run that task immediately.
     ///
     /// The evidence may be wrong. So a later heartbeat cancels the fencing, and no other process
     /// can take the broker's id until its next heartbeat is overdue. The call has no effect on a
@@ -280,11 +284,11 @@ impl BrokerHeartbeatManager {
         }
     }
 
-    /// Records that a worker's lease is renewed. Returns the offset up to which it must apply the
-    /// log first.
+    /// Records that a worker's lease is renewed. Returns the offset up to which the worker must
+    /// apply the log first.
     pub(crate) fn record_renewal(&mut self, id: NodeId, log_end: Offset, now: MonoTime) -> Offset {
         if std::mem::take(&mut self.has_general_revocation) {
-            let workers = self.brokers.values_mut().filter_map(|it| it.log_progress.as_mut());
+            let workers = self.brokers.values_mut().filter_map(|state| state.log_progress.as_mut());
             workers.for_each(LogProgress::on_revocation);
         }
 
@@ -295,16 +299,18 @@ impl BrokerHeartbeatManager {
         progress.renew(state.applied_offset, log_end, now)
     }
 
-    /// The current operation may take something from this worker, so its later renewals must wait
-    /// for it.
+    /// Notes that the current operation may revoke something from this worker, so later renewals
+    /// must wait for the operation's records.
     pub(crate) fn record_revocation(&mut self, id: NodeId) {
-        if let Some(progress) = self.brokers.get_mut(&id).and_then(|it| it.log_progress.as_mut()) {
+        if let Some(progress) =
+            self.brokers.get_mut(&id).and_then(|state| state.log_progress.as_mut())
+        {
             progress.on_revocation();
         }
     }
 
-    /// The same for all workers. It is noted at the next renewal, because one operation can have
-    /// thousands of such records.
+    /// Like `record_revocation`, for all workers. The workers are updated only at the next renewal,
+    /// because one operation can write thousands of such records.
     pub(crate) fn record_general_revocation(&mut self) {
         self.has_general_revocation = true;
     }
@@ -318,7 +324,7 @@ impl BrokerHeartbeatManager {
     /// Whether a worker that does not keep up may still have its session extended.
     pub(crate) fn is_lag_tolerable(&self, id: NodeId, now: MonoTime) -> bool {
         self.get(id).is_some_and(|state| {
-            state.log_progress.is_some_and(|it| it.is_lag_tolerable(state.timeout, now))
+            state.log_progress.is_some_and(|progress| progress.is_lag_tolerable(state.timeout, now))
         })
     }
 
@@ -330,9 +336,9 @@ impl BrokerHeartbeatManager {
             !state.is_disconnected
                 && state.crash.is_none()
                 && state.last_heartbeat.is_some_and(|at| now.since(at) <= state.timeout / 2)
-                && state.log_progress.is_none_or(|it| {
-                    it.has_reached_target(state.applied_offset)
-                        || it.target_age(now) <= state.timeout / 2
+                && state.log_progress.is_none_or(|progress| {
+                    progress.has_reached_target(state.applied_offset)
+                        || progress.target_age(now) <= state.timeout / 2
                 })
         };
         !self.get(id).is_some_and(is_on_time)
@@ -343,7 +349,8 @@ impl BrokerHeartbeatManager {
         self.brokers.remove(&id);
     }
 
-    /// Records that the broker was fenced. An expired session ends, an active one continues.
+    /// Records that the broker was fenced. An expired session ends, and an active session
+    /// continues.
     pub(crate) fn on_broker_fenced(&mut self, id: NodeId, now: MonoTime) {
         let Some(state) = self.brokers.get_mut(&id) else {
             return;
@@ -474,7 +481,8 @@ impl BrokerHeartbeatManager {
     /// Whether all other active brokers have applied the records that started the broker's
     /// controlled shutdown.
     pub(crate) fn other_brokers_caught_up(&self, image: &MetadataImage, id: NodeId) -> bool {
-        // Every heartbeat asks this, and must not cost a pass over all brokers.
+        // Return early, because every heartbeat calls this method and must not cost a pass over all
+        // brokers.
         let Some(offset) = self.brokers.get(&id).and_then(|state| state.controlled_shutdown_offset)
         else {
             return true;

@@ -15,16 +15,16 @@ use crate::error::policy_error;
 use crate::quorum_controller::Proposal;
 use crate::{ApiError, QuorumController};
 
-/// Tasks run before requests. Without a pause, the tick would be due again in the same round, and
-/// fill it.
+/// Tasks run before requests. Without a minimum interval, the tick would be due again in the same
+/// round, and starve the requests.
 const TICK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// A manager among the plugins.
 #[derive(Clone)]
 pub(crate) struct InstalledManager {
     manager: Arc<dyn RawManager>,
-    /// It is read in advance. The engine asks for it when a leadership begins, and a panic then
-    /// would end that.
+    /// Cached, because the engine reads the interval when a leadership begins, and a panic in the
+    /// manager would then end that leadership.
     pub(crate) tick_interval: Duration,
 }
 
@@ -56,7 +56,8 @@ pub(crate) fn handle_call(
             // The manager may have pushed records before it failed.
             proposal.set_dry_run();
             let ApiError { code, message } = policy_error(error);
-            // The constructor limits the length of the message, and a manager can bypass it.
+            // `ApiError::new` truncates long messages, but a manager can build an error without
+            // that constructor.
             let error_message = message.and_then(|message| ApiError::new(code, message).message);
             CallManagerResponse { error_code: code, error_message, ..Default::default() }
         }

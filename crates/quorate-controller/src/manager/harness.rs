@@ -1,7 +1,5 @@
 //! Runs a user's manager in a unit test, without a node.
 
-mod versions;
-
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,18 +9,20 @@ use quorate_engine::{CommandError, EngineError, SingleNode};
 use quorate_metadata::authorizer::Principal;
 use quorate_metadata::balancing::format_labels;
 use quorate_metadata::shards::ShardPhase;
-use quorate_metadata::{InvalidRecord, MetadataImage, PartitionId};
+use quorate_metadata::{Features, InvalidRecord, MetadataImage, PartitionId, ProgramLevelError};
 use quorate_protocol::extensions::{
     BrokerLabels, Extension, ShardLoad, ShardLoads, ShardReport, ShardReports, WorkerLabel,
     WorkerRegistration,
 };
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::{
-    BrokerHeartbeatRequest, BrokerRegistrationRequest, Request, Response,
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, Request, Response, UnregisterBrokerRequest,
+    UpdateFeaturesRequest,
 };
 use quorate_types::{NodeId, Offset, Rng};
 
 use super::{Manager, decode_response, encode_request};
+use crate::features::feature_upgrade;
 use crate::quorum_controller::command::command_api_error;
 use crate::{
     ApiError, BalancerStatus, ControllerCommand, ControllerConfig, Plugins, QuorumController,
@@ -89,8 +89,8 @@ impl<M: Manager> ManagerHarness<M> {
         ManagerHarness::with_plugins(Plugins::default().with_manager(manager), broker_count)
     }
 
-    /// The same with plugins, whose manager is an `M`. The cluster starts at the highest of their
-    /// [program levels](Plugins::with_program_levels).
+    /// Like [`new`](Self::new), with plugins whose manager is an `M`. The cluster starts at the
+    /// highest of their [program levels](Plugins::with_program_levels).
     pub fn with_plugins(plugins: Plugins, broker_count: i32) -> ManagerHarness<M> {
         let controller = new_controller(plugins);
         let features = listed_features(controller.config());
@@ -132,8 +132,8 @@ impl<M: Manager> ManagerHarness<M> {
 
     /// Adds an active worker with these labels, which can own shards. Its address is `worker-ID`.
     ///
-    /// It takes the steps of a handover only in [`run_workers`](Self::run_workers). To kill it,
-    /// [fence](Self::fence_broker) it.
+    /// The worker performs the steps of a handover only in [`run_workers`](Self::run_workers). To
+    /// kill it, [fence](Self::fence_broker) it.
     ///
     /// # Panics
     /// If a broker or worker has that id.
@@ -152,10 +152,11 @@ impl<M: Manager> ManagerHarness<M> {
         self.register(request);
     }
 
-    /// Lets the workers prepare, close, open and delete shards until none has anything left to do.
-    /// No time passes, so [advance](Self::advance_time) it by a second before and after, for what
-    /// the controller does periodically, such as deleting a topic. The exception is the second in
-    /// which unowned shards wait for more workers after the first.
+    /// Lets the workers prepare, close, open and delete shards until no worker has anything left to
+    /// do. Time does not pass, so call [`advance_time`](Self::advance_time) with a second before
+    /// and after to run the controller's periodic work, such as deleting a topic. There is one
+    /// exception: after the first worker has started, this method lets the second pass in which
+    /// unowned shards wait for more workers.
     pub fn run_workers(&mut self) {
         while self.image().topics().leaderless_count() > 0
             && self.node.soft_state().managers.is_waiting_for_workers()
@@ -165,7 +166,8 @@ impl<M: Manager> ManagerHarness<M> {
 
         loop {
             let end = self.log_end();
-            let workers = self.image().brokers().filter(|it| it.worker.is_some() && !it.fenced);
+            let workers =
+                self.image().brokers().filter(|broker| broker.worker.is_some() && !broker.fenced);
             for id in Vec::from_iter(workers.map(|worker| worker.id)) {
                 let reports = due_reports(self.image(), id);
                 self.send_heartbeat(id, false, reports);
@@ -178,10 +180,10 @@ impl<M: Manager> ManagerHarness<M> {
     }
 
     /// Lets `time` pass while the balancer plans and the workers [follow](Self::run_workers) at
-    /// once. Returns the number of moves that it has started.
+    /// once. Returns the number of moves that the balancer has started.
     ///
-    /// It plans once a second, and fills a new worker after three, so ten seconds are enough for
-    /// most tests.
+    /// The balancer plans once a second, and fills a new worker after three seconds, so ten seconds
+    /// are enough for most tests.
     pub fn run_balancer(&mut self, time: Duration) -> u64 {
         let started =
             |harness: &Self| harness.balancer_status().started_moves.values().sum::<u64>();
@@ -232,8 +234,8 @@ impl<M: Manager> ManagerHarness<M> {
         }
     }
 
-    /// Sends a request as a client does whose first response was lost with the active controller.
-    /// Returns the response to the retry.
+    /// Sends a request, fails over, and sends the request again, as a client does if the first
+    /// response is lost. Returns the response to the retry.
     ///
     /// # Errors
     /// If the first request is refused.
@@ -279,7 +281,7 @@ impl<M: Manager> ManagerHarness<M> {
         self.send_heartbeat(id, true, Vec::new());
     }
 
-    /// Unfences a broker. It does not rejoin the ISRs, since nothing is replicated here.
+    /// Unfences a broker. The broker does not rejoin the ISRs, since nothing is replicated here.
     ///
     /// # Panics
     /// If there is no such broker.
@@ -292,7 +294,7 @@ impl<M: Manager> ManagerHarness<M> {
         self.node.state()
     }
 
-    /// The end of the log. It does not move while nothing changes.
+    /// The end of the log, which advances only when the metadata changes.
     pub fn log_end(&self) -> Offset {
         self.node.end()
     }
@@ -360,6 +362,58 @@ impl<M: Manager> ManagerHarness<M> {
     fn execute(&mut self, request: impl Into<Request>) -> Result<Response, CommandError> {
         let command = ControllerCommand::new(request, self.node.now());
         self.node.execute(command.with_principal(self.principal.clone()))
+    }
+}
+
+/// Upgrades and rollbacks of your program.
+impl<M: Manager> ManagerHarness<M> {
+    /// Activates a controller with these plugins, as a failover during a rolling upgrade or a
+    /// rollback does. The metadata stays.
+    ///
+    /// Running workers keep their version, and workers that are [added](Self::add_worker) from now
+    /// on run the new version. [`call`](Self::call) remains a client of the first version;
+    /// [`call_as`](Self::call_as) acts as a client of any other version.
+    ///
+    /// # Errors
+    /// If that controller would stop, because it does not support the cluster's level. The previous
+    /// controller stays active.
+    pub fn deploy_controller(&mut self, plugins: Plugins) -> Result<(), ProgramLevelError> {
+        let controller = new_controller(plugins);
+        let config = controller.config();
+        config.program_levels().check(self.image(), true)?;
+
+        self.features = listed_features(config);
+        self.node.fail_over_to(controller);
+        Ok(())
+    }
+
+    /// Stops a worker for good, and removes its registration. Its shards get other owners.
+    ///
+    /// # Panics
+    /// If there is no such worker.
+    pub fn remove_worker(&mut self, id: NodeId) {
+        self.fence_broker(id);
+
+        let request = UnregisterBrokerRequest { broker_id: id.0, ..Default::default() };
+        let response = self.execute(request);
+        assert!(self.image().broker(id).is_none(), "worker {id} stays registered: {response:?}");
+    }
+
+    /// Finalizes a level of the program, as `quorate features finalize` does.
+    ///
+    /// # Errors
+    /// If the controller, a broker or a worker does not support the level, or if the level is lower
+    /// than the current level.
+    pub fn finalize_program_level(&mut self, level: i16) -> Result<(), ApiError> {
+        let feature_updates = vec![feature_upgrade(Features::PROGRAM, level)];
+        match self.execute(UpdateFeaturesRequest { feature_updates, ..Default::default() }) {
+            Ok(Response::UpdateFeatures(response)) if response.error_code.is_none() => Ok(()),
+            Ok(Response::UpdateFeatures(response)) => {
+                Err(ApiError::new(response.error_code, response.error_message.unwrap_or_default()))
+            }
+            Ok(other) => unreachable!("{other:?} is the response to another request"),
+            Err(error) => Err(command_api_error(error, None)),
+        }
     }
 }
 

@@ -40,8 +40,8 @@ impl UserLeaderState {
         value.downcast_mut().expect("a value is stored under the id of its type")
     }
 
-    /// A tick can still fail after it has returned, when the log refuses its batch. So it counts as
-    /// a success only if the next one starts without a failure in between.
+    /// A tick can still fail after it has returned, when the log refuses its batch. So a tick
+    /// counts as a success only if the next tick starts without a failure in between.
     pub(super) fn on_tick_started(&mut self) {
         if !mem::take(&mut self.has_last_tick_failed) {
             self.tick_backoff.reset();
@@ -56,8 +56,8 @@ impl UserLeaderState {
 }
 
 impl Drop for UserLeaderState {
-    /// The destructors are the user's code. A panic in one must not stop a controller that steps
-    /// down.
+    /// The destructors are the user's code. A panicking destructor must not stop a controller that
+    /// steps down.
     fn drop(&mut self) {
         while let Some((_, value)) = self.values.pop_first() {
             let _ = catch_panic(move || drop(value));

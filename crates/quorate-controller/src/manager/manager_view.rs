@@ -1,7 +1,7 @@
 //! The metadata as a manager sees it: without the topics that are being deleted.
 //!
 //! A single-owner topic and its entries stay in the metadata until its workers have deleted its
-//! shards. A manager that saw them would take a new create of that name for a retry, and
+//! shards. A manager that saw them would mistake a new request to create that name for a retry, and
 //! acknowledge a topic that is about to vanish.
 
 use std::sync::OnceLock;
@@ -14,8 +14,9 @@ use crate::quorum_controller::Proposal;
 /// A proposal, and a copy of its state without the topics that are being deleted.
 pub(super) struct ManagerView<'a> {
     proposal: Proposal<'a>,
-    /// It is made at the first read that has something to hide, which takes time for each shard of
-    /// those topics. From then on it gets the same records as the proposal.
+    /// Created lazily, at the first read while a topic is being deleted, because hiding a topic
+    /// takes time for each of its shards. From then on, the proposal's records are applied to the
+    /// copy too.
     copy: OnceLock<MetadataImage>,
 }
 
@@ -42,7 +43,8 @@ impl<'a> ManagerView<'a> {
         &self.proposal
     }
 
-    /// For the random generator and the soft state. Records are pushed in [`change`](Self::change).
+    /// Gives access to the random generator and the soft state. Records are pushed in
+    /// [`change`](Self::change).
     pub(super) fn proposal_without_records(&mut self) -> &mut Proposal<'a> {
         &mut self.proposal
     }
@@ -55,8 +57,8 @@ impl<'a> ManagerView<'a> {
 
         if let Some(copy) = self.copy.get_mut() {
             for record in &self.proposal.records()[start..] {
-                // The proposal has accepted the record, so it fails here only if it is about a
-                // hidden topic.
+                // The proposal has accepted the record, so applying fails here only if the record
+                // concerns a hidden topic.
                 let _ = MetadataStateMachine::apply(copy, record, offset);
                 offset += 1;
             }

@@ -12,8 +12,8 @@ use crate::ApiError;
 /// The error of a controller whose cluster has not finalized the feature for tables yet.
 pub(crate) const TABLES_DISABLED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
-/// The maximum size of an encoded request or response. It is handled in one piece, on the thread
-/// that Raft needs too.
+/// The maximum size of an encoded request or response. A payload is handled in one piece, on the
+/// thread that Raft needs too.
 pub const MAX_PAYLOAD_BYTES: usize = 1 << 20;
 
 /// Encodes a request for the manager `M` as a CallManager request.

@@ -53,12 +53,13 @@
 //!   failed. So the second run of a request must do no harm, and should respond like the first.
 //! - **A manager must not block.** It runs on the thread that handles heartbeats and Raft. For
 //!   outside work, follow the published metadata, and remove the entry when the work is done.
-//! - **There are no hooks in the controller's own commands,** since a panic in one would stop
-//!   fencing. `tick` sees their results.
-//! - **The authorizer decides who may call the manager,** if there is one. Clients need ALTER on
-//!   the cluster, which also lets them change ACLs and passwords. So admit clients that are not
-//!   administrators with [`with_manager_acl_topic`](crate::Plugins::with_manager_acl_topic). Finer
-//!   rules are up to the manager, which knows the [principal](Tx::principal).
+//! - **There are no hooks in the controller's own commands,** since a panic in a hook would stop
+//!   fencing. `tick` sees the results of those commands.
+//! - **The authorizer decides who may call the manager,** if an authorizer is configured. Clients
+//!   need ALTER on the cluster, which also lets them change ACLs and passwords. So admit clients
+//!   that are not administrators with
+//!   [`with_manager_acl_topic`](crate::Plugins::with_manager_acl_topic). Finer rules are up to the
+//!   manager, which knows the [principal](Tx::principal).
 //!
 //! # Errors of a manager
 //!
@@ -125,14 +126,15 @@ pub trait Manager: Send + Sync + 'static {
         Ok(())
     }
 
-    /// The time between two ticks: 1 s by default, and at least 10 ms. It is read once.
+    /// The time between two ticks: 1 s by default, and at least 10 ms. The controller calls this
+    /// method only once.
     fn tick_interval(&self) -> Duration {
         DEFAULT_TICK_INTERVAL
     }
 }
 
-/// A [`Manager`] whose requests and responses are bytes. Every `Manager` is one. Implement it to
-/// use another encoding than JSON; clients then send
+/// A [`Manager`] whose requests and responses are bytes. Every `Manager` implements this trait.
+/// Implement it directly to use another encoding than JSON; clients then send
 /// [`CallManagerRequest`](quorate_protocol::messages::CallManagerRequest) themselves.
 pub trait RawManager: Send + Sync + 'static {
     /// See [`Manager::handle`].

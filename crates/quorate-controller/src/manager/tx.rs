@@ -28,7 +28,7 @@ use crate::replication::check_new_topic_name;
 use crate::{ApiError, ItemError, QuorumController};
 
 /// The maximum size of the entries that one [`Tx`] writes, with their keys and the names of their
-/// tables. It leaves half of a batch to other records.
+/// tables. The limit leaves half of a batch to other records.
 pub const MAX_TX_ENTRY_BYTES: usize = 4 << 20;
 
 /// A topic to create.
@@ -48,7 +48,7 @@ impl TopicSpec {
 
     /// A topic with that many shards, each of which one worker owns at a time.
     ///
-    /// It can be created while no worker runs. The controller's placer chooses all owners.
+    /// The topic can be created while no worker runs. The controller's placer chooses all owners.
     pub fn single_owner(name: impl Into<String>, shards: i32) -> TopicSpec {
         TopicSpec::new(name, shards, 1).with_config(SINGLE_OWNER_CONFIG, "true")
     }
@@ -64,8 +64,8 @@ impl TopicSpec {
     }
 }
 
-/// One request or tick of a [`Manager`](super::Manager). It sees its own changes at once. Others
-/// see all of them or none.
+/// The transaction of one request or tick of a [`Manager`](super::Manager). The manager sees its
+/// own changes immediately. Other readers see all of the changes or none.
 ///
 /// A method that returns an error has changed nothing, so the manager can go on. But once the
 /// changes exceed a limit, all of them are dropped, whatever the manager returns.
@@ -74,7 +74,7 @@ pub struct Tx<'a> {
     view: ManagerView<'a>,
     principal: Option<&'a Principal>,
     active_since: MonoTime,
-    /// The size of the entries so far, including one that was refused for it.
+    /// The size of the entries so far, including an entry that was refused for exceeding the limit.
     entry_bytes: usize,
 }
 
@@ -98,8 +98,8 @@ impl<'a> Tx<'a> {
         self.view.image()
     }
 
-    /// The metadata as workers and observers see it: with the single-owner topics that
-    /// [are being deleted](MetadataImage::is_being_deleted). Use it to report the progress of a
+    /// The metadata as workers and observers see it: with the single-owner topics that [are being
+    /// deleted](MetadataImage::is_being_deleted). Use this image to report the progress of a
     /// deletion, and not to recognize a retry.
     pub fn image_with_deleted_topics(&self) -> &MetadataImage {
         self.view.proposal().state()
@@ -109,8 +109,8 @@ impl<'a> Tx<'a> {
     /// a value only from its level on, because until then a controller of the old version can
     /// become active.
     ///
-    /// It is 1 until the controllers of a new cluster have registered. No entry can be written
-    /// before that.
+    /// The level is 1 until the controllers of a new cluster have registered. No entry can be
+    /// written before that.
     pub fn program_level(&self) -> i16 {
         self.image().program_level()
     }
@@ -120,8 +120,8 @@ impl<'a> Tx<'a> {
         self.principal
     }
 
-    /// The monotonic time. It means nothing on another controller, so keep it only in the leader
-    /// state.
+    /// The monotonic time. The value is meaningless on another controller, so keep it only in the
+    /// leader state.
     pub fn now(&self) -> MonoTime {
         self.view.proposal().now()
     }
@@ -142,11 +142,11 @@ impl<'a> Tx<'a> {
     }
 
     /// A value in the memory of the active controller, such as the loads that workers report. There
-    /// is one of each type. It starts as the default in every leadership, and never reaches the
-    /// log.
+    /// is one value of each type. The value starts as the default in every leadership, and never
+    /// reaches the log.
     ///
-    /// Its changes stay even if the request fails or panics. So change it after everything that can
-    /// fail.
+    /// Changes to the value are kept even if the request fails or panics, so make them after
+    /// everything that can fail.
     pub fn leader_state<T: Default + Send + 'static>(&mut self) -> &mut T {
         self.view.proposal_without_records().soft_state_mut().user_state.value()
     }
@@ -173,8 +173,9 @@ impl Tx<'_> {
         Ok(table.get(self.image(), key)?)
     }
 
-    /// Sets the value of a key. An entry that [belongs to a topic](Self::put_for_topic) still does
-    /// afterwards; to detach the entry, remove it first. It writes nothing if nothing changes.
+    /// Sets the value of a key. An entry that [belongs to a topic](Self::put_for_topic) stays
+    /// attached to that topic; to detach the entry, remove it first. No record is written if
+    /// nothing changes.
     ///
     /// # Errors
     /// If the entry cannot be encoded or is too large, or the cluster has not enabled tables.
@@ -197,7 +198,7 @@ impl Tx<'_> {
     /// Like [`put`](Self::put), for an entry that is deleted together with `topic`.
     ///
     /// # Errors
-    /// Also if the topic does not exist.
+    /// As for `put`, and if the topic does not exist.
     pub fn put_for_topic<K, V, Q>(
         &mut self,
         table: Table<K, V>,
@@ -217,7 +218,7 @@ impl Tx<'_> {
         self.write_entry(table.put_record(Some(topic), key, value)?)
     }
 
-    /// Removes a key. It writes nothing if the key does not exist.
+    /// Removes a key. No record is written if the key does not exist.
     ///
     /// # Errors
     /// If the key cannot be encoded.
@@ -234,7 +235,9 @@ impl Tx<'_> {
         // A tick that reconciles would otherwise fill the log with the same entries.
         let current = self.image().tables().get(&record.table, &record.key);
         let topic = record.topic_id.non_zero().map(TopicId);
-        if current.map(|it| (it.topic, &it.bytes)) == record.value.as_ref().map(|it| (topic, it)) {
+        if current.map(|entry| (entry.topic, &entry.bytes))
+            == record.value.as_ref().map(|value| (topic, value))
+        {
             return Ok(());
         }
 
@@ -247,7 +250,8 @@ impl Tx<'_> {
         }
         check_tables_enabled(self.controller.config(), self.image_with_deleted_topics())?;
 
-        // The log would refuse the batch only after all entries have taken memory.
+        // Check the size now: the log would refuse the batch only after all entries had been
+        // allocated.
         let value_bytes = record.value.as_ref().map_or(0, |value| value.len());
         self.entry_bytes += record.table.len() + record.key.len() + value_bytes;
         self.check_entry_bytes()?;
@@ -262,7 +266,7 @@ impl Tx<'_> {
         self.view.change(|proposal| push_records(self.controller, proposal)).map_err(to_api_error)
     }
 
-    /// Fails from the first entry on that has exceeded the limit.
+    /// Fails once any entry has exceeded the size limit of the transaction.
     pub(super) fn check_entry_bytes(&self) -> Result<(), ApiError> {
         if self.entry_bytes > MAX_TX_ENTRY_BYTES {
             let message = format!(
@@ -295,11 +299,12 @@ impl Tx<'_> {
         })
     }
 
-    /// Adds partitions, so that the topic has `total`. It does nothing if the topic has that many.
+    /// Adds partitions until the topic has `total` partitions. Does nothing if the topic already
+    /// has that many.
     ///
     /// # Errors
-    /// If the topic does not exist or has more, there are too few brokers, or the placer's result
-    /// is invalid.
+    /// If the topic does not exist or has more partitions, there are too few brokers, or the
+    /// placer's result is invalid.
     pub fn add_partitions(&mut self, topic: &str, total: i32) -> Result<(), ApiError> {
         if usize::try_from(total) == Ok(self.topic(topic)?.partition_count()) {
             return Ok(());
@@ -316,8 +321,8 @@ impl Tx<'_> {
         })
     }
 
-    /// Sets a configuration of a topic, or deletes it if there is no value. It writes nothing if
-    /// the topic has that value.
+    /// Sets a configuration of a topic, or deletes it if there is no value. No record is written if
+    /// the topic already has that value.
     ///
     /// # Errors
     /// If the topic does not exist, the key or the value is invalid, or a policy rejects the
@@ -336,13 +341,13 @@ impl Tx<'_> {
         })
     }
 
-    /// Starts to move a partition to `replicas`. The others are removed when the new ones are in
-    /// sync.
+    /// Starts to move a partition to `replicas`. The other replicas are removed when the new
+    /// replicas are in sync.
     ///
     /// # Errors
     /// If the partition does not exist, or the replicas are not distinct, registered brokers. Also
-    /// if a new one is draining, or they violate more rules of the controller's placer than the
-    /// present ones.
+    /// if an added broker is draining, or the replicas violate more rules of the controller's
+    /// placer than the current replicas do.
     pub fn reassign(
         &mut self,
         topic: &str,
@@ -360,10 +365,10 @@ impl Tx<'_> {
     }
 
     /// Starts to move a shard of a single-owner topic: `worker` prepares, the owner closes, and
-    /// `worker` opens. It does nothing if the shard is there or on its way. The move is cancelled
-    /// if `worker` fails to prepare.
+    /// `worker` opens. Does nothing if the shard is already on `worker` or is moving there. The
+    /// move is cancelled if `worker` fails to prepare.
     ///
-    /// An unowned shard opens at once, also one that is quarantined.
+    /// An unowned shard opens at once, even if it is quarantined.
     ///
     /// The balancer may move the shard again if the workers are uneven. To keep a shard on certain
     /// workers, give the placer a rule; to decide all moves yourself,
@@ -384,9 +389,9 @@ impl Tx<'_> {
     /// Deletes a topic with its partitions, its configuration and its
     /// [entries](Self::put_for_topic).
     ///
-    /// It does nothing if the topic is already deleted, so a retry is harmless. **Take the id from
-    /// the request.** If the manager looked up a name instead, a late retry would delete the next
-    /// topic of that name. The client should look up the id once, before its first attempt.
+    /// The call does nothing if the topic is already deleted, so a retry is harmless. **Take the id
+    /// from the request.** If the manager looked up a name instead, a late retry would delete the
+    /// next topic of that name. The client should look up the id once, before its first attempt.
     ///
     /// The manager no longer sees the topic. But a single-owner topic keeps its name, and
     /// [stays](Self::image_with_deleted_topics) for its workers, until they have deleted its
@@ -401,9 +406,9 @@ impl Tx<'_> {
         self.force_delete_topic(topic)
     }
 
-    /// Like [`delete_topic`](Self::delete_topic), but if the topic is already being deleted, it
-    /// gives up on the shards that are quarantined or have failed five times. Their data stays in
-    /// your storage.
+    /// Like [`delete_topic`](Self::delete_topic), but if the topic is already being deleted, the
+    /// controller abandons the shards that are quarantined or have failed five times. Their data
+    /// stays in your storage.
     ///
     /// # Errors
     /// As for `delete_topic`.
@@ -476,8 +481,8 @@ impl Tx<'_> {
         self.set_broker_config(id, MARK_CONFIG, Some(BrokerMark::Drain.name()))
     }
 
-    /// Marks a broker as demoted. The balancer moves its shards and leaderships away, and it keeps
-    /// its replicas.
+    /// Marks a broker as demoted. The balancer moves its shards and leaderships away, and the
+    /// broker keeps its replicas.
     ///
     /// # Errors
     /// If the broker is not registered.
@@ -494,10 +499,10 @@ impl Tx<'_> {
     }
 
     /// Removes the registration of a broker, with its labels, its weight and its mark. Stop its
-    /// process first. If the broker is not registered, it removes only the settings that are left.
+    /// process first. If the broker is not registered, only its remaining settings are removed.
     ///
     /// # Errors
-    /// If it still has replicas or shards.
+    /// If the broker still has replicas or shards.
     pub fn unregister_broker(&mut self, id: NodeId) -> Result<(), ApiError> {
         self.change(|controller, proposal| {
             controller.cluster().unregister_drained_broker(proposal, id)

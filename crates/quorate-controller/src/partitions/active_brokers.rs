@@ -18,10 +18,10 @@ pub(crate) struct ActiveBrokers<'a> {
     cache: Option<&'a BrokerCache>,
 }
 
-/// The results of the last lookups. It is valid while only partitions change.
+/// The results of the last lookups. The cache is valid while only partitions change.
 ///
-/// A step elects thousands of leaders among the same brokers, and to look one up is a tenth of the
-/// work for a partition.
+/// A step elects thousands of leaders among the same brokers, and looking up a broker is a tenth of
+/// the work for a partition.
 #[derive(Debug, Default)]
 pub(crate) struct BrokerCache {
     /// Whether the directory that was checked last on each broker is online.

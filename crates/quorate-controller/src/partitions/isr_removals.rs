@@ -1,7 +1,7 @@
 //! Removing brokers and failed directories from the ISRs.
 //!
 //! Fencing a broker, or taking a failed directory out of service, takes several steps, and only the
-//! last one changes the registration. Until then [`IsrRemovals`] excludes the broker or directory
+//! last step changes the registration. Until then [`IsrRemovals`] excludes the broker or directory
 //! from elections and new partitions.
 
 use std::collections::BTreeMap;
@@ -25,8 +25,8 @@ struct BrokerIsrRemoval {
     is_cancellable: bool,
 }
 
-/// A position in the partitions of a broker that leaves the ISRs. It becomes invalid if the removal
-/// is cancelled, because the broker may become leader again. The default is the start.
+/// A position in the partitions of a broker that leaves the ISRs. The position becomes invalid if
+/// the removal is cancelled, because the broker may become leader again. The default is the start.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct IsrRemovalPosition {
     removal_number: u64,
@@ -45,7 +45,7 @@ impl IsrRemovals {
     }
 
     fn insert_isr_removal(&mut self, broker: NodeId, is_cancellable: bool) {
-        // A removal that has begun keeps its number, so the positions in it stay valid.
+        // A removal that has begun keeps its number, so its saved positions stay valid.
         let number = self.last_removal_number + 1;
         let known = self
             .brokers
@@ -65,10 +65,11 @@ impl IsrRemovals {
         self.failed_directories.contains_key(&directory)
     }
 
-    /// Cancels the broker's removal after a heartbeat. Returns `false` if there is none, or if it
-    /// cannot be cancelled.
+    /// Cancels the broker's removal after a heartbeat. Returns `false` if there is no removal, or
+    /// if the removal cannot be cancelled.
     pub(crate) fn cancel_isr_removal(&mut self, broker: NodeId) -> bool {
-        let is_cancellable = self.brokers.get(&broker).is_some_and(|it| it.is_cancellable);
+        let is_cancellable =
+            self.brokers.get(&broker).is_some_and(|removal| removal.is_cancellable);
         if is_cancellable {
             self.brokers.remove(&broker);
         }
@@ -97,7 +98,7 @@ impl IsrRemovals {
         broker: NodeId,
         position: IsrRemovalPosition,
     ) -> SelectionPosition {
-        let number = self.brokers.get(&broker).map(|it| it.removal_number);
+        let number = self.brokers.get(&broker).map(|removal| removal.removal_number);
         if number == Some(position.removal_number) {
             position.position
         } else {
@@ -111,7 +112,7 @@ impl IsrRemovals {
         broker: NodeId,
         next: SelectionPosition,
     ) -> IsrRemovalPosition {
-        let number = self.brokers.get(&broker).map_or(0, |it| it.removal_number);
+        let number = self.brokers.get(&broker).map_or(0, |removal| removal.removal_number);
         IsrRemovalPosition { removal_number: number, position: next }
     }
 }

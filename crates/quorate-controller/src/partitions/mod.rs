@@ -12,8 +12,8 @@ use quorate_protocol::records::PartitionChangeRecord;
 
 use crate::context::{ControllerContext, ManagerProposal};
 
-/// The number of partitions that are read from the state at a time. They fit into the processor's
-/// first cache.
+/// The number of partitions that are read from the state at a time. A chunk fits into the
+/// processor's L1 cache.
 const PARTITIONS_PER_CHUNK: usize = 64;
 
 /// Handles as many selected partitions as this step allows. Returns the position for the next step,
@@ -33,12 +33,14 @@ pub(crate) fn for_each_selected<C: ControllerContext>(
         let chunk = proposal.image().topics().select_chunk(selection, position, limit);
         next = chunk.next;
 
-        // A short chunk that is not the last one has skipped many other partitions.
+        // A short chunk before the end means that the scan has skipped many other partitions, which
+        // also costs time.
         if next.is_some() {
             proposal.spend_budget(limit - chunk.partitions.len());
         }
 
-        // A partition without a change counts too, or a step could run through all of them.
+        // A partition without a change spends budget too, or a single step could scan all
+        // partitions.
         for (id, partition) in &chunk.partitions {
             let records = proposal.records().len();
             handle(proposal, *id, partition)?;
@@ -50,7 +52,7 @@ pub(crate) fn for_each_selected<C: ControllerContext>(
     Ok(next)
 }
 
-/// Pushes the record of a change, if there is one. Returns whether there was.
+/// Pushes the record of a change, if there is one. Returns whether a record was pushed.
 pub(crate) fn push_partition_change<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     record: Option<PartitionChangeRecord>,

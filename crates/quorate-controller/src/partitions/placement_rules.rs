@@ -1,8 +1,8 @@
 //! Brokers as a placer sees them, and the placer's rules in requests that name replicas.
 //!
-//! A new partition must obey all rules. A move must not violate more than the partition does
-//! already, so that it can be repaired one replica at a time. A cancellation is never checked: it
-//! only restores what was there.
+//! A new partition must obey all rules. A move must not violate more rules than the partition does
+//! already, so that the partition can be repaired one replica at a time. A cancellation is never
+//! checked: it only restores what was there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) fn describe_broker(
         id,
         rack: registered.and_then(|broker| broker.rack.clone()),
         fenced: registered.is_none_or(|broker| broker.fenced),
-        directories: registered.iter().flat_map(|it| it.uncordoned_directories()).collect(),
+        directories: registered.iter().flat_map(|broker| broker.uncordoned_directories()).collect(),
         replica_count: counts.replicas,
         leader_count: counts.leaders,
         labels: Arc::new(settings.labels),
@@ -43,8 +43,8 @@ pub(crate) fn describe_broker(
     (broker, settings.mark)
 }
 
-/// Checks what a placer has returned. It may be a user's code, and its mistakes would stay in the
-/// log.
+/// Checks what a placer has returned. The placer may be a user's code, and its mistakes would stay
+/// in the log.
 pub(crate) fn check_placer_result(
     topic: &str,
     spec: PlacementSpec,

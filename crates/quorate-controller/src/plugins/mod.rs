@@ -20,8 +20,9 @@ use crate::{AlterConfigPolicy, CreateTopicPolicy, TopicConfigKeys};
 /// default replicas are placed and clients are authorized like in Kafka, and there are no policies
 /// and no manager.
 ///
-/// Their results are checked. If one of them panics, the request fails, and the controller
-/// continues. They run while the controller handles the request, so they must not block.
+/// The controller checks the results of plugins. If a plugin panics, the request fails, and the
+/// controller continues. Plugins run while the controller handles the request, so they must not
+/// block.
 ///
 /// All controllers of a cluster should have the same plugins, since any of them can become active.
 #[derive(Clone)]
@@ -63,10 +64,10 @@ impl Plugins {
 
     /// Plans the moves of shards and leaders with `balancer`.
     ///
-    /// It runs on a thread of its own, so it may take some seconds. If it panics, takes more than
-    /// 30 seconds or proposes moves that are not allowed, only that plan or those moves are lost.
-    /// Its view has replicated partitions only while a broker with a mark leads some, or if
-    /// `quorate.balancer.leader.return.enable` is set.
+    /// The balancer runs on a thread of its own, so it may take some seconds. If it panics, takes
+    /// more than 30 seconds or proposes moves that are not allowed, only that plan or those moves
+    /// are lost. Its view contains replicated partitions only while a marked broker leads
+    /// partitions, or if `quorate.balancer.leader.return.enable` is set.
     #[must_use]
     pub fn with_balancer(self, balancer: impl Balancer + 'static) -> Plugins {
         Plugins { balancer: Arc::new(balancer), ..self }
@@ -95,7 +96,7 @@ impl Plugins {
         Plugins { authorizer: Some(AuthorizerPlugin::new(authorizer)), ..self }
     }
 
-    /// Runs a [`Manager`](crate::manager::Manager). It replaces any earlier one.
+    /// Runs a [`Manager`](crate::manager::Manager), replacing any manager that was set before.
     ///
     /// The cluster enables tables as soon as all its nodes support them. That cannot be undone:
     /// from then on every controller needs a manager, and Kafka's own brokers and controllers
@@ -106,8 +107,8 @@ impl Plugins {
     }
 
     /// Declares the [levels](ProgramLevels) that this version of your program supports; only level
-    /// 1 by default. The controller stops if the cluster is at another level. It needs a manager or
-    /// shards.
+    /// 1 by default. The controller stops if the cluster is at another level. Program levels
+    /// require a manager or shards.
     ///
     /// # Panics
     /// If the range is empty or begins below 1.
@@ -120,16 +121,16 @@ impl Plugins {
     /// Lets clients with WRITE on this topic call the manager. Otherwise they need ALTER on the
     /// cluster, which makes them administrators. The topic need not exist.
     ///
-    /// Choose a name that begins with `quorate:`, such as `quorate:manager`. With any other, ACLs
-    /// for all topics and `allow.everyone.if.no.acl.found` admit clients too.
+    /// Choose a name that begins with `quorate:`, such as `quorate:manager`. With any other name,
+    /// ACLs for all topics and `allow.everyone.if.no.acl.found` admit clients too.
     #[must_use]
     pub fn with_manager_acl_topic(self, topic: impl Into<String>) -> Plugins {
         Plugins { manager_acl_topic: Some(topic.into()), ..self }
     }
 
-    /// Lets topics have a configuration of your own. It is validated, described and changed like
-    /// Kafka's, and placers see its value or its default. Brokers need the key too, or else they
-    /// omit it from DescribeConfigs.
+    /// Lets topics have a configuration of your own. The key is validated, described and changed
+    /// like Kafka's keys, and placers see its value or its default. Brokers need the key too, or
+    /// else they omit it from DescribeConfigs.
     ///
     /// # Panics
     /// See [`TopicConfigKeys::add`].
@@ -145,7 +146,7 @@ impl Plugins {
         &*self.placer
     }
 
-    /// The [authorizer](Self::with_authorizer) that replaces the standard one.
+    /// The [authorizer](Self::with_authorizer) that replaces the standard authorizer.
     pub fn authorizer(&self) -> Option<&AuthorizerPlugin> {
         self.authorizer.as_ref()
     }

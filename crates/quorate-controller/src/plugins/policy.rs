@@ -1,4 +1,4 @@
-//! Policies with which an operator rejects more than Kafka does.
+//! Policies, with which an operator rejects topics and configurations that Kafka would accept.
 
 use std::collections::BTreeMap;
 
@@ -7,29 +7,29 @@ use quorate_types::NodeId;
 
 use crate::ApiError;
 
-/// A topic that a request creates. It has passed validation.
+/// A topic that a request creates. The topic has passed validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NewTopic<'a> {
-    /// Its name.
+    /// The topic's name.
     pub name: &'a str,
-    /// Its replicas.
+    /// The topic's replicas.
     pub replicas: NewTopicReplicas,
-    /// Its configuration, by name.
+    /// The topic's configuration, by name.
     pub configs: &'a BTreeMap<String, String>,
 }
 
 /// How the replicas of a new topic are assigned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NewTopicReplicas {
-    /// The controller places them.
+    /// The controller places the replicas.
     Automatic {
         /// The number of partitions.
         partitions: usize,
         /// The number of replicas of each partition.
         replication_factor: usize,
     },
-    /// The request lists them, by partition.
+    /// The request lists the replicas, by partition.
     Manual(Vec<Vec<NodeId>>),
 }
 
@@ -44,8 +44,8 @@ pub trait CreateTopicPolicy: Send + Sync {
 
 /// Decides which configurations may be set (`alter.config.policy.class.name`).
 pub trait AlterConfigPolicy: Send + Sync {
-    /// Accepts or rejects a change. `changes` has the new values by name, `None` for those that are
-    /// deleted.
+    /// Accepts or rejects a change. `changes` contains the new values by name, with `None` for
+    /// deleted keys.
     ///
     /// # Errors
     /// The error with which the change is rejected.

@@ -24,7 +24,8 @@ pub(crate) fn push_bootstrap_records(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
 ) -> Result<(), EarlyReturn> {
-    // Nobody else would end it, and until then no record after its start becomes visible.
+    // Abort a transaction that the previous controller has left open. Nobody else would end the
+    // transaction, and no record after its start becomes visible until it ends.
     if proposal.open_transaction().is_some() {
         let reason = Some("the controller that began it is no longer active".to_owned());
         proposal.push(version_0_record(AbortTransactionRecord { reason, ..Default::default() }))?;

@@ -39,8 +39,8 @@ pub struct RequestContext {
     /// Whether the server has already checked the permission on the cluster that the API needs.
     /// Otherwise the controller checks it.
     pub is_api_authorized: bool,
-    /// The finalized kraft.version, which brokers must support. Set it if your brokers run a Raft
-    /// observer, and your voters can change.
+    /// The finalized kraft.version, which brokers must support. Set this field if your brokers run
+    /// a Raft observer, and your voters can change.
     pub kraft_version: KRaftVersion,
     /// The host names in the request that have an address. Only
     /// AlterClientQuotas has host names, and the active controller looks up all of them first.
@@ -113,7 +113,7 @@ impl ControllerCommand {
         }
     }
 
-    /// The time at which the request's `timeout_ms` ends, if it has a positive one. Submit the
+    /// The time at which the request's `timeout_ms` ends, if that timeout is positive. Submit the
     /// command with this time, so that a request which its client has given up does not run after a
     /// stall.
     pub fn expires_at(&self) -> Option<MonoTime> {
@@ -132,7 +132,8 @@ pub fn queue_deadline(command: &ControllerCommand, config: &ControllerConfig) ->
     Some(command.context.received_at + timeout)
 }
 
-/// The time for which a client lets its request wait in the engine's queue, if the API has one.
+/// The time for which a client lets its request wait in the engine's queue, if the API has a
+/// timeout.
 fn request_timeout(request: &Request) -> Option<Duration> {
     let timeout_ms = match request {
         Request::CreateTopics(request) => request.timeout_ms,
@@ -179,7 +180,7 @@ pub fn is_command(api: ApiKey) -> bool {
     )
 }
 
-/// The error for clients of a controller that is not active. `active` is the active one.
+/// The error for clients of a controller that is not active. `active` is the active controller.
 pub fn not_controller_error(active: Option<NodeId>) -> ApiError {
     let message = match active {
         Some(id) => format!("The active controller appears to be node {id}."),

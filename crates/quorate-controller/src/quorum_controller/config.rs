@@ -36,15 +36,15 @@ pub struct ControllerConfig {
     /// `quorate.protected.topics`: the topics that must not be deleted.
     pub protected_topics: Option<ProtectedTopics>,
     /// `quorate.shards.enable`: whether workers and single-owner topics are allowed without a
-    /// manager. Like a manager, it excludes Kafka's own brokers and controllers from the cluster
-    /// for good.
+    /// manager. Like a manager, this setting excludes Kafka's own brokers and controllers from the
+    /// cluster for good.
     pub shards_enable: bool,
     /// `quorate.program.level.max`: the highest [program level](ProgramLevels) of a controller
     /// whose plugins declare none.
     pub max_program_level: i16,
     /// `broker.session.timeout.ms`: the time without a heartbeat after which a broker is fenced.
     pub broker_session_timeout: Duration,
-    /// `broker.heartbeat.interval.ms`: a heartbeat may wait in the queue for half of it.
+    /// `broker.heartbeat.interval.ms`: a heartbeat may wait in the queue for half of this interval.
     pub broker_heartbeat_interval: Duration,
     /// `quorate.fence.crashed.brokers`: whether the active controller connects to the listeners of
     /// brokers, and fences a broker whose process is gone before its session ends. This needs
@@ -59,7 +59,7 @@ pub struct ControllerConfig {
     /// `controller.quota.window.num` × `controller.quota.window.size.seconds`: the time for which
     /// an unused `controller_mutation_rate` accumulates.
     pub mutation_quota_window: Duration,
-    /// The settings of the authorizer. Without them and without a
+    /// The settings of the authorizer. Without these settings and without a
     /// [plugin](Plugins::with_authorizer), everyone may do everything.
     pub authorizer: Option<AuthorizerConfig>,
     /// Delegation tokens; `None` if they are disabled.
@@ -75,7 +75,7 @@ pub struct ControllerConfig {
     pub loggers: Option<Arc<dyn Loggers>>,
     /// The placer, the policies, the authorizer and the manager.
     pub plugins: Plugins,
-    /// Whether a new log gets tables at once, instead of after the registrations of all voters.
+    /// Whether a new log enables tables at once, instead of after the registrations of all voters.
     pub(crate) starts_with_tables: bool,
 }
 

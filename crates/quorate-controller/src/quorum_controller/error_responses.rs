@@ -31,14 +31,14 @@ macro_rules! with_code {
     };
 }
 
-/// The same with the message.
+/// Like `with_code`, but also sets the error message.
 macro_rules! with_message {
     ($error:expr, $type:ident $(, $field:ident: $value:expr)*) => {
         with_code!($error, $type, error_message: $error.message.clone() $(, $field: $value)*)
     };
 }
 
-/// The response to a command that fails as a whole; `None` if the request is no command.
+/// The response to a command that fails as a whole; `None` if the request is not a command.
 pub fn error_response(request: &Request, error: &ApiError) -> Option<Response> {
     Some(match request {
         Request::BrokerHeartbeat(_) => with_code!(error, BrokerHeartbeatResponse).into(),
@@ -70,14 +70,16 @@ pub fn error_response(request: &Request, error: &ApiError) -> Option<Response> {
 
         Request::AlterConfigs(request) => {
             let resources = request.resources.iter();
-            let failed = resources
-                .map(|it| config_resource_response(it.resource_type, &it.resource_name, error));
+            let failed = resources.map(|resource| {
+                config_resource_response(resource.resource_type, &resource.resource_name, error)
+            });
             AlterConfigsResponse { responses: failed.collect(), ..Default::default() }.into()
         }
         Request::IncrementalAlterConfigs(request) => {
             let resources = request.resources.iter();
-            let failed = resources
-                .map(|it| config_resource_response(it.resource_type, &it.resource_name, error));
+            let failed = resources.map(|resource| {
+                config_resource_response(resource.resource_type, &resource.resource_name, error)
+            });
             IncrementalAlterConfigsResponse { responses: failed.collect(), ..Default::default() }
                 .into()
         }
@@ -94,7 +96,7 @@ fn security_error_response(request: &Request, error: &ApiError) -> Option<Respon
             let error = omit_active_controller(error);
             let entries = request.entries.iter();
             let failed = entries
-                .map(|it| with_message!(error, ResponseEntryData, entity: it.entity.clone()));
+                .map(|entry| with_message!(error, ResponseEntryData, entity: entry.entity.clone()));
             AlterClientQuotasResponse { entries: failed.collect(), ..Default::default() }.into()
         }
         Request::AlterUserScramCredentials(request) => {
@@ -166,7 +168,7 @@ pub fn no_authorizer_error(api: ApiKey) -> ApiError {
     ApiError::new(ErrorCode::SecurityDisabled, message)
 }
 
-/// The error for APIs where Kafka's controllers do not name the active one.
+/// The error for APIs where Kafka's controllers do not name the active controller.
 fn omit_active_controller(error: &ApiError) -> ApiError {
     match error.code {
         ErrorCode::NotController => ApiError::with_default_message(error.code),
@@ -194,7 +196,7 @@ fn reassignments_error_response(
         let partitions = topic.partitions.iter();
         ReassignableTopicResponse {
             name: topic.name.clone(),
-            partitions: partitions.map(|it| failed(it.partition_index)).collect(),
+            partitions: partitions.map(|partition| failed(partition.partition_index)).collect(),
             ..Default::default()
         }
     });

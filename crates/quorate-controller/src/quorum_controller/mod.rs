@@ -42,9 +42,9 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
 /// Kafka's controller, which the `quorate` binary runs too. It registers and fences brokers, elects
 /// partition leaders, and manages topics, configurations, features, ACLs, quotas and credentials.
 ///
-/// It is a [`CommandHandler`](quorate_engine::CommandHandler), so the engine runs it on any
-/// replicated log. The value contains only settings. Give every controller node the same ones,
-/// because any node can become active. The [crate's front page](crate) has an example.
+/// The controller is a [`CommandHandler`](quorate_engine::CommandHandler), so the engine runs it on
+/// any replicated log. The value contains only settings. Give every controller node the same
+/// settings, because any node can become active. The [crate's front page](crate) has an example.
 ///
 /// # Requests
 ///
@@ -68,7 +68,7 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
 ///
 /// # What the driver does
 ///
-/// | The driver | or else |
+/// | Duty of the driver | Failure if omitted |
 /// |---|---|
 /// | runs each [`BackgroundJob`](quorate_engine::BackgroundJob) | the balancer moves nothing, and the engine reports an error |
 /// | sends the [registration](Self::registration) of each controller after its start | UpdateFeatures is refused |
@@ -89,7 +89,8 @@ pub struct QuorumController {
     config: ControllerConfig,
     placer: TimedPlacer,
     pub(crate) timer: Arc<PluginTimer>,
-    /// Each plan that is being computed holds a clone, also if an earlier leadership has begun it.
+    /// The reference count is the number of running plans, plus one. Each plan holds a clone, even
+    /// if it began in an earlier leadership.
     pub(crate) running_plans: Arc<()>,
 }
 
@@ -238,8 +239,8 @@ impl ControllerContext for QuorumController {
         &mut soft.managers
     }
 
-    /// The settings of this node count too. With ELR on, the cluster always has a minimum ISR, and
-    /// nodes have none of their own, so it is the one that brokers use.
+    /// The settings of this node count too. With ELR on, the cluster always has a minimum ISR and
+    /// nodes cannot override it, so the result equals the minimum that brokers use.
     fn topic_rules(&self, image: &MetadataImage, topic: &str) -> TopicRules {
         let configs = self.topic_config_resolver(image);
         TopicRules {
@@ -300,7 +301,8 @@ impl CommandHandler for QuorumController {
         proposal: &mut Proposal<'_>,
         command: &ControllerCommand,
     ) -> Result<Response, EarlyReturn> {
-        // If this command fails, only the tokens that it has taken itself are given back.
+        // Commit earlier quota charges, so that a failure of this command refunds only its own
+        // tokens.
         proposal.soft_state_mut().mutation_quota.commit_quota_tokens();
 
         let context = &command.context;

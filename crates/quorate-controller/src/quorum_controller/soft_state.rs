@@ -21,8 +21,8 @@ pub struct ControllerSoftState {
     pub(crate) token_secrets: TokenIdsBySecret,
     /// The balancer.
     pub balancer: BalancerState,
-    /// The registered controllers that have left the cluster, which a driver may set. They need not
-    /// support a new level of quorate's own features.
+    /// The registered controllers that have left the cluster. A driver may set this list. Retired
+    /// controllers need not support a new level of quorate's own features.
     pub retired_controllers: Vec<NodeId>,
     pub(crate) user_state: UserLeaderState,
 }

@@ -9,7 +9,7 @@ use super::Proposal;
 use crate::records::version_0_record;
 use crate::{ControllerConfig, QuorumController, balancer, delegation_tokens, features, manager};
 
-/// The delay before a sweep continues that stopped at its limit.
+/// The delay before the next run of a sweep that has stopped at its limit.
 const TASK_CONTINUE_DELAY: Duration = Duration::from_millis(10);
 
 /// The periodic tasks of an active [`QuorumController`].
@@ -20,7 +20,7 @@ pub enum ControllerTask {
     FenceStaleBrokers,
     /// Moves leaders back to the preferred replicas.
     ElectPreferredLeaders,
-    /// Elects leaders of leaderless partitions, also uncleanly if the topic allows it.
+    /// Elects leaders of leaderless partitions, uncleanly if necessary and if the topic allows it.
     ElectMissingLeaders,
     /// Runs the [tick](crate::manager::Manager::tick) of a user's manager.
     ManagerTick,
@@ -65,43 +65,55 @@ pub(super) fn first_runs(config: &ControllerConfig) -> Vec<(ControllerTask, Dura
     tasks
 }
 
-/// Runs a periodic task, and returns the delay of its next run.
+/// Runs a periodic task. Returns the delay of its next run, or `None` if the task need not run
+/// again.
 pub(super) fn run(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
     task: ControllerTask,
 ) -> Result<Option<Duration>, EarlyReturn> {
     let config = controller.config();
+
     match task {
         ControllerTask::FenceStaleBrokers => {
             controller.cluster().run_session_expiry(proposal).map(Some)
         }
+
         ControllerTask::ElectMissingLeaders => {
             controller.replication().run_missing_leader_election(proposal)?;
             Ok(Some(config.unclean_election_interval))
         }
+
         ControllerTask::ElectPreferredLeaders => {
-            // The balancer does the same gradually.
+            // With leader return enabled, the balancer moves the leaders back gradually instead.
             if !proposal.state().balancer_settings().returns_leaders {
                 controller.replication().run_preferred_leader_election(proposal)?;
             }
             Ok(config.leader_imbalance_check_interval)
         }
+
         ControllerTask::ManagerTick => manager::run_tick(controller, proposal),
+
         ControllerTask::ExpireDelegationTokens => {
+            // One sweep removes a limited number of tokens. If more may have expired, continue
+            // soon instead of waiting for the whole check interval.
             if delegation_tokens::sweep_expired_tokens(proposal)? {
                 return Ok(Some(TASK_CONTINUE_DELAY));
             }
             Ok(config.delegation_tokens.as_ref().map(|tokens| tokens.check_interval))
         }
+
         ControllerTask::WriteNoOp => {
             proposal.push(version_0_record(NoOpRecord::default()))?;
             Ok(config.max_idle_interval)
         }
+
         ControllerTask::MaintainShards => {
             controller.cluster().run_shard_maintenance(proposal).map(Some)
         }
+
         ControllerTask::EnableTables => features::enable_tables(config, proposal),
+
         ControllerTask::Balance => balancer::run_task(controller, proposal).map(Some),
     }
 }

@@ -18,7 +18,8 @@ use crate::partitions::active_brokers::ActiveBrokers;
 use crate::partitions::push_partition_change;
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Handles AlterPartition, each partition independently, in steps. `version` is the request's.
+    /// Handles AlterPartition, each partition independently, in steps. `version` is the API version
+    /// of the request.
     pub fn handle_alter_partition(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -64,7 +65,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(AlterPartitionResponse { topics: topics.collect(), ..Default::default() })
     }
 
-    /// Changes the ISR if the proposed one is valid, and returns the new state of the partition.
+    /// Changes the ISR if the proposed ISR is valid, and returns the new state of the partition.
     fn change_isr(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -195,8 +196,8 @@ impl ProposedIsr {
     }
 }
 
-/// Checks that the broker may be in an ISR, and has the epoch that the leader knows. With another
-/// epoch it has restarted since it caught up, possibly with an empty disk (KIP-903).
+/// Checks that the broker may be in an ISR, and has the epoch that the leader knows. A broker with
+/// another epoch has restarted since it caught up, possibly with an empty disk (KIP-903).
 fn check_eligible_for_isr(
     active: ActiveBrokers<'_>,
     node: NodeId,

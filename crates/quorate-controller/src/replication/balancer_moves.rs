@@ -15,7 +15,7 @@ use crate::shards::is_single_owner;
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Starts to move a shard, or elects another leader of a replicated partition. Returns whether
-    /// it did.
+    /// the move was started.
     ///
     /// The move is dropped unless its source still has the open shard or leads, and its target is
     /// active and has no mark. A shard must not violate more rules of the placer afterwards, and
@@ -28,12 +28,13 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ) -> Result<bool, EarlyReturn> {
         let id = PartitionId::new(planned.topic, planned.partition);
         let partition = proposal.image().topics().partition(id);
-        let Some(partition) = partition.filter(|it| it.leader == Some(planned.from)) else {
+        let Some(partition) = partition.filter(|partition| partition.leader == Some(planned.from))
+        else {
             return Ok(false);
         };
 
-        // Somebody else may have begun a move meanwhile, and a leader that recovers must finish
-        // that.
+        // Somebody else may have begun a move meanwhile, and a recovering leader must finish its
+        // recovery first.
         if partition.is_reassigning()
             || partition.leader_recovery != LeaderRecovery::Recovered
             || planned.to == planned.from

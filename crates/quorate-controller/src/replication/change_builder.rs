@@ -13,7 +13,7 @@
 //! 4. If a replica is removed, the leader epoch increases, which fences that replica.
 //! 5. ELR and ISR are written if they differ. Without ELR an ISR never becomes empty.
 //! 6. Before metadata.version 12 a smaller ISR increases the leader epoch.
-//! 7. With ELR on, a partition that loses its leader records it as the last known one.
+//! 7. With ELR on, a partition that loses its leader records that replica as the last known leader.
 //! 8. Directories, replicas and recovery state are written if they differ.
 //!
 //! The image increases the partition epoch with every record, and the leader epoch with every
@@ -40,8 +40,8 @@ pub(super) struct PartitionChangeRules {
     pub metadata_version: MetadataVersion,
     /// Whether ELR is on.
     pub elr_enabled: bool,
-    /// The size of the ISR from which on the ELR is empty: the topic's `min.insync.replicas`, but
-    /// at most the number of replicas of partition 0.
+    /// The ISR size at or above which the ELR is empty: the topic's `min.insync.replicas`, but at
+    /// most the number of replicas of partition 0.
     pub min_isr: usize,
     /// How a leader is elected.
     pub election: Election,
@@ -124,8 +124,8 @@ impl<'a> PartitionChangeBuilder<'a> {
     /// Completes the change with the brokers that are active now. Returns its record, or `None` if
     /// nothing differs.
     ///
-    /// Call it only once. It borrows the builder because a move is costly for millions of
-    /// partitions.
+    /// Call this method only once. It borrows the builder, because moving a builder for each of
+    /// millions of partitions is costly.
     pub fn build(
         &mut self,
         active: ActiveBrokers<'_>,
@@ -141,7 +141,8 @@ impl<'a> PartitionChangeBuilder<'a> {
         let unclean =
             self.elect_leader(rules, can_lead, |node| active.is_marked(node), &mut record);
         if !unclean {
-            // If the ISR is now a single leader from the ELR, that may be the only target.
+            // If the ISR is now a single leader from the ELR, that leader may be the only target of
+            // a reassignment, which then completes.
             self.complete_reassignment();
             let replicas = &self.target_replicas;
             self.target_elr.retain(|node| replicas.contains(node));
@@ -182,9 +183,9 @@ impl<'a> PartitionChangeBuilder<'a> {
             return;
         }
 
-        // A replica that stays and is down does not hold up the move of another one, as in Kafka
-        // 4.4. But if more replicas leave than come, the ISR would lose members without a
-        // replacement.
+        // A replica that stays and is down does not hold up the move of another replica, as in
+        // Kafka 4.4. But if more replicas are removed than added, the ISR would lose members
+        // without a replacement.
         let is_shrinking = self.target_adding.len() < self.target_removing.len();
         let awaited = if is_shrinking { &replicas } else { &*self.target_adding };
         if awaited.iter().all(|node| isr.contains(node)) {
@@ -195,15 +196,17 @@ impl<'a> PartitionChangeBuilder<'a> {
         }
     }
 
-    /// Step 2. Only replicas are eligible, so a reassignment also removes them from the ELR.
+    /// Step 2. Only replicas are eligible, so a reassignment also drops the removed replicas from
+    /// the ELR.
     fn populate_target_elr(&mut self, rules: &PartitionChangeRules) {
-        // With enough members the leader commits records again, which the ELR does not get.
+        // With enough ISR members the leader commits records again, which the ELR does not receive.
         if !rules.elr_enabled || self.target_isr.len() >= rules.min_isr {
             self.target_elr.clear();
             return;
         }
 
-        // Otherwise it commits nothing, so the members that leave now keep all committed records.
+        // Otherwise the leader commits nothing, so the members that leave now keep all committed
+        // records.
         let mut elr = std::mem::take(&mut self.target_elr);
         elr.extend(self.partition.isr.iter().copied());
         elr.sort_unstable();
@@ -251,8 +254,8 @@ impl<'a> PartitionChangeBuilder<'a> {
             "replica {leader} is elected uncleanly without permission"
         );
 
-        // The logs of the other replicas may differ from that of a leader from outside the ISR, so
-        // they must catch up with it first.
+        // The logs of the other replicas may differ from the log of a leader from outside the ISR,
+        // so they must catch up with that leader first.
         if elected.unclean {
             self.target_isr = NodeList::from_slice(&[leader]);
             self.target_elr.clear();

@@ -20,20 +20,19 @@ use crate::shards::manual_shards_error;
 /// The partitions that a valid request adds.
 struct AddedPartitions {
     topic: TopicId,
-    /// The index of the first one.
+    /// The index of the first added partition.
     start: i32,
     count: i32,
-    /// That of the topic's first partition.
+    /// The replication factor of the topic's first partition.
     replication_factor: usize,
     is_single_owner: bool,
-    /// The epoch at which each of them starts.
+    /// The leader epoch at which each added partition starts.
     leader_epoch: LeaderEpoch,
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Adds partitions to a topic, so that it has `request.count`. The
-    /// [controller's placer](ControllerContext::placer) chooses their replicas, unless the request
-    /// lists them.
+    /// Adds partitions to a topic, until it has `request.count` partitions. The [controller's
+    /// placer](ControllerContext::placer) chooses their replicas, unless the request lists them.
     ///
     /// # Errors
     /// If the topic does not exist, the count or the listed replicas are invalid, there are too few
@@ -151,9 +150,10 @@ fn added_partitions(
     }
     check_partition_count(count)?;
 
-    // The records that a disaster recovery has lost may have added these partitions already, and
-    // users fence their storage with the epochs. The recovery has raised the first partition beyond
-    // all lost epochs. A cluster without a manager or shards writes Kafka's records.
+    // Start at the leader epoch of the first partition. Records that were lost in a disaster
+    // recovery may have added these partitions already, and users fence their storage with the
+    // epochs. The recovery has raised the first partition's epoch beyond all lost epochs. A cluster
+    // without a manager or shards starts at 0, as Kafka does.
     let leader_epoch =
         if image.features().has_tables() { first.leader_epoch } else { LeaderEpoch(0) };
 

@@ -57,8 +57,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(ElectLeadersResponse { replica_election_results, ..Default::default() })
     }
 
-    /// The periodic task that moves leaders back to the preferred replicas, in steps. It passes
-    /// over marked brokers.
+    /// The periodic task that moves leaders back to the preferred replicas, in steps. Marked
+    /// brokers are skipped.
     pub fn run_preferred_leader_election(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -80,8 +80,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// The periodic task that elects leaders of leaderless partitions, in steps. This can succeed
     /// after a topic has allowed unclean elections.
     ///
-    /// A new active controller must run it at once. Its predecessor may have been interrupted while
-    /// it fenced a broker, which is then unfenced but has lost partitions that only it can lead.
+    /// A new active controller must run this task immediately. Its predecessor may have been
+    /// interrupted while it fenced a broker. That broker is then still unfenced, but has lost
+    /// partitions that only it can lead.
     pub fn run_missing_leader_election(
         &self,
         proposal: &mut Proposal<'_, C>,

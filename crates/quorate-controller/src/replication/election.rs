@@ -13,8 +13,8 @@
 //! The last known leader is a candidate only if ISR and ELR are both empty. It may lack
 //! acknowledged records, so its election counts as unclean.
 //!
-//! A replica on a marked broker is never the preferred one, and is the first of the valid or
-//! acceptable ones only if all of them are marked.
+//! A replica on a marked broker never counts as preferred. Among the valid or acceptable replicas,
+//! it is chosen only if all of them are marked.
 
 use quorate_types::NodeId;
 

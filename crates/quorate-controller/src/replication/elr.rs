@@ -14,9 +14,9 @@ use crate::partitions::push_partition_change;
 use crate::records::{clear_elr_record, config_record};
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Sets a configuration of a topic, or deletes it if there is no value. For
-    /// `min.insync.replicas` it also clears the topic's ELRs. It does nothing if the topic has that
-    /// value. The caller validates key and value.
+    /// Sets a configuration of a topic, or deletes it if there is no value. A change of
+    /// `min.insync.replicas` also clears the topic's ELRs. Does nothing if the topic already has
+    /// that value. The caller validates key and value.
     ///
     /// # Errors
     /// If the topic does not exist.
@@ -43,9 +43,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(())
     }
 
-    /// Clears the ELRs of one topic, or of all. It must be in the same batch as a change of their
-    /// minimum ISR: with a lower one, leaders commit records that the ELR does not have. Does
-    /// nothing if ELR is off.
+    /// Clears the ELRs of one topic, or of all topics. Call this method in the same batch as a
+    /// change of their minimum ISR: with a lower minimum, leaders commit records that the ELR does
+    /// not have. Does nothing if ELR is off.
     pub fn clear_elr(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -57,9 +57,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         proposal.push_metadata(clear_elr_record(topic))
     }
 
-    /// Call it before the record that turns ELR off, without which no ISR may be empty. The ELR
-    /// replaces each empty ISR, so that the partition gets a leader as soon as one of these
-    /// replicas is back.
+    /// Call this method before pushing the record that turns ELR off, because no ISR may be empty
+    /// without ELR. The ELR replaces each empty ISR, so that the partition gets a leader as soon as
+    /// one of these replicas is back.
     pub(crate) fn move_elr_to_empty_isrs(
         &self,
         proposal: &mut Proposal<'_, C>,

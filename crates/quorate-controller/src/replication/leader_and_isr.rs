@@ -15,13 +15,14 @@ use crate::partitions::isr_removals::IsrRemovalPosition;
 /// Why a broker leaves all ISRs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IsrRemovalReason {
-    /// It is fenced, or has restarted after a clean shutdown. It has all records that it
+    /// The broker is fenced, or has restarted after a clean shutdown. It has all records that it
     /// acknowledged, so it can join ELRs.
     Clean,
-    /// It has restarted after an unclean shutdown and may have lost records, so it also leaves the
-    /// ELRs.
+    /// The broker has restarted after an unclean shutdown and may have lost records, so it also
+    /// leaves the ELRs.
     Unclean,
-    /// It does not return with its log, so it also leaves the ELRs. No heartbeat cancels this.
+    /// The broker does not return with its log, so it also leaves the ELRs. No heartbeat cancels
+    /// this removal.
     Unregistered,
 }
 
@@ -30,7 +31,7 @@ pub(crate) enum IsrRemovalReason {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct IsrRemovalCursor {
     broker: Option<NodeId>,
-    /// Whether `position` is in the broker's ELRs, which follow its ISRs.
+    /// Whether `position` is in the broker's ELRs, which are processed after its ISRs.
     has_left_isrs: bool,
     position: IsrRemovalPosition,
 }
@@ -39,8 +40,8 @@ pub(crate) struct IsrRemovalCursor {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BrokerToRemove {
     pub id: NodeId,
-    /// Whether it has all records that it acknowledged, as far as known. Only then it can join
-    /// ELRs.
+    /// Whether the broker has all records that it acknowledged, as far as is known. Only then can
+    /// the broker join ELRs.
     pub is_clean: bool,
 }
 
@@ -55,7 +56,8 @@ impl BrokerToRemove {
     }
 }
 
-/// What consecutive partition changes have in common. It is valid while only partitions change.
+/// What consecutive partition changes have in common. The cache is valid while only partitions
+/// change.
 #[derive(Default)]
 pub(super) struct PartitionChangeCache {
     /// The rules of the last topic, because partitions of a topic mostly follow each other.
@@ -209,7 +211,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         Ok(())
     }
 
-    /// The rules for the partitions of a topic; `None` if it does not exist, or if they are shards.
+    /// The rules for the partitions of a topic; `None` if the topic does not exist, or if its
+    /// partitions are shards.
     pub(super) fn change_rules(
         &self,
         proposal: &Proposal<'_, C>,

@@ -31,7 +31,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Handles AssignReplicasToDirs, in steps.
     ///
     /// A replica that moved to an offline directory leaves the ISR. A replica whose previous
-    /// directory is gone starts empty in the new one.
+    /// directory is gone starts empty in the new directory.
     pub fn handle_assign_replicas_to_dirs(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -132,7 +132,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             return Ok(None);
         }
 
-        // The registration changes last. Until then this keeps their replicas from being elected.
+        // The registration changes last. Until then these entries keep replicas in the failed
+        // directories from being elected.
         for directory in &gone {
             proposal.managers_mut().isr_removals.add_failed_directory(id, *directory);
         }
@@ -147,7 +148,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             start = SelectionPosition::default();
         }
 
-        // An empty list in the record means "no change", so it cannot say that all have failed.
+        // An empty list in the record means "no change", so it cannot say that all directories have
+        // failed.
         if !online.is_empty() {
             proposal.push_metadata(online_directories_record(id, epoch, &online))?;
         }

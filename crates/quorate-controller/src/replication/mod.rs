@@ -2,9 +2,9 @@
 //! partition.
 //!
 //! A broker is *active* if it is unfenced, not shutting down and not leaving the ISRs. Only active
-//! brokers are elected or join an ISR. The *ELR* (eligible leader replicas, KIP-966) are those that
-//! have left an ISR below its minimum size. They still have all committed records, because the
-//! leader of such an ISR commits nothing.
+//! brokers are elected or join an ISR. The *ELR* (eligible leader replicas, KIP-966) are the
+//! replicas that have left an ISR below its minimum size. They still have all committed records,
+//! because the leader of such an ISR commits nothing.
 //!
 //! The partitions of a *single-owner topic* have no replicas. Requests for them are passed on to
 //! the [shard manager](crate::shards).
@@ -35,10 +35,10 @@
 //!   has missed a change would undo it.
 //! - **A new member of an ISR must have its current broker epoch.** The replica that has caught up
 //!   may since have restarted with an empty disk (KIP-903).
-//! - **A reassignment completes when the added replicas are in sync,** so the removed ones are
-//!   never the only ones with the records.
-//! - **The result of a placer is checked.** It is the user's code, and an invalid assignment would
-//!   stay in the log.
+//! - **A reassignment completes when the added replicas are in sync,** so the removed replicas
+//!   never hold the only copies of the records.
+//! - **The result of a placer is checked.** The placer is the user's code, and an invalid
+//!   assignment would stay in the log.
 //! - **The rules of a placer also hold for replicas that a request names.** Otherwise the first
 //!   reassignment would undo what the placer has decided.
 
@@ -72,8 +72,8 @@ use crate::shards::ShardControlManager;
 /// records in a batch.
 pub(crate) const MAX_NEW_PARTITIONS: i32 = 10_000;
 
-/// The replication manager of the controller `C`; see the [module](self). It has no state of its
-/// own, so create one where you need it.
+/// The replication manager of the controller `C`; see the [module](self). The manager is stateless,
+/// so create an instance wherever you need it.
 ///
 /// An [`EarlyReturn`](quorate_engine::EarlyReturn) ends a step or a failed proposal: pass it on
 /// with `?`. A method that returns an [`ApiError`](crate::ApiError) has pushed no records.
@@ -84,7 +84,8 @@ pub struct ReplicationControlManager<'a, C> {
 }
 
 impl<'a, C: ControllerContext> ReplicationControlManager<'a, C> {
-    /// The manager in `controller`. By default, a new topic has one partition with one replica.
+    /// Creates the manager for `controller`. By default, a new topic has one partition with one
+    /// replica.
     pub fn new(controller: &'a C) -> ReplicationControlManager<'a, C> {
         ReplicationControlManager {
             controller,

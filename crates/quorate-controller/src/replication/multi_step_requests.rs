@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_engine::{CommandHandler, EarlyReturn, Proposal};
 
-/// The results of earlier steps, a list for each. A pause copies only the pointers.
+/// The results of earlier steps, one list per step. A pause copies only the pointers.
 type StepResults<R> = Vec<Arc<Vec<R>>>;
 
 /// The results of the earlier steps of [`handle_each_in_steps`].
@@ -16,8 +16,8 @@ pub(super) fn results_of_earlier_steps<'a, C: CommandHandler, R: Send + Sync + '
 }
 
 /// Handles the items in order, as many as this step allows, and returns all results in the same
-/// order. It uses the progress of the command, so only the handler of a whole command calls it,
-/// once.
+/// order. This function uses the command's progress value, so call it only from the handler of a
+/// whole command, and only once.
 ///
 /// `items` must be the same in every step. `handle` sees the current state.
 ///
@@ -41,7 +41,7 @@ where
             return Err(proposal.pause(steps));
         }
 
-        // An item without a record counts too, or a step could run through all of them.
+        // An item without a record spends budget too, or a single step could process all items.
         let records = proposal.records().len();
         results.push(handle(proposal, item)?);
         if proposal.records().len() == records {

@@ -1,8 +1,8 @@
 //! AlterPartitionReassignments and ListPartitionReassignments (KIP-455).
 //!
-//! During a reassignment, a partition has the target replicas and those that are being removed. It
-//! completes when the added replicas are in the ISR, which may be at once. If it lowers the
-//! replication factor, all targets must be in the ISR.
+//! During a reassignment, a partition has the target replicas and the replicas that are being
+//! removed. The reassignment completes when the added replicas are in the ISR, which may be at
+//! once. If it lowers the replication factor, all targets must be in the ISR.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +105,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ///
     /// # Errors
     /// If the partition does not exist, the replicas are invalid or violate more rules of the
-    /// placer than the present ones, or there is nothing to cancel.
+    /// placer than the current replicas do, or there is nothing to cancel.
     pub(crate) fn reassign_partition(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -118,7 +118,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 
     /// Pushes the record of a reassignment, if there is one, and the election that it makes
-    /// possible. Returns whether there was one.
+    /// possible. Returns whether a record was pushed.
     fn push_reassignment(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -180,7 +180,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 }
 
-/// Restores the previous replicas, and removes those that were being added.
+/// Restores the previous replicas, and removes the replicas that were being added.
 fn cancel_reassignment<'a>(
     id: PartitionId,
     before: &'a Partition,
@@ -245,7 +245,8 @@ fn change_reassignment<'a>(
     Ok(PartitionChangeBuilder::new(id, before).target_assignment(replicas, removing, adding))
 }
 
-/// Handles ListPartitionReassignments, for the named partitions or for all. It only reads.
+/// Handles ListPartitionReassignments, for the named partitions or for all. The request is
+/// read-only.
 pub fn list_reassignments(
     image: &MetadataImage,
     request: &ListPartitionReassignmentsRequest,
@@ -255,7 +256,7 @@ pub fn list_reassignments(
         return ListPartitionReassignmentsResponse { topics, ..Default::default() };
     };
 
-    // Unknown topics and partitions are left out, like those without a reassignment.
+    // Unknown topics and partitions are left out, like partitions without a reassignment.
     let mut topics = Vec::new();
     for named in named_topics {
         let Some(topic) = image.topics().by_name(&named.name) else {

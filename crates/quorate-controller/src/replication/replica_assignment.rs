@@ -35,9 +35,9 @@ pub(super) fn check_partition_count(count: i32) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Checks the replicas that a request lists: at least one, all registered, no new one on a cordoned
-/// or draining broker, no duplicates, and as many as `factor`. `current` are the replicas that the
-/// partition has.
+/// Checks the replicas that a request lists: at least one, all registered, no new replica on a
+/// cordoned or draining broker, no duplicates, and as many as `factor`. `current` are the replicas
+/// that the partition has.
 pub(super) fn check_replica_assignment(
     image: &MetadataImage,
     replicas: &[NodeId],
@@ -68,8 +68,8 @@ pub(super) fn check_replica_assignment(
             ));
         }
 
-        // The broker has no directory for a new replica (KAFKA-20832). It may keep one that it has:
-        // otherwise no other replica of that partition could be moved on its own.
+        // The broker has no directory for a new replica (KAFKA-20832). It may keep an existing
+        // replica: otherwise no other replica of that partition could be moved on its own.
         if !broker.is_placeable() && !current.contains(node) {
             return reject(format!(
                 "The manual partition assignment includes broker {node}, but all its log \
@@ -102,8 +102,8 @@ pub(super) fn check_replica_assignment(
 }
 
 impl<C: ControllerContext> ReplicationControlManager<'_, C> {
-    /// Places new partitions of a topic. `new_configs` are the configurations of a new topic; those
-    /// of an existing one are in the image.
+    /// Places new partitions of a topic. `new_configs` are the configurations of a new topic; the
+    /// configurations of an existing topic are in the image.
     ///
     /// # Errors
     /// `INVALID_REPLICATION_FACTOR` if there are not enough brokers, or none that could lead;
@@ -129,14 +129,16 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         let described = TopicToPlace::new(self.controller, state, topic, new_configs);
         let mut placed = placer.place(rng, &described, spec, &brokers);
 
-        // Otherwise a cluster of three brokers could not create topics while one is demoted.
+        // Fall back to demoted brokers. Otherwise a cluster of three brokers could not create
+        // topics while one broker is demoted.
         if placed.is_err() && !demoted.is_empty() {
-            // As fenced brokers they do not lead, unless no other can.
+            // Offer the demoted brokers as fenced, so that they do not lead, unless no other broker
+            // can lead.
             let has_leader = brokers.iter().any(|broker| !broker.fenced);
             brokers.extend(
                 demoted
                     .into_iter()
-                    .map(|it| UsableBroker { fenced: it.fenced || has_leader, ..it }),
+                    .map(|broker| UsableBroker { fenced: broker.fenced || has_leader, ..broker }),
             );
             placed = placer.place(rng, &described, spec, &brokers);
         }
@@ -167,11 +169,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     }
 }
 
-/// The brokers that a placer may choose, and the numbers of those that it may not.
+/// The brokers that a placer may choose, and counts of the excluded brokers.
 #[derive(Default)]
 struct OfferedBrokers {
     brokers: Vec<UsableBroker>,
-    /// The last resort.
+    /// Offered only if the placement fails without them.
     demoted: Vec<UsableBroker>,
     cordoned: usize,
     draining: usize,
@@ -219,7 +221,7 @@ impl<'a> InitialReplicaStates<'a> {
         InitialReplicaStates { active, replica_states: BTreeMap::new() }
     }
 
-    /// A new partition with these replicas. The active ones are in sync, and the first of them
+    /// A new partition with these replicas. The active replicas are in sync, and the first of them
     /// leads. `None` if none is active.
     pub fn new_partition(&mut self, replicas: &[NodeId]) -> Option<NewPartition> {
         let mut isr = Vec::with_capacity(replicas.len());

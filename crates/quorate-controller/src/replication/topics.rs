@@ -54,7 +54,8 @@ impl TopicPlan {
 
     /// The replicas of the first few partitions, for a log line.
     fn describe_replicas(&self) -> String {
-        let listed: Vec<_> = self.partitions.iter().take(4).map(|it| &it.replicas).collect();
+        let listed: Vec<_> =
+            self.partitions.iter().take(4).map(|partition| &partition.replicas).collect();
         match self.partitions.len() - listed.len() {
             0 => format!("{listed:?}"),
             more => format!("{listed:?}, with {more} more partitions"),
@@ -87,7 +88,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Chooses the replicas of a new topic, and pushes no records. A controller can then apply its
     /// policies and quotas, before it calls [`write_topic`](Self::write_topic).
     ///
-    /// It does not look for similar names; [`check_new_topic_name`] does.
+    /// This method does not look for similar names; [`check_new_topic_name`] does.
     pub(crate) fn plan_topic(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -123,8 +124,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
     /// Writes the topic, its configuration and its partitions, and returns its id.
     ///
-    /// Call it in the step that made the plan, before other changes of brokers: the plan has chosen
-    /// leaders among the brokers that were active then.
+    /// Call this method in the step that made the plan, before other changes of brokers: the plan
+    /// has chosen leaders among the brokers that were active then.
     pub(crate) fn write_topic(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -164,11 +165,11 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// Deletes a topic. One record removes it with its partitions and its configuration.
     ///
     /// A single-owner topic is only marked as deleted. It is removed when the owners have deleted
-    /// its shards. A further call gives up on those that are quarantined or have failed five times,
-    /// and leaves their data behind.
+    /// its shards. A further call abandons the shards that are quarantined or have failed five
+    /// times, and leaves their data behind.
     ///
     /// # Errors
-    /// If it does not exist.
+    /// If the topic does not exist.
     pub fn delete_topic(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -217,8 +218,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 /// Checks that a new topic can have this name.
 ///
 /// # Errors
-/// If the name is taken or invalid, or differs from that of a topic only in `.` and `_`. The
-/// metrics of the two would have the same names.
+/// If the name is taken or invalid, or differs from the name of an existing topic only in `.` and
+/// `_`. The metrics of the two topics would have the same names.
 pub(crate) fn check_new_topic_name(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
     check_name_is_available(image, name)?;
 
@@ -230,15 +231,15 @@ pub(crate) fn check_new_topic_name(image: &MetadataImage, name: &str) -> Result<
 }
 
 fn check_name_is_available(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
-    // Its first replica would get the directory of a broker's metadata log.
+    // The first partition of such a topic would use the directory of a broker's metadata log.
     if name == METADATA_TOPIC {
         let message = format!("Creation of internal topic {METADATA_TOPIC} is prohibited.");
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
 
     if let Some(topic) = image.topics().by_name(name) {
-        // Clients take TOPIC_ALREADY_EXISTS for the success of an earlier attempt, and this topic
-        // is about to vanish.
+        // Clients interpret TOPIC_ALREADY_EXISTS as the success of an earlier attempt, and this
+        // topic is about to vanish.
         if image.is_being_deleted(topic.id()) {
             let message =
                 format!("Topic '{name}' is being deleted; retry when its workers have done that.");

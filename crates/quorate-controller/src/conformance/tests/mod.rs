@@ -1,4 +1,5 @@
-//! For each property, a controller with one mistake that violates it and no earlier one.
+//! For each property, a controller with one mistake that violates that property and no earlier
+//! property.
 
 pub(crate) mod sandbox;
 
@@ -22,7 +23,11 @@ fn the_controller_conforms_without_its_mistakes() {
 fn each_mistake_is_reported_as_its_property() {
     for property in ContextProperty::ALL {
         let violation = check(ManagerSandbox::CLUSTER_ID, Some(property)).err();
-        assert_eq!(violation.as_ref().map(|it| it.property), Some(property), "{violation:?}");
+        assert_eq!(
+            violation.as_ref().map(|violation| violation.property),
+            Some(property),
+            "{violation:?}"
+        );
     }
 }
 

@@ -134,7 +134,8 @@ pub(super) fn finalize_features<C: ControllerContext>(
 }
 
 thread_local! {
-    /// It is no field of the controller, because some functions of the traits have no `self`.
+    /// The property to violate. This is not a field of the controller, because some functions of
+    /// the traits have no `self`.
     pub(super) static VIOLATED: Cell<Option<ContextProperty>> = const { Cell::new(None) };
 }
 

@@ -6,9 +6,9 @@
 //!
 //! 1. The name is new and valid, and does not collide with another name.
 //! 2. The configuration is valid.
-//! 3. The listed replicas are valid, or the placer finds some.
+//! 3. The listed replicas are valid, or the placer finds replicas.
 //! 4. The policy accepts the topic.
-//! 5. The client's quota allows as many partitions now.
+//! 5. The client's quota allows that many partitions now.
 //!
 //! A valid topic is written at once: its topic record, its configuration, its partitions.
 
@@ -47,7 +47,7 @@ pub(crate) fn create_topics(
     }
 
     let UniqueAndDuplicates { unique: names, duplicates } =
-        request.topics.iter().map(|it| it.name.as_str()).collect();
+        request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let unauthorized = unauthorized_topics(&names, authorizer);
     let is_wanted = |topic: &&CreatableTopic| {
         let name = topic.name.as_str();
@@ -55,7 +55,7 @@ pub(crate) fn create_topics(
     };
     let wanted: Vec<&CreatableTopic> = request.topics.iter().filter(is_wanted).collect();
 
-    // The request is one batch. This rejects a larger one before any replicas are placed.
+    // The request must fit into one batch. Reject a larger request before any replicas are placed.
     if count_partitions(controller, &wanted) > i64::from(MAX_NEW_PARTITIONS) {
         let message = "Excessively large number of partitions per request.";
         let error = ApiError::new(ErrorCode::PolicyViolation, message);

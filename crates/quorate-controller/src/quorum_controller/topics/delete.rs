@@ -136,8 +136,8 @@ impl TopicsToDelete {
         TopicsToDelete { names: unique_names, ids: unique_ids, duplicate_ids, results }
     }
 
-    /// Finds the topics that exist and may be deleted. Adds an error to the results for each of the
-    /// others.
+    /// Finds the topics that exist and may be deleted. Adds an error to the results for every other
+    /// topic.
     fn find_deletable_topics(
         &mut self,
         image: &MetadataImage,

@@ -12,7 +12,7 @@ pub(crate) use create::{create_topics, create_topics_error_response, plan_topic}
 pub(crate) use create_partitions::{create_partitions, create_partitions_error_response};
 pub(crate) use delete::{delete_topics, delete_topics_error_response};
 
-/// The items that occur once, and the duplicate ones.
+/// The items that occur once, and the items that occur more often.
 struct UniqueAndDuplicates<T> {
     unique: BTreeSet<T>,
     duplicates: BTreeSet<T>,

@@ -9,7 +9,8 @@ use crate::ApiError;
 
 /// The topics that neither a client nor a manager may delete, not even a super user.
 ///
-/// Only the setting of the active controller counts, so all controllers should have the same.
+/// Only the setting of the active controller counts, so all controllers should have the same
+/// setting.
 #[derive(Clone)]
 pub struct ProtectedTopics {
     pattern: String,
@@ -46,7 +47,8 @@ impl ProtectedTopics {
             return Ok(());
         }
 
-        // The pattern would name topics that the client may not describe.
+        // The message omits the pattern, which could reveal topics that the client may not
+        // describe.
         let message = format!(
             "Topic '{topic}' is protected by {}. To delete it, change that setting and restart the controllers.",
             ProtectedTopics::KEY
