@@ -14,9 +14,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_controller::__private::{OwnerCandidates, SuccessorSearch};
+use quorate_controller::__private::{OwnerCandidates, SuccessorSearch, WorkerRank, worker_rank};
 use quorate_controller::RequestContext;
-use quorate_controller::shards::WorkerRank;
 use quorate_metadata::{AclOperation, MetadataImage};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::certificates::CertificateStatus;
@@ -279,7 +278,7 @@ impl CheckedNode<'_> {
     /// Only the active controller knows which workers are not trusted.
     fn worker_rank(&self, id: NodeId) -> WorkerRank {
         let soft_state = self.replica.engine.soft_state();
-        soft_state.map_or(WorkerRank::Trusted, |state| state.managers.worker_rank(id))
+        soft_state.map_or(WorkerRank::Trusted, |state| worker_rank(&state.managers, id))
     }
 
     /// Sentences about the workers that may get the shards of `without`, and have never shown that

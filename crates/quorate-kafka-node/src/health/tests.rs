@@ -2,8 +2,7 @@
 
 mod shards;
 
-use quorate_controller::__private::{OwnerCandidates, SuccessorSearch};
-use quorate_controller::shards::WorkerRank;
+use quorate_controller::__private::{OwnerCandidates, SuccessorSearch, WorkerRank};
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{ConfigKind, MetadataStateMachine, MetadataVersion};
 use quorate_node::certificates::LoadedCertificate;

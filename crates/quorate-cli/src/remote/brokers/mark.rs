@@ -13,8 +13,7 @@ use quorate::metadata::MetadataImage;
 use quorate::metadata::balancing::BrokerMark;
 use quorate::metadata::shards::ShardPhase;
 use quorate::types::NodeId;
-use quorate_controller::__private::{OwnerCandidates, SuccessorSearch};
-use quorate_controller::shards::WorkerRank;
+use quorate_controller::__private::{OwnerCandidates, SuccessorSearch, WorkerRank};
 
 use super::super::controller_args::ControllerArgs;
 use super::super::rebalance::{drain_obstacles, has_kafka_brokers, name_partitions};
