@@ -1,7 +1,7 @@
 //! A state and how much of the log it holds.
 //!
-//! Brokers load metadata with it, standby controllers follow with it, and a leader keeps one per
-//! uncommitted round.
+//! Brokers and standby controllers use an `AppliedState` to follow the log. A leader keeps a copy
+//! for each uncommitted round.
 //!
 //! Invariants:
 //! - The *stable* state holds no record of an open transaction, however the log is split into
@@ -222,7 +222,7 @@ impl<M: ReplicatedState> AppliedState<M> {
         self.last_append_time = time;
     }
 
-    /// Checks that the records from `base` to `end` can be in the same log as the applied ones.
+    /// Checks that the records from `base` to `end` can be in the same log as the applied records.
     pub(crate) fn validate_position(
         &self,
         base: Offset,

@@ -1,8 +1,8 @@
 //! Queued commands: one bounded queue per priority.
 //!
-//! Heartbeats go before cluster traffic, and that before admin requests, but no queue starves: each
-//! has a quantum of commands, and the quantums are refilled when every queue with commands has used
-//! its own.
+//! Heartbeats go before cluster traffic, and cluster traffic goes before admin requests. No queue
+//! starves: each queue has a quantum of commands, and the quantums are refilled when every
+//! non-empty queue has used up its quantum.
 
 use std::collections::VecDeque;
 

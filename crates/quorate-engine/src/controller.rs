@@ -134,8 +134,8 @@ pub trait CommandHandler: ReplicatedState {
         let _ = (soft, command, response, end);
     }
 
-    /// Updates the soft state for a command that expired in the queue and is not handled. It still
-    /// proves that its sender was alive.
+    /// Updates the soft state for a command that expired in the queue and is not handled. The
+    /// command still proves that its sender was alive.
     fn on_command_expired(
         &self,
         soft: &mut Self::SoftState,

@@ -137,7 +137,7 @@ impl<C: CommandHandler> Engine<C> {
     /// A leader of the previous epoch stays active, because nobody else can have appended in
     /// between. Otherwise the engine steps down first.
     ///
-    /// The engine leads an epoch only once, and not after a later one. If `start` contradicts the
+    /// The engine leads an epoch only once, and not after a later epoch. If `start` contradicts the
     /// applied records or the log, the next round resigns with [`EngineError::InvalidEpochStart`]
     /// or [`EngineError::LogEndMismatch`].
     pub fn become_leader(&mut self, epoch: Epoch, start: Offset) {
@@ -167,7 +167,7 @@ impl<C: CommandHandler> Engine<C> {
             }
 
             // Another leader may have replaced this node's uncommitted records, so the state is
-            // rebuilt from the committed ones.
+            // rebuilt from the committed records.
             _ => {
                 self.step_down();
                 self.role = EngineRole::Elected { epoch, start };
@@ -246,8 +246,8 @@ impl<C: CommandHandler> Engine<C> {
     }
 
     /// Applies committed batches from [`next_apply_offset`](Self::next_apply_offset) on. Batches
-    /// that are already applied are skipped, and so are a leader's own. A batch of a later epoch
-    /// makes a leader step down.
+    /// that are already applied are skipped, and so are a leader's own batches. A batch of a later
+    /// epoch makes a leader step down.
     ///
     /// The engine fails with [`EngineError::Committed`] for any [`ApplyError`](crate::ApplyError),
     /// and if it leads but [has not appended](ErrorCause::ForeignBatch) one of the batches.
@@ -313,7 +313,7 @@ impl<C: CommandHandler> Engine<C> {
         let now = self.now;
 
         // The log before `start` holds everything that earlier leaders have acknowledged (Raft,
-        // section 5.4). A command that does not see all of it could contradict it.
+        // section 5.4). A command that does not see all of those records could contradict them.
         if let EngineRole::Elected { epoch, start } = self.role
             && self.committed.end() >= start
         {

@@ -1,5 +1,5 @@
-//! The state that a node has only while it leads: the speculative state ahead of the committed one,
-//! the soft state and the schedule of tasks.
+//! The state that a node has only while it leads: the speculative state ahead of the committed
+//! state, the soft state and the schedule of tasks.
 //!
 //! Invariants:
 //! - `speculative` ends where the last checkpoint ends, or after it by the log's own records.
@@ -20,7 +20,7 @@ use crate::unconfirmed_responses::UnconfirmedResponses;
 /// For how long heartbeats may delay a task that is due.
 const TASK_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// No further step runs while the uncommitted ones began at least this far apart. So only two slow
+/// No further step runs while the uncommitted steps began at least this far apart. So only two slow
 /// steps are uncommitted: more would delay responses, and followers would apply too much at once to
 /// fetch in time.
 const UNCOMMITTED_STEPS_SPAN_MAX: Duration = Duration::from_millis(25);

@@ -122,7 +122,7 @@
 //! 2. Pass commands to [`Engine::submit`].
 //! 3. Call [`Engine::process`] when the [`Engine::deadline`] is reached.
 //! 4. After each of these calls, call [`Engine::poll`] until it returns `None`. Execute each output
-//!    before the next one.
+//!    before the next output.
 //! 5. When a read from [`Log::confirm_leadership`] completes, call [`Engine::on_read_confirmed`].
 //!
 //! # Logging

@@ -12,16 +12,16 @@ use quorate_types::{Epoch, NodeId, Offset};
 pub trait Log<R> {
     /// The offset of the next record, after all appends, whether they are flushed or not.
     ///
-    /// If it contradicts the appends, the leader resigns with
+    /// If this offset contradicts the appends, the leader resigns with
     /// [`LogEndMismatch`](crate::EngineError::LogEndMismatch).
     fn end(&self) -> Offset;
 
     /// Whether too many records wait for the disk or the followers. While this returns `true`,
     /// commands stay in the engine's queue.
     ///
-    /// The engine checks this once before each round.
-    /// After returning `false`, the log must accept all appends of that round, because a refusal
-    /// makes the leader resign. A log with a hard limit buffers them until [`flush`](Self::flush).
+    /// The engine checks this once before each round. After returning `false`, the log must accept
+    /// all appends of that round, because a refusal makes the leader resign. A log with a hard
+    /// limit buffers the appends until [`flush`](Self::flush).
     fn is_full(&self) -> bool {
         false
     }
@@ -33,7 +33,7 @@ pub trait Log<R> {
     }
 
     /// The current voters except this node; `None` if they are not known. A controller refuses a
-    /// change that all voters must support unless it knows them.
+    /// change that all voters must support unless it knows the voters.
     fn other_voters(&self) -> Option<Vec<NodeId>> {
         None
     }
@@ -121,7 +121,8 @@ pub enum Confirmation {
     /// responded. The next commit confirms the leadership too.
     AfterRead(u64),
     /// After the commit of the next record. This suits a log without reads, if the controller
-    /// writes regularly. Also return it if this node no longer leads, because nothing follows then.
+    /// writes regularly. Also return this variant if this node no longer leads, because no commit
+    /// follows then.
     AfterCommit,
     /// At once. This is correct only if no other node can lead the log.
     Immediate,

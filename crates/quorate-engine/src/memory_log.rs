@@ -65,7 +65,7 @@ impl<R: Clone> MemoryLog<R> {
         self.is_leader
     }
 
-    /// The epoch that it led last.
+    /// The epoch that this node led last.
     pub fn epoch(&self) -> Epoch {
         self.epoch
     }

@@ -22,8 +22,8 @@ pub enum EngineOutput<R, E> {
         /// The new end.
         end: Offset,
     },
-    /// The response to a command. `Ok` only once the command's records, and those that it was based
-    /// on, are stable.
+    /// The response to a command. `Ok` only once the command's records, and the records that the
+    /// command has seen, are stable.
     Response {
         /// The command.
         id: CommandId,

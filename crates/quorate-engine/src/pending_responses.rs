@@ -20,7 +20,7 @@ pub(crate) struct PendingResponse<R> {
     pub confirmation: Option<NeededConfirmation>,
     /// The response waits for everything before this offset.
     wait_for: Offset,
-    /// The begin of the open transaction in which the response was made.
+    /// The start of the open transaction in which the response was made.
     transaction_start_offset: Option<Offset>,
 }
 
@@ -67,7 +67,7 @@ impl<R> PendingResponses<R> {
         });
     }
 
-    /// The open transaction ends before `end`: its responses wait for that.
+    /// The open transaction ends before `end`: its responses wait for that offset.
     pub fn on_transaction_end(&mut self, end: Offset) {
         // At most one transaction is open, so its responses are the newest.
         for pending in self.responses.iter_mut().rev() {

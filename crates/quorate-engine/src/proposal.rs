@@ -1,7 +1,8 @@
 //! The records that a command proposes, and the state as they change it.
 //!
-//! A pushed record is applied at once, so the rest of the command sees its effect. Nobody else does
-//! before it is appended. If a record cannot be applied, the whole proposal is dropped.
+//! A pushed record is applied at once, so the rest of the command sees its effect. Other commands
+//! see the record only after it is appended. If a record cannot be applied, the whole proposal is
+//! dropped.
 //!
 //! A command that is too long for one round runs in steps: see [`Proposal::pause`].
 
@@ -151,7 +152,7 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     /// Allows any number of records, split into several batches at any point. Call it before
     /// pushing more than fit in one batch.
     ///
-    /// Without it the proposal is atomic: all its records are in one batch.
+    /// Without this call the proposal is atomic: all its records are in one batch.
     pub fn allow_split(&mut self) {
         self.result.allow_split = true;
     }
@@ -196,7 +197,8 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     /// an [`EngineError`](crate::EngineError). This is for tasks, which have no response to carry
     /// an error.
     pub fn abandon(&mut self, reason: impl Display) -> EarlyReturn {
-        // An earlier failure is the cause of this one. A pause is not, and would keep the records.
+        // An earlier failure is kept, because it is the real cause. An earlier pause is replaced,
+        // because it would keep the records.
         if matches!(self.result.early_return_reason, None | Some(EarlyReturnReason::Paused(_))) {
             self.result.early_return_reason =
                 Some(EarlyReturnReason::Abandoned(reason.to_string()));
@@ -215,7 +217,7 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
     }
 
     /// Lets the response overtake the uncommitted steps of long commands, if `is_valid` returns
-    /// `true`. Its arguments are the stable state and [`state`](Self::state). It must check that
+    /// `true`. `is_valid` receives the stable state and [`state`](Self::state). It must check that
     /// the response is the same in both, so that the response reveals nothing that a change of
     /// leader can still discard.
     ///
@@ -307,8 +309,8 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
         &self.result.records
     }
 
-    /// The offset at which the open transaction begins, if there is one. Pushing its abort restores
-    /// the [`state`](Self::state) before it.
+    /// The offset at which the open transaction begins, if there is one. Pushing an abort marker
+    /// restores the [`state`](Self::state) from before the transaction.
     pub fn open_transaction(&self) -> Option<Offset> {
         self.context.state.transaction_start_offset()
     }

@@ -2,7 +2,7 @@
 //!
 //! 1. Continue at the end of the log, which may have appended its own records since the last round.
 //!    Nobody else appends during a round.
-//! 2. Handle one command or task after the other, each on the state that the previous one left.
+//! 2. Handle one command or task after the other, each on the state that the previous job left.
 //!    Append its records, update the soft state, and keep its response until the records are
 //!    stable.
 //! 3. Keep one checkpoint of the state for the whole round.
@@ -96,7 +96,7 @@ struct RoundProgress<C: CommandHandler> {
     records_since_restore_point: Vec<Vec<C::Record>>,
     jobs: usize,
     records: usize,
-    /// Those of the records that are from tasks which have ended.
+    /// How many of `records` come from tasks that have ended.
     task_records: usize,
     /// The records of dry runs. They are not appended, but take as long to make.
     dry_run_records: usize,
@@ -161,8 +161,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             return result;
         }
 
-        // This also follows a lost leadership, because earlier jobs of the round have appended
-        // records.
+        // The checkpoint and the flush are needed even if the leadership is lost, because earlier
+        // jobs of the round have appended records.
         self.leader.push_checkpoint(base, self.wall_time);
         let flushed = self.log.flush(self.leader.epoch);
         result.and(flushed.map_err(|_| LeadershipLost))
@@ -201,7 +201,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
     }
 
     fn run_jobs_of_round(&mut self, round: &mut RoundProgress<C>) -> Result<(), LeadershipLost> {
-        // A command that starts in this round runs its second step in a later one.
+        // A command that starts in this round runs its second step in a later round.
         let can_run_step = self.leader.can_run_step(self.config.max_uncommitted_steps);
 
         let log_end = self.leader.speculative.end();
@@ -239,7 +239,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         }
 
         // A task may expire sessions, so it must first see the heartbeats that are queued. But a
-        // steady stream of heartbeats must not delay it for ever.
+        // steady stream of heartbeats must not delay the task for ever.
         let can_run_task = self.queue.is_priority_empty(Priority::Heartbeat)
             || self.leader.is_task_overdue(self.now);
         let has_room_for_task = round.records < self.config.max_round_records;

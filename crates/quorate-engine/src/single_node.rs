@@ -184,7 +184,7 @@ impl<C: CommandHandler> SingleNode<C> {
         self.advance_time_with_round_limit(time, usize::MAX);
     }
 
-    /// Does the same in at most `rounds_max` rounds. Returns whether they were enough.
+    /// Advances the time in at most `rounds_max` rounds. Returns whether those rounds were enough.
     pub(crate) fn advance_time_with_round_limit(
         &mut self,
         time: Duration,

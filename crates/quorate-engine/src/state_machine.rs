@@ -10,11 +10,11 @@ use quorate_types::{Epoch, Offset, OffsetAndEpoch, WallTime};
 /// It is a set of functions, not a value: the result may depend on nothing but the state and the
 /// record.
 pub trait ReplicatedState: Sized {
-    /// The state. It is cloned once a round, so clones must be cheap, as those of persistent maps
-    /// are.
+    /// The state. It is cloned once a round, so clones must be cheap, for example by using
+    /// persistent maps.
     ///
     /// Without transactions, the engine changes an earlier clone only after it has given up all
-    /// later ones. So its clones may share one list of their records.
+    /// later clones. So the clones may share one list of their records.
     type State: Clone + Default;
     /// One change of the state, as it is in the log.
     type Record: Clone;
@@ -107,7 +107,7 @@ pub enum ApplyError<E> {
         /// The error of the state machine.
         error: E,
     },
-    /// A transaction begins within another one, or ends without a begin.
+    /// A transaction begins within another transaction, or ends without a begin.
     #[error(
         "unexpected transaction marker {marker:?} at offset {offset}, open transaction: {open:?}"
     )]

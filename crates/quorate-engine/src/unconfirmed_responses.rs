@@ -16,7 +16,7 @@ use quorate_types::{MonoTime, Offset};
 use crate::output::{CommandError, CommandId};
 
 /// A leader that receives fetches but cannot connect to the voters confirms no read, and does not
-/// resign either. Its responses fail after this time, because every command is promised one.
+/// resign either. Its responses fail after this time, because every command is promised a response.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The memory that is assumed for a response besides its own size.

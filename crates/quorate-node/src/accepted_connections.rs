@@ -99,7 +99,7 @@ impl AcceptedConnections {
         self.connections.is_empty()
     }
 
-    /// Adds a response, and sends it together with those that waited for it.
+    /// Adds a response, and sends it together with the later responses that waited for it.
     pub fn respond(&mut self, slot: ResponseSlot, frame: Bytes) {
         let Some(connection) = self.connections.get_mut(&slot.conn) else {
             return;

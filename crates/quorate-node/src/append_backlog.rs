@@ -1,8 +1,8 @@
 //! Counts the bytes of a leader's appends that it cannot drop from memory yet.
 //!
 //! The engine keeps records until they are committed, and the batch cache until they are on this
-//! node's disk. Clients that wait for their responses would limit that, but one that closes its
-//! connections waits for nothing.
+//! node's disk. Clients that wait for their responses would limit this memory, but a client that
+//! closes its connections waits for nothing.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use quorate_types::Offset;
 /// The appends of one leadership that are not both committed and durable.
 #[derive(Debug, Default)]
 pub(crate) struct AppendBacklog {
-    /// The end and the size of each, oldest first.
+    /// The end and the size of each append, oldest first.
     appends: VecDeque<(Offset, usize)>,
     bytes: usize,
 }

@@ -1,7 +1,7 @@
 //! A cache of the newest batches of the log, which followers and loaders almost always need.
 //!
 //! The batches are contiguous and end where the log ends. Batches that are not yet on disk are
-//! always kept. Older ones are evicted when the cache exceeds its size limit, and are then read
+//! always kept. Older batches are evicted when the cache exceeds its size limit, and are then read
 //! from disk.
 
 use std::collections::VecDeque;
@@ -97,7 +97,9 @@ impl BatchCache {
         let skipped = self.batches.partition_point(|batch| batch.end <= from);
         let mut batches = self.batches.range(skipped..).take_while(|batch| batch.end <= limit);
         from >= self.start_offset()
-            && batches.try_fold(max_bytes, |left, it| left.checked_sub(it.bytes.len())).is_some()
+            && batches
+                .try_fold(max_bytes, |left, batch| left.checked_sub(batch.bytes.len()))
+                .is_some()
     }
 
     /// Returns whole batches from `from` on, up to the end `limit`: at most `max_bytes` and 8 MiB,

@@ -5,8 +5,8 @@ use quorate_types::WallTime;
 /// The store that a certificate is from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CertificateStore {
-    /// The key store: the node's own certificate, or an intermediate one. Peers reject it after it
-    /// has expired.
+    /// The key store: the node's own certificate, or an intermediate certificate. Peers reject it
+    /// after it has expired.
     Key,
     /// The trust store: an authority. The node does not check its expiry.
     Trust,

@@ -2,8 +2,8 @@
 //!
 //! There is one connection per address, made when it is first needed. It starts with ApiVersions,
 //! as in Kafka, and with a login if credentials are set. Requests use the newest version that both
-//! sides support. Each ends exactly once: with a response, with a timeout, which also closes the
-//! connection, or with a disconnect.
+//! sides support. Each request ends exactly once: with a response, with a timeout, which also
+//! closes the connection, or with a disconnect.
 //!
 //! A timeout measures silence: a response that arrives at 16 KiB/s or more is never given up.
 //!
@@ -63,7 +63,7 @@ pub enum PoolEvent {
         address: Address,
         /// The bytes so far.
         bytes: usize,
-        /// The time since the first of them.
+        /// The time since the first byte.
         elapsed: Duration,
     },
     /// A login failed. Reported once per reason.
@@ -119,7 +119,7 @@ struct PeerConnection {
     renew_login_at: Option<MonoTime>,
     /// The last reported login error.
     reported_login_error: Option<String>,
-    /// The times of the first and the last of the rejections that have followed each other.
+    /// The times of the first and the last rejection in the current series.
     rejections: Option<(MonoTime, MonoTime)>,
     queued: VecDeque<QueuedRequest>,
     sent: VecDeque<SentRequest>,
@@ -198,7 +198,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Sends no request to a controller of another cluster: its connection fails like one that is
+    /// Sends no request to a controller of another cluster: its connection fails as if it had been
     /// refused. Requests that name no cluster need this, because an address can pass to another
     /// node at any time.
     #[must_use]
@@ -249,11 +249,12 @@ impl ConnectionPool {
         self.events.push_back(PoolEvent::Response { id, result, is_sent: false });
     }
 
-    /// Records whether the peer has rejected a request. If it keeps rejecting all, its connection
-    /// is closed.
+    /// Records whether the peer has rejected a request. If the peer keeps rejecting all requests,
+    /// its connection is closed.
     ///
     /// The peer may be another node: when containers restart, a host name can resolve for a while
-    /// to an IP address that another one has got. Only a new connection looks the name up again.
+    /// to an IP address that now belongs to another container. Only a new connection looks the name
+    /// up again.
     pub fn record_outcome(&mut self, now: MonoTime, address: &Address, is_rejected: bool) {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
@@ -315,7 +316,7 @@ impl ConnectionPool {
                 self.continue_handshake(now, &address, first);
             }
             NodeInput::ConnectFailed { refused, .. } => {
-                // A peer that only does not respond may still be alive.
+                // A peer that is merely silent may still be alive.
                 let is_down = std::mem::take(&mut connection.may_be_down) && refused;
                 self.mark_disconnected(now, &address);
                 if is_down {
@@ -412,7 +413,7 @@ impl ConnectionPool {
     }
 
     /// Fails the oldest sent request if it has expired. That closes the connection, because later
-    /// responses would have to wait behind the missing one.
+    /// responses would have to wait behind the missing response.
     fn expire_sent_request(&mut self, now: MonoTime, address: &Address) {
         let Some(connection) = self.connections.get_mut(address) else {
             return;
@@ -421,7 +422,7 @@ impl ConnectionPool {
             return;
         }
 
-        // A peer that only does not respond may still be alive.
+        // A peer that is merely silent may still be alive.
         connection.may_be_down = false;
         if let Some(id) = connection.sent.pop_front().and_then(|sent| sent.id) {
             let result = Err(OutboundError::TimedOut);

@@ -30,8 +30,9 @@ pub enum NodeEvent {
     /// This node is no longer the active controller.
     Inactive,
     /// A voter has become silent; see
-    /// [`VoterMetrics::is_silent`](crate::metrics::VoterMetrics::is_silent). It is reported once,
-    /// and [`PeerBack`](Self::PeerBack) follows if it returns while this node still watches it.
+    /// [`VoterMetrics::is_silent`](crate::metrics::VoterMetrics::is_silent). The loss is reported
+    /// once, and [`PeerBack`](Self::PeerBack) follows if the voter returns while this node still
+    /// watches it.
     PeerLost {
         /// The voter.
         id: NodeId,
@@ -39,7 +40,8 @@ pub enum NodeEvent {
         address: Option<Address>,
         /// The time since the last contact, or since this node began to expect one.
         silent_for: Duration,
-        /// Whether requests to it get no response. If not, it responds but does not fetch.
+        /// Whether requests to the voter get no response. Otherwise the voter responds but does not
+        /// fetch.
         is_unreachable: bool,
     },
     /// A lost voter is in contact again.
@@ -49,8 +51,8 @@ pub enum NodeEvent {
         /// How long it was silent.
         silent_for: Duration,
     },
-    /// This voter has replaced its state with a snapshot, its own at the start or one of the
-    /// leader.
+    /// This voter has replaced its state with a snapshot: its own snapshot at startup, or the
+    /// leader's.
     SnapshotLoaded {
         /// The id of the snapshot: its end offset and epoch.
         id: OffsetAndEpoch,
@@ -105,7 +107,8 @@ impl fmt::Display for NodeEvent {
             NodeEvent::Active { epoch } => write!(f, "active controller in epoch {epoch}"),
             NodeEvent::Inactive => write!(f, "not the active controller any more"),
             NodeEvent::PeerLost { id, address, silent_for, is_unreachable } => {
-                let at = address.as_ref().map(|it| format!(" at {it}")).unwrap_or_default();
+                let at =
+                    address.as_ref().map(|address| format!(" at {address}")).unwrap_or_default();
                 let seconds = silent_for.as_secs();
                 if *is_unreachable {
                     write!(

@@ -2,7 +2,7 @@
 //!
 //! A driver (the runtime, the simulator or a test) moves frames, file contents and time. It keeps
 //! two orders: the frames of a connection are sent in the order of the outputs, and disk jobs are
-//! executed in that order, except for those that [can wait](DiskJob::can_wait) and those in the
+//! executed in that order, except for jobs that [can wait](DiskJob::can_wait) and jobs in the
 //! [background](DiskJob::is_background), which have an order of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,7 +93,7 @@ pub enum NodeInput {
         frame: Bytes,
     },
     /// A part of a frame has arrived on an outbound connection. A driver reports that several times
-    /// a second, so that the node can tell a slow response from a missing one.
+    /// a second, so that the node can tell a slow response from a missing response.
     Receiving {
         /// The connection.
         conn: ConnId,
@@ -159,10 +159,10 @@ pub fn api_of_request(frame: &[u8]) -> Option<ApiKey> {
 }
 
 /// Whether elections, replication or the sessions of brokers depend on a request. A driver passes
-/// these on first, because without them the quorum looks for another leader, and brokers are
-/// fenced.
+/// such requests on first, because without them the quorum looks for another leader, and brokers
+/// are fenced.
 pub fn is_urgent_request(frame: &[u8]) -> bool {
-    // Any client can send these keys. Real requests are this small, and a larger one would cost
+    // Any client can send these keys. Real requests are this small, and a larger request would cost
     // much time.
     const URGENT_BYTES_MAX: usize = 2048;
 
@@ -221,7 +221,8 @@ pub enum NodeOutput {
         /// The content without the length prefix.
         frame: Bytes,
     },
-    /// The client of a connection has authenticated, so the limit for its frames is the full one.
+    /// The client of a connection has authenticated, so the full size limit now applies to its
+    /// frames.
     Authenticated {
         /// The connection.
         conn: ConnId,
@@ -280,7 +281,7 @@ pub enum NodeFailure {
         /// The evidence.
         conflict: Divergence,
     },
-    /// A peer belongs to a quorum that has replaced the one of this controller. A restart does not
+    /// A peer belongs to a quorum that has replaced this controller's quorum. A restart does not
     /// help.
     #[error(
         "the quorum was recovered without this controller: the log at {peer} continues at {start}, and \
@@ -328,13 +329,13 @@ pub struct Now {
 /// then [`poll_event`](Node::poll_event) and [`poll`](Node::poll), each until it returns `None`.
 /// The next round is due when there is an input or at the [`deadline`](Node::deadline).
 pub trait Node {
-    /// What it reports to its user, beyond the events of all nodes.
+    /// What the node reports to its user, beyond the events of all nodes.
     type Event: From<NodeEvent>;
     /// Its metrics.
     type Metrics;
 
     /// Accepts an input. Read `now` after you have taken the input: sessions start at that time,
-    /// and leases rely on it being later than the sending.
+    /// and leases rely on that time being later than the sending of the request.
     fn handle(&mut self, now: Now, input: NodeInput);
 
     /// Processes all inputs and expired timers. Read `now` after the last input.
@@ -352,7 +353,8 @@ pub trait Node {
     /// When to call [`drive`](Node::drive) without an input.
     fn deadline(&self) -> Option<MonoTime>;
 
-    /// The current metrics, if the node has any. Those of the event loop come from the driver.
+    /// The current metrics, if the node has any. The metrics of the event loop come from the
+    /// driver.
     fn metrics(&self, now: Now, event_loop: EventLoopMetrics) -> Option<Self::Metrics> {
         let _ = (now, event_loop);
         None

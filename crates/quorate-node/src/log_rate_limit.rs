@@ -1,5 +1,5 @@
 //! Limits how often events are logged that any client can cause. The first few of each kind are
-//! logged. Further ones are counted, and the number is logged at the end of the interval.
+//! logged. Further events are counted, and the number is logged at the end of the interval.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use crate::events::{ConnectionErrorKind, NodeEvent};
 /// How many events of a kind are logged in an interval.
 const EVENTS_MAX: u32 = 5;
 
-/// The same for changes of the quorum's leader. Each election causes two, and a few elections in a
-/// row must be logged in full.
+/// The limit for changes of the quorum's leader. Each election causes two events, and a few
+/// elections in a row must be logged in full.
 const QUORUM_LEADER_EVENTS_MAX: u32 = 30;
 
 /// The length of an interval.
@@ -28,7 +28,7 @@ pub enum EventKind {
     Connection(ConnectionErrorKind),
     /// [`NodeEvent::Fault`]
     Fault,
-    /// [`NodeEvent::QuorumLeader`]. Each forged request with a larger epoch causes one.
+    /// [`NodeEvent::QuorumLeader`]. Each forged request with a larger epoch causes such an event.
     QuorumLeader,
 }
 
@@ -94,14 +94,14 @@ impl<K: Ord + Clone> LineRateLimiter<K> {
     }
 
     /// Counts lines that the caller has dropped, and uses up the limit of their key. If the key has
-    /// no interval, it gets one that has begun at time zero.
+    /// no interval, a new interval begins at time zero.
     pub fn add_suppressed(&mut self, key: K, count: u32) {
         let interval = self.intervals.entry(key).or_insert(Interval::new(MonoTime::ZERO));
         interval.logged = u32::MAX;
         interval.suppressed = interval.suppressed.saturating_add(count);
     }
 
-    /// Whether a line with this key leaves at most `max_keys` keys, or adds none.
+    /// Whether this key is already counted, or can be added without exceeding `max_keys` keys.
     pub fn has_room_for(&self, key: &K, max_keys: usize) -> bool {
         self.intervals.len() < max_keys || self.intervals.contains_key(key)
     }
@@ -117,7 +117,7 @@ impl<K: Ord + Clone> LineRateLimiter<K> {
         self.take_if(|interval| interval.has_ended(now))
     }
 
-    /// The same for all intervals.
+    /// Removes all intervals. Returns their numbers of suppressed lines, except for zeros.
     pub fn take_all(&mut self) -> Vec<(K, u32)> {
         self.take_if(|_| true)
     }
@@ -134,7 +134,7 @@ impl<K: Ord + Clone> LineRateLimiter<K> {
     }
 }
 
-/// Limits the events of each kind, and keeps the last one that it has suppressed.
+/// Limits the events of each kind, and keeps the last suppressed event.
 #[derive(Debug)]
 pub struct EventRateLimiter<E> {
     event_kind: fn(&E) -> Option<EventKind>,
@@ -163,7 +163,7 @@ impl<E> EventRateLimiter<E> {
         }
     }
 
-    /// The last event and the number of suppressed ones of each kind whose interval has ended.
+    /// The last event and the number of suppressed events of each kind whose interval has ended.
     pub fn take_suppressed_events(&mut self, now: MonoTime) -> Vec<(E, u32)> {
         let ended = self.lines.take_ended(now).into_iter();
         ended

@@ -21,7 +21,8 @@ pub(crate) struct QuorumLog<'a, C> {
     now: Now,
     /// The end of Raft's log at the last flush.
     base: Offset,
-    /// The encoded records since then. They share a buffer, so that a record costs no allocation.
+    /// The encoded records since the last flush. They share a buffer, so that a record costs no
+    /// allocation.
     buffer: Writer,
     /// The place of each record in `buffer`.
     records: Vec<Range<usize>>,

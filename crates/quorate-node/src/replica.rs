@@ -3,9 +3,9 @@
 //! A node calls [`Replica::begin_round`] once per round, then [`Replica::continue_round`] until it
 //! returns `false`, and handles the [`ReplicaEvent`]s after each step. A step does the following:
 //! 1. Process the events of the quorum: leadership, high watermark, responses to peers.
-//! 2. On a standby, apply a snapshot or committed batches, as many as take a few milliseconds. That
-//!    waits for the next round if this one has records to write or a fetch to send. Then
-//!    [check](Codec::check_state) that this node supports the state.
+//! 2. On a standby, apply a snapshot or committed batches, as many as take a few milliseconds. This
+//!    step waits for the next round if the current round has records to write or a fetch to send.
+//!    Then [check](Codec::check_state) that this node supports the state.
 //! 3. Run one round of the engine, which handles queued commands and appends their records. It
 //!    handles none while 16 MiB of records and responses wait for the disk or for a majority.
 //!
@@ -139,7 +139,7 @@ pub enum ReplicaEvent<C: CommandHandler> {
     ResponseDropped {
         /// The command.
         id: CommandId,
-        /// What it would have got if its records had been committed.
+        /// The response that the command would have received if its records had been committed.
         response: C::Response,
     },
     /// The stable state has changed.
@@ -167,7 +167,7 @@ pub enum ReplicaEvent<C: CommandHandler> {
     Inactive,
     /// Reads are confirmed; see [`Quorum::begin_linearizable_read`].
     ReadConfirmed {
-        /// All reads up to this one are confirmed.
+        /// All reads up to this id are confirmed.
         upto: ReadId,
         /// The state must contain all records before this offset.
         end: Offset,
@@ -206,7 +206,7 @@ pub struct Replica<C: Codec> {
     engine_has_run: bool,
     /// Whether more committed batches may wait for the next round.
     has_more_committed: bool,
-    /// Whether the last round has left committed batches to the next one, which must apply them.
+    /// Whether the last round has left committed batches to the next round, which must apply them.
     is_apply_postponed: bool,
     /// Whether the engine has a state that this node does not support. Nothing may act on it.
     is_state_unsupported: bool,
@@ -385,8 +385,8 @@ impl<C: Codec> Replica<C> {
 
     /// Whether a standby has committed batches, and something to write or send first.
     ///
-    /// Outputs leave at the end of a round. The next commit waits for them but not for the state of
-    /// a standby, which can apply the batches while its disk works.
+    /// Outputs leave at the end of a round. The next commit waits for the outputs but not for the
+    /// state of a standby, which can apply the batches while its disk works.
     fn has_outputs_before_apply(&self) -> bool {
         let committed = self.quorum.raft().high_watermark();
         let is_behind = self.engine.next_apply_offset().is_some_and(|next| Some(next) < committed);
@@ -475,8 +475,8 @@ impl<C: Codec> Replica<C> {
     }
 
     fn start_due_snapshot(&mut self, now: Now) {
-        // A snapshot while the log is still being loaded would slow that down, and soon be followed
-        // by another.
+        // A snapshot while the log is still being loaded would slow the loading down, and soon be
+        // followed by another.
         let snapshot = if self.is_loaded { self.engine.snapshot() } else { None };
         self.quorum.on_state_published(now, self.published_end, snapshot, |state, header, id| {
             C::snapshot_content(state.clone(), header, id, now.wall)

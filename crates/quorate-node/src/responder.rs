@@ -51,7 +51,7 @@ impl Responder {
         Responder { slot: self.slot, header: header.into(), envelope: Some(self.header) }
     }
 
-    /// The same with version 0.
+    /// Changes the version of the response to 0.
     pub fn with_version_0(mut self) -> Responder {
         self.header.version = 0;
         self
@@ -67,7 +67,7 @@ impl Responder {
         self.slot.conn()
     }
 
-    /// The place of the response, which identifies the request among all of this node.
+    /// The place of the response, which identifies the request among all requests of this node.
     pub fn slot(&self) -> ResponseSlot {
         self.slot
     }

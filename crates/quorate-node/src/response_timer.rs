@@ -8,7 +8,7 @@ use quorate_types::MonoTime;
 const MIN_BYTES_PER_SECOND: u32 = 16 << 10;
 
 /// Each received byte postpones the deadline, but never beyond one timeout from now. So a fast
-/// start does not excuse a later silence.
+/// start does not make up for a later silence.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ResponseTimer {
     deadline: MonoTime,

@@ -9,7 +9,7 @@ use quorate_types::OffsetAndEpoch;
 use crate::disk::DiskJobError;
 use crate::snapshots::{SnapshotContent, SnapshotProgress, SnapshotStep};
 
-/// Bytes between two syncs of the file. Larger syncs would delay those of the log.
+/// Bytes between two syncs of the file. Larger syncs would delay the syncs of the log.
 const SYNC_INTERVAL_BYTES: u64 = 1024 * 1024;
 
 /// The snapshot that this node is writing.
@@ -58,7 +58,7 @@ impl SnapshotFileWriter {
         appended
     }
 
-    /// Deletes the file: it failed, or the leader's snapshot has replaced the log.
+    /// Deletes the file: the snapshot has failed, or the leader's snapshot has replaced the log.
     pub(crate) fn discard_snapshot(&mut self) {
         if let Some(writing) = self.in_progress.take() {
             // The next start deletes the file if this fails.

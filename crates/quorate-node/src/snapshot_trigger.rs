@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_types::MonoTime;
 
-/// A snapshot is due after a number of bytes of log, or some time after the last one.
+/// A snapshot is due after a number of bytes of log, or some time after the last snapshot.
 ///
 /// The log must also grow by a multiple of the size of the last snapshot, so that the snapshots of
 /// a large cluster cost no more than its log.
@@ -26,7 +26,7 @@ impl SnapshotTrigger {
     /// Kafka's default for `metadata.log.max.snapshot.interval.ms`.
     pub(crate) const DEFAULT_MAX_INTERVAL: Duration = Duration::from_secs(3600);
 
-    /// A snapshot is due after `max_bytes` of log, or `max_interval` after the last one. Zero
+    /// A snapshot is due after `max_bytes` of log, or `max_interval` after the last snapshot. Zero
     /// disables a limit.
     pub(crate) fn new(
         max_bytes: u64,
@@ -60,7 +60,8 @@ impl SnapshotTrigger {
         self.has_new_records && (has_enough_bytes || is_old)
     }
 
-    /// A snapshot is started. Its bytes do not count for the next one, even if it fails.
+    /// A snapshot is started. The bytes applied so far do not count for the next snapshot, even if
+    /// this snapshot fails.
     pub(crate) fn on_snapshot_started(&mut self, now: MonoTime) {
         self.applied_bytes = 0;
         self.last_snapshot_at = now;
@@ -72,7 +73,7 @@ impl SnapshotTrigger {
         self.last_snapshot_bytes = size;
     }
 
-    /// A snapshot of that size was loaded. It counts like a written one.
+    /// A snapshot of that size was loaded. It counts like a written snapshot.
     pub(crate) fn restart_snapshot_schedule(&mut self, now: MonoTime, size: u64) {
         self.on_snapshot_started(now);
         self.on_snapshot_written(size);

@@ -2,15 +2,16 @@
 //!
 //! 1. Applied bytes of the log are counted.
 //! 2. When an image is published and enough bytes were applied, or the last snapshot is old, a new
-//!    one starts. It waits up to a second for the end of a large change, such as the fencing of a
-//!    broker, which clients wait for and which needs the same processors.
-//! 3. The background thread encodes and writes it batch by batch, while the image changes and the
-//!    log grows.
+//!    snapshot starts. It waits up to a second for the end of a large change, such as the fencing
+//!    of a broker, which clients wait for and which needs the same processors.
+//! 3. The background thread encodes and writes the snapshot batch by batch, while the image changes
+//!    and the log grows.
 //! 4. The file is synced and published, and Raft may serve it to followers.
-//! 5. Once a minute old snapshots and the log segments before later ones are deleted.
+//! 5. Once a minute old snapshots and the log segments that the remaining snapshots cover are
+//!    deleted.
 //!
 //! If a snapshot cannot be written, the node reports a warning. It retries if the storage was the
-//! cause, and otherwise waits until the next one is due.
+//! cause, and otherwise waits until the next snapshot is due.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -102,7 +103,7 @@ pub enum SnapshotProgress {
         /// Its size in bytes.
         size: u64,
     },
-    /// The snapshot is not needed: it already exists, or a later one has replaced the log.
+    /// The snapshot is not needed: it already exists, or a later snapshot has replaced the log.
     Obsolete,
 }
 
@@ -125,7 +126,7 @@ pub(crate) struct SnapshotScheduler {
     pub(crate) unreported_log_start: Option<OffsetAndEpoch>,
 }
 
-/// The storage has failed the last snapshots.
+/// A storage error that has made the last snapshots fail.
 #[derive(Debug)]
 struct SnapshotFailure {
     error: DiskJobError,
@@ -183,7 +184,7 @@ impl SnapshotScheduler {
         self.failure = None;
     }
 
-    /// A snapshot was loaded, which counts like a written one.
+    /// A snapshot was loaded, which counts like a written snapshot.
     pub(crate) fn on_snapshot_loaded(&mut self, now: MonoTime, size: u64) {
         self.trigger.restart_snapshot_schedule(now, size);
     }
@@ -225,8 +226,7 @@ impl SnapshotScheduler {
         Ok(DiskJob::Snapshot { id, step })
     }
 
-    /// A step has finished. Returns the next one, if there is one, or the error that ended the
-    /// snapshot.
+    /// A step has finished. Returns the next step, if any, or the error that ended the snapshot.
     pub(crate) fn on_snapshot_step_done(
         &mut self,
         id: OffsetAndEpoch,
@@ -236,7 +236,7 @@ impl SnapshotScheduler {
             self.trigger.on_snapshot_written(size);
         }
 
-        // A snapshot from the leader has cancelled this one.
+        // A snapshot from the leader has cancelled this snapshot.
         if self.current_snapshot != Some(id) {
             return Ok(None);
         }

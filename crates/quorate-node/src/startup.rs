@@ -75,8 +75,8 @@ pub fn initial_raft_state(
     Ok(PersistentState { election, log, static_voters })
 }
 
-/// The directory id of this node in the voter set, if it differs from the local one. Such a node
-/// has no vote.
+/// The directory id of this node in the voter set, if it differs from the local directory id. Such
+/// a node has no vote.
 pub fn conflicting_directory_id(
     recovered: &RecoveredState,
     local: ReplicaKey,

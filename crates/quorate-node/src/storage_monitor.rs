@@ -1,9 +1,9 @@
-//! Watches the storage of a node. A failed write stops the node; this notices the faults that fail
-//! no write.
+//! Watches the storage of a node. A failed write stops the node; the monitor notices the faults
+//! that fail no write.
 //!
-//! Once a second it sends a job through each disk thread. A thread runs its jobs in order, so that
-//! job does not return while any earlier one hangs. A thread that completes earlier jobs is only
-//! slow. The `SyncTimer` times the thread of the log.
+//! Once a second the monitor sends a job through each disk thread. A thread runs its jobs in order,
+//! so that job does not return while any earlier job hangs. A thread that completes earlier jobs is
+//! only slow. The `SyncTimer` times the thread of the log.
 //!
 //! | Finding | The node |
 //! |---|---|
@@ -47,8 +47,8 @@ pub struct StorageMonitor {
 /// The job that the background thread has to return.
 #[derive(Debug, Default)]
 struct ThreadCheck {
-    /// For how many intervals it has been pending without progress of the thread; `None` if it has
-    /// returned.
+    /// For how many intervals the job has been pending without progress of the thread; `None` if it
+    /// has returned.
     pending_intervals: Option<u32>,
 }
 
@@ -95,7 +95,7 @@ impl StorageMonitor {
                 quorum.sync_timer.on_files_checked(now.mono, check.are_writes_suspended);
                 self.last_file_check = Some(check);
 
-                // A check that directly follows a late one finds no new write, so it probes the
+                // A check that directly follows a late check finds no new write, so it probes the
                 // disk. On a slow disk, those extra syncs would delay the next fetch beyond the
                 // fetch timeout.
                 if quorum.sync_timer.is_disk_slow() {
@@ -145,8 +145,9 @@ impl StorageMonitor {
         }
         self.report_changes(quorum);
 
-        // Its followers would keep it as their leader, while its unwritten batches fill the memory.
-        // It cannot win again before its disk has stored a vote.
+        // A leader that cannot write resigns. Otherwise its followers would stay with it while its
+        // unwritten batches fill the memory. The node cannot win again before its disk has stored a
+        // vote.
         let raft = quorum.raft();
         if self.are_writes_blocked(quorum) && raft.role() == Role::Leader && raft.voters().len() > 1
         {
@@ -182,7 +183,9 @@ impl StorageMonitor {
     }
 
     fn directory(&self) -> Cow<'_, str> {
-        self.last_file_check.as_ref().map_or("the log".into(), |it| it.directory.to_string_lossy())
+        self.last_file_check
+            .as_ref()
+            .map_or("the log".into(), |check| check.directory.to_string_lossy())
     }
 
     fn describe_slow_disk(&self, quorum: &Quorum) -> Option<String> {
@@ -207,7 +210,8 @@ impl StorageMonitor {
             return hanging("a read, a deletion or the writing of a snapshot");
         }
 
-        let Some(error) = check.and_then(|it| it.error.as_ref()).or(self.verify_error.as_ref())
+        let Some(error) =
+            check.and_then(|check| check.error.as_ref()).or(self.verify_error.as_ref())
         else {
             let error = self.snapshot_error.as_ref()?;
             let text = format!("snapshots cannot be written or deleted, so the log grows: {error}");

@@ -6,22 +6,22 @@ use quorate_types::{Endpoint, KRaftVersion, ReplicaKey, VersionRange};
 
 use crate::DiskReplacement;
 
-/// As good as forever, and small enough to be multiplied.
+/// The upper limit for timeouts: practically infinite, but small enough to be multiplied.
 const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// The identity and the timeouts of a node. [`Config::new`] uses Kafka's defaults.
 ///
-/// Raft keeps the election, fetch and request timeouts between a millisecond and ten years. For the
-/// unflushed appends and the bytes of a chunk, a limit of zero counts as one.
+/// Raft keeps the election, fetch and request timeouts between a millisecond and ten years. For
+/// `max_unflushed_appends` and `max_snapshot_fetch_bytes`, a limit of zero counts as one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(alias = "QuorumConfig")]
 pub struct Config {
     /// This node and its metadata directory.
     pub local: ReplicaKey,
-    /// Whether the node can be a voter. A controller syncs fetched records before it fetches more,
-    /// because its next fetch acknowledges them. Set this to `false` for a node that only follows
-    /// the log, such as a broker.
+    /// Whether the node can be a voter. A controller syncs fetched records before it acknowledges
+    /// them with a fetch. Set this to `false` for a node that only follows the log, such as a
+    /// broker.
     pub is_controller: bool,
     /// The listeners for the quorum's RPCs. The first is the default listener.
     pub endpoints: Vec<Endpoint>,
@@ -54,13 +54,14 @@ pub struct Config {
     pub retry_backoff: Duration,
     /// The longest delay before a successor of a resigned leader campaigns.
     pub max_election_backoff: Duration,
-    /// The longest time that the leader may hold a fetch without new records.
+    /// The longest time that the leader may hold a fetch without new records. With a
+    /// [window](Self::fetch_window), this is the longest time between two responses.
     pub fetch_max_wait: Duration,
     /// Staggers the elections after [`PeerDown`](crate::RaftInput::PeerDown), to avoid a split
     /// vote. A follower waits this long for each voter with a smaller id.
     pub failover_election_delay: Duration,
-    /// Whether a voter ends its pre-vote, once in an epoch, when it grants one to a voter with a
-    /// smaller id. That avoids split votes on links with a high latency.
+    /// Whether a voter ends its own pre-vote when it grants a pre-vote to a voter with a smaller
+    /// id, at most once in an epoch. This avoids split votes on links with a high latency.
     pub breaks_election_ties: bool,
     /// How many fetches a voter keeps pending. The smaller value of the voter and its leader
     /// applies. With the default of 1, which is Kafka's protocol, a commit under load takes two
@@ -85,8 +86,8 @@ pub struct Config {
     /// The leader forgets an observer that has not fetched for this long.
     pub observer_session_timeout: Duration,
     /// While more replicas than this fetch from a leader, it serves its observers after the commit
-    /// and in small groups, so that commits do not wait behind them. Up to this number they get
-    /// records as early as voters.
+    /// and in small groups, so that commits do not wait behind them. Up to this number observers
+    /// receive records as early as voters.
     pub max_unpaced_replicas: usize,
     /// The number of appends that may wait for the disk before
     /// [`RaftAppendError::Full`](crate::RaftAppendError::Full).

@@ -11,7 +11,7 @@ use crate::rpc::{DescribeQuorumResponse, ReplicaStatus};
 
 impl<P> Raft<P> {
     /// The response to DescribeQuorum. As in Kafka, it names the voters as the voter set does, so
-    /// static ones have no directory.
+    /// static voters have no directory.
     pub(crate) fn describe_quorum_response(&self) -> DescribeQuorumResponse {
         let mut response = self.describe_quorum(self.now);
         for (status, key) in response.voters.iter_mut().zip(self.voters().replica_keys()) {

@@ -2,8 +2,9 @@
 //! durable.
 //!
 //! A response promises the epoch and the vote in it. If a crash took a granted vote back, the node
-//! could grant a second one in that epoch. If it took the epoch back, the node could acknowledge
-//! records of a deposed leader. So every response waits for the election state (Raft, figure 2).
+//! could grant a second vote in that epoch. If a crash took the epoch back, the node could
+//! acknowledge records of a deposed leader. So every response waits for the election state (Raft,
+//! figure 2).
 //!
 //! The driver executes operations in order, so one number says which of them are durable.
 
@@ -51,7 +52,8 @@ impl DiskQueue {
         self.issued
     }
 
-    /// Defers a response until the current election state is durable. Returns it if it already is.
+    /// Defers a response until the current election state is durable. Returns the response if that
+    /// state is already durable.
     pub(crate) fn defer_response(&mut self, to: RequestId, body: Response) -> Option<Response> {
         if self.is_election_durable() {
             return Some(body);

@@ -1,4 +1,4 @@
-//! A controller with a new disk takes the place of its previous one among the voters.
+//! A controller with a new disk takes the place of its previous disk among the voters.
 //!
 //! Kafka's auto-join (KIP-853) also does that, but it adds every controller that is no voter, so it
 //! undoes each removal. Here the operator decides which ids are voters, and a controller only
@@ -10,10 +10,10 @@
 //!
 //! - The request for the removal names the new disk (`follower.rs`), and the leader adds it right
 //!   after the commit, even if the node has stopped. The id thus stays among the voters: its
-//!   silence is noticed, and any later disk replaces it. Only a node that reaches itself at its
-//!   advertised address is named.
-//! - The node stores that the removal was its own, and requests the addition from the next leader
-//!   or from one of Kafka's.
+//!   silence is noticed, and any later disk replaces it. The request names the new disk only if the
+//!   node reaches itself at its advertised address.
+//! - The node stores that it has requested the removal itself. It requests the addition if the
+//!   leader changes, or if the leader is a Kafka controller.
 //!
 //! | State | Event | Next state |
 //! |---|---|---|
@@ -49,7 +49,7 @@ impl<P> Raft<P> {
         self.disk_replacement
     }
 
-    /// Whether this node, which is no voter, has a place among the voters to take.
+    /// Whether this node, which is not a voter, may take the place of its previous disk.
     pub(crate) fn can_replace_previous_disk(&self) -> bool {
         match self.disk_replacement {
             DiskReplacement::Disabled => false,
@@ -78,9 +78,9 @@ impl<P> Raft<P> {
         is_valid.then(|| (id, voter.clone()))
     }
 
-    /// Ends the replacement once the addition cannot be truncated. From then on a removal is an
-    /// operator's, and it may have arrived in the same fetch. An earlier time as a voter does not
-    /// count: this disk may have been replaced, and have returned.
+    /// Ends the replacement once the addition cannot be truncated. Any later removal comes from an
+    /// operator, and may have arrived in the same fetch. An earlier time as a voter does not count:
+    /// this disk may have been replaced, and have returned.
     pub(crate) fn update_disk_replacement(&mut self) {
         if self.disk_replacement == DiskReplacement::InProgress
             && let Some(committed) = self.high_watermark.max(self.leader_high_watermark())

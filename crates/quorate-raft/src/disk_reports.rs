@@ -55,8 +55,8 @@ impl<P> Raft<P> {
             return;
         };
 
-        // The node would fall back to its configured voters. A majority of those need not overlap
-        // with a majority of the real voters.
+        // Without the snapshot's voters, the node would fall back to its configured voters. A
+        // majority of the configured voters need not overlap with a majority of the real voters.
         let voters = voters.filter(|voters| !voters.is_empty());
         let (committed, _) =
             self.version_and_voters_before(self.high_watermark.unwrap_or_default());
@@ -70,7 +70,7 @@ impl<P> Raft<P> {
     }
 
     pub(crate) fn on_snapshot_added(&mut self, id: OffsetAndEpoch, size: u64) {
-        // For example, the leader's snapshot has replaced the log while this one was written.
+        // For example, the leader's snapshot has replaced the log while this snapshot was written.
         if self.log.is_compacted(id) && self.log.snapshot_size(id).is_none() {
             return;
         }
@@ -111,7 +111,8 @@ impl<P> Raft<P> {
     }
 
     pub(crate) fn on_log_start_moved(&mut self, log_start: Offset, earliest: OffsetAndEpoch) {
-        // A follower that needs the deleted records could get them from nowhere.
+        // Without a covering snapshot, a follower that needs the deleted records could never catch
+        // up.
         let latest = self.log.latest_snapshot().unwrap_or_default();
         if log_start > latest.offset {
             let covered = latest.offset;

@@ -8,8 +8,8 @@
 //! 3. With a majority it becomes Leader and announces itself (`quorum_epoch.rs`).
 //!
 //! Two rules for votes make this safe. A voter has one vote in an epoch, so an epoch has at most
-//! one leader. And it votes only for a log that is as up to date as its own, so the leader has all
-//! committed records. The timeouts and the lease only decide how soon there is a leader and how
+//! one leader. And a voter votes only for a log that is as up to date as its own, so the leader has
+//! all committed records. The timeouts and the lease only decide how soon there is a leader and how
 //! long it stays. Safety does not depend on any clock.
 
 use std::fmt::Display;
@@ -127,7 +127,7 @@ impl<P> Raft<P> {
             return Err(VoteDenial::LiveLeader);
         }
 
-        // A larger epoch ends the current one, also if its candidate gets no vote (Raft, 5.1).
+        // A larger epoch ends the current epoch, also if its candidate gets no vote (Raft, 5.1).
         // That includes pre-votes: they carry the sender's current epoch, which has already begun.
         if self.is_newer_epoch(vote.epoch) {
             let name = vote_name(vote.pre_vote);
@@ -147,7 +147,7 @@ impl<P> Raft<P> {
             return Err(VoteDenial::OwnId);
         }
 
-        // A pre-vote promises nothing, so several candidates can get one, and none is saved.
+        // A pre-vote promises nothing, so it can be granted to several candidates and is not saved.
         if vote.pre_vote {
             return self.check_candidate_log(vote.last);
         }
@@ -175,8 +175,8 @@ impl<P> Raft<P> {
             return Err(VoteDenial::ImpossibleNumbers(vote.last));
         }
 
-        // Only the vote of the current epoch is remembered, so a vote in an earlier one could be a
-        // second vote (Raft, 5.1).
+        // Only the vote of the current epoch is remembered, so a vote in an earlier epoch could be
+        // a second vote (Raft, 5.1).
         if vote.epoch < self.election.epoch {
             return Err(VoteDenial::StaleEpoch);
         }
@@ -185,7 +185,7 @@ impl<P> Raft<P> {
             return Err(VoteDenial::NegativeId);
         }
 
-        // A node with a new disk has lost the votes and the records of its old one. It has another
+        // A node with a new disk has lost the votes and the records of its old disk. It has another
         // directory id, and must not vote in the name of the old replica (KIP-853). Static voters
         // have no directory ids, so nothing protects a static quorum from an emptied disk.
         if let Some(voter) = vote.voter
@@ -350,13 +350,15 @@ impl<P> Raft<P> {
         };
 
         // The leader itself has responded, so its process is not gone, and denials count again. If
-        // it has resigned and the pre-vote fails, the next campaign waits for the fetch timeout.
+        // the leader has resigned and the pre-vote fails, the next campaign waits for the fetch
+        // timeout.
         if response.leadership.leader == Some(voter) {
             self.gone_leader_epoch = None;
         }
 
-        // The voter may still follow the leader that is known here to be gone. It will notice soon.
-        // Counting its denial could lose the campaign, so the request is retried instead.
+        // The voter may still follow the leader that is known here to be gone. The voter will soon
+        // notice the loss too. Counting its denial could lose the campaign, so the request is
+        // retried instead.
         let still_follows = !response.granted && response.leadership.leader.is_some();
         if kind == RequestKind::PreVote && still_follows && self.is_leader_gone() {
             explain!(self, "{peer} has denied the pre-vote; asking again, as the leader is gone");
@@ -420,7 +422,7 @@ impl<P> Raft<P> {
     }
 
     /// Returns to the previous leader, which the other voters may still follow, or to the search
-    /// for one.
+    /// for a leader.
     fn abandon_pre_vote(&mut self, reason: impl Display) {
         let epoch = self.election.epoch;
         let endpoints = self.leader_endpoints();
@@ -460,9 +462,9 @@ impl<P> Raft<P> {
                 self.become_prospective("the election timeout has passed");
             }
             Role::Prospective => self.abandon_pre_vote("the election timeout has passed"),
-            // It never leads its epoch again, and no other node can, so it moves on to the next.
-            // That raises the epoch without a pre-vote, but only once for each leadership
-            // (KIP-996).
+            // A resigned leader never leads its epoch again, and no other node can, so it moves on
+            // to the next. That raises the epoch without a pre-vote, but only once for each
+            // leadership (KIP-996).
             Role::Resigned => {
                 let next = self.election.epoch.next();
                 self.become_unattached(next, None, "no successor within the election timeout");
@@ -482,7 +484,8 @@ impl<P> Raft<P> {
         match &self.role {
             RoleState::Leader(_) => self.resignation_timeout(),
             _ if self.is_suspended() => None,
-            // During a shutdown it sends EndQuorumEpoch until there is a new epoch or it stops.
+            // During a shutdown the node sends EndQuorumEpoch until there is a new epoch or it
+            // stops.
             RoleState::Resigned(_) if self.shutdown_deadline.is_some() => None,
             _ => Some(self.timer.deadline() + self.time_for_slow_disks()),
         }

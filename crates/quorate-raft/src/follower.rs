@@ -2,8 +2,8 @@
 //! snapshot to load. Once the logs match, a voter can pipeline its fetches (`fetch_window.rs`).
 //!
 //! The leader decides how the logs relate (`log.rs`), and the follower obeys, because the leader
-//! has all committed records (Raft, 5.3 and 5.4). It only checks what would break its own log:
-//! batches must continue it, and committed records stay.
+//! has all committed records (Raft, 5.3 and 5.4). The follower only checks what would break its own
+//! log: batches must continue it, and committed records stay.
 
 use quorate_types::{Epoch, KRaftVersion, MonoTime, Offset, OffsetAndEpoch, ReplicaKey, Voter};
 
@@ -48,8 +48,9 @@ impl<P> Raft<P> {
         peers
     }
 
-    /// Sends one request to the leader at a time: a due voter update, the next chunk of a snapshot,
-    /// or a fetch. While the leader is in backoff, another peer is asked for the current leader.
+    /// Fills the window if it is open. Otherwise sends one request to the leader at a time: a due
+    /// voter update, the next chunk of a snapshot, or a fetch. While the leader is in backoff,
+    /// another peer is asked for the current leader.
     pub(crate) fn fetch_from_leader(&mut self) {
         let Some(leader) = self.election.leader else {
             return;
@@ -86,11 +87,11 @@ impl<P> Raft<P> {
             return false;
         }
 
-        // A fetch acknowledges all records before its offset. If a crash could still take them, the
-        // leader would commit records that no majority has (Ongaro's thesis, 3.8). This also holds
-        // for a controller that is an observer: the leader may have made it a voter already. And
-        // the leader counts every replica in the voter set, even one that is configured as a
-        // broker.
+        // A fetch acknowledges all records before its offset. If a crash could still lose those
+        // records, the leader would commit records that no majority has (Ongaro's thesis, 3.8).
+        // This also holds for a controller that is an observer: the leader may have made it a voter
+        // already. And the leader counts every replica in the voter set, even a replica that is
+        // configured as a broker.
         if self.config.is_controller || self.voters().contains(self.config.local) {
             return self.log.is_durable();
         }
@@ -112,8 +113,8 @@ impl<P> Raft<P> {
         );
         debug_assert!(self.installing.is_none(), "a fetch describes a log that is being replaced");
 
-        // The high watermark that the leader has sent, even if this disk is behind. Otherwise the
-        // leader would send it again at once.
+        // Report the high watermark that the leader has sent, even if this disk is behind.
+        // Otherwise the leader would send that high watermark again at once.
         let leader_hw = match &self.role {
             RoleState::Follower(follower) => follower.leader_hw,
             _ => None,
@@ -224,8 +225,9 @@ impl<P> Raft<P> {
         let has_next_offsets = batch.base == self.log.end() && batch.has_valid_bounds();
 
         // Votes and fetches describe a log by its last epoch, so epochs must not decrease. A batch
-        // of a later epoch than the current one is not from the log that this leader has compared:
-        // the driver reads the bytes after the comparison, possibly after a change of leader.
+        // of a later epoch than the current epoch is not from the log that this leader has
+        // compared: the driver reads the bytes after the comparison, possibly after a change of
+        // leader.
         let has_possible_epoch =
             self.log.last_epoch() <= batch.epoch && batch.epoch <= self.election.epoch;
 
@@ -254,7 +256,8 @@ impl<P> Raft<P> {
         self.on_leader_contact();
         self.has_fetched_since_join_request = true;
 
-        // It may have responded as a bootstrap server. A further search would let the lease expire.
+        // The leader may have responded as a bootstrap server. A further search would let the lease
+        // expire.
         if let Some(leader) = self.election.leader {
             self.requests.end_backoff(Peer::Node(leader));
         }
@@ -280,9 +283,10 @@ impl<P> Raft<P> {
         let own = self.log.end_offset_and_epoch();
         let to = self.log.truncation_point(theirs);
 
-        // Every leader has all committed records (Leader Completeness; Raft, 5.4.3). One that lacks
-        // them is forged, or was elected by voters that have lost their disks. The state machine
-        // may have applied these records and cannot undo them, and this log may be their last copy.
+        // Every leader has all committed records (Leader Completeness; Raft, 5.4.3). A leader that
+        // lacks them is forged, or was elected by voters that have lost their disks. The state
+        // machine may have applied these records and cannot undo them, and this log may be their
+        // last copy.
         let committed = self.high_watermark.unwrap_or_default().max(self.log.start());
         if to < committed {
             explain!(self, "not truncating to {to}: the records before {committed} are committed");
@@ -334,8 +338,8 @@ impl<P> Raft<P> {
             return false;
         };
 
-        // The request takes the place of a fetch. One in each fetch timeout leaves time to fetch
-        // the voter set that it leads to.
+        // The request takes the place of a fetch. Sending at most one request in each fetch timeout
+        // leaves time to fetch the resulting voter set.
         if self.now < follower.update_voter_at {
             let at = follower.update_voter_at;
             if self.needs_update_voter() {
@@ -392,7 +396,8 @@ impl<P> Raft<P> {
         };
         explain!(self, "requesting to become a voter, because {reason}");
 
-        // The commit may need a fetch of this node, which sends none before it has the response.
+        // The commit may need a fetch of this node, which does not fetch before it has the
+        // response.
         let add = AddVoterRequest {
             voter: local,
             endpoints: self.config.endpoints.clone(),
@@ -453,7 +458,8 @@ impl<P> Raft<P> {
             return self.own_voter_if_changed().is_some();
         }
 
-        // The leader of a static quorum keeps the reports in memory, so each new leader needs one.
+        // The leader of a static quorum keeps the reports in memory, so each new leader needs a new
+        // report.
         !follower.is_voter_updated
     }
 

@@ -1,11 +1,11 @@
 //! The commit rule: when the high watermark moves.
 //!
 //! All records before the high watermark are committed: every later leader has them. The leader
-//! moves it to the largest offset for which all of this holds:
+//! moves the high watermark to the largest offset for which all of this holds:
 //!
-//! 1. A majority of the voter set in force has the records before it on disk. Every later leader
-//!    needs the vote of one of these voters, and gets it only with a log that is as up to date
-//!    (Raft, 5.3 and 5.4.1).
+//! 1. A majority of the voter set in force has the records before that offset on disk. Every later
+//!    leader needs the vote of one of these voters, and receives that vote only with a log that is
+//!    as up to date (Raft, 5.3 and 5.4.1).
 //! 2. One of these records belongs to the leader's epoch. Otherwise a log can be as up to date
 //!    without having them (Raft, 5.4.2).
 //! 3. The records are on the leader's own disk. Raft does not need this, but snapshots do.
@@ -37,7 +37,7 @@ impl<P> Raft<P> {
 
     fn advance_leader_high_watermark(&mut self) {
         // A voter set counts as soon as it is in the log, also for its own commit (Ongaro's thesis,
-        // 4.1). A majority of the new set shares a voter with every majority of the old one. After
+        // 4.1). A majority of the new set shares a voter with every majority of the old set. After
         // the commit, that voter denies its vote to a log without the new set.
         let voters = self.voter_set_history.voters();
 
@@ -76,8 +76,8 @@ impl<P> Raft<P> {
         reached_by_majority(ends.collect())?
     }
 
-    /// Reports a high watermark if it is larger than the last one. A new leader can know a smaller
-    /// one than this node does.
+    /// Reports a high watermark if it has increased. A new leader's high watermark can be lower
+    /// than this node's.
     pub(crate) fn raise_high_watermark(&mut self, to: Offset) {
         if to <= self.high_watermark.unwrap_or(Offset::ZERO) {
             return;

@@ -1,29 +1,30 @@
-//! Two running processes that claim one identity. The one in the voter set stays, and the other
-//! waits.
+//! Detects two running processes that claim the same identity. The process in the voter set stays,
+//! and the other process waits.
 //!
 //! The voter set may have the id of this controller with another directory or another address. Then
-//! this process either replaces one that is gone, or was started by mistake beside one that runs:
+//! this process either replaces a process that is gone, or was started by mistake beside a running
+//! process:
 //!
 //! | The entry has | If its process is gone | If its process runs |
 //! |---|---|---|
 //! | another directory | This is a new disk. Auto-join removes the entry. | Each would remove the other's entry, again and again. |
 //! | another address | The voter has moved or is misconfigured; see `new_addresses.rs`. | This is a copy. One voter would vote twice in an epoch, and acknowledge records that only one of its disks has. |
 //!
-//! The leader cannot tell these apart, because a fetch has no address, and an operator may remove a
-//! voter that runs. So this node probes the address in the entry until the entry is its own. The
-//! probe is a pre-vote (KIP-996), for which its receiver casts no vote. It names the id and the
-//! directory of the entry, and any other replica responds with `INVALID_VOTER_KEY` (KIP-853).
-//! Kafka's controllers do that too, and the leader takes no part.
+//! The leader cannot tell these cases apart, because a fetch has no address, and an operator may
+//! remove a voter that runs. So this node probes the address in the entry until the entry is its
+//! own. The probe is a pre-vote (KIP-996), for which its receiver casts no vote. The probe names
+//! the id and the directory of the entry, and any other replica responds with `INVALID_VOTER_KEY`
+//! (KIP-853). Kafka's controllers do that too, and the leader takes no part.
 //!
 //! A process with another directory may also advertise the address of the voter. The leader checks
-//! only that something responds there, so it would add that process, and the one at the address
-//! would remove it, again and again. So a node that wants to join also probes its own address for
-//! its own directory. It does not join while another replica responds there. Silence is no
-//! obstacle, because a translated address may not be reachable from behind.
+//! only that something responds there, so it would add that process, and the process at the address
+//! would request its removal, again and again. So a node that wants to join also probes its own
+//! address for its own directory. The node does not join while another replica responds there.
+//! Silence is no obstacle, because a translated address may not be reachable from behind.
 //!
-//! A process that is frozen or cannot be reached from here counts as gone. If it returns and finds
-//! its entry replaced, it is the one that waits. A copy that advertises the address of its original
-//! is not noticed, nor is a second process in a static quorum.
+//! A process that is frozen or cannot be reached from here counts as gone. If that process returns
+//! and finds its entry replaced, it waits in turn. A copy that advertises the address of its
+//! original is not noticed, nor is a second process in a static quorum.
 
 use std::fmt;
 use std::time::Duration;
@@ -49,7 +50,7 @@ const RESTART_FETCH_TIMEOUTS: u32 = 5;
 pub enum IdentityConflict {
     /// A voter with the same id and another directory runs. This node stays an observer.
     SameId {
-        /// The id of both.
+        /// The node id of both processes.
         id: NodeId,
         /// The directory of the voter.
         directory: DirectoryId,
@@ -59,16 +60,16 @@ pub enum IdentityConflict {
     /// A voter with the same id and directory runs at another address. This node does not fetch,
     /// vote or campaign.
     SameDirectory {
-        /// The id of both.
+        /// The node id of both processes.
         id: NodeId,
-        /// The directory id of both.
+        /// The directory id of both processes.
         directory: DirectoryId,
         /// The endpoints of the voter.
         endpoints: Vec<Endpoint>,
     },
     /// The leader has the same id, and so rejects the fetches of this node.
     SameIdAsLeader {
-        /// The id of both.
+        /// The node id of both processes.
         id: NodeId,
         /// The endpoints of the leader.
         endpoints: Vec<Endpoint>,
@@ -135,7 +136,8 @@ pub(crate) struct IdentityState {
 struct ForeignEntry {
     voter: Voter,
     directory: DirectoryId,
-    /// The revision of the voter set history when the entry appeared. It identifies its probes.
+    /// The revision of the voter set history when the entry appeared. The revision identifies the
+    /// probes for this entry.
     revision: u64,
     /// A random number in the probes for the directory of this node. The address in the entry may
     /// still lead to this node, which must tell its own probes from those of a copy.
@@ -147,8 +149,8 @@ struct ForeignEntry {
 #[derive(Debug, Clone)]
 struct Probe {
     process: ProcessStatus,
-    /// When another process last responded. An entry inherits this from an earlier one of its
-    /// replica.
+    /// When another process last responded. An entry inherits this time from an earlier entry of
+    /// the same replica.
     last_seen: Option<MonoTime>,
     next_at: MonoTime,
 }
@@ -234,8 +236,9 @@ impl<P> Raft<P> {
     }
 
     /// Whether the original of this directory has run since the copy was made. The copy may lack
-    /// records that the voter has acknowledged, and elections rely on it having them (Raft, section
-    /// 5.4.1). So it does not campaign before it has fetched the voter set with its own address.
+    /// records that the voter has acknowledged, and elections rely on a voter keeping those records
+    /// (Raft, section 5.4.1). So the copy does not campaign before it has fetched the voter set
+    /// with its own address.
     pub(crate) fn is_outdated_copy(&self) -> bool {
         self.entry_of_same_directory().is_some_and(|entry| entry.probe.last_seen.is_some())
     }
@@ -374,13 +377,15 @@ impl<P> Raft<P> {
         let now = self.now;
         let fetch_timeout = self.config.fetch_timeout;
         let entry = self.identity.foreign_entry.as_mut();
-        let Some(ForeignEntry { probe, .. }) = entry.filter(|it| it.revision == revision) else {
+        let Some(ForeignEntry { probe, .. }) = entry.filter(|foreign| foreign.revision == revision)
+        else {
             return;
         };
 
         let was_gone = probe.process == ProcessStatus::Gone;
         match result {
-            // The receiver checks the epoch before the directory, so this does not say who it is.
+            // The receiver checks the epoch before the directory, so this error does not identify
+            // the receiver.
             Ok(PeerResponse::Vote(response)) if response.error == ErrorCode::FencedLeaderEpoch => {
                 probe.next_at = now + self.config.retry_backoff;
                 let peer = Peer::Node(self.config.local.id);
@@ -408,7 +413,7 @@ impl<P> Raft<P> {
             _ => None,
         };
 
-        // This does not say who the receiver is. The next fetch brings the newer epoch.
+        // This error does not identify the receiver. The next fetch brings the newer epoch.
         if error == Some(ErrorCode::FencedLeaderEpoch) {
             probe.next_at = self.now + self.config.fetch_timeout / 2;
             return;
@@ -418,8 +423,9 @@ impl<P> Raft<P> {
         self.identity.is_reachable = error == Some(ErrorCode::None);
     }
 
-    /// Notices a leader with the id of this node. An empty node cannot fetch the voter set from it,
-    /// so this is its only evidence. Kafka's leaders reject such a fetch with the same error.
+    /// Notices a leader with the id of this node. An empty node cannot fetch the voter set from
+    /// such a leader, so the rejected fetch is its only evidence. Kafka's leaders reject such a
+    /// fetch with the same error.
     pub(crate) fn detect_leader_with_same_id(&mut self, response: &PeerResponse<P>) {
         if let PeerResponse::Fetch(fetch) = response
             && fetch.error == ErrorCode::UnknownServerError

@@ -1,8 +1,8 @@
 //! A quorum in memory, for the tests and examples of state machines on Raft.
 //!
-//! It is also an example of a driver. Disks are fast and reliable, time jumps to the next deadline,
-//! and nodes can crash and restart. Messages arrive at once and in order, unless a test changes a
-//! link.
+//! This module is also an example of a driver. Disks are fast and reliable, time jumps to the next
+//! deadline, and nodes can crash and restart. Messages arrive at once and in order, unless a test
+//! changes a link.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -87,7 +87,7 @@ impl<R: Clone> InMemoryCluster<R> {
     /// [`step`](Self::step) repeatedly to let the voters elect a leader.
     ///
     /// # Errors
-    /// Those of [`Raft::new`], which do not occur with empty disks.
+    /// The errors of [`Raft::new`], which do not occur with empty disks.
     pub fn new(
         ids: impl IntoIterator<Item = i32>,
         seed: u64,
@@ -222,7 +222,7 @@ impl<R: Clone> InMemoryCluster<R> {
     /// Restarts a crashed node from its disk. Does nothing if the node is running.
     ///
     /// # Errors
-    /// Those of [`Raft::new`], which do not occur because these disks never lose data.
+    /// The errors of [`Raft::new`], which do not occur because these disks never lose data.
     pub fn restart(&mut self, id: NodeId) -> Result<(), PersistentStateError> {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.raft.is_none()) else {
             return Ok(());

@@ -135,8 +135,8 @@ pub enum RaftInput<P> {
         /// The peer.
         node: NodeId,
     },
-    /// All disk operations up to this one are executed and synced. A report for an operation that
-    /// the driver has not received is a [`FatalError`].
+    /// All disk operations up to `upto` are executed and synced. A report for an operation that the
+    /// driver has not received is a [`FatalError`].
     Durable {
         /// The last operation.
         upto: DiskSeq,
@@ -207,7 +207,7 @@ pub enum RaftOutput<P> {
     SendResponse {
         /// The request.
         to: RequestId,
-        /// The answer.
+        /// The response.
         body: rpc::Response,
     },
     /// Send a request now, and report its outcome with [`RaftInput::Response`]. Raft has
@@ -228,7 +228,7 @@ pub enum RaftOutput<P> {
     HighWatermark(Offset),
     /// This node still led after these reads had begun.
     ReadConfirmed {
-        /// All reads up to this one are confirmed.
+        /// All reads up to this id are confirmed.
         upto: ReadId,
         /// A state with all records before this offset contains every change that was acknowledged
         /// before the reads.
@@ -328,8 +328,8 @@ pub enum Destination {
     Node {
         /// Its id.
         id: NodeId,
-        /// Its known endpoints. The driver selects the one with the name of its own listener, or
-        /// the first.
+        /// Its known endpoints. The driver selects the endpoint with the name of its own listener,
+        /// or else the first endpoint.
         endpoints: Vec<Endpoint>,
     },
     /// The bootstrap server with that index.

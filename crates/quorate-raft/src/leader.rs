@@ -1,9 +1,10 @@
 //! The leader: it appends records and serves fetches.
 //!
-//! A fetch carries the end of the fetcher's log and the epoch of its last record. If the leader's
-//! log has the same record there, the fetch acknowledges everything before it, and the response has
-//! the next records. Otherwise the response tells the fetcher to truncate its log or to load a
-//! snapshot (KIP-595). The leader never truncates its own log (Leader Append-Only; Raft, figure 3).
+//! A fetch carries the end of the fetcher's log (in a window, the durable end) and the epoch of its
+//! last record. If the leader's log has the same record there, the fetch acknowledges everything
+//! before it, and the response has the next records. Otherwise the response tells the fetcher to
+//! truncate its log or to load a snapshot (KIP-595). The leader never truncates its own log (Leader
+//! Append-Only; Raft, figure 3).
 
 use std::ops::Range;
 use std::time::Duration;
@@ -64,9 +65,9 @@ impl<P> Raft<P> {
         self.append_to_disk(batches);
 
         // The followers get the records while this disk still syncs them. That is safe, because the
-        // leader counts only its durable records for a commit (Ongaro's thesis, 10.2.1). If it
-        // crashes and loses them, it never resumes this epoch, so no other records take their
-        // place.
+        // leader counts only its durable records for a commit (Ongaro's thesis, 10.2.1). If the
+        // leader crashes and loses them, it never resumes this epoch, so no other records take
+        // their place.
         self.complete_fetches_with_records();
         self.run_due_actions();
         Ok(())
@@ -146,8 +147,8 @@ impl<P> Raft<P> {
     fn fetch_expiry(&self, fetch: &FetchRequest, is_paced: bool) -> MonoTime {
         let requested = Duration::from_millis(u64::try_from(fetch.max_wait_ms).unwrap_or(0));
 
-        // Paced fetches are served by their expiry, so all others would overtake one that waits
-        // longer.
+        // Paced fetches are served in the order of their expiry, so a fetch with a longer wait
+        // would be overtaken by all other fetches.
         self.now + if is_paced { requested.min(self.config.fetch_max_wait) } else { requested }
     }
 
@@ -262,7 +263,7 @@ impl<P> Raft<P> {
         }
     }
 
-    /// The endpoints of a voter: the reported ones if there are any.
+    /// The endpoints of a voter. Endpoints that the voter has reported take precedence.
     pub(crate) fn known_endpoints(&self, leader_state: &LeaderState, id: NodeId) -> Vec<Endpoint> {
         match leader_state.reported_voters.get(&id) {
             Some(reported) => reported.endpoints.clone(),
@@ -312,8 +313,8 @@ impl<P> Raft<P> {
         self.send_fetch_responses(completed);
     }
 
-    /// Responds to the pending fetches, because the high watermark has moved. Paced ones follow in
-    /// their turn.
+    /// Responds to the pending fetches, because the high watermark has moved. Paced fetches follow
+    /// in their turn.
     pub(crate) fn announce_commit(&mut self) {
         self.serve_windows();
 
@@ -372,7 +373,8 @@ impl<P> Raft<P> {
         }
     }
 
-    /// The state machine resigns. A late request for an earlier epoch must not end the current one.
+    /// The state machine resigns. A late request for an earlier epoch must not end the current
+    /// epoch.
     pub(crate) fn on_resign(&mut self, epoch: Epoch) {
         if matches!(self.role, RoleState::Leader(_)) && epoch == self.election.epoch {
             self.become_resigned("the state machine has resigned");

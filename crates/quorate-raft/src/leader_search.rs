@@ -1,8 +1,8 @@
 //! The search of a broker or another observer for the successor of a silent leader.
 //!
-//! No leader announces itself to an observer. One that waits for its fetch to time out, and then
-//! tries one peer at a time, loses a request timeout for each silent peer that it picks. A broker
-//! can lose its session meanwhile.
+//! No leader announces itself to an observer. An observer that waits for its fetch to time out, and
+//! then tries one peer at a time, loses a request timeout for each silent peer that it picks. A
+//! broker can lose its session meanwhile.
 //!
 //! So once the leader's response is overdue, the observer asks all other peers at once, and again
 //! at an interval. The fetch stays pending, so a leader that is only slow loses nothing.
@@ -30,8 +30,8 @@ pub(crate) struct LeaderSearch {
 }
 
 impl LeaderSearch {
-    /// The timer after a contact at `now`. A controller has none: it campaigns, or a leader
-    /// announces itself to it.
+    /// The timer after a contact at `now`. A controller has no such timer: it campaigns, or a
+    /// leader announces itself to it.
     pub(crate) fn new(config: &Config, now: MonoTime) -> Option<LeaderSearch> {
         let interval = config.leader_search_interval.filter(|_| !config.is_controller)?;
         let interval = interval.max(config.retry_backoff).max(Duration::from_millis(1));

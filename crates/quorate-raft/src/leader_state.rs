@@ -1,8 +1,8 @@
 //! The leader's view of its replicas: how far their logs reach, and whether a majority of the
 //! voters still fetches.
 //!
-//! It starts empty in each epoch, because another leader may have truncated what a replica has
-//! acknowledged in an earlier one (Raft, figure 2).
+//! This state starts empty in each epoch, because another leader may have truncated what a replica
+//! has acknowledged in an earlier epoch (Raft, figure 2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(crate) struct ReplicaProgress {
     pub(crate) last_fetch: Option<MonoTime>,
     /// When the replica last had all records of the leader.
     pub(crate) last_caught_up: Option<MonoTime>,
-    /// The end of the leader's log at its last fetch.
+    /// The end of the leader's log at the replica's last fetch.
     leader_end: Option<Offset>,
 }
 
@@ -147,7 +147,7 @@ impl LeaderState {
         self.begin_quorum_epoch_due.insert(voter, until);
     }
 
-    /// The progress of a replica. The key must be the one in the voter set.
+    /// The progress of a replica. For a voter, pass its key in the voter set.
     pub(crate) fn progress_of(&self, replica: ReplicaKey) -> ReplicaProgress {
         self.progress.get(&replica).copied().unwrap_or_default()
     }

@@ -1,11 +1,12 @@
-//! The transfer of the leadership to another voter (Ongaro's thesis, 3.10). Kafka has none.
+//! The transfer of the leadership to another voter (Ongaro's thesis, 3.10). Kafka has no such
+//! operation.
 //!
 //! 1. The leader waits for a new fetch of the target that acknowledges the log as it was at the
 //!    request. Appends continue, so a target that is dead or lags disturbs nobody.
-//! 2. It accepts no more appends, and waits until the target has the whole log and that log is
-//!    committed. So no voter denies its vote to the target, and the outcome of no append is left
-//!    unknown.
-//! 3. It resigns with the target as its only successor, and responds.
+//! 2. The leader accepts no more appends, and waits until the target has the whole log and that log
+//!    is committed. So no voter denies its vote to the target, and the outcome of every append is
+//!    known.
+//! 3. The leader resigns with the target as its only successor, and responds.
 //!
 //! If step 1 or 2 takes longer than the election timeout, the request is refused and the leader
 //! continues. After step 3 there is an ordinary election. The target campaigns first, but any voter
@@ -29,7 +30,7 @@ pub(crate) struct LeaderTransfer {
 
 #[derive(Debug, Clone, Copy)]
 enum TransferStage {
-    /// Step 1. Without a target, the first voter that acknowledges `end` becomes it.
+    /// Step 1. Without a target, the first voter that acknowledges `end` becomes the target.
     Probing { target: Option<NodeId>, end: Offset },
     /// Step 2.
     Draining { target: ReplicaKey },
@@ -80,8 +81,8 @@ impl<P> Raft<P> {
         Ok(())
     }
 
-    /// Ends step 1 if the fetch is the awaited one. The log of the voter is a prefix of this log,
-    /// and ends at `fetched`.
+    /// Ends step 1 if this fetch shows that the target has caught up. The log of the voter is a
+    /// prefix of this log, and ends at `fetched`.
     pub(crate) fn confirm_transfer_target(&mut self, voter: ReplicaKey, fetched: Offset) {
         if let RoleState::Leader(leader_state) = &mut self.role
             && let Some(transfer) = &mut leader_state.transfer
@@ -97,7 +98,8 @@ impl<P> Raft<P> {
 
     /// Whether a transfer has paused the appends.
     pub(crate) fn is_draining(&self) -> bool {
-        self.leader_transfer().is_some_and(|it| matches!(it.stage, TransferStage::Draining { .. }))
+        self.leader_transfer()
+            .is_some_and(|transfer| matches!(transfer.stage, TransferStage::Draining { .. }))
     }
 
     /// Resigns at the end of step 2, and handles the timeouts.

@@ -109,9 +109,9 @@
 //! - A response that arrives slowly ([`RaftInput::Receiving`]) postpones elections for a limited
 //!   time.
 //! - A slow disk ([`RaftInput::SlowDisk`]) and repeatedly failed campaigns lengthen the timeouts.
-//! - Of two voters that send pre-votes at the same time, the one with the larger id gives way.
-//! - The voters learn of a commit a moment later, so that the next records can travel with that
-//!   news.
+//! - Of two voters that send pre-votes at the same time, the voter with the larger id gives way.
+//! - A voter can keep a [window](Config::fetch_window) of fetches pending, so that a commit under
+//!   load takes about one round trip.
 //! - If a fetch response contains a damaged batch, the valid batches before that batch are still
 //!   used.
 //! - Contradictory messages are ignored, whereas Kafka exits. A missing `quorum-state` file is an

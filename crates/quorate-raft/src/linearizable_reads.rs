@@ -10,8 +10,8 @@
 //! 4. [`RaftOutput::ReadConfirmed`](crate::RaftOutput::ReadConfirmed) returns the high watermark.
 //!    The state machine answers the read when it has applied all records before that offset.
 //!
-//! Fetches cannot confirm a read, because they may have been sent before it began. The leader's
-//! lease does not either, because it depends on clocks.
+//! Fetches cannot confirm a read, because they may have been sent before the read began. The
+//! leader's lease does not either, because it depends on clocks.
 
 use std::collections::BTreeMap;
 

@@ -19,7 +19,8 @@ use quorate_types::{Epoch, Offset, OffsetAndEpoch};
 use crate::rpc::FetchResult;
 use crate::{DiskSeq, LogSummary, RaftBatch};
 
-/// The bounds of so many batches are kept, so that the memory does not grow with the log.
+/// The number of recent batches whose bounds are kept. The limit keeps the memory from growing with
+/// the log.
 const MAX_RECENT_BATCHES: usize = 1024;
 
 /// The effect of a pending disk operation on the durable end.
@@ -273,7 +274,8 @@ impl Log {
         epoch: Epoch,
     ) -> FetchResult<Range<Offset>> {
         // The fetcher needs a snapshot if the logs may part before the records that are left to
-        // compare (KIP-630). An empty one gets it too, as in Kafka, instead of the whole history.
+        // compare (KIP-630). An empty fetcher receives the snapshot too, as in Kafka, instead of
+        // the whole history.
         if let (Some(latest), Some(earliest)) = (self.latest_snapshot(), self.earliest_snapshot()) {
             let ends_before_start = offset < self.start;
             let differs_at_start = offset == self.start && epoch != earliest.epoch;
@@ -335,8 +337,8 @@ impl Log {
             return theirs.offset.min(own.offset);
         }
 
-        // This log lacks that epoch, and the leader lacks the later epochs of this log. So these
-        // go. The next fetch compares the earlier ones (KIP-279).
+        // This log lacks that epoch, and the leader lacks the later epochs of this log. So those
+        // later epochs are truncated. The next fetch compares the earlier epochs (KIP-279).
         own.offset
     }
 

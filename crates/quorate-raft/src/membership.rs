@@ -1,19 +1,20 @@
 //! Voter changes (KIP-853). Each appends a voter set, which is in force as soon as it is appended.
 //!
 //! Safety rests on one fact: if two voter sets differ in one voter, each majority of the first
-//! shares a voter with each majority of the second (Ongaro's thesis, 4.1). So they cannot elect two
-//! leaders or commit two logs. [`Raft::check_voter_change`] allows a change only after the previous
-//! one is committed. So a node that is two changes behind lacks a committed record, and cannot win.
-//! It also waits until a record of the leader's epoch is committed, so that no uncommitted change
-//! of an earlier leader can return.
+//! shares a voter with each majority of the second (Ongaro's thesis, 4.1). So the two sets cannot
+//! elect two leaders or commit two logs. [`Raft::check_voter_change`] allows a change only after
+//! the previous change is committed. So a node that is two changes behind lacks a committed record,
+//! and cannot win. A change also waits until a record of the leader's epoch is committed, so that
+//! no uncommitted change of an earlier leader can return.
 //!
 //! A change has these steps:
 //!
 //! 1. The leader checks the request.
-//! 2. Only for an addition: it requests the versions of the new voter, and checks its progress.
-//! 3. It waits until a majority of the new voter set has fetched. Kafka has no such step.
-//! 4. It appends the voter set.
-//! 5. It responds when the set is committed. A leader that is no longer a voter resigns. An
+//! 2. Only for an addition: the leader requests the versions of the new voter, and checks its
+//!    progress.
+//! 3. The leader waits until a majority of the new voter set has fetched. Kafka has no such step.
+//! 4. The leader appends the voter set.
+//! 5. The leader responds when the set is committed. A leader that is no longer a voter resigns. An
 //!    addition without `ack_when_committed` gets its response after step 4, and can still be lost.
 //!
 //! An error before step 4 is a refusal, and nothing has changed. After step 4 the outcome of a
@@ -70,7 +71,7 @@ enum VoterChangeStage {
 #[derive(Debug, Clone)]
 struct ProposedVoters {
     voters: VoterSet,
-    /// Its voters that are known to run.
+    /// The proposed voters that are known to be running.
     confirmed: BTreeSet<NodeId>,
     /// When the change is refused.
     deadline: MonoTime,
@@ -184,7 +185,7 @@ impl<P> Raft<P> {
     /// The conditions for adding, removing or updating a voter. `kind` is `None` for an update.
     ///
     /// The first records of an epoch and the upgrade of `kraft.version` write voter sets without
-    /// them. They keep the ids of the voters, so no majority changes.
+    /// these conditions. Those sets keep the ids of the voters, so no majority changes.
     pub(crate) fn check_voter_change(
         &self,
         kind: Option<VoterChangeKind>,
@@ -199,7 +200,7 @@ impl<P> Raft<P> {
         }
 
         // An earlier leader may have appended a voter set that this log lacks. That set and a new
-        // one could differ in two voters, and each could elect a leader. Once a record of this
+        // set could differ in two voters, and each could elect a leader. Once a record of this
         // epoch is committed, a log with that set cannot win an election (Ongaro, "bug in
         // single-server membership changes", raft-dev, 2015; KIP-853).
         let Some(committed) = leader_state.high_watermark else {
@@ -213,7 +214,7 @@ impl<P> Raft<P> {
             return Err(kind.static_quorum_error());
         }
 
-        // Until the last set is committed, a majority may still use the one before it, which would
+        // Until the last set is committed, a majority may still use the previous set, which would
         // be two changes away from the new set (Ongaro's thesis, 4.1).
         match self.voter_set_history.last_voters_offset() {
             Some(at) if at >= committed => Err(uncommitted_voters_error(at, committed)),
@@ -322,7 +323,7 @@ impl<P> Raft<P> {
             .ok_or_else(|| unsupported_version_error(voter, offered, finalized))?;
 
         // Commits could have to wait for the new voter to copy the whole log (Ongaro's thesis,
-        // 4.2.1). As in Kafka, it is enough that it has caught up once under this leader.
+        // 4.2.1). As in Kafka, it is enough that the voter has caught up once under this leader.
         let has_caught_up = leader_state.progress_of(voter).last_caught_up.is_some();
         if !has_caught_up || !self.has_fetched_within(voter, MAX_FETCH_AGE) {
             return Err(lagging_voter_error(voter));
@@ -356,8 +357,8 @@ impl<P> Raft<P> {
         proposed
     }
 
-    /// Responds to the pending fetches of the proposed voters, so that those that run fetch again
-    /// at once. A pending fetch does not count: it arrived before the request.
+    /// Responds to the pending fetches of the proposed voters, so that the running voters fetch
+    /// again at once. A pending fetch does not count: it arrived before the request.
     fn request_fetches(&mut self, proposed: &ProposedVoters) {
         if !proposed.has_majority() {
             self.complete_fetches_of(&proposed.voters);
@@ -422,7 +423,7 @@ impl<P> Raft<P> {
         let success = VoterChangeResponse::from_error(ErrorCode::None);
         self.respond_to_voter_change(acknowledged, success);
 
-        // A majority of the new set may have records that a majority of the old one lacked.
+        // A majority of the new set may have records that a majority of the old set lacked.
         self.advance_high_watermark();
     }
 
@@ -581,7 +582,7 @@ impl<P> Raft<P> {
         }
 
         // An update never changes who votes: a new disk has lost the votes and records of the old
-        // one (KIP-853).
+        // disk (KIP-853).
         if !self.voters().contains(update.voter) {
             return refuse(ErrorCode::VoterNotFound, "It is not in the voter set");
         }

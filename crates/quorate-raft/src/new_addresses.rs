@@ -6,9 +6,10 @@
 //! 1. The leader stores the address in an UpdateRaftVoter only after that voter has responded
 //!    there. The probe is BeginQuorumEpoch. Unlike Kafka's ApiVersions it names the voter, so
 //!    another replica rejects it, and unlike a pre-vote Kafka 3.9 knows it.
-//! 2. A voter probes its own new address. Until it responds there, it uses its old address in all
-//!    messages. That covers the address of the leader, and Kafka's leaders that do not probe.
-//! 3. Rule 2 does not apply if the new address is silent, and the old one does not lead to the
+//! 2. A voter probes its own new address. Until that probe succeeds, the voter uses its old address
+//!    in all messages. That covers the address of the leader, and Kafka's leaders that do not
+//!    probe.
+//! 3. Rule 2 does not apply if the new address is silent, and the old address does not lead to the
 //!    voter either (`identity.rs`). The voter has then moved, perhaps to a translated address that
 //!    only its peers can reach. As the leader, it stores that address after a majority has fetched.
 //!
@@ -62,8 +63,8 @@ impl fmt::Display for WrongAddress {
     }
 }
 
-/// The advertised addresses that differ from the voter set: that of this node, and on the leader
-/// those of other voters.
+/// The advertised addresses that differ from the voter set: this node's address and, on the leader,
+/// the addresses of other voters.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NewAddresses {
     checks: BTreeMap<NodeId, AddressCheck>,
@@ -121,14 +122,14 @@ impl NewAddresses {
 
 impl<P> Raft<P> {
     /// The endpoints at which other nodes should connect to this node. They are the configured
-    /// endpoints, except while this voter keeps its old address because it has not responded at
-    /// the new one.
+    /// endpoints, except while this voter keeps its old address because it has not responded at the
+    /// new address.
     pub fn advertised_endpoints(&self) -> Vec<Endpoint> {
         self.own_endpoints(self.keeps_old_address())
     }
 
-    /// The voters that do not respond at their advertised addresses. A voter knows this of itself,
-    /// and the leader of the voters that have sent it such an address.
+    /// The voters that do not respond at their advertised addresses. Each voter checks its own
+    /// address. The leader also checks the addresses that other voters have sent to it.
     pub fn wrong_addresses(&self) -> Vec<WrongAddress> {
         self.new_addresses.checks.keys().filter_map(|id| self.wrong_address(*id)).collect()
     }
@@ -291,7 +292,8 @@ impl<P> Raft<P> {
         }
     }
 
-    /// Handles the result of a probe. An epoch in it is ignored, because any node may have sent it.
+    /// Handles the result of a probe. The epoch in the response is ignored, because any node may
+    /// have sent it.
     pub(crate) fn on_new_address_probe_result(
         &mut self,
         id: NodeId,

@@ -30,10 +30,10 @@ use crate::rpc::FetchRequest;
 /// The number of paced fetches that are completed together.
 const GROUP_SIZE: usize = 16;
 
-/// The time from one group to the next, about as long as it takes to send one.
+/// The time from one group to the next, about as long as it takes to send a group.
 const IDLE_INTERVAL: Duration = Duration::from_micros(100);
 
-/// The same while records wait for their commit: 16,000 responses a second.
+/// The time between groups while records wait for their commit: 16,000 responses a second.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Fetches by the end of their maximum wait.

@@ -154,12 +154,12 @@ impl LogSummary {
     /// Summarizes a log that consists of a snapshot of `size` bytes and of `batches`, which may
     /// begin before the end of the snapshot.
     ///
-    /// `voters` and `version` are those in the snapshot. Only a static quorum may have no voters.
-    /// A dynamic quorum begins with an empty snapshot that has the id `0@0` and the initial voters.
+    /// `voters` and `version` come from the snapshot. Only a static quorum may have no voters. A
+    /// dynamic quorum begins with an empty snapshot that has the id `0@0` and the initial voters.
     ///
     /// # Errors
-    /// Those of [`of_batches`](Self::of_batches), also for a snapshot that ends within a batch or
-    /// lacks its voters.
+    /// The errors of [`of_batches`](Self::of_batches). The call also fails if the snapshot ends
+    /// within a batch or lacks its voters.
     pub fn after_snapshot<P>(
         id: OffsetAndEpoch,
         size: u64,
@@ -216,7 +216,8 @@ impl LogSummary {
             return inconsistent(self.end, "the epochs and their offsets do not ascend to the end");
         }
 
-        // The log would look older than it is, and its node would vote for logs that are behind.
+        // Without an epoch, the log would look older than it is, and its node would vote for logs
+        // that are behind.
         if self.start < self.end && self.epoch_at(self.start) < Some(Epoch(0)) {
             return inconsistent(self.start, "the first record has no valid epoch");
         }

@@ -1,8 +1,8 @@
 //! BeginQuorumEpoch and EndQuorumEpoch: a leader announces the beginning and the end of its epoch.
 //!
 //! Followers pull, so a new leader has to tell the voters where to fetch (KIP-595). A leader that
-//! resigns tells them too, so that they need not wait for the fetch timeout. It lists them in the
-//! order in which they should campaign.
+//! resigns tells them too, so that they need not wait for the fetch timeout. The resigning leader
+//! lists the voters in the order in which they should campaign.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use crate::{Raft, RequestId};
 /// The leader's side.
 impl<P> Raft<P> {
     /// Sends BeginQuorumEpoch to the voters that have not fetched for a while, or that a read waits
-    /// for. A silent voter may not know this leader. Or it is in a larger epoch, which the leader
-    /// then learns from the response.
+    /// for. A silent voter may not know this leader. Or the voter is in a larger epoch, which the
+    /// leader then learns from the response.
     pub(crate) fn send_begin_quorum_epoch(&mut self) {
         for id in self.other_voters() {
             let RoleState::Leader(leader_state) = &self.role else {
@@ -134,7 +134,8 @@ impl<P> Raft<P> {
         self.respond(from, Response::BeginQuorumEpoch(QuorumEpochResponse { error, leadership }));
     }
 
-    /// A leader resigns. This node may not have heard of its epoch yet, so it follows it first.
+    /// A leader resigns. This node may not have heard of its epoch yet, so the node first becomes a
+    /// follower of that leader.
     pub(crate) fn on_end_quorum_epoch(&mut self, from: RequestId, end: EndQuorumEpochRequest) {
         let EndQuorumEpochRequest { leader, epoch, successors, endpoints } = end;
         let error = match self.follow_announced_leader("EndQuorumEpoch", leader, epoch, endpoints) {
@@ -150,7 +151,7 @@ impl<P> Raft<P> {
         self.respond(from, Response::EndQuorumEpoch(QuorumEpochResponse { error, leadership }));
     }
 
-    /// Follows the leader that a request names, unless the epoch is known to have another one.
+    /// Follows the leader that a request names, unless the epoch is known to have another leader.
     ///
     /// The lease does not apply to a larger epoch here. A vote request shows only that a node wants
     /// to lead; this request says that a majority has elected it.

@@ -56,7 +56,8 @@ pub struct Raft<P> {
     pub(crate) identity: IdentityState,
     pub(crate) new_addresses: NewAddresses,
     pub(crate) disk_replacement: DiskReplacement,
-    /// Whether a fetch has succeeded since this node last requested a change of its own voter.
+    /// Whether a fetch has succeeded since this node last requested a change of its own entry in
+    /// the voter set.
     pub(crate) has_fetched_since_join_request: bool,
     pub(crate) disk: DiskQueue,
     pub(crate) requests: RequestManager,
@@ -426,8 +427,8 @@ impl<P> Raft<P> {
             }
         }
 
-        // Peers act on the epoch in a request, and a candidate counts its own vote. If a crash took
-        // them back, this node could vote again in that epoch (Ongaro's thesis, 3.8).
+        // Peers act on the epoch in a request, and a candidate counts its own vote. If a crash lost
+        // that epoch or vote, this node could vote again in that epoch (Ongaro's thesis, 3.8).
         if self.disk.is_election_durable() {
             self.send_requests();
         }
@@ -453,7 +454,8 @@ impl<P> Raft<P> {
         }
 
         match self.role {
-            // Also while it stops, so that a successor takes over without a fetch timeout.
+            // A stopping node sends EndQuorumEpoch too, so that a successor takes over without a
+            // fetch timeout.
             RoleState::Resigned(_) => self.send_end_quorum_epoch(),
             _ if is_stopping => {}
             RoleState::Unattached => self.discover_leader(),
@@ -543,7 +545,8 @@ impl<P> Raft<P> {
         }
         self.failed = true;
 
-        // They depend on an epoch or a vote that will never be known to be durable.
+        // The deferred responses depend on an epoch or a vote that will never be known to be
+        // durable.
         self.disk.drop_deferred_responses();
         self.push_output(RaftOutput::Fatal { reason });
     }
@@ -610,7 +613,7 @@ impl<P> Raft<P> {
             self.election.leader.filter(|id| self.has_leader_endpoint(*id, &endpoints));
 
         // A peer can name this node as the leader of an epoch that it does not remember to have
-        // led, for example after its disk was emptied. It does not repeat that claim.
+        // led, for example after its disk was emptied. This node does not repeat that claim.
         let has_led = matches!(self.role, RoleState::Leader(_) | RoleState::Resigned(_));
         if leader == Some(self.config.local.id) && !has_led {
             leader = None;

@@ -34,7 +34,7 @@ impl fmt::Display for Peer {
 pub(crate) enum RequestKind {
     PreVote,
     Vote,
-    /// With the last read that had begun.
+    /// `read` is the last read that had begun when the request was sent.
     BeginQuorumEpoch {
         read: Option<ReadId>,
     },
@@ -54,7 +54,7 @@ pub(crate) enum RequestKind {
     AddVoter,
     RemoveVoter,
     UpdateVoter,
-    /// With the revision of the probed entry of the voter set.
+    /// `revision` identifies the probed entry of the voter set.
     IdentityProbe {
         revision: u64,
     },
@@ -87,7 +87,7 @@ impl RequestKind {
 pub(crate) struct PendingRequest {
     pub(crate) peer: Peer,
     pub(crate) kind: RequestKind,
-    /// Whether the role has not changed since the request, and has not abandoned the request.
+    /// Whether the current role has sent the request, and has not abandoned it.
     pub(crate) is_from_current_role: bool,
     /// `None` if the driver reports timeouts.
     expires_at: Option<MonoTime>,

@@ -2,8 +2,8 @@
 //!
 //! The epoch, leader and error of a response are handled first, in this order:
 //!
-//! 1. A response with an older epoch changes neither epoch nor leader. To a pre-vote it is a
-//!    denial.
+//! 1. A response with an older epoch changes neither epoch nor leader. Such a response to a
+//!    pre-vote counts as a denial.
 //! 2. A larger epoch is adopted (Raft, 5.1).
 //! 3. A new leader is followed, and the response is used if it has no error.
 //! 4. Any other error starts a backoff.
@@ -288,7 +288,7 @@ impl<P> Raft<P> {
     ///
     /// An epoch has one leader, so of two different reports one is forged. While the known leader
     /// responds, no peer can replace it or its address. Otherwise the latest report is used, so
-    /// that a forged one that came first does not hide the real leader.
+    /// that a forged report that came first does not hide the real leader.
     fn update_leader(
         &mut self,
         leader: NodeId,

@@ -41,8 +41,8 @@
 //! | Follower | a larger epoch and its leader become known | Follower |
 //!
 //! Two rows pass through Unattached: a Prospective voter that times out without a leader, and a
-//! Resigned one, which enters the next epoch. Both keep their expired deadline, so they campaign at
-//! once. A leader also resigns when its removal from the voter set is committed, and when it
+//! Resigned voter, which enters the next epoch. Both keep their expired deadline, so they campaign
+//! at once. A leader also resigns when its removal from the voter set is committed, and when it
 //! transfers the leadership. A Prospective voter also ends its campaign to break a tie.
 
 use std::collections::BTreeSet;
@@ -203,8 +203,8 @@ impl<P> Raft<P> {
     fn restore_role(&mut self, log_epoch: Epoch) -> (RoleState, &'static str) {
         let local = self.config.local;
 
-        // A record proves that its epoch has begun. The saved leader and vote are of an earlier
-        // one.
+        // A record proves that its epoch has begun. The saved leader and vote belong to an earlier
+        // epoch.
         if self.election.epoch < log_epoch {
             self.election =
                 ElectionState { epoch: log_epoch, leader: None, voted: None, ..self.election };
@@ -213,8 +213,8 @@ impl<P> Raft<P> {
 
         match (self.election.leader, self.election.voted) {
             // A leader must not resume its epoch. Followers may have fetched records that it had
-            // not synced. It would append others with the same offsets and epoch, and no fetch
-            // could detect the difference (Log Matching; Raft, 5.3).
+            // not synced. The leader would append other records with the same offsets and epoch,
+            // and no fetch could detect the difference (Log Matching; Raft, 5.3).
             (Some(leader), _) if leader == local.id => {
                 self.election.voted = None;
                 (RoleState::Resigned(ResignedState::default()), "it has led this epoch")
@@ -243,7 +243,7 @@ impl<P> Raft<P> {
     ) {
         // A running election timeout continues. Otherwise a candidate that cannot win could keep
         // this node from campaigning, by starting one epoch after another (Raft, figure 2). After a
-        // lost pre-vote it starts anew, which leaves time to find the leader.
+        // lost pre-vote the timeout restarts, which leaves time to find the leader.
         let timer = match &self.role {
             RoleState::Leader(_) | RoleState::Follower(_) => self.new_timer(Timer::Election),
             RoleState::Prospective(votes) if votes.is_lost(self.voters()) => {
@@ -291,8 +291,8 @@ impl<P> Raft<P> {
     pub(crate) fn become_prospective(&mut self, reason: impl Display) {
         debug_assert!(self.can_campaign(), "a node that must not campaign sends pre-votes");
 
-        // The leader did not respond at the reported endpoint, which may have been forged. The one
-        // in the voter set is used again.
+        // The leader did not respond at the reported endpoint, which may have been forged. The
+        // endpoint in the voter set is used again.
         self.leader_endpoints.clear();
         self.start_campaign(RoleState::Prospective, reason);
     }
@@ -331,8 +331,8 @@ impl<P> Raft<P> {
         assert!(voted.is_some_and(|voted| voted.matches(local)), "the winner voted for {voted:?}");
         assert!(granting.len() >= self.voters().majority(), "{granting:?} are no majority");
 
-        // As in Kafka's file, the state of a leader has no vote. It is saved before the first
-        // record, so a restart finds that this node has led the epoch.
+        // As in Kafka's file, the state of a leader has no vote. The state is saved before the
+        // first record, so a restart finds that this node has led the epoch.
         self.election.leader = Some(local.id);
         self.election.voted = None;
         self.save_election();
@@ -342,7 +342,8 @@ impl<P> Raft<P> {
         self.set_role(role, timer, "a majority has granted the vote");
 
         // Earlier records are committed only together with a record of this epoch. The leader
-        // appends one at once, so that they do not wait for the next write (Raft, 5.4.2 and 8).
+        // appends such a record at once, so that the earlier records do not wait for the next write
+        // (Raft, 5.4.2 and 8).
         let records = self.epoch_start_records(granting);
         self.append_control_records(records);
     }
@@ -466,7 +467,8 @@ impl<P> Raft<P> {
         self.resume_or_drop_paused_snapshot();
         match previous {
             RoleState::Follower(follower) if self.role() == Role::Prospective => {
-                self.paused_snapshot = follower.partial_snapshot.map(|it| (self.election, it));
+                self.paused_snapshot =
+                    follower.partial_snapshot.map(|partial| (self.election, partial));
             }
             RoleState::Follower(follower) => self.drop_partial_snapshot(follower.partial_snapshot),
             RoleState::Leader(leader_state) => {

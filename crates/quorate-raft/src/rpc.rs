@@ -103,9 +103,9 @@ pub struct LeaderAndEpoch {
     pub epoch: Epoch,
     /// The leader of that epoch, if known.
     pub leader: Option<NodeId>,
-    /// The endpoints of the leader; empty if unknown. A response of this node has all of them, and
-    /// the driver selects the one of the listener that received the request. A response of a peer
-    /// has one.
+    /// The endpoints of the leader; empty if unknown. A response of this node lists all endpoints,
+    /// and the driver selects the endpoint of the listener that received the request. A response of
+    /// a peer has a single endpoint.
     pub endpoints: Vec<Endpoint>,
 }
 
@@ -184,9 +184,9 @@ pub struct FetchRequest {
     pub replica: Option<ReplicaKey>,
     /// The epoch in which the receiver should lead.
     pub epoch: Epoch,
-    /// The end of the fetcher's log.
+    /// The end of the fetcher's log or, in a [window](Self::window), of its durable records.
     pub offset: Offset,
-    /// The epoch of the last record before it.
+    /// The epoch of the last record before `offset`.
     pub last_epoch: Epoch,
     /// `MaxWaitMs`: how long the leader may wait for new records.
     pub max_wait_ms: i32,
@@ -242,7 +242,7 @@ pub struct PeerFetchResponse<P> {
     pub leadership: LeaderAndEpoch,
     /// The leader's high watermark.
     pub high_watermark: Option<Offset>,
-    /// The result. Batches after the first invalid one are left out.
+    /// The result. Batches after the first invalid batch are left out.
     pub body: FetchResult<Vec<RaftBatch<P>>>,
     /// Whether a batch was invalid: a wrong CRC, a gap, or undecodable. An incomplete last batch is
     /// valid.
@@ -361,7 +361,7 @@ pub struct TransferLeaderResponse {
     pub error: ErrorCode,
     /// The error message.
     pub message: Option<String>,
-    /// The voter that campaigns first. Another one can still win.
+    /// The voter that campaigns first. Another voter can still win.
     pub successor: Option<NodeId>,
 }
 

@@ -1,15 +1,16 @@
 //! Gives elections and fetches the time that slow disks need.
 //!
-//! A follower syncs before each fetch, and an election needs several syncs in a row. If those take
-//! longer than the timeouts, the followers depose a working leader, and no election ever completes.
+//! A follower syncs records before it acknowledges them, and an election needs several syncs in a
+//! row. If these syncs take longer than the timeouts, the followers depose a working leader, and no
+//! election ever completes.
 //!
 //! - A node whose own disk is slow adds some syncs to its timers. If the other disks are fast,
 //!   their nodes therefore campaign first.
 //! - A node cannot know the disks of the others. After repeated failures, everybody who takes part
 //!   in an election waits longer for its first commit.
 //! - A node that may be unable to serve gets no more time, because brokers stay with that node
-//!   while their sessions expire at its successor. That is a resigned leader, and an established
-//!   leader unless a majority responds (`slow_links.rs`).
+//!   while their sessions expire at its successor. This applies to a resigned leader, and to an
+//!   established leader unless a majority responds (`slow_links.rs`).
 //!
 //! Only timers change.
 

@@ -1,11 +1,11 @@
-//! FetchSnapshot (KIP-630): serving snapshots, and loading one if the leader no longer has the
-//! records.
+//! FetchSnapshot (KIP-630): serving snapshots, and loading a snapshot if the leader no longer has
+//! the records.
 //!
 //! 1. The leader names a snapshot in a fetch response.
 //! 2. The follower fetches its chunks and writes them to a partial file. Its log stays as it is,
 //!    because until the snapshot is complete, the log is its only copy of what it has acknowledged.
 //! 3. The complete snapshot replaces the log on disk.
-//! 4. The state in memory is reset to it.
+//! 4. The state in memory is reset to the snapshot.
 //!
 //! A change of leader before step 3 deletes the partial file: the snapshots of two leaders can
 //! differ in their bytes. Between steps 3 and 4 the node neither fetches nor campaigns.
@@ -82,13 +82,15 @@ impl<P> Raft<P> {
             return Err("its id is out of range");
         }
 
-        // No log contains a record of a future epoch. This one would win every comparison of logs.
+        // No log contains a record of a future epoch. Such a snapshot would win every comparison of
+        // logs.
         if id.epoch > self.election.epoch {
             return Err("its epoch has not begun");
         }
 
-        // It replaces the whole log, so it would remove committed records. Unlike a divergence, an
-        // old snapshot does not show that the leader lacks them, so this is not fatal.
+        // The snapshot replaces the whole log, so it would remove committed records. Unlike a
+        // divergence, an old snapshot does not show that the leader lacks them, so this is not
+        // fatal.
         if Some(id.offset) < self.high_watermark {
             return Err("it ends below the high watermark");
         }
@@ -143,7 +145,7 @@ impl<P> Raft<P> {
             return;
         };
 
-        // The leader deletes old snapshots at any time. The next fetch names a newer one.
+        // The leader deletes old snapshots at any time. The next fetch names a newer snapshot.
         let is_rewritten = position > 0 && u64::try_from(response.size) != Ok(requested.size);
         if response.error == ErrorCode::SnapshotNotFound || response.id != id || is_rewritten {
             let partial = follower.partial_snapshot.take();
@@ -184,9 +186,9 @@ impl<P> Raft<P> {
     ) {
         self.installing = None;
 
-        // Raft keeps matching records after a snapshot (Raft, 7). None that count are lost here:
-        // the leader offers a snapshot only to a log that ends or diverges before the snapshot's
-        // end.
+        // The paper keeps matching records after a snapshot (Raft, 7). Dropping the whole log loses
+        // no needed record here: the leader offers a snapshot only to a log that ends or diverges
+        // before the snapshot's end.
         self.log.reset_to_snapshot(id, size);
         self.voter_set_history.reset_to_snapshot(id.offset, voters, version);
         let voters = self.voters();

@@ -9,7 +9,7 @@ use quorate_types::{
 
 use crate::rpc::VoterChangeResponse;
 
-/// How the messages begin with which a leader refuses a change as `REQUEST_TIMED_OUT`.
+/// The prefixes of the messages with which a leader refuses a change as `REQUEST_TIMED_OUT`.
 const TIMED_OUT_REFUSALS: [&str; 2] =
     ["Request timed out waiting for ", "Aborted add voter operation for "];
 

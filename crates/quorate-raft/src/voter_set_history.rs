@@ -1,10 +1,11 @@
 //! The voter sets and `kraft.version`s in the log, by offset.
 //!
-//! The last one is in force, committed or not (Ongaro's thesis, 4.1). A node learns of a commit
-//! later than the leader, or never. If it waited for that, the leader could begin a second change
-//! while a majority still used the set before the first, and two majorities need not overlap.
+//! The last voter set is in force, committed or not (Ongaro's thesis, 4.1). A node learns of a
+//! commit later than the leader, or never. If nodes waited for the commit, the leader could begin a
+//! second change while a majority still used the set before the first, and two majorities need not
+//! overlap.
 //!
-//! An uncommitted set can be truncated, which restores the one before. So earlier sets are kept.
+//! An uncommitted set can be truncated, which restores the previous set. So earlier sets are kept.
 //!
 //! Records of a snapshot have the offset before the end of the snapshot, so the voter set of a
 //! `0-0` checkpoint has offset −1.
@@ -85,7 +86,7 @@ impl VoterSetHistory {
     }
 
     /// The offset of the record that has removed this replica, if that is the last change of the
-    /// voters. Later records may have updated the endpoints of the remaining ones.
+    /// voters. Later records may have updated the endpoints of the remaining voters.
     pub(crate) fn last_removal_of(&self, replica: ReplicaKey) -> Option<Offset> {
         let mut pairs = self.voters.windows(2).map(|pair| (&pair[0], &pair[1]));
         let ((_, before), (at, after)) = pairs.rfind(|(old, new)| !old.1.ids().eq(new.1.ids()))?;
@@ -103,8 +104,8 @@ impl VoterSetHistory {
         )
     }
 
-    /// Whether this replica is the last one that was a voter with its id, in a voter set before
-    /// `end`.
+    /// Whether this replica was a voter before `end`, and no later voter set has another replica
+    /// with its id.
     pub(crate) fn was_last_voter_before(&self, replica: ReplicaKey, end: Offset) -> bool {
         let with_id = self.voters.iter().rev().filter(|(_, set)| set.contains_id(replica.id));
         with_id.take_while(|(_, set)| set.contains(replica)).any(|(at, _)| *at < end)

@@ -80,7 +80,8 @@ pub enum HandlerProperty {
     /// A new leader can create its soft state and bootstrap, with an empty log and at any later
     /// time.
     Bootstrap,
-    /// The soft state can be updated for every appended record and command, and after a failed one.
+    /// The soft state can be updated for every appended record and command, and after a failed
+    /// command.
     SoftState,
     /// The same commands, times and random numbers lead to the same responses and records.
     Deterministic,
@@ -308,7 +309,7 @@ fn check_errors<C: CommandHandler>(node: &SingleNode<C>, checked: &mut usize) ->
 
     let property = match error {
         EngineError::Bootstrap { .. } => HandlerProperty::Bootstrap,
-        // It is an error of a driver, and says nothing about the handler.
+        // These errors come from a driver, and say nothing about the handler.
         EngineError::Unapplied { .. }
         | EngineError::Raft { .. }
         | EngineError::UnreportedCommit { .. }
@@ -331,7 +332,7 @@ fn check_errors<C: CommandHandler>(node: &SingleNode<C>, checked: &mut usize) ->
     Err((property, error.to_string()))
 }
 
-/// Compares the results of two equal histories. `steps` are those of the second.
+/// Compares the results of two equal histories. `steps` belongs to the second history.
 fn compare_results(first: &[String], second: &[String], steps: &mut Steps) -> CheckResult {
     let Some(wrong) = first.iter().zip(second).position(|(a, b)| a != b) else {
         return Ok(());

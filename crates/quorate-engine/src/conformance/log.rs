@@ -70,8 +70,8 @@ use crate::state_machine::DecodedBatch;
 /// The number of random histories for each property.
 const HISTORIES: u64 = 30;
 
-/// The suite tries to fill a log with so many rounds without a commit. That is more than the 1,024
-/// appends that `quorate-raft` lets wait for its disk by default.
+/// The suite tries to fill a log with this many rounds without a commit. That is more than the
+/// 1,024 appends that `quorate-raft` lets wait for its disk by default.
 const UNCOMMITTED_ROUNDS: usize = 1_100;
 
 /// A property of a log.
@@ -228,7 +228,8 @@ struct ExpectedLog<'a, R> {
     epoch: Epoch,
     accepted: Vec<DecodedBatch<R>>,
     last_record: u64,
-    /// The property that causes all further faults, because the history was correct before.
+    /// The property to which any further failure is attributed, because the history was correct up
+    /// to the step that tests this property.
     suspected_property: Option<LogProperty>,
 }
 

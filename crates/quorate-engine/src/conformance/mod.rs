@@ -7,8 +7,8 @@
 //! | [`controller`] | [`CommandHandler`](crate::CommandHandler) | [`controller_tests!`](crate::controller_tests) |
 //!
 //! A suite uses an implementation as the engine does, in random histories, and returns the first
-//! [`Violation`]. The properties are checked in an order in which the violation of one often causes
-//! that of a later one. A suite also fails if it had nothing to check, for example because no
+//! [`Violation`]. The properties are ordered, because violating an earlier property often violates
+//! later properties too. A suite also fails if it had nothing to check, for example because no
 //! command has written a record.
 //!
 //! ```

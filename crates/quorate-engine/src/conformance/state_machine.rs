@@ -73,7 +73,7 @@ pub enum StateProperty {
     /// A log that is applied in pieces, each on a clone of the state, leads to the same state as at
     /// once.
     Pieces,
-    /// A state equals the one that is loaded from its snapshot.
+    /// A state equals the state that is loaded from its snapshot.
     Snapshot,
     /// Further records have the same effect on a loaded state.
     ContinuesAfterSnapshot,
@@ -118,7 +118,7 @@ impl<M: ReplicatedState> fmt::Debug for StateSuite<M> {
 }
 
 impl<M: ReplicatedState> StateSuite<M> {
-    /// A suite with 100 random logs. `new_records` creates one. A record that is rejected is
+    /// A suite with 100 random logs. `new_records` creates one log. A record that is rejected is
     /// skipped, so the records need not all be valid.
     pub fn new(new_records: impl Fn(&mut Rng) -> Vec<M::Record> + 'static) -> StateSuite<M> {
         StateSuite {
@@ -198,7 +198,7 @@ where
         Ok(())
     }
 
-    /// The records of a random log that can be applied. Sets `rejected` if the log has others.
+    /// The valid records of a random log. Sets `rejected` if the log also has invalid records.
     fn new_valid_records(
         &self,
         rng: &mut Rng,

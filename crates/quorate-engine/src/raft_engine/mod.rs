@@ -83,7 +83,7 @@ pub struct RaftEngine<C: CommandHandler> {
     snapshot_end: Offset,
     /// The latest epoch that Raft has reported.
     epoch: Epoch,
-    /// What the driver has yet to pass on, and since when, or when that was last reported.
+    /// What the driver has yet to pass on, and when that omission began or was last reported.
     omission: Option<(Omission, MonoTime)>,
     /// The commands to which the engine has not responded yet.
     pending_commands: BTreeSet<CommandId>,
@@ -150,12 +150,13 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// You still execute the outputs that need I/O. For [`RaftOutput::LoadSnapshot`], read the
     /// snapshot and call [`install_snapshot`](Self::install_snapshot).
     ///
-    /// Repeated outputs and those of earlier epochs are ignored. Omitted ones lead to
+    /// Repeated outputs and outputs of earlier epochs are ignored. Omitted outputs lead to
     /// [`EngineError::UnreportedLeadership`] or [`EngineError::UnreportedCommit`]. If you use the
     /// `Raft` yourself, a read leads to [`EngineError::UnknownRead`], and an append to
     /// [`ErrorCause::ForeignBatch`].
     pub fn on_raft_output<P>(&mut self, output: &RaftOutput<P>) {
         match *output {
+            // These offsets tell `apply_committed` which batches it may apply.
             RaftOutput::HighWatermark(end) => {
                 self.high_watermark = self.high_watermark.max(end);
                 self.engine.update_high_watermark(end);
@@ -163,11 +164,15 @@ impl<C: CommandHandler> RaftEngine<C> {
             RaftOutput::LoadSnapshot { snapshot } => {
                 self.snapshot_end = self.snapshot_end.max(snapshot.offset);
             }
+
+            // A late output of an earlier epoch must not end the current leadership.
             RaftOutput::Leader { epoch, .. } if epoch < self.epoch => return,
             RaftOutput::Leader { epoch, epoch_start, .. } => {
                 self.epoch = epoch;
                 self.engine.on_leader_changed(epoch, epoch_start);
             }
+
+            // Raft has failed or stopped. Failures are passed on for the operator to see.
             RaftOutput::Fatal { ref reason } => {
                 let reason = reason.to_string();
                 self.outputs.push_back(EngineOutput::Error(EngineError::Raft { reason }));
@@ -178,18 +183,25 @@ impl<C: CommandHandler> RaftEngine<C> {
                 self.outputs.push_back(EngineOutput::Error(EngineError::Raft { reason }));
             }
             RaftOutput::Stopped => self.engine.step_down(),
+
+            // A batch that has bypassed the engine would be missing from the leader's state.
             RaftOutput::Disk { op: DiskOp::Append(ref batches), .. } => {
                 for batch in batches.iter().filter(|batch| batch.epoch >= self.epoch) {
                     let is_control = !batch.control_records.is_empty();
                     self.engine.validate_leadership(batch.base..batch.end, batch.epoch, is_control);
                 }
             }
+
+            // A read that the engine has not started may be older than the waiting commands, so it
+            // must not confirm their responses.
             RaftOutput::ReadConfirmed { upto: ReadId(read), .. } if read > self.started_read => {
                 self.outputs.push_back(EngineOutput::Error(EngineError::UnknownRead { read }));
             }
             RaftOutput::ReadConfirmed { upto, .. } => self.engine.on_read_confirmed(upto.0),
+
             _ => return,
         }
+
         self.collect_outputs();
     }
 
@@ -220,7 +232,8 @@ impl<C: CommandHandler> RaftEngine<C> {
         }
         batches.retain(|batch| batch.end <= self.high_watermark);
 
-        // The engine would skip a data batch without its payload as a control batch.
+        // The engine would mistake a data batch without its payload for a control batch, and skip
+        // it.
         for &RaftBatch { base, end, ref control_records, ref payload, .. } in &batches {
             if control_records.is_empty() == payload.is_empty() {
                 let error = ApplyError::RecordCountMismatch { base, end, records: payload.len() };

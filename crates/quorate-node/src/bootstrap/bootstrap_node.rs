@@ -13,7 +13,7 @@ pub trait MemberConfig {
     /// The member.
     type Member: Node;
 
-    /// Creates the member. `bootstrap` is the one in its `status`.
+    /// Creates the member. `bootstrap` is the bootstrap in `status`.
     ///
     /// # Errors
     /// If the recovered state does not allow this node to take part safely.

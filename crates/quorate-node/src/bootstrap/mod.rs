@@ -5,8 +5,8 @@
 //! their [`NodeStatus`]:
 //!
 //! - It bootstraps a cluster only when every initial voter has answered that it is empty too.
-//! - If one holds data, it joins that cluster as an observer, with its new directory id.
-//! - Otherwise it waits, and says for whom.
+//! - If a peer holds data, the node joins that cluster as an observer, with its new directory id.
+//! - Otherwise it waits, and reports which peers it waits for.
 //! - A single node bootstraps only when it is told to, with [`StartMode::Standalone`].
 //!
 //! `rule.rs` has the whole table of decisions.
@@ -14,9 +14,9 @@
 //! # Steps
 //! 1. An empty node stores a random directory id before it answers anybody.
 //! 2. It requests the status of all peers, in rounds.
-//! 3. If all are empty, the one with the lowest id repeats the round as a confirmation.
-//! 4. If the answers are the same, it saves the [`ClusterBootstrap`]: the cluster id, and the
-//!    directory ids of the initial voters.
+//! 3. If all nodes are empty, the node with the lowest id repeats the round as a confirmation.
+//! 4. If the answers are the same, that node saves the [`ClusterBootstrap`]: the cluster id, and
+//!    the directory ids of the initial voters.
 //! 5. The others find the bootstrap in the status of any member, and save it too.
 //! 6. Raft starts. The initial voters are the voters of a dynamic quorum; all other members are
 //!    observers.
@@ -82,21 +82,22 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StartMode {
-    /// It asks its peers. It joins their cluster, or bootstraps one with them if all of them are
-    /// empty.
+    /// The node asks its peers. It joins their cluster, or bootstraps a cluster with them if all of
+    /// them are empty.
     #[default]
     BootstrapOrJoin,
-    /// It waits until a peer has a cluster, and joins that. Use it for a node that is added to a
-    /// running cluster.
+    /// The node waits until a peer belongs to a cluster, and joins that cluster. Use this mode for
+    /// a node that is added to a running cluster.
     ///
-    /// If all controllers use it after their first start, the loss of all disks does not create an
-    /// empty cluster.
+    /// If all controllers use this mode after their first start, the loss of all disks does not
+    /// create an empty cluster.
     JoinOnly,
-    /// It bootstraps a cluster whose only voter it is, for example on a laptop or in a test.
+    /// The node bootstraps a cluster with itself as the only voter, for example on a laptop or in a
+    /// test.
     ///
     /// A single node cannot tell a new cluster from a lost disk. After the loss it would bootstrap
-    /// a second cluster, so empty nodes cannot join it in this mode. To add nodes, restart it in
-    /// the default mode, and keep that.
+    /// a second cluster, so empty nodes cannot join it in this mode. To add nodes, restart the node
+    /// in the default mode, and keep that mode.
     Standalone,
 }
 
@@ -145,13 +146,13 @@ struct Round {
     /// The peers without an answer, by the ids of their requests.
     pending: BTreeMap<u64, NodeId>,
     answers: BTreeMap<NodeId, Answer>,
-    /// The answers of the previous round, if this one confirms them.
+    /// The answers of the previous round, if this round confirms them.
     to_confirm: Option<BTreeMap<NodeId, Answer>>,
 }
 
 impl Discovery {
-    /// Starts with the status of this node. If it bootstraps the cluster, that gets
-    /// `new_cluster_id`. Without one the node only joins.
+    /// Starts with the status of this node. A cluster that this node bootstraps has the id
+    /// `new_cluster_id`. With `None`, the node only joins.
     pub fn new(status: NodeStatus, new_cluster_id: Option<String>, now: MonoTime) -> Discovery {
         let phase = match status.state {
             DirectoryState::Member(_) => Phase::Finished,
@@ -175,8 +176,8 @@ impl Discovery {
     /// Handles the request of a peer. Returns the answer.
     pub fn on_request(&mut self, now: MonoTime, request: StatusRequest) -> &NodeStatus {
         // The peer may bootstrap a cluster because of this answer. Then this node must neither
-        // adopt an earlier bootstrap that is still on its way, nor bootstrap one itself from what
-        // it knew before.
+        // adopt an earlier bootstrap that is still on its way, nor bootstrap a cluster itself from
+        // what it knew before.
         if request.is_confirmation && matches!(self.phase, Phase::Requesting(_)) {
             self.phase = Phase::Pausing { until: now + ROUND_INTERVAL };
         }

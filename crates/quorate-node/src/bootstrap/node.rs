@@ -91,8 +91,8 @@ impl DiscoveryNode {
         }
     }
 
-    /// Requires a login on the peers' listener before the status is told. Only the users of PLAIN
-    /// can log in, because those of SCRAM are in the log.
+    /// Requires a login on the peers' listener before the status is reported. Only the users of
+    /// PLAIN can log in, because the users of SCRAM are in the log.
     pub fn require_login(&mut self, config: SaslConfig, nonces: Nonces) {
         self.sasl = Some((config, SaslLogins::new(nonces)));
     }
@@ -138,7 +138,7 @@ impl DiscoveryNode {
         }
     }
 
-    /// Closes the connections to the peers, and gives up the accepted ones.
+    /// Closes the connections to the peers, and hands over the accepted connections.
     pub(super) fn hand_over(&mut self, now: MonoTime) -> Handover {
         self.pool.close_all(now);
         self.collect_outputs();
@@ -204,8 +204,8 @@ impl DiscoveryNode {
             return true;
         };
 
-        // A client gives up after a refused login, but retries after a closed connection. The
-        // member knows its user.
+        // A client gives up after a refused login, but retries after a closed connection. The retry
+        // can succeed once the member runs, which knows the SCRAM users.
         if is_scram_handshake(frame) {
             self.connections.close_connection(conn);
             return false;
@@ -223,7 +223,7 @@ impl DiscoveryNode {
     fn execute(&mut self, now: Now, output: DiscoveryOutput) {
         match output {
             DiscoveryOutput::Request { id, to, request } => {
-                // The answers so far have not ended the wait, so they may be those of another node.
+                // The answers so far have not ended the wait, so they may come from another node.
                 self.pool.record_outcome(now.mono, &to, true);
 
                 let request = request.to_request().into();
@@ -247,7 +247,8 @@ impl DiscoveryNode {
 fn is_scram_handshake(frame: &Bytes) -> bool {
     let mut reader = Reader::from_shared(frame);
     let header = RequestHeader::read_from(&mut reader).ok();
-    let Some(header) = header.filter(|it| it.api_key == ApiKey::SaslHandshake.code()) else {
+    let Some(header) = header.filter(|header| header.api_key == ApiKey::SaslHandshake.code())
+    else {
         return false;
     };
 

@@ -102,14 +102,18 @@ fn check_answer<'a>(
 /// At least one peer belongs to a cluster.
 fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &ClusterBootstrap)]) -> Decision {
     // This node has answered the confirmation of that bootstrap, and the others count on its vote.
-    if let Some((_, bootstrap)) = members.iter().find(|(_, it)| it.has_initial_voter(own.key())) {
+    if let Some((_, bootstrap)) =
+        members.iter().find(|(_, theirs)| theirs.has_initial_voter(own.key()))
+    {
         return Decision::Adopt((*bootstrap).clone());
     }
 
     let (first, bootstrap) = members[0];
     let id = first.node;
     let cluster_id = &bootstrap.cluster_id;
-    if let Some((other, theirs)) = members.iter().find(|(_, it)| it.cluster_id != *cluster_id) {
+    if let Some((other, theirs)) =
+        members.iter().find(|(_, theirs)| theirs.cluster_id != *cluster_id)
+    {
         return Decision::Wait(format!(
             "node {id} belongs to the cluster {cluster_id:?}, but node {} to {:?}; stop the wrong \
              one, or correct the addresses",
@@ -125,9 +129,9 @@ fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &ClusterBootst
         ));
     }
 
-    // A node of another cluster may have got the address of a peer. Its own list gives it away. The
-    // lists also differ after a node has moved, so a majority is believed: it is needed for a
-    // leader anyway.
+    // A node of another cluster may have got the address of a peer. Its list of peers then differs
+    // from this node's list. The lists also differ after a node has moved, so a majority is
+    // trusted: electing a leader needs a majority anyway.
     let has_matching_list = members.iter().any(|(member, _)| has_same_addresses(own, member));
     let is_majority = 2 * members.len() > own.other_peers().count();
     if !has_matching_list && !is_majority {
@@ -142,16 +146,16 @@ fn decide_with_members(own: &NodeStatus, members: &[(&NodeStatus, &ClusterBootst
 
 /// Whether the nodes that are in both lists of peers have the same addresses there.
 fn has_same_addresses(one: &NodeStatus, other: &NodeStatus) -> bool {
-    one.peers.iter().all(|(id, address)| other.peers.get(id).is_none_or(|it| it == address))
+    one.peers.iter().all(|(id, address)| other.peers.get(id).is_none_or(|theirs| theirs == address))
 }
 
-/// Why no cluster can be bootstrapped with a peer that is not a member of one.
+/// Why no cluster can be bootstrapped with a peer that belongs to no cluster.
 fn obstacle_to_bootstrap(own: &NodeStatus, peer: &NodeStatus) -> Option<String> {
     if peer.state == DirectoryState::Saving {
         return Some(format!("node {} is writing its cluster id to its disk", peer.node));
     }
 
-    // It asks other nodes than this one does, and could become a member of another cluster.
+    // The peer asks other nodes than this node does, and could become a member of another cluster.
     if peer.peers != own.peers {
         let theirs = peers_text(&peer.peers);
         let ours = peers_text(&own.peers);
@@ -168,14 +172,14 @@ fn decide_without_members(own: &NodeStatus, cluster_id: &str, nodes: &[&NodeStat
     let (restored, empty): (Vec<&NodeStatus>, Vec<&NodeStatus>) =
         nodes.iter().partition(|node| node.backup().is_some());
 
-    // Other nodes may have joined it before it lost its disk or was restored.
+    // Other nodes may have joined this node before it lost its disk or was restored.
     if nodes.len() == 1 {
         let reason =
             "it has no peers, and a single node bootstraps a cluster only when it is told to";
         return Decision::Wait(reason.to_owned());
     }
 
-    // Raft would take different records at the same offset for the same ones.
+    // Raft would treat different records at the same offset as equal.
     let backups: BTreeSet<&str> = restored.iter().filter_map(|node| node.backup()).collect();
     if backups.len() > 1 {
         return Decision::Wait(format!(

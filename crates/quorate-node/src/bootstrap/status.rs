@@ -2,7 +2,7 @@
 //!
 //! The request and the status are tagged fields of ApiVersions. Every node handles that request
 //! before it knows its cluster, and Kafka's own nodes ignore the field. ApiVersions needs no login,
-//! so a listener with SASL adds the status only after one.
+//! so a listener with SASL adds the status only after a login.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -51,8 +51,8 @@ impl ClusterBootstrap {
             .is_some_and(|(_, directory)| Some(*directory) == key.directory)
     }
 
-    /// Makes the log directory of `owner` a member of the cluster. It is one as soon as
-    /// `meta.properties` has the cluster id, so that file is written last.
+    /// Makes the log directory of `owner` a member of the cluster. The directory is a member as
+    /// soon as `meta.properties` has the cluster id, so that file is written last.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -106,7 +106,8 @@ impl ClusterBootstrap {
         listener: &str,
         state: &mut PersistentState,
     ) {
-        // The voters of a snapshot replace them for good. Those in the log can still be truncated.
+        // The voters of a snapshot replace the initial voters for good. A voter set in the log can
+        // still be truncated.
         let log = &mut state.log;
         let snapshot_end = log.snapshots.keys().next_back().map_or(Offset::ZERO, |id| id.offset);
         let is_replaced = log.control_records.iter().any(|(offset, record)| {

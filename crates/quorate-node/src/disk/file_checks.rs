@@ -7,12 +7,11 @@ use quorate_storage::StorageError;
 
 use super::{DiskDone, DiskJob, DiskJobError, DiskWorker};
 
-/// A disk is nearly full with less space than the next snapshot and this, or a tenth of its size if
-/// that is less.
+/// A disk is nearly full if its free space is less than the next snapshot plus this reserve. The
+/// reserve is at most a tenth of the disk.
 const RESERVE_BYTES: u64 = 64 * 1024 * 1024;
 
-/// A busy observer syncs at every so many checks. It would never notice a disk that fails
-/// otherwise.
+/// A busy observer syncs once in this many checks. Otherwise it would never notice a failing disk.
 const OBSERVER_SYNC_CHECKS: u64 = 5;
 
 /// The result of [`DiskJob::CheckFiles`].
@@ -38,7 +37,7 @@ pub(super) struct FileChecks {
 }
 
 impl DiskWorker {
-    /// Leaves the jobs that may be executed now. Returns whether there was a check among them.
+    /// Keeps in `jobs` only what may be executed now. Returns whether `jobs` contained a check.
     pub(super) fn begin_file_check(&mut self, jobs: &mut Vec<DiskJob>) -> bool {
         let has_check = jobs.extract_if(.., |job| matches!(job, DiskJob::CheckFiles)).count() > 0;
 

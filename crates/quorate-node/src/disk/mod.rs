@@ -2,7 +2,7 @@
 //!
 //! A [`DiskWorker`] runs on the disk thread or in the simulator. It writes everything that is
 //! queued in order, syncs once, and only then reports. Jobs that arrive during a sync share the
-//! next one. A failed write or sync is final. Jobs that the log must not wait for run in the
+//! next sync. A failed write or sync is final. Jobs that the log must not wait for run in the
 //! [background](DiskJob::is_background) on another thread, by a [`BackgroundWorker`].
 //!
 //! The worker of an observer reports appends before it syncs them, and syncs during some
@@ -47,7 +47,7 @@ pub enum DiskJob {
         /// The offset to read from.
         from: Offset,
         /// The end of the read, a batch boundary. Concurrent writes may change the log only after
-        /// it, because reads are not ordered with writes.
+        /// this offset, because reads are not ordered with writes.
         end: Offset,
         /// About how many bytes to read.
         max_bytes: usize,
@@ -70,7 +70,7 @@ pub enum DiskJob {
         /// The change.
         step: SnapshotStep,
     },
-    /// Delete old snapshots and the log segments before later ones; completed by
+    /// Delete old snapshots and the log segments that the remaining snapshots cover; completed by
     /// [`DiskDone::Cleaned`].
     Clean {
         /// The retention limits.
@@ -105,14 +105,14 @@ pub enum DiskJob {
 }
 
 impl DiskJob {
-    /// Whether other jobs do not depend on it, so that the [`DiskWorker`] may run it after later
-    /// ones.
+    /// Whether no other job depends on this job, so that the [`DiskWorker`] may run later jobs
+    /// first.
     pub fn can_wait(&self) -> bool {
         matches!(self, DiskJob::Snapshot { .. } | DiskJob::Clean { .. })
     }
 
-    /// Whether a [`BackgroundWorker`] can run it on another thread, concurrently with the jobs of
-    /// the [`DiskWorker`] and in an order of their own.
+    /// Whether a [`BackgroundWorker`] can run this job on another thread, concurrently with the
+    /// jobs of the [`DiskWorker`] and in an order of their own.
     pub fn is_background(&self) -> bool {
         match self {
             DiskJob::Read { .. }
@@ -307,8 +307,8 @@ impl DiskWorker {
         DiskWorker { is_observer: true, ..DiskWorker::new(log) }
     }
 
-    /// A worker for [background jobs](DiskJob::is_background) on another thread. Without it this
-    /// worker runs them too.
+    /// A worker for [background jobs](DiskJob::is_background) on another thread. If you do not use
+    /// a background worker, the `DiskWorker` runs those jobs too.
     pub fn background_worker(&self) -> BackgroundWorker {
         self.background_worker.clone()
     }
@@ -388,7 +388,7 @@ impl DiskWorker {
             return Ok(());
         }
 
-        // The directory may be that of another process by now.
+        // The directory may belong to another process by now.
         self.log.check_last_segment()?;
 
         let (vfs, directory) = self.log.vfs_and_log_dir();
@@ -512,7 +512,7 @@ impl DiskWorker {
             return Ok(None);
         };
 
-        // The snapshot that this node may be writing is of the log that is replaced.
+        // The snapshot that this node may be writing belongs to the log that is replaced.
         self.background_worker.snapshot_writer().discard_snapshot();
         let (_, header) = self.log.install_snapshot(partial)?;
 

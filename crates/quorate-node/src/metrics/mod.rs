@@ -80,7 +80,7 @@ pub struct SnapshotMetrics {
     pub loaded_count: u64,
     /// The size of the last written snapshot; 0 if there is none.
     pub last_snapshot_bytes: u64,
-    /// The time since then, or since the start.
+    /// The time since the last snapshot was written, or since the start.
     pub last_snapshot_age: Duration,
 }
 
@@ -89,11 +89,11 @@ pub struct SnapshotMetrics {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct StorageMetrics {
-    /// What is wrong with it, and a description that names the file.
+    /// What is wrong with the storage, and a description that names the file.
     pub fault: Option<(StorageFault, String)>,
     /// The bytes that the node can still write, if that is known.
     pub available_bytes: Option<u64>,
-    /// Whether they may not suffice for the next snapshot and some more records.
+    /// Whether the available bytes may not suffice for the next snapshot and some more records.
     pub is_nearly_full: bool,
     /// If the disk has been slow for several seconds, a clause that says how slow. A slow disk is
     /// not a fault.
@@ -141,7 +141,7 @@ pub struct QuorumMetrics {
     pub leader: Option<NodeId>,
     /// The time since a leader has last responded to this node; `None` if none has yet.
     pub since_leader_response: Option<Duration>,
-    /// The candidate that it voted for: itself if it leads or campaigns.
+    /// The candidate that this node voted for: itself if it leads or campaigns.
     pub vote: Option<ReplicaKey>,
     /// The current epoch.
     pub epoch: Epoch,
@@ -153,7 +153,7 @@ pub struct QuorumMetrics {
     pub voters: Vec<VoterMetrics>,
     /// Whether this node is ready, or why not.
     pub readiness: Readiness,
-    /// Whether it has no live leader, and a peer rejects its principal with
+    /// Whether this node has no live leader, and a peer rejects its principal with
     /// `CLUSTER_AUTHORIZATION_FAILED`.
     pub is_unauthorized: bool,
     /// The requests that this node sends to voters.
@@ -161,9 +161,9 @@ pub struct QuorumMetrics {
     /// If a link to a peer is slow, a clause such as "responses from 10.0.0.1:9093 arrive at 310
     /// KB/s".
     pub slow_link: Option<String>,
-    /// The number of observers, if it leads.
+    /// The number of observers, if this node leads.
     pub observer_count: Option<usize>,
-    /// Whether a voter change is in progress, if it leads.
+    /// Whether a voter change is in progress, if this node leads.
     pub is_changing_voters: Option<bool>,
     /// Whether the configured voters are ignored because the log contains a voter set.
     pub ignores_static_voters: bool,
@@ -190,42 +190,43 @@ pub struct VoterMetrics {
     pub id: NodeId,
     /// Its address on the controllers' listener, if known.
     pub address: Option<Address>,
-    /// The number of records by which its log is shorter than the leader's. Only the leader knows
-    /// it, after the voter's first fetch in the epoch.
+    /// The number of records by which the voter's log is shorter than the leader's. Only the leader
+    /// knows the lag, after the voter's first fetch in the epoch.
     pub lag: Option<u64>,
     /// The time since the last contact, or since this node began to watch the voter if that is
-    /// shorter. It is zero for this node, and `None` for a voter that it does not watch.
+    /// shorter. It is zero for this node, and `None` for a voter that this node does not watch.
     pub since_contact: Option<Duration>,
     /// Whether there has been no contact for 2.5 fetch timeouts (5 s by default), although one was
     /// expected.
     pub is_silent: bool,
-    /// Whether it is silent and requests to its address get no response.
+    /// Whether the voter is silent and requests to its address get no response.
     pub is_unreachable: bool,
 }
 
 /// Whether a node can serve current state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Readiness {
-    /// It does not lead a majority, and no leader has responded to it within the fetch timeout.
+    /// The node does not lead a majority, and no leader has responded to it within the fetch
+    /// timeout.
     #[default]
     NoLeader,
-    /// It has a live leader, but has not applied the committed records yet, or has fallen behind by
-    /// five fetch timeouts (10 s by default).
+    /// The node has a live leader, but has not applied the committed records yet, or has fallen
+    /// behind by five fetch timeouts (10 s by default).
     CatchingUp,
-    /// It has caught up and joins the voters, for example with a new disk, but its addition is not
-    /// committed yet.
+    /// The node has caught up and joins the voters, for example with a new disk, but its addition
+    /// is not committed yet.
     Joining,
-    /// Its own storage does not work. It may have a leader.
+    /// The node's own storage does not work. The node may still have a leader.
     Storage(StorageFault),
-    /// It leads, and so does a controller of another quorum with the same cluster id.
+    /// The node leads, and so does a controller of another quorum with the same cluster id.
     SplitBrain,
-    /// It has a live leader and has caught up. It is a voter, or an observer that does not join by
-    /// itself.
+    /// The node has a live leader and has caught up. It is a voter, or an observer that does not
+    /// join by itself.
     Ready,
 }
 
 impl Readiness {
-    /// Whether it is [`Ready`](Self::Ready).
+    /// Whether the node is [`Ready`](Self::Ready).
     pub fn is_ready(self) -> bool {
         self == Readiness::Ready
     }

@@ -141,7 +141,7 @@ mod tests {
             r#"time_sum{a="7"} 101.25"#,
             r#"time_count{a="7"} 4"#,
         ] {
-            assert!(text.lines().any(|it| it == line), "{line} is not in\n{text}");
+            assert!(text.lines().any(|written| written == line), "{line} is not in\n{text}");
         }
     }
 

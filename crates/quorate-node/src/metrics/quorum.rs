@@ -83,7 +83,7 @@ impl QuorumCounts {
     /// The current state of this node. A former leader does not count commits of its records.
     ///
     /// An election lasts from the start of a campaign or pre-vote until this node leads or follows.
-    /// One that is won at once does not count.
+    /// An election that is won at once does not count.
     pub(crate) fn record_role_change(&mut self, now: MonoTime, role: Role) {
         if role == self.role {
             return;

@@ -6,7 +6,7 @@ use quorate_protocol::messages::ApiKey;
 
 use super::Histogram;
 
-/// More versions than any API has; higher ones are counted with the last.
+/// More versions than any API has; higher versions share the last counter.
 const VERSIONS_MAX: usize = 24;
 
 /// The completed requests of one API.
@@ -100,7 +100,7 @@ mod tests {
         for api in ApiKey::ALL {
             counts.record_request(*api, 0, Duration::ZERO);
         }
-        let counted: Vec<ApiKey> = counts.to_metrics().iter().map(|it| it.api).collect();
+        let counted: Vec<ApiKey> = counts.to_metrics().iter().map(|metrics| metrics.api).collect();
         assert_eq!(counted, ApiKey::ALL);
     }
 }

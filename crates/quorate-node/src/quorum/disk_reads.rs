@@ -1,7 +1,7 @@
 //! Pending disk reads.
 //!
 //! Only a few reads for peers run at a time, so that many peers do not delay the reads of this
-//! node. The others are queued, and dropped if their request is cancelled.
+//! node. Further reads are queued, and dropped if their request is cancelled.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -28,12 +28,12 @@ pub(super) enum PendingRead {
     Committed { from: Offset },
     /// A chunk of the snapshot that this node loads.
     Load { id: OffsetAndEpoch },
-    /// The batch that a history check compares with that of the leader.
+    /// The batch that a divergence check compares with the leader's batch.
     DivergenceCheck { id: OutboundId },
 }
 
 impl PendingRead {
-    /// The request of a peer that needs it.
+    /// The request of a peer that needs this read.
     fn peer_request(&self) -> Option<RequestId> {
         match self {
             PendingRead::Fetch { request, .. } | PendingRead::Snapshot { request, .. } => {

@@ -50,8 +50,8 @@ impl LeaderHistory {
         }
 
         // Committed records are the same in every log (Raft, section 5.4.3). It is enough to
-        // compare the last one that both know, because the start of its epoch determines all
-        // earlier ones.
+        // compare the last committed record that both logs know, because the start of its epoch
+        // determines all earlier records.
         let end = local.known_committed_end().min(self.committed_end);
         let Some(own_epoch) = local.epoch_before(end) else {
             return Ok(());

@@ -16,13 +16,13 @@
 //!    equal too.
 //! 3. If this node has deleted that batch, compare the first batch of its epoch by the checksum in
 //!    the [`EpochHistory`].
-//! 4. If the leader has deleted it, compare the epoch histories. The header of the leader's
+//! 4. If the leader has deleted that batch, compare the epoch histories. The header of the leader's
 //!    snapshot contains its history, unless Kafka has written the snapshot.
 //!
 //! A node that starts also checks all of its peers at once, and takes no part in elections
 //! meanwhile. Otherwise the larger epoch of an old directory would depose the leader of the new
 //! log. The old directory would win the election, and all other nodes would stop instead of this
-//! one.
+//! node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,7 @@ use crate::io::{Address, ConnId, NodeFailure, Now};
 /// header.
 const HEADER_CHUNK_BYTES: i32 = 64 * 1024;
 
-/// The running checks of a node, and the result of the last one.
+/// The running checks of a node, and the result of the last check.
 #[derive(Debug, Default)]
 pub(super) struct DivergenceChecks {
     running: BTreeMap<OutboundId, Check>,
@@ -77,7 +77,8 @@ struct Check {
     can_change_epoch: bool,
     /// The end of this log when the check began.
     log_end: OffsetAndEpoch,
-    /// The connection of the peer's first response. All others must use it too.
+    /// The connection of the peer's first response. All later responses must use the same
+    /// connection.
     connection: Option<ConnId>,
     step: Step,
     /// The fetch of Raft that is sent when the peer has passed.
@@ -132,7 +133,7 @@ impl DivergenceChecks {
     }
 }
 
-/// The checks, together with what they use.
+/// The checks, together with the parts of the quorum that they use.
 pub(super) struct DivergenceChecker<'a> {
     pub(super) checks: &'a mut DivergenceChecks,
     pub(super) local: &'a LocalReplica,
@@ -173,9 +174,9 @@ impl DivergenceChecker<'_> {
             return;
         };
         for peer in std::mem::take(&mut startup.unchecked_peers) {
-            // The peer rejects epoch 0 and names its own. The epoch of this node could be larger,
-            // and a leader resigns if it sees that repeatedly, as it would when this node is
-            // restarted.
+            // The peer rejects epoch 0 and names its own epoch. The epoch of this node could be
+            // larger, and a leader resigns if it sees a larger epoch repeatedly, as it would when
+            // this node is restarted.
             self.begin_check(now, peer, Epoch(0), None);
         }
         self.end_startup_if_due(now);
@@ -226,7 +227,7 @@ impl DivergenceChecker<'_> {
     pub(super) fn on_leader_fetched(&mut self, leader: &Address, epoch: Epoch) {
         let sender = self.peers.pool.connection(leader).zip(Some(epoch));
         if self.local.raft.log_end() == Offset::ZERO {
-            // All records that follow are its own, so there is nothing to check.
+            // All records that follow come from this leader, so there is nothing to check.
             self.checks.verified_leader = sender;
         } else if sender != self.checks.verified_leader {
             self.checks.forget_verified_leader();
@@ -540,7 +541,7 @@ impl DivergenceChecker<'_> {
         }
 
         // In the leader's log the epoch ends just before the record, or the log begins with another
-        // one.
+        // epoch.
         if theirs.epoch() > epoch || (theirs.epoch() < epoch && offset == Offset::ZERO) {
             return self.go_back_to(offset);
         }

@@ -1,11 +1,13 @@
-//! A leader that works, but much worse than a follower would, hands over.
+//! Hands over the leadership if the leader works, but much worse than a follower would.
 //!
-//! It needs evidence against itself, because a fault of all nodes follows the leadership. For the
-//! disk, the evidence is that the followers store the same records much sooner. A node can bring
-//! evidence of its own to [`Quorum::hand_over`](super::Quorum::hand_over).
+//! The leader needs evidence that the fault is its own, because a handover does not cure a fault
+//! that all nodes share. For the disk, the evidence is that the followers store the same records
+//! much sooner. A node can bring evidence of its own to
+//! [`Quorum::hand_over`](super::Quorum::hand_over).
 //!
-//! Evidence can mislead, so there is a cooldown. It depends on the changes of leader that every
-//! voter has seen, and therefore binds the successors too. It delays no other kind of resignation.
+//! Evidence can mislead, so there is a cooldown. The cooldown depends on the changes of leader that
+//! every voter has seen, and therefore binds the successors too. It delays no other kind of
+//! resignation.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,16 +20,17 @@ use super::outbox::Outbox;
 use crate::io::Now;
 use crate::sync_timer::SyncTimer;
 
-/// How long a leader stays after none, one and two changes within [`CHANGE_MEMORY`]. After three,
-/// it stays until one of them is forgotten.
+/// The cooldown after zero, one and two changes of leader within [`CHANGE_MEMORY`]. After three
+/// changes, the cooldown lasts until the oldest change is forgotten.
 const COOLDOWNS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(5), Duration::from_secs(15)];
 const CHANGE_MEMORY: Duration = Duration::from_secs(600);
 
-/// While nothing is served, one more change of leader does little harm.
+/// The longest cooldown during an outage. While nothing is served, another change of leader does
+/// little harm.
 const OUTAGE_COOLDOWN_MAX: Duration = Duration::from_secs(30);
 
-/// The followers do better than a slow disk if they store so many appends in a row, so many times
-/// as fast.
+/// The followers outperform a slow disk if they store `SLOW_APPEND_COUNT` appends in a row at least
+/// `SLOW_APPEND_RATIO` times as fast.
 const SLOW_APPEND_COUNT: u32 = 3;
 const SLOW_APPEND_RATIO: u32 = 4;
 
@@ -44,7 +47,8 @@ struct Cooldown {
 }
 
 impl Cooldown {
-    /// `epoch` has a leader. The first one that this node sees may be of any age.
+    /// `epoch` has a leader. The first leader that this node sees may have been elected long ago,
+    /// so it does not count as a change.
     fn on_leader(&mut self, now: MonoTime, epoch: Epoch) {
         self.transfer_started_at = None;
         if self.epoch.replace(epoch).is_some_and(|known| known != epoch) {
@@ -138,7 +142,7 @@ impl Handover {
             return;
         }
 
-        // The failure of a transfer long ago says nothing about the next one.
+        // The failure of a transfer long ago says nothing about the next transfer.
         let started_at = self.cooldown.transfer_started_at;
         match started_at.filter(|at| now.mono.since(*at) < OUTAGE_COOLDOWN_MAX) {
             None => {
@@ -149,7 +153,8 @@ impl Handover {
                 let body = rpc::Request::TransferLeader(Some(successor));
                 outbox.send_to_raft(RaftInput::Request { from: OWN_REQUEST, body });
             }
-            // Each of its two steps has an election timeout, which slow commits exceed every time.
+            // Each of the transfer's two steps has an election timeout, which slow commits exceed
+            // every time.
             Some(at) if now.mono.since(at) > 2 * local.config.raft.election_timeout => {
                 outbox.warn(
                     "the transfer has not completed in time, so this node resigns".to_owned(),

@@ -69,8 +69,8 @@ pub(super) struct CommittedReader {
     read_ahead: Option<ReadAhead>,
     /// The snapshot that is being loaded. Committed batches are not read meanwhile.
     snapshot_load: Option<SnapshotLoad>,
-    /// Whether this node leads or has received a response of a leader. Without that it cannot know
-    /// how old the state on its disk is, so it reports no progress.
+    /// Whether this node leads or has received a response of a leader. Without such a contact the
+    /// node cannot know how old the state on its disk is, so it reports no progress.
     has_contacted_leader: bool,
     /// Progress to report after the first contact with a leader.
     deferred_events: VecDeque<QuorumEvent>,
@@ -89,7 +89,8 @@ impl CommittedReader {
             return self.next_snapshot_chunk(outbox, disk_reads);
         }
 
-        // Only committed records are applied: later ones may still be replaced (Raft, section 5.3).
+        // Only committed records are applied: later records may still be replaced (Raft, section
+        // 5.3).
         let limit = local.raft.high_watermark().unwrap_or(Offset::ZERO);
         if from >= limit {
             return CommittedRead::Batches(Vec::new());
@@ -254,7 +255,7 @@ mod tests {
             ReadAhead { from: Offset(10), batches: (10..20).step_by(2).map(batch).collect() };
         let mut take = |limit, max_bytes| {
             let taken = ahead.take_committed_batches(Offset(limit), max_bytes);
-            (taken.iter().map(|it| it.base.0).collect(), ahead.from.0)
+            (taken.iter().map(|batch| batch.base.0).collect(), ahead.from.0)
         };
         assert_eq!(take(20, 250), (vec![10, 12], 14));
         assert_eq!(take(20, 1), (vec![14], 16));

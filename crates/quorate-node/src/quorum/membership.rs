@@ -19,7 +19,7 @@ use crate::io::NodeOutput;
 /// The file beside `meta.properties` that exists while the replacement is in progress.
 const MARKER_FILE: &str = "replacing-voter";
 
-/// The state with which a controller starts that replaces its previous disks.
+/// The initial state for a controller that is configured to replace its previous disks.
 pub fn read_disk_replacement(vfs: &dyn Vfs, log_dir: &Path) -> DiskReplacement {
     if vfs.exists(&log_dir.join(MARKER_FILE)) {
         DiskReplacement::InProgress
@@ -110,7 +110,7 @@ impl MembershipReporter {
             return;
         }
 
-        // Until then the voter set may be outdated.
+        // Until this node has caught up, the voter set may be outdated.
         let has_caught_up =
             local.raft.leader_high_watermark().is_some_and(|end| local.raft.log_end() >= end);
         if has_caught_up && !self.has_reported_missing_voter {

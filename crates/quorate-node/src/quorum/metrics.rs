@@ -68,11 +68,14 @@ impl Quorum {
     }
 
     fn voter_metrics(&self, now: MonoTime) -> Vec<VoterMetrics> {
-        // It lists no voters unless this node leads.
+        // The description lists no voters unless this node leads.
         let progress = self.local.raft.describe_quorum(now).voters;
 
         let voters = self.local.raft.voters().ids().map(|id| {
-            let log_end = progress.iter().find(|it| it.replica.id == id).and_then(|it| it.log_end);
+            let log_end = progress
+                .iter()
+                .find(|status| status.replica.id == id)
+                .and_then(|status| status.log_end);
             let contact = self.peers.contacts.get(id);
             let is_local = id == self.local.config.raft.local.id && self.local.raft.is_voter();
             let is_silent = contact.is_some_and(|contact| contact.is_lost);

@@ -48,7 +48,7 @@ macro_rules! election_response {
     ($local:expr, $response:expr) => {{
         check_response_error($response.error_code)?;
         let endpoints = &$response.node_endpoints;
-        let endpoint = endpoints.first().map(|one| (one.host.clone(), one.port));
+        let endpoint = endpoints.first().map(|node| (node.host.clone(), node.port));
         let partition = single_partition($response.topics, |topic| topic.partitions)?;
         let epoch = partition.leader_epoch;
         let leader = partition.leader_id;
@@ -64,7 +64,7 @@ struct OutboundRequest {
     to: Option<Address>,
     /// Where the records of the response must begin, if the request determines that.
     fetch_offset: Option<Offset>,
-    /// Whether the request belongs to a history check, and not to Raft.
+    /// Whether the request belongs to a divergence check, and not to Raft.
     is_check: bool,
 }
 
@@ -203,7 +203,8 @@ impl PeerClient {
         let mut message = request_to_wire(&local.config, &body);
 
         match &mut message {
-            // A check looks at one batch only, and a response has at least one.
+            // A check looks at one batch only, and a response has at least one batch whatever the
+            // limit.
             Request::Fetch(fetch) if is_check => fetch.max_bytes = 1,
             Request::Fetch(fetch) => fetch.unknown_tags = std::mem::take(&mut self.next_fetch_tags),
             _ => {}

@@ -12,7 +12,7 @@ use crate::io::NodeOutput;
 pub(super) struct Outbox {
     pub(super) events: VecDeque<QuorumEvent>,
     pub(super) outputs: Vec<NodeOutput>,
-    /// These wait until all outputs of Raft's previous input are executed.
+    /// These inputs wait until all outputs of Raft's previous input are executed.
     pub(super) raft_inputs: VecDeque<RaftInput<Bytes>>,
 }
 

@@ -34,8 +34,8 @@ pub(super) struct PeerContacts {
     watched: BTreeMap<NodeId, Contact>,
     /// The addresses whose last request got no response, and their voters if those are known.
     failed_addresses: BTreeMap<Address, Option<NodeId>>,
-    /// Those of them that have completed the handshake and then let the request time out, and when.
-    /// Such a peer runs and can be reached, but its responses wait for its disk.
+    /// The failed addresses that have completed the handshake and then let the request time out,
+    /// and when. Such a peer runs and can be reached, but its responses wait for its disk.
     stalled_addresses: BTreeMap<Address, MonoTime>,
     leads_since: Option<MonoTime>,
     leaderless_since: Option<MonoTime>,
@@ -229,9 +229,9 @@ impl PeerContacts {
     /// Warns once if there is no leader for long and addresses do not respond, and again if they
     /// become so many that a recovery may be needed.
     ///
-    /// Voters reach each other at the addresses in their logs, and only a leader can change those.
-    /// So a quorum whose addresses have all changed stays without a leader, and only an operator
-    /// can help.
+    /// Voters reach each other at the addresses in their logs, and only a leader can change those
+    /// addresses. So a quorum whose addresses have all changed stays without a leader, and only an
+    /// operator can help.
     pub(super) fn report_missing_leader(
         &mut self,
         local: &LocalReplica,
@@ -257,9 +257,11 @@ impl PeerContacts {
         // a new disk does not count for the voter with its id.
         let voters = local.raft.voters();
         let has_new_disk = voters.contains_id(local.config.raft.local.id) && !local.raft.is_voter();
-        let (stalled, unreachable): (Vec<_>, Vec<_>) =
-            self.failed_addresses.keys().partition(|it| self.stalled_addresses.contains_key(it));
-        let lost = unreachable.iter().filter(|it| !hosts.has_name_server_problem(it));
+        let (stalled, unreachable): (Vec<_>, Vec<_>) = self
+            .failed_addresses
+            .keys()
+            .partition(|address| self.stalled_addresses.contains_key(address));
+        let lost = unreachable.iter().filter(|address| !hosts.has_name_server_problem(address));
         let missing = lost.count() + usize::from(has_new_disk);
         let may_need_recovery = missing > 0 && missing * 2 >= voters.ids().count();
         if self.has_advised_recovery || (self.has_warned_of_no_leader && !may_need_recovery) {

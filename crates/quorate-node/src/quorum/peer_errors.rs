@@ -15,8 +15,8 @@ pub(super) struct PeerErrors {
 }
 
 impl PeerErrors {
-    /// Records the request-level error of a response. Returns a warning if it is new. `cluster_id`
-    /// is that of this node.
+    /// Records the request-level error of a response. Returns a warning if the error is new.
+    /// `cluster_id` is this node's cluster id.
     pub(super) fn record_error(
         &mut self,
         peer: &Address,

@@ -25,7 +25,9 @@ impl PeerHosts {
     /// Whether the name servers are slow or down for this address. Its silence then says nothing
     /// about the peer.
     pub(super) fn has_name_server_problem(&self, address: &Address) -> bool {
-        self.problems.get(&address.host).is_some_and(|it| *it != LookupProblem::UnknownHost)
+        self.problems
+            .get(&address.host)
+            .is_some_and(|problem| *problem != LookupProblem::UnknownHost)
     }
 
     pub(super) fn problems(&self) -> &BTreeMap<String, LookupProblem> {

@@ -2,13 +2,13 @@
 //! and is not joining the voters.
 //!
 //! - A leader is live once it has committed a record of its epoch, and until it resigns, which it
-//!   does without a majority. For a follower it is live as long as it responds within the fetch
-//!   timeout.
+//!   does without a majority. For a follower, the leader is live as long as it responds within the
+//!   fetch timeout.
 //! - Under steady writes a follower is never at the high watermark, and the number of records that
 //!   it lacks says nothing. So the delay is measured in time: how long it takes to apply a high
 //!   watermark after learning of it.
-//! - An orchestrator stops the next node once this one is ready. If this one did not vote yet, that
-//!   would take the majority, and without a leader it could never be added.
+//! - An orchestrator stops the next node once this node is ready. If this node were not a voter
+//!   yet, the quorum could lose its majority, and without a leader this node could never be added.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::local_replica::LocalReplica;
 use crate::metrics::Readiness;
 
 /// A node has caught up with a delay of at most one fetch timeout, and has fallen behind with a
-/// delay of this many. The gap keeps a busy node from flapping.
+/// delay of this many fetch timeouts. The gap keeps a busy node from flapping.
 const FALLEN_BEHIND_TIMEOUTS: u32 = 5;
 
 /// The last response of a leader to a fetch.
@@ -27,7 +27,8 @@ const FALLEN_BEHIND_TIMEOUTS: u32 = 5;
 struct LeaderResponse {
     at: MonoTime,
     epoch: Epoch,
-    /// Unlike Raft's, it is also known while the log diverges or a snapshot is fetched.
+    /// Unlike Raft's high watermark, this value is also known while the log diverges or a snapshot
+    /// is fetched.
     high_watermark: Offset,
 }
 

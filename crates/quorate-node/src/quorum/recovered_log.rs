@@ -1,4 +1,5 @@
-//! Keeps a [recovered](crate::recovery) quorum apart from the logs and controllers of the lost one.
+//! Keeps a [recovered](crate::recovery) quorum apart from the logs and controllers of the lost
+//! quorum.
 //!
 //! A log from before the recovery can only be replaced by a snapshot. That is refused in these
 //! cases:
@@ -13,25 +14,25 @@
 //! A broker that fetches without an id names its directory, and only the second row applies to it.
 //! A fetcher without a directory is always served, because its log cannot be a source.
 //!
-//! Old voters are far behind in their epoch, and no response tells them the new one. They can still
-//! learn it, from a broker or from a request that reaches their address, and then elect a leader of
-//! a larger epoch. So a recovered node believes an epoch only from a peer that is shown to have the
-//! recovered log:
+//! Old voters are far behind in their epoch, and no response tells them the new epoch. They can
+//! still learn it, from a broker or from a request that reaches their address, and then elect a
+//! leader of a larger epoch. So a recovered node believes an epoch only from a peer that is shown
+//! to have the recovered log:
 //!
 //! - Vote and Fetch name the end of the sender's log.
 //! - BeginQuorumEpoch names the directory of the receiver, which is new. Static voters have no such
 //!   proof.
 //! - EndQuorumEpoch only saves time, so it is refused unless it comes from the known leader.
-//! - A Fetch response names the start of the sender's log. Any other response with news waits for
-//!   one.
+//! - A Fetch response names the start of the sender's log. Any other response that reports a new
+//!   epoch or leader waits for a Fetch response.
 //!
 //! Errors carry the start of the recovered log in a tagged field, on which an old controller stops.
-//! Only a response has that effect, so it takes as much to forge as the evidence of a history
-//! check. Nothing here applies to a log that was never recovered, except for that field.
+//! Only a response has that effect, so the field is as hard to forge as the evidence of a
+//! divergence check. Nothing here applies to a log that was never recovered, except for that field.
 //!
 //! A recovered controller stops only if the other recovery has continued its log. Recoveries that
-//! know nothing of each other are a split brain, and the later one need not be the right one. So
-//! their controllers ignore each other.
+//! know nothing of each other are a split brain, and the later recovery is not necessarily right.
+//! So their controllers ignore each other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -134,7 +135,7 @@ impl RecoveryChecks {
     }
 }
 
-/// The checks, together with what they use.
+/// The checks, together with the parts of the quorum that they use.
 pub(super) struct RecoveryChecker<'a> {
     pub(super) checks: &'a mut RecoveryChecks,
     pub(super) local: &'a LocalReplica,
@@ -234,8 +235,8 @@ impl RecoveryChecker<'_> {
             return Some(old_controller_warning(id, end, point));
         }
 
-        // Raft rejects these fetches, and names the leader. A broker needs that to register. It
-        // also saves the epoch, so that a recovery from its directory gets a larger one.
+        // Raft rejects these fetches, and names the leader. A broker needs that to register. The
+        // broker also saves the epoch, so that a recovery from its directory gets a larger epoch.
         if self.local.raft.role() != Role::Leader || fetch.epoch < self.local.raft.epoch() {
             return None;
         }
@@ -290,7 +291,7 @@ impl RecoveryChecker<'_> {
     }
 }
 
-/// Adds the last recovery to a response that may be the first one to an old controller.
+/// Adds the last recovery to a response that may be the first that an old controller receives.
 pub(super) fn add_recovery_tag(local: &LocalReplica, response: &mut Response) {
     let Some(point) = local.recoveries().last() else {
         return;
@@ -338,10 +339,12 @@ impl RecoveryChecker<'_> {
         }
 
         let leadership = result.as_ref().ok().and_then(PeerResponse::leadership);
-        let has_news = leadership.is_some_and(|it| self.is_news(it.epoch, it.leader));
+        let has_news =
+            leadership.is_some_and(|reported| self.is_news(reported.epoch, reported.leader));
         match &result {
             Ok(PeerResponse::Fetch(_)) => Some(filter(result)),
-            // The next fetch brings the same news, and shows whose they are.
+            // The next fetch reports the same epoch and leader, and also shows which log the sender
+            // has.
             Ok(PeerResponse::FetchSnapshot(_)) if has_news => Some(Err(RpcError::Disconnected)),
             _ if has_news => {
                 let probe = self.send_log_probe(now, peer);

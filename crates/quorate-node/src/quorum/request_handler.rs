@@ -27,7 +27,8 @@ use crate::batch_cache::EncodedBatch;
 use crate::disk::{DiskJob, DiskJobError};
 use crate::io::{ConnId, NodeOutput, Now};
 
-/// Hundreds of waiting readers each get a chunk of this size twice a second, outside of the window.
+/// Hundreds of waiting readers each get a chunk of this size twice a second, outside of the send
+/// window.
 const SHORTENED_CHUNK_BYTES: u32 = 1 << 10;
 
 /// How many fetches a voter keeps pending.
@@ -183,7 +184,7 @@ impl RequestHandler<'_> {
         if let Some(leadership) = leadership_in_response(&mut response) {
             self.select_leader_endpoint(leadership, &request.listener);
 
-            // The response could not be encoded with them.
+            // This version of the response cannot encode endpoints.
             if !has_endpoints {
                 leadership.endpoints.clear();
             }
@@ -214,9 +215,9 @@ impl RequestHandler<'_> {
         replica.is_some_and(|replica| self.local.raft.voters().contains(replica))
     }
 
-    /// Selects the leader's endpoint on that listener. If it has none there, the response names no
-    /// leader, except on the controllers' listener: the client could not connect to it, and Kafka's
-    /// brokers terminate on a leader without an endpoint.
+    /// Selects the leader's endpoint on that listener. If the leader has no endpoint there, the
+    /// response names no leader, except on the controllers' listener: the client could not connect
+    /// to the leader, and Kafka's brokers terminate on a leader without an endpoint.
     fn select_leader_endpoint(&self, leadership: &mut LeaderAndEpoch, listener: &str) {
         let own = &self.local.config.raft;
         if leadership.leader == Some(own.local.id) && !own.endpoints.is_empty() {
@@ -251,7 +252,7 @@ impl RequestHandler<'_> {
         let limit = request.max_bytes;
         match self.local.batch_cache.read(range.start, range.end, limit) {
             Some(batches) => {
-                // A response of the leader of an epoch holds no records of a later one.
+                // A response of the leader of an epoch holds no records of a later epoch.
                 let epoch = response.leadership.epoch;
                 let records: Vec<_> =
                     batches.into_iter().take_while(|batch| batch.epoch <= epoch).collect();
@@ -333,7 +334,7 @@ impl RequestHandler<'_> {
         let (error, chunk) = match chunk {
             Ok(chunk) => (raft_response.error, chunk),
             // The snapshot may have been deleted meanwhile. With this error the peer returns to
-            // Fetch, which names the current one.
+            // Fetch, which names the current snapshot.
             Err(_) => (ErrorCode::SnapshotNotFound, Bytes::new()),
         };
         self.count_response(&request, chunk.len());
@@ -412,7 +413,7 @@ impl RequestHandler<'_> {
         }
     }
 
-    /// Counts a response with so many bytes of the log or of a snapshot.
+    /// Counts a response with this many bytes of the log or of a snapshot.
     fn count_response(&mut self, request: &PendingRequest, bytes: usize) {
         let PendingRequests { budget, voter_speeds, .. } = &mut *self.requests;
         let Some(reader) = request.reader else {
@@ -444,8 +445,9 @@ impl RequestHandler<'_> {
         self.send_with_bytes(waiting.to, waiting.response);
     }
 
-    /// Adds the commits during the wait of a response. Brokers of Kafka 4.0 and 4.1 do not report
-    /// their high watermark, and would learn of those commits only at the end of their next fetch.
+    /// Updates a response with the commits that happened while it waited. Brokers of Kafka 4.0 and
+    /// 4.1 do not report their high watermark, and would learn of those commits only at the end of
+    /// their next fetch.
     ///
     /// Returns `false` if the leadership has ended. This log may have other records by then.
     fn refresh_high_watermark(&self, response: &mut rpc::FetchResponse) -> bool {

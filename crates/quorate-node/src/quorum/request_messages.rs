@@ -12,7 +12,7 @@ use super::QuorumConfig;
 use super::conversions::{directory_to_wire, endpoints_to_wire};
 use super::membership::replacement_to_wire;
 
-/// The message of a request. It names the cluster, so that a peer of another one rejects it.
+/// The message of a request. It names the cluster, so that a peer of another cluster rejects it.
 pub(super) fn request_to_wire(config: &QuorumConfig, body: &rpc::Request) -> Request {
     let cluster_id = Some(config.cluster_id.clone());
 
@@ -55,7 +55,7 @@ pub(super) fn request_to_wire(config: &QuorumConfig, body: &rpc::Request) -> Req
         rpc::Request::DescribeQuorum
         | rpc::Request::TransferLeader(_)
         | rpc::Request::ApiVersions => {
-            // The pool has requested this when it connected, but keeps only the versions. Raft
+            // The pool has sent ApiVersions when it connected, but keeps only the versions. Raft
             // needs the features.
             Request::ApiVersions(ApiVersionsRequest::from_quorate())
         }

@@ -21,7 +21,7 @@ use super::conversions::{
 use super::membership::replacement_from_wire;
 use super::responses::fetch_snapshot_response_to_wire;
 
-/// The partition of a request, if it has exactly that of the metadata log.
+/// The partition of a request, if the request names only the metadata log's partition.
 macro_rules! metadata_partition {
     ($topics:expr) => {
         single_item($topics)

@@ -36,7 +36,7 @@ const ABSENCE_MAX: Duration = Duration::from_millis(250);
 /// A reader that has given up a transfer connects again within this time.
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
 
-/// So many disconnected readers are remembered; far more than a cluster has brokers.
+/// The number of disconnected readers that are remembered: far more than a cluster has brokers.
 const MAX_DISCONNECTED_READERS: usize = 10_000;
 
 /// A response of Raft that still lacks its bytes.
@@ -136,11 +136,11 @@ pub(super) struct ResponseBudget {
     /// By the end of their maximum wait. Each has one turn in its queue.
     waiting: BTreeMap<(MonoTime, RequestId), (QueueId, Place, WaitingResponse)>,
     readers: BTreeMap<ConnId, Reader>,
-    /// The places of the readers that get shortened responses. Every response looks here, so these
-    /// few are kept apart from the many `readers`.
+    /// The places of the readers that get shortened responses. Every response looks up this small
+    /// map, so it is kept apart from the many `readers`.
     kept_places: BTreeMap<ConnId, (QueueId, Place)>,
-    /// A slow reader gives up and connects again. A name is only a claim, so it has no effect on an
-    /// open connection.
+    /// The histories of closed connections, because a slow reader gives up and connects again. A
+    /// name is only a claim, so it has no effect on an open connection.
     disconnected: BTreeMap<ReaderName, (MonoTime, ReaderHistory)>,
 }
 
@@ -168,7 +168,7 @@ impl ResponseBudget {
         Some(time)
     }
 
-    /// A response with so many bytes is sent. `default_speed` is assumed for a new reader.
+    /// A response with this many bytes is sent. `default_speed` is assumed for a new reader.
     pub(super) fn on_sent(
         &mut self,
         now: MonoTime,

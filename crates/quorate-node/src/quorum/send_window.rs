@@ -2,7 +2,7 @@
 //!
 //! Many responses that share a narrow link are all slow, and Kafka's brokers discard each one after
 //! two seconds. The leader does not know its bandwidth, so it adapts as TCP does. The window grows
-//! by half of each response that is acknowledged in time, and shrinks by each other response.
+//! by half of each response that is acknowledged in time, and shrinks by each late response.
 //!
 //! Each queue can always use the smallest window, whatever the readers of the other queues do.
 //!
@@ -64,7 +64,7 @@ impl SendWindow {
             || own.map(|transfer| transfer.bytes).sum::<usize>() < WINDOW_MIN
     }
 
-    /// A response of about so many bytes has its turn.
+    /// Reserves room for a response of about `bytes` whose turn has come.
     pub(super) fn reserve(&mut self, now: MonoTime, reader: ConnId, queue: QueueId, bytes: usize) {
         debug_assert!(self.has_room(queue), "a response exceeds the window");
         if now.since(self.last_sent_at) >= IDLE_TIME {
@@ -87,7 +87,7 @@ impl SendWindow {
         self.in_flight.remove(&reader);
     }
 
-    /// `has_deadline` says that the reader may be one of Kafka's.
+    /// `has_deadline` says that the reader may be a Kafka node, which discards slow responses.
     pub(super) fn on_acknowledged(&mut self, reader: ConnId, time: Duration, has_deadline: bool) {
         let Some(Transfer { bytes, .. }) = self.in_flight.remove(&reader) else {
             return;

@@ -22,13 +22,13 @@ pub(super) struct SnapshotVerifier {
 pub(super) struct CorruptSnapshot {
     /// The first error in it.
     pub(super) problem: String,
-    /// Whether the last corrupt snapshot was the same one.
+    /// Whether this snapshot was also the last to be found corrupt.
     pub(super) is_known: bool,
 }
 
 impl SnapshotVerifier {
     /// Verifies the chunk at that position of a snapshot of `size` bytes. A chunk that does not
-    /// continue the previous one is ignored: the whole file is validated when it is installed.
+    /// continue the previous chunk is ignored: the whole file is validated when it is installed.
     pub(super) fn verify_chunk(
         &mut self,
         id: OffsetAndEpoch,

@@ -37,7 +37,7 @@ impl Quorum {
             return;
         };
 
-        // While a snapshot is loaded, the published state is one that it is about to replace.
+        // The snapshot that is being loaded is about to replace the published state.
         if self.reader.is_loading_snapshot() || !self.local.raft.is_valid_snapshot_id(id) {
             return;
         }

@@ -1,8 +1,8 @@
 //! Writes a log directory that begins with a snapshot.
 //!
 //! `meta.properties` is written first under another name, and renamed last. No node starts without
-//! the file. The other name shows that all files of the directory are those of an interrupted run,
-//! so the next run may delete them. A directory that has merely lost its `meta.properties` is never
+//! the file. The other name shows that all files of the directory come from an interrupted run, so
+//! the next run may delete them. A directory that has merely lost its `meta.properties` is never
 //! touched.
 
 use std::io;
@@ -52,8 +52,8 @@ pub fn write_directory(
     now: WallTime,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(), RecoverError> {
-    // The first check keeps the lock file out of a foreign directory. The second one is under the
-    // lock.
+    // The first check keeps the lock file out of a foreign directory. The second check runs under
+    // the lock.
     check_target(vfs, log_dir)?;
     vfs.create_dir_all(log_dir).map_err(failed("create", log_dir))?;
     let _lock = lock_directory(vfs, log_dir)?;
@@ -66,12 +66,13 @@ pub fn write_directory(
     let dir = log_dir.join(METADATA_PARTITION_DIR);
     vfs.create_dir_all(&dir).map_err(failed("create", &dir))?;
 
-    // A controller with a log does not start without this file. It comes first, because a directory
-    // that has it is not taken for an empty one and formatted. Both of its versions are read.
+    // A controller with a log does not start without this file. The file is written first, because
+    // it keeps the directory from being mistaken for empty and formatted. Controllers read both
+    // versions of the file.
     let state = QuorumState { epoch: id.epoch, ..QuorumState::default() };
     write_file(vfs, &dir.join(QUORUM_STATE), &state.encode(KRaftVersion::DYNAMIC))?;
     vfs.sync_dir(&dir).map_err(failed("sync", &dir))?;
-    for entry in list_directory(vfs, &dir)?.into_iter().filter(|it| it.name != QUORUM_STATE) {
+    for entry in list_directory(vfs, &dir)?.into_iter().filter(|entry| entry.name != QUORUM_STATE) {
         let path = dir.join(entry.name);
         vfs.remove(&path).map_err(failed("remove", &path))?;
     }
@@ -81,7 +82,7 @@ pub fn write_directory(
     vfs.sync_dir(&dir).map_err(failed("sync", &dir))?;
 
     // A controller that knows only addresses tells its own directory from a broker's by this file.
-    // It names no voters, because the snapshot has them.
+    // The file names no voters, because the snapshot has them.
     write_file(vfs, &log_dir.join(INITIAL_VOTERS_FILE), b"\n")?;
     vfs.sync_dir(log_dir).map_err(failed("sync", log_dir))?;
 

@@ -1,15 +1,15 @@
 //! Continues a log whose quorum is lost, from any surviving copy.
 //!
-//! A recovery writes one snapshot into an empty directory. It has the state of the chosen source
-//! and the new voters. Its header has a [`RecoveryPoint`](quorate_types::RecoveryPoint), which all
-//! later snapshots repeat.
+//! A recovery writes one snapshot into an empty directory. The snapshot has the state of the chosen
+//! source and the new voters. Its header has a [`RecoveryPoint`](quorate_types::RecoveryPoint),
+//! which all later snapshots repeat.
 //!
 //! 1. Summarize each surviving log as a [`SourceSummary`].
 //! 2. [`RecoveryPlan::new`] chooses the source, and the offset and epoch at which the log
 //!    continues.
-//! 3. Encode the state with [`RecoveryPlan::snapshot_header`]. Raise its own counters by the
-//!    [`RecoveryMargins`].
-//! 4. [`write_directory`] writes it.
+//! 3. Encode the state with [`RecoveryPlan::snapshot_header`]. Raise the counters in the state by
+//!    the [`RecoveryMargins`].
+//! 4. [`write_directory`] writes the snapshot.
 //!
 //! No record of an old log is ever continued: its node loads the snapshot, which replaces all of
 //! its state. So diverged logs are not mixed, also on Kafka's brokers, which compare nothing. The

@@ -1,16 +1,17 @@
 //! Chooses the source of a recovery, and the offset and epoch at which its log continues.
 //!
 //! **The source** is the newest log, as in an election (Raft, section 5.4.1). There is one
-//! exception. A recovery may have missed the newest log, whose node it then refuses, while other
-//! nodes follow it. Their logs are newer now, but lack its records. So during its first day a
-//! recovery is *replaced* by one from such a log. Later it is not: a forgotten directory must not
-//! undo the work of months. The log of the replaced recovery is a source too, and only followers
-//! that have no more than it get the new snapshot.
+//! exception. A recovery may have missed the newest log, and then refuses that log's node, while
+//! other nodes follow the recovery. Their logs are newer now, but lack the records of the missed
+//! log. So during its first day a recovery is *replaced* by a new recovery from such a log. An
+//! older recovery is never replaced: a forgotten directory must not undo the work of months. The
+//! log of the replaced recovery is a source too, and only followers that have no more records than
+//! that source receive the new snapshot.
 //!
-//! **The new epoch** exceeds all epochs of the sources by a margin, because nodes that are no
-//! sources may be further. It is also at least the number of seconds since 2025. So it exceeds the
-//! epochs of an earlier recovery that no source knows, such as one from the same backup. All other
-//! margins grow with it.
+//! **The new epoch** exceeds all epochs of the sources by a margin, because other nodes may have
+//! reached larger epochs. It is also at least the number of seconds since 2025. So it exceeds the
+//! epochs of an earlier recovery that no source knows, such as a recovery from the same backup. All
+//! other margins grow with the epoch.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -34,7 +35,7 @@ const OFFSETS_PER_EPOCH: i64 = 100_000;
 /// Nodes follow no larger epoch unless they are close to it already.
 const EPOCH_MAX: i32 = i32::MAX / 2;
 
-/// Nodes accept offsets up to twice this one.
+/// Nodes accept offsets up to twice this limit.
 const OFFSET_MAX: i64 = i64::MAX / 4;
 
 /// The number of recoveries that a log remembers.
@@ -89,9 +90,10 @@ impl RecoveryMargins {
 pub struct RecoveryPlan {
     /// The index of the source whose state is recovered.
     pub chosen: usize,
-    /// The index of the newest source that has followed a recovery which this one replaces.
+    /// The index of the newest source that has followed a recovery which this recovery replaces.
     pub replaced: Option<usize>,
-    /// The recoveries that this source has followed and the chosen one has not, the oldest first.
+    /// The recoveries that the `replaced` source has followed and the chosen source has not, the
+    /// oldest first.
     pub replaced_points: Vec<RecoveryPoint>,
     /// This recovery.
     pub point: RecoveryPoint,
@@ -113,8 +115,8 @@ impl RecoveryPlan {
         let seen_epoch = epochs.max().unwrap_or_default();
         let seen_offset = sources.iter().map(|source| source.end.offset).max().unwrap_or_default();
 
-        // A log that was just recovered is ahead of the clock. The clock has to stay ahead of it,
-        // or two recoveries from one of its backups would be equal.
+        // A log that was just recovered is ahead of the clock. The clock has to stay ahead of that
+        // log, or two recoveries from one of its backups would be equal.
         let margin = i64::from(RecoveryMargins::MIN.epochs);
         let earlier_count = sources.iter().map(|source| source.recoveries.len()).max().unwrap_or(0);
         let by_clock = clock_epoch(now) + 2 * margin * earlier_count as i64;
@@ -138,7 +140,8 @@ impl RecoveryPlan {
             old_voters.extend(&other.voters);
             replaced_points = points_since_parting(sources, other.end, source.end).to_vec();
             replaced_logs = logs_within(&replaced_points, other.end);
-            // The first recovery after a log decides about it, and that may be an earlier one.
+            // Whether a log may be replaced is decided by the first recovery after its end, which
+            // may be an earlier recovery.
             for point in &mut earlier_points {
                 let is_before = |log: &&RangeInclusive<_>| *log.end() < point.start;
                 let logs = Vec::from_iter(replaced_logs.iter().filter(is_before).cloned());
@@ -173,7 +176,8 @@ impl RecoveryPlan {
         self.replaced.is_some()
     }
 
-    /// The header of the snapshot, with the voters of a dynamic quorum, or `None` for a static one.
+    /// The header of the snapshot, with the voters of a dynamic quorum, or `None` for a static
+    /// quorum.
     pub fn snapshot_header(&self, voters: Option<VoterSet>) -> SnapshotHeader {
         SnapshotHeader {
             last_contained_log_timestamp: self.time,
@@ -214,8 +218,8 @@ fn choose_sources(
         return Ok((newest, None));
     };
 
-    // The missed log may follow an even earlier recovery from an older source. That is the one to
-    // replace.
+    // The missed log may follow an even earlier recovery from an older source. In that case the
+    // earlier recovery is replaced.
     let end = sources[missed].end;
     if let Some(point) = refusing_point(end)
         && let Some(earlier) = points_since_parting(sources, end, point.source).first()
@@ -227,8 +231,8 @@ fn choose_sources(
     Ok((missed, Some(newest)))
 }
 
-/// The recoveries that a log with that end has followed. A log without a list has that of the other
-/// followers of its last recovery.
+/// The recoveries that a log with that end has followed. A log without a list uses the list of the
+/// other followers of its last recovery.
 fn followed_points(sources: &[SourceSummary], end: OffsetAndEpoch) -> &[RecoveryPoint] {
     let lists = sources.iter().map(|source| {
         let count = source.recoveries.partition_point(|point| !point.is_after(end));
@@ -237,7 +241,7 @@ fn followed_points(sources: &[SourceSummary], end: OffsetAndEpoch) -> &[Recovery
     lists.max_by_key(|list| list.last().map(|point| point.start)).unwrap_or_default()
 }
 
-/// The recoveries that the log with the end `own` has followed, and the one with the end `other`
+/// The recoveries that the log with the end `own` has followed, and the log with the end `other`
 /// has not.
 fn points_since_parting(
     sources: &[SourceSummary],
@@ -270,7 +274,8 @@ fn newest_source(
 
     // Old controllers may have continued their log in a larger epoch than the recovered quorum.
     let last_recovery = |end| followed_points(sources, end).last().map(|point| point.start);
-    let newest = candidates.max_by_key(|(_, it)| (last_recovery(it.end), it.end, !it.is_backup));
+    let newest = candidates
+        .max_by_key(|(_, source)| (last_recovery(source.end), source.end, !source.is_backup));
     newest.map(|(index, _)| index)
 }
 
