@@ -130,5 +130,5 @@ impl ManagerState {
 /// How far an operator can rely on a worker to take shards over. A worker whose last attempt has
 /// failed counts as suspended until it opens a shard. Ejections are recorded in the image instead.
 pub fn worker_rank(managers: &ManagerState, id: NodeId) -> WorkerRank {
-    managers.shards.proven_rank(id)
+    managers.shards.strict_rank(id)
 }

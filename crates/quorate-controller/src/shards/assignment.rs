@@ -3,7 +3,7 @@
 //! The shard goes to the best [candidate](OwnerCandidates), but that preference has a limit: the
 //! shards of a mass restart would pile up on the few trusted workers, and crash those too. So a
 //! shard *spills over* to a probing worker that is emptier. If that worker's window is full, the
-//! shard waits, for at most [`WAIT_MAX`].
+//! shard waits, for at most [`MAX_ASSIGNMENT_WAIT`].
 //!
 //! A [suspect](super::health::suspect) waits for a worker whose crash would be new evidence.
 
@@ -18,18 +18,22 @@ use quorate_types::{MonoTime, NodeId};
 use super::candidates::{Candidate, NoOwner, OwnerCandidates, fill_level};
 use super::crashes::has_silent_owner;
 use super::failures::{current_failure, end_quarantine, record_no_owner, was_on_flaky_worker};
-use super::health::WAIT_MAX;
-use super::health::suspect::{Controls, CrashHistory, Suspicion, Tester};
+use super::health::suspect::{CrashHistory, ProvenProcesses, Suspicion, Tester};
 use super::workers::{WorkerLocation, is_opening, is_preparing};
 use super::{ShardControlManager, ShardEvent, WorkerRank, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
+
+/// How long unowned shards wait for a probing or restarting worker. A longer wait spreads the
+/// shards more evenly, but they are unavailable meanwhile.
+const MAX_ASSIGNMENT_WAIT: Duration = Duration::from_secs(10);
 
 /// The order in which a pass offers the workers to the unowned shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Turn {
     /// The suspects that need a worker while it is still empty.
     SecondTests,
-    /// The shards that need no test. They make controls of the new workers.
+    /// The shards that need no test. When they settle, their processes are proven and can run
+    /// tests.
     Ordinary,
     Tests,
 }
@@ -43,7 +47,7 @@ impl Turn {
 pub(super) struct Backlog {
     /// Since when ordinary shards have waited in every pass.
     waiting_since: Option<MonoTime>,
-    /// The fewest failed tests of a suspect that has no control.
+    /// The fewest failed tests among the suspects for which no proven process exists.
     fewest_failed_tests: Option<u16>,
     /// Whether a shard waits only for an `open`, so that the next pass should follow soon.
     pub(super) is_urgent: bool,
@@ -66,7 +70,7 @@ impl Assignments<'_> {
 }
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// Gives an unowned shard to a worker, unless it has to wait. Returns whether it did.
+    /// Assigns an unowned shard, unless the shard has to wait. Returns whether it was assigned.
     pub(super) fn assign_shard(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -74,7 +78,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
     ) -> Result<bool, EarlyReturn> {
         let shard = proposal.managers().shards.shards.get(&id);
-        if pass.candidates.is_empty() || shard.is_some_and(|it| !it.is_due(proposal.now())) {
+        if pass.candidates.is_empty() || shard.is_some_and(|shard| !shard.is_due(proposal.now())) {
             return Ok(false);
         }
 
@@ -94,7 +98,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         }
     }
 
-    /// The same for a single shard, outside of a pass.
+    /// Tries to assign a single shard, outside of a pass.
     pub(super) fn assign_shard_now(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -126,16 +130,17 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             pass.allows_groups && proposal.managers().shards.crashes.admits_to_group(history);
         let needs_test = history.is_suspect() && !is_in_group;
         match pass.turn {
-            Turn::SecondTests if history.suspicion() == Suspicion::FailedOnControl => {
-                // A crash loop would fail the test by itself, unless this shard may be its cause.
+            Turn::SecondTests if history.suspicion() == Suspicion::FailedOnProven => {
+                // A worker in a crash loop would fail the test with any shard. It qualifies only if
+                // it ran the previous test, because this shard may then be the cause of the loop.
                 let image = proposal.image().clone();
                 let location = |id| image.broker(id).map(WorkerLocation::of);
                 let last_tester = failure.worker.and_then(|(id, _)| location(id));
-                let is_fit = |it: Candidate<'_>| {
-                    it.is_empty()
-                        && it.tier.is_sound()
-                        && (it.standing.rank != WorkerRank::Ejected
-                            || location(it.broker.id) == last_tester)
+                let is_fit = |candidate: Candidate<'_>| {
+                    candidate.is_empty()
+                        && candidate.tier.is_sound()
+                        && (candidate.standing.rank != WorkerRank::Ejected
+                            || location(candidate.broker.id) == last_tester)
                 };
                 Ok(self.start_test(proposal, pass, id, is_fit))
             }
@@ -152,31 +157,33 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
         history: CrashHistory,
     ) -> Result<Option<NodeId>, NoOwner> {
-        // A second crash would make a suspect of it.
+        // A second crash would make the shard a suspect.
         let avoids_crash_loops = history.suspicion() == Suspicion::Involved;
 
         let now = proposal.now();
         let since = proposal.managers().shards.backlog.waiting_since.unwrap_or(now);
-        let can_wait = now.since(since) < WAIT_MAX;
+        let can_wait = now.since(since) < MAX_ASSIGNMENT_WAIT;
 
         let (best, spill) =
-            self.ask_candidates(proposal, pass.candidates, id, |it, rng, shard| {
+            self.ask_candidates(proposal, pass.candidates, id, |candidates, rng, shard| {
                 // A shard that has just failed must not be the trial of the next broken worker.
                 if !shard.failed_on.is_empty() {
-                    return Ok((it.choose_emptiest(rng, shard, |_| true)?, None));
+                    return Ok((candidates.choose_emptiest(rng, shard, |_| true)?, None));
                 }
 
-                let best = it.choose(rng, shard, |_| true)?;
-                let spill = can_wait.then(|| it.choose_spill(rng, shard, best, avoids_crash_loops));
+                let best = candidates.choose(rng, shard, |_| true)?;
+                let spill =
+                    can_wait.then(|| candidates.choose_spill(rng, shard, best, avoids_crash_loops));
                 Ok((best, spill.flatten()))
             })?;
 
         let worker = spill.unwrap_or(best).worker;
         let standing = pass.candidates.standing(worker);
-        let is_testing = standing.is_some_and(|it| it.is_testing);
-        let is_window_full = spill.is_some() && standing.is_some_and(|it| it.window == 0);
+        let is_testing = standing.is_some_and(|standing| standing.is_testing);
+        let is_window_full =
+            spill.is_some() && standing.is_some_and(|standing| standing.window == 0);
 
-        // A shard that waits counts too, so that only the worker's share waits for it.
+        // A waiting shard counts as assigned, so that no more than its share waits for a worker.
         pass.candidates.add_shard(worker);
         if is_testing || is_window_full || (can_wait && is_worker_expected(proposal)) {
             pass.backlog.waiting_since = Some(since);
@@ -195,31 +202,35 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         history: CrashHistory,
     ) -> Result<Option<NodeId>, NoOwner> {
         let best = self.choose_worker(proposal, pass.candidates, id)?;
-        let has_control = pass.candidates.standing(best.worker).is_some_and(|it| it.is_control);
-        pass.backlog.is_urgent |= history.probation().is_zero()
-            && pass.candidates.standings().any(|(_, it)| it.is_control && it.is_testing);
+        let has_proven =
+            pass.candidates.standing(best.worker).is_some_and(|standing| standing.is_proven);
+        pass.backlog.is_urgent |= history.crash_delay().is_zero()
+            && pass
+                .candidates
+                .standings()
+                .any(|(_, standing)| standing.is_proven && standing.is_testing);
 
-        // A worker in a crash loop gives poor evidence, so it is used only for lack of a control.
-        let is_fit = |it: Candidate<'_>| {
-            it.tier.is_peer_of(best.tier) || (!has_control && it.tier.is_sound())
+        // A worker in a crash loop gives poor evidence, so it is used only if no process is proven.
+        let is_fit = |candidate: Candidate<'_>| {
+            candidate.tier.is_peer_of(best.tier) || (!has_proven && candidate.tier.is_sound())
         };
 
-        // A worker in a later tier that has shards will be a control when its suspension has ended.
+        // A worker in a later tier that owns shards can run tests once its suspension has ended.
         let mut has_used_worker = false;
         let mut used_levels = Vec::new();
-        self.ask_candidates(proposal, pass.candidates, id, |it, _, shard| {
-            for candidate in it.list(shard) {
-                has_used_worker |= candidate.standing.is_control || !candidate.is_empty();
+        self.ask_candidates(proposal, pass.candidates, id, |candidates, _, shard| {
+            for candidate in candidates.list(shard) {
+                has_used_worker |= candidate.standing.is_proven || !candidate.is_empty();
                 if is_fit(candidate) && !candidate.is_empty() {
                     used_levels.push(fill_level(candidate.broker));
                 }
             }
         });
 
-        let controls = if has_control {
-            Controls::Present
+        let proven = if has_proven {
+            ProvenProcesses::Present
         } else {
-            // The suspects take turns, so that one that crashes cannot keep the others from a test.
+            // The suspects take turns, so that a crashing suspect cannot block the other tests.
             let failed_tests = history.failed_tests();
             let fewest = pass.backlog.fewest_failed_tests.get_or_insert(failed_tests);
             *fewest = failed_tests.min(*fewest);
@@ -230,25 +241,25 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                 || has_used_worker
                 || pass.candidates.has_full_worker()
                 || has_silent_owner(proposal);
-            if is_expected { Controls::Expected } else { Controls::Missing }
+            if is_expected { ProvenProcesses::Expected } else { ProvenProcesses::Missing }
         };
 
         let state = &proposal.managers().shards;
-        let since = state.shards.get(&id).map_or(state.active_since, |it| it.due_since());
-        let mut testers = list_testers(proposal, pass.candidates, history.probation());
-        testers.retain(|_, tester| history.accepts(*tester, controls, proposal.now().since(since)));
+        let since = state.shards.get(&id).map_or(state.active_since, |shard| shard.due_since());
+        let mut testers = list_testers(proposal, pass.candidates, history.crash_delay());
+        testers.retain(|_, tester| history.accepts(*tester, proven, proposal.now().since(since)));
 
         // Tests must not overload a worker while others have room.
         let mean_level = used_levels.iter().sum::<u64>() / used_levels.len().max(1) as u64;
-        let is_wanted = |it: Candidate<'_>| {
-            is_fit(it)
-                && fill_level(it.broker) <= mean_level * 5 / 4
-                && testers.contains_key(&it.broker.id)
+        let is_wanted = |candidate: Candidate<'_>| {
+            is_fit(candidate)
+                && fill_level(candidate.broker) <= mean_level * 5 / 4
+                && testers.contains_key(&candidate.broker.id)
         };
         Ok(self.start_test(proposal, pass, id, is_wanted))
     }
 
-    /// Starts a test on the best worker that `is_wanted` accepts, and that is not running another.
+    /// Starts a test on the best worker that `is_wanted` accepts and that is not already testing.
     fn start_test(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -256,15 +267,17 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
         is_wanted: impl Fn(Candidate<'_>) -> bool,
     ) -> Option<NodeId> {
-        let is_free = |it: Candidate<'_>| !it.standing.is_testing && is_wanted(it);
-        let chosen = self.ask_candidates(proposal, pass.candidates, id, |it, rng, shard| {
-            // Most suspects find no worker in most passes. The reason for that would cost a call of
-            // the placer for each dead registration, of which a crash loop leaves hundreds.
-            if !it.list(shard).any(is_free) {
-                return None;
-            }
-            it.choose(rng, shard, is_free).ok()
-        })?;
+        let is_free =
+            |candidate: Candidate<'_>| !candidate.standing.is_testing && is_wanted(candidate);
+        let chosen =
+            self.ask_candidates(proposal, pass.candidates, id, |candidates, rng, shard| {
+                // In most passes, most suspects find no worker. `choose` would explain why, which
+                // calls the placer for each dead registration, and a crash loop leaves hundreds.
+                if !candidates.list(shard).any(is_free) {
+                    return None;
+                }
+                candidates.choose(rng, shard, is_free).ok()
+            })?;
 
         proposal.managers_mut().shards.worker_mut(chosen.worker).activity.on_test_started(id);
         pass.candidates.add_test(chosen.worker);
@@ -292,28 +305,28 @@ fn stays_in_quarantine<C: ControllerContext>(
     state.workers.iter().any(|(id, worker)| worker.crash.is_none() && worker.is_testing(image, *id))
 }
 
-/// The workers that could test a suspect with that `probation`.
+/// The workers that could test a suspect with that `crash_delay`.
 fn list_testers<C: ControllerContext>(
     proposal: &Proposal<'_, C>,
     candidates: &mut OwnerCandidates,
-    probation: Duration,
+    crash_delay: Duration,
 ) -> BTreeMap<NodeId, Tester> {
     let image = proposal.image();
     let state = &proposal.managers().shards;
 
     let mut testers = BTreeMap::new();
-    for (id, standing) in candidates.standings_mut().filter(|(_, it)| !it.is_testing) {
+    for (id, standing) in candidates.standings_mut().filter(|(_, standing)| !standing.is_testing) {
         let Some(activity) = state.workers.get(&id).map(|worker| &worker.activity) else {
             continue;
         };
 
-        if standing.is_control {
+        if standing.is_proven {
             let is_receiving = || is_preparing(image, id) || is_opening(image, id);
-            let is_quiet = activity.is_quiet_for(probation)
-                && !activity.is_on_probation()
+            let is_quiet = activity.is_quiet_for(crash_delay)
+                && !activity.is_within_crash_delay()
                 && !*standing.is_receiving.get_or_insert_with(is_receiving);
-            let busy = Tester::BusyControl(state.crashes.time_since_crash(proposal.now()));
-            testers.insert(id, if is_quiet { Tester::QuietControl } else { busy });
+            let busy = Tester::BusyProven(state.crashes.time_since_crash(proposal.now()));
+            testers.insert(id, if is_quiet { Tester::QuietProven } else { busy });
         } else if image.topics().broker_counts(id).replicas == 0
             && !state.has_dying_predecessor(image, id)
         {
@@ -323,8 +336,8 @@ fn list_testers<C: ControllerContext>(
     testers
 }
 
-/// Whether a worker with an id of its own has restarted, and can register now that the session of
-/// its previous process has ended.
+/// Whether a worker with a fixed id has restarted, and can register now that the session of its
+/// previous process has ended.
 fn is_worker_expected<C: ControllerContext>(proposal: &Proposal<'_, C>) -> bool {
     let managers = proposal.managers();
     managers.shards.cold_start.expected_workers().any(|id| {

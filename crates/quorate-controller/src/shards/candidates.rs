@@ -7,7 +7,7 @@
 //!    limit of shards.
 //! 3. They are sorted into tiers: first by failures, of this shard on the worker and of the worker
 //!    in general; then demoted workers last; then by [`WorkerRank`].
-//! 4. The placer chooses within the first tier. If it refuses, it gets the next one.
+//! 4. The placer chooses within the first tier. If the placer refuses, it is offered the next tier.
 //!
 //! So a low rank or a demotion never leaves a shard without an owner. For example, a demoted worker
 //! gets a shard if it is the only one in that shard's pool.
@@ -25,7 +25,7 @@ use super::WorkerRank;
 use crate::partitions::placement_rules::describe_broker;
 
 /// A reason names this many of the excluded workers.
-const NAMED_WORKERS_MAX: usize = 3;
+const MAX_NAMED_WORKERS: usize = 3;
 
 /// A shard that needs an owner.
 #[derive(Clone, Copy)]
@@ -36,7 +36,7 @@ pub(crate) struct ShardToPlace<'a> {
     pub topic: &'a dyn TopicDescriber,
     /// The shard's index.
     pub index: i32,
-    /// The workers on which it has failed recently, once for each failure and in their order.
+    /// The workers on which the shard has failed recently, once for each failure and in order.
     pub failed_on: &'a [NodeId],
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct ShardToPlace<'a> {
 pub struct ChosenOwner {
     /// The worker.
     pub worker: NodeId,
-    /// Its rank. No worker that may own the shard is likely to do better.
+    /// The worker's rank. No other worker that may own the shard is likely to do better.
     pub rank: WorkerRank,
     pub(super) tier: Tier,
 }
@@ -55,7 +55,8 @@ pub struct ChosenOwner {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoOwner {
     reason: String,
-    /// Whether a worker is only late with its heartbeats. They arrive soon, or its session ends.
+    /// Whether a worker is excluded only for late heartbeats. Either the heartbeats arrive soon, or
+    /// the worker's session ends.
     pub(super) is_temporary: bool,
     /// Whether a worker could own the shard if it were not at its limit.
     pub(super) lacks_capacity: bool,
@@ -69,12 +70,13 @@ impl fmt::Display for NoOwner {
 
 impl std::error::Error for NoOwner {}
 
-/// The one comparison of workers: the position of a worker in the order for one shard. A smaller
-/// one is better.
+/// The position of a worker in the order of preference for one shard. A smaller tier is better. All
+/// comparisons of workers use this type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Tier {
     failure_count: usize,
-    /// Whether more speaks against the worker than a crash loop that shards may have caused.
+    /// Whether there is evidence against the worker, other than a crash loop that shards may have
+    /// caused.
     is_unsound: bool,
     is_demoted: bool,
     has_failed_last: bool,
@@ -84,12 +86,12 @@ pub(super) struct Tier {
 }
 
 impl Tier {
-    /// A bad worker counts as if the shard had failed there. So a shard returns to a good worker on
-    /// which it has failed once, and still tries the bad ones in the end.
+    /// A suspended or ejected worker counts as if the shard had already failed there. So a shard
+    /// first returns to a healthy worker on which it has failed once, but eventually tries all.
     fn new(worker: NodeId, standing: Standing, failed_on: &[NodeId]) -> Tier {
         let own_failures = failed_on.iter().filter(|id| **id == worker).count();
         let assumed_failures = match standing.rank {
-            // It serves shards between its crashes, which a worker with broken storage never does.
+            // Unlike a worker with broken storage, this worker serves shards between its crashes.
             WorkerRank::Ejected if standing.is_in_crash_loop => 2,
             WorkerRank::Ejected => 3,
             // Otherwise the same failure could count twice.
@@ -104,7 +106,7 @@ impl Tier {
             is_demoted: standing.is_demoted,
             has_failed_last: failed_on.last() == Some(&worker),
             rank: standing.rank,
-            is_new: !standing.is_control,
+            is_new: !standing.is_proven,
             is_testing: standing.is_testing,
         }
     }
@@ -115,30 +117,30 @@ impl Tier {
 
     /// Whether the two workers differ only in how far they have proved themselves.
     pub(super) fn is_peer_of(self, other: Tier) -> bool {
-        let class = |it: Tier| (it.failure_count, it.is_unsound, it.is_demoted);
+        let class = |tier: Tier| (tier.failure_count, tier.is_unsound, tier.is_demoted);
         class(self) == class(other)
     }
 }
 
-/// What the order of a worker depends on.
+/// The facts about a worker that determine its tier.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Standing {
     pub(super) rank: WorkerRank,
     pub(super) is_demoted: bool,
-    /// Whether it is ejected only because it keeps losing its session.
+    /// Whether the worker is ejected only because it keeps losing its session.
     is_in_crash_loop: bool,
-    /// The most shards that it can hold.
+    /// The maximum number of shards that the worker can hold.
     limit: usize,
-    /// How many more shards may spill over to it now.
+    /// How many more shards may spill over to the worker now.
     pub(super) window: usize,
-    /// Whether its predecessors have crashed without the help of a shard.
+    /// Whether earlier processes at the worker's address have crashed without any new shard.
     pub(super) is_flaky: bool,
-    /// Whether its process has settled a shard.
-    pub(super) is_control: bool,
-    /// Whether it is testing a suspect. Other shards would spoil the evidence.
+    /// Whether the worker's process has settled a shard.
+    pub(super) is_proven: bool,
+    /// Whether the worker is testing a suspect. Other shards would spoil the evidence.
     pub(super) is_testing: bool,
-    /// Whether it opens or prepares a shard. Finding out takes a pass over its shards, so that is
-    /// done only on demand.
+    /// Whether the worker is opening or preparing a shard. This is computed on demand, because it
+    /// requires a scan of the worker's shards.
     pub(super) is_receiving: Option<bool>,
 }
 
@@ -164,11 +166,13 @@ enum Exclusion {
     Silent,
 }
 
-/// The workers that can get shards now. Those that violate the fewest rules of the placer come
-/// first. Among them the order is by failures, then demoted workers last, then by [`WorkerRank`].
+/// The workers that can receive shards now. The workers that violate the fewest placement rules
+/// come first. They are ordered by failures, then with demoted workers last, then by
+/// [`WorkerRank`].
 #[derive(Debug, Default)]
 pub struct OwnerCandidates {
-    /// Their counts include the shards that they prepare. They stay valid while only shards change.
+    /// A worker's counts include the shards that it is preparing. The list stays valid as long as
+    /// only shards change.
     workers: Vec<UsableBroker>,
     standings: Vec<Standing>,
     excluded: Vec<(UsableBroker, Exclusion)>,
@@ -180,7 +184,7 @@ pub struct OwnerCandidates {
 impl OwnerCandidates {
     /// The candidates in an image. `rank_of` returns the rank of an active worker that is not
     /// ejected, or `None` if it sends no heartbeats. Only the active controller
-    /// [knows](crate::ManagerState::worker_rank) that; others can assume that all workers are
+    /// [knows](crate::__private::worker_rank) that; others can assume that all workers are
     /// trusted.
     pub fn new(
         image: &MetadataImage,
@@ -202,7 +206,7 @@ impl OwnerCandidates {
 
             match rank {
                 Ok(rank) => {
-                    let cause = image.worker_ejection(worker.id).map(|it| it.cause);
+                    let cause = image.worker_ejection(worker.id).map(|ejection| ejection.cause);
                     candidates.standings.push(Standing {
                         rank: if cause.is_some() { WorkerRank::Ejected } else { rank },
                         is_in_crash_loop: cause == Some(EjectionCause::CrashLoop)
@@ -210,11 +214,11 @@ impl OwnerCandidates {
                         is_demoted: mark.is_some(),
                         limit: image
                             .worker(worker.id)
-                            .and_then(|it| it.max_shards)
+                            .and_then(|info| info.max_shards)
                             .unwrap_or(usize::MAX),
                         window: 1,
                         is_flaky: false,
-                        is_control: false,
+                        is_proven: false,
                         is_testing: false,
                         is_receiving: None,
                     });
@@ -242,9 +246,9 @@ impl OwnerCandidates {
         self.workers.is_empty().then(|| self.explain(None, None))
     }
 
-    /// The worker that takes a shard over when `owner` gives it up or stops. It is the emptiest one
-    /// of its tier: in a rolling replacement that is a new worker, and any other would pass the
-    /// shard on when its own turn comes.
+    /// The worker that takes a shard over when `owner` gives the shard up or stops. The successor
+    /// is the emptiest worker of its tier. In a rolling replacement that is a new worker, whereas
+    /// an old worker would soon have to pass the shard on again.
     ///
     /// # Errors
     /// If no other worker may own the shard. A panic of the placer is an error too.
@@ -256,16 +260,17 @@ impl OwnerCandidates {
     ) -> Result<ChosenOwner, NoOwner> {
         // Two demoted workers would pass the shard back and forth.
         let is_owner_demoted =
-            owner.and_then(|id| self.standing(id)).is_some_and(|it| it.is_demoted);
-        let is_wanted = |it: Candidate<'_>| {
-            Some(it.broker.id) != owner && !(is_owner_demoted && it.standing.is_demoted)
+            owner.and_then(|id| self.standing(id)).is_some_and(|standing| standing.is_demoted);
+        let is_wanted = |candidate: Candidate<'_>| {
+            Some(candidate.broker.id) != owner
+                && !(is_owner_demoted && candidate.standing.is_demoted)
         };
         self.choose_emptiest(rng, shard, is_wanted)
     }
 
-    /// The emptiest worker of a later tier that is emptier than `best`, and that is not known to be
-    /// worse. With `avoids_crash_loops`, it is in no crash loop unless `best` is, or so many
-    /// workers are that the others cannot take their shares.
+    /// The emptiest worker of a later tier that is emptier than `best`, and is not known to be
+    /// worse. `avoids_crash_loops` excludes workers in a crash loop, unless `best` is in a crash
+    /// loop too, or so many workers are that the others cannot take their shares.
     pub(super) fn choose_spill(
         &mut self,
         rng: &mut Rng,
@@ -273,21 +278,22 @@ impl OwnerCandidates {
         best: ChosenOwner,
         avoids_crash_loops: bool,
     ) -> Option<ChosenOwner> {
-        let looping = self.standings.iter().filter(|it| it.is_in_crash_loop).count();
+        let looping = self.standings.iter().filter(|standing| standing.is_in_crash_loop).count();
         let needs_peer = avoids_crash_loops && 2 * looping < self.len();
 
         let best_level = fill_level(&self.workers[self.position(best.worker)?]);
-        let is_wanted = |it: &Candidate<'_>| {
-            let is_sound = it.tier.is_sound() && it.tier.is_demoted <= best.tier.is_demoted;
-            it.tier > best.tier
-                && (it.tier.is_peer_of(best.tier) || (is_sound && !needs_peer))
-                && it.standing.rank != WorkerRank::Suspended
-                && fill_level(it.broker) < best_level
+        let is_wanted = |candidate: &Candidate<'_>| {
+            let is_sound =
+                candidate.tier.is_sound() && candidate.tier.is_demoted <= best.tier.is_demoted;
+            candidate.tier > best.tier
+                && (candidate.tier.is_peer_of(best.tier) || (is_sound && !needs_peer))
+                && candidate.standing.rank != WorkerRank::Suspended
+                && fill_level(candidate.broker) < best_level
         };
 
         let wanted = self.list(shard).filter(is_wanted);
-        let emptiest = wanted.min_by_key(|it| fill_level(it.broker))?.broker.id;
-        self.choose(rng, shard, |it| it.broker.id == emptiest).ok()
+        let emptiest = wanted.min_by_key(|candidate| fill_level(candidate.broker))?.broker.id;
+        self.choose(rng, shard, |candidate| candidate.broker.id == emptiest).ok()
     }
 
     /// The emptiest of the best candidates that `is_wanted` accepts.
@@ -379,12 +385,13 @@ impl OwnerCandidates {
         for (id, standing) in self.standings_mut() {
             if standing.rank == WorkerRank::Probing && is_chosen(id) {
                 standing.rank = WorkerRank::Trusted;
-                standing.is_control = true;
+                standing.is_proven = true;
             }
         }
     }
 
-    /// Whether a worker is at its limit. It is no candidate, but it has shards for trials.
+    /// Whether any worker is at its limit. A full worker is no candidate, but can supply trial
+    /// shards.
     pub(super) fn has_full_worker(&self) -> bool {
         (0..self.len()).any(|at| !self.has_room(at))
     }
@@ -484,14 +491,15 @@ impl OwnerCandidates {
         }
 
         let meets_rules = |worker| shard.is_none_or(|shard| count_violations(shard, worker) == 0);
-        let excluded = Vec::from_iter(self.excluded.iter().filter(|(it, _)| meets_rules(it)));
+        let excluded =
+            Vec::from_iter(self.excluded.iter().filter(|(worker, _)| meets_rules(worker)));
 
         let mut reason = match refusal {
             Some(refusal) => refusal,
             None if self.workers.is_empty() => "no worker is available".to_owned(),
             None => "no other worker may own it".to_owned(),
         };
-        for (worker, exclusion) in excluded.iter().take(NAMED_WORKERS_MAX) {
+        for (worker, exclusion) in excluded.iter().take(MAX_NAMED_WORKERS) {
             let state = match exclusion {
                 Exclusion::Fenced => "is fenced",
                 Exclusion::Leaving => "stops",
@@ -506,10 +514,10 @@ impl OwnerCandidates {
     }
 }
 
-/// A rule that panics is not violated. The placer is asked afterwards anyway.
+/// A rule that panics counts as not violated. The placer is called afterwards anyway.
 fn count_violations(shard: ShardToPlace<'_>, worker: &UsableBroker) -> u32 {
     let violations = catch_panic(|| shard.placer.check_rules(shard.topic, &[worker]));
-    violations.ok().flatten().map_or(0, |it| it.count)
+    violations.ok().flatten().map_or(0, |violations| violations.count)
 }
 
 /// A placer that chooses at random spreads single shards unevenly. So it is asked twice, and the
@@ -539,7 +547,7 @@ pub(super) fn placer_refusal(error: impl fmt::Display) -> String {
     format!("the placer finds no worker: {}", error.to_string().trim_end_matches('.'))
 }
 
-/// The shards of a worker for its weight.
+/// A worker's number of shards, relative to its weight.
 pub(super) fn fill_level(worker: &UsableBroker) -> u64 {
     (worker.replica_count as u64 * 1_000_000) / u64::from(worker.weight.max(1))
 }

@@ -1,4 +1,4 @@
-//! Lets unowned shards wait for more workers when the first one arrives.
+//! Lets unowned shards wait for more workers when the first worker arrives.
 //!
 //! Workers that start together arrive one after the other. The first would open every shard, and
 //! pass most of them on seconds later. Kafka's consumer groups wait for the same reason
@@ -7,7 +7,7 @@
 //! The wait ends as soon as the cluster has as many workers as it had before. So a single worker
 //! that restarts does not wait.
 //!
-//! A worker with an id of its own can register only after the session of its previous process.
+//! A worker with a fixed id can register only after the session of its previous process has ended.
 //! Shards wait for that registration too, because they could overload the other workers meanwhile.
 
 use std::collections::BTreeMap;
@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use quorate_types::{MonoTime, NodeId};
 
-/// The wait after each arrival, and the longest one in all.
+/// The wait after each arrival, and the limit of the total wait.
 const ARRIVAL_WAIT: Duration = Duration::from_secs(1);
-const WAIT_MAX: Duration = Duration::from_secs(3);
+const MAX_TOTAL_WAIT: Duration = Duration::from_secs(3);
 
 /// A cluster that has had fewer workers for this long has shrunk. Until then its workers may be
 /// stopping one by one.
@@ -64,7 +64,7 @@ impl ColdStart {
 
         let is_complete = self.usual.is_some_and(|(count, _)| active_count >= count);
         self.arrivals.take_if(|(first, last)| {
-            is_complete || now.since(*last) >= ARRIVAL_WAIT || now.since(*first) >= WAIT_MAX
+            is_complete || now.since(*last) >= ARRIVAL_WAIT || now.since(*first) >= MAX_TOTAL_WAIT
         });
 
         let is_outdated = self.usual.is_none_or(|(_, at)| now.since(at) > SIZE_MEMORY);

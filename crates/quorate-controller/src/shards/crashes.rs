@@ -1,18 +1,24 @@
 //! Collects the evidence when a worker's session ends, and records what
 //! [follows](super::health::suspect) for its shards.
 
+use std::time::Duration;
+
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::PartitionId;
 use quorate_metadata::shards::ShardPhase;
 use quorate_types::{MonoTime, NodeId, WallTime};
 
 use super::failures::{add_attempt, current_failure, push_failure};
+use super::health::SETTLE_TIME;
 use super::health::crash::Involvement;
 use super::health::crash_loop::LossCause;
 use super::health::suspect::{CrashHistory, Evidence, OtherWorkers, Process};
-use super::health::{SETTLE_TIME, WAIT_MAX};
 use super::workers::{WorkerLocation, WorkerState, is_preparing, review_workers};
 use crate::context::{ControllerContext, ManagerProposal};
+
+/// A worker without a settled shard counts as established once its session is this old. A lost
+/// session counts towards a crash loop only if an established worker has kept its own session.
+const ESTABLISHED_SESSION_AGE: Duration = Duration::from_secs(20);
 
 /// Records that an unfenced worker has lost its session. Each step of its fencing calls this, and
 /// only the first counts.
@@ -36,10 +42,11 @@ pub(super) fn record_session_loss<C: ControllerContext>(
     // then arrive for most of the time in which that session runs out.
     let has_crashed = worker.last_contact.since(died_at) <= now.since(worker.last_contact);
     let opening = ShardPhase::Opening { owner: id };
-    let owned = image.topics().leaders_on(id).map(|(id, it)| (id, ShardPhase::of(&it) == opening));
+    let owned =
+        image.topics().leaders_on(id).map(|(id, shard)| (id, ShardPhase::of(&shard) == opening));
     let crash = worker.activity.to_crash(owned.filter(|_| has_crashed), |shard| {
         let failure = image.shard_failure(shard).filter(|failure| failure.has_crashes())?;
-        Some(CrashHistory::decode(&failure.crash_history).probation())
+        Some(CrashHistory::decode(&failure.crash_history).crash_delay())
     });
     let has_shards = crash.shards().next().is_some();
     let cause = if crash.is_repeated() {
@@ -50,22 +57,25 @@ pub(super) fn record_session_loss<C: ControllerContext>(
         LossCause::NoShard
     };
 
-    // A shard that has no control can crash its worker for ever, and must not hold up other pools.
-    // Outside a test it came with a group, which it would join again at once.
-    let is_known = !worker.activity.has_settled_shard()
+    // Without a proven process, a shard is never quarantined and can crash its worker forever.
+    // These crashes must not delay the suspects of other pools, so the timeline ignores them. A
+    // crash outside a test does count, or the shard would rejoin its group at once.
+    let is_known = !worker.activity.is_proven()
         && worker.is_testing(image, id)
-        && crash.only_cause().is_some_and(|it| current_failure(proposal, it).1.failed_tests() >= 2);
-    let has_control = has_surviving_worker(proposal, died_at);
+        && crash
+            .only_cause()
+            .is_some_and(|shard| current_failure(proposal, shard).1.failed_tests() >= 2);
+    let has_survivor = has_surviving_worker(proposal, died_at);
     let location = WorkerLocation::of(registered);
 
     let state = &mut proposal.managers_mut().shards;
-    state.session_losses.entry(location).or_default().on_loss(has_control, cause, now);
+    state.session_losses.entry(location).or_default().on_loss(has_survivor, cause, now);
     state.worker_mut(id).crash = Some(crash);
     if has_shards && !is_known {
         state.crashes.on_crash(died_at, now);
     }
 
-    // Its shards must not go to the next process of a crash loop.
+    // Update the ejections now, so that the shards do not go to the next process of a crash loop.
     review_workers(proposal)
 }
 
@@ -74,15 +84,16 @@ fn has_surviving_worker<C: ControllerContext>(proposal: &Proposal<'_, C>, time: 
     let managers = proposal.managers();
     managers.shards.workers.iter().any(|(id, worker)| {
         let activity = &worker.activity;
-        let is_established = activity.has_settled_shard() || activity.session_age() >= 2 * WAIT_MAX;
+        let is_established =
+            activity.is_proven() || activity.session_age() >= ESTABLISHED_SESSION_AGE;
         is_established
             && activity.session_start() <= time
-            && proposal.image().broker(*id).is_some_and(|it| !it.fenced)
+            && proposal.image().broker(*id).is_some_and(|broker| !broker.fenced)
             && !managers.sessions.is_overdue(*id, proposal.now())
     })
 }
 
-/// What the other workers did around the crash of a worker. `remaining` can receive shards.
+/// What the other workers did around a crash. `remaining` workers can still receive shards.
 pub(super) fn other_workers<C: ControllerContext>(
     proposal: &Proposal<'_, C>,
     crashed: NodeId,
@@ -94,10 +105,11 @@ pub(super) fn other_workers<C: ControllerContext>(
 
     let managers = proposal.managers();
     let workers = &managers.shards.workers;
-    let died_at = workers.get(&crashed).map_or(proposal.now(), |it| it.activity.last_heartbeat());
+    let died_at =
+        workers.get(&crashed).map_or(proposal.now(), |worker| worker.activity.last_heartbeat());
     let has_second_crash = workers.iter().any(|(id, other)| {
         *id != crashed
-            && other.activity.has_settled_shard()
+            && other.activity.is_proven()
             && died_at.since(other.activity.last_heartbeat()) < SETTLE_TIME
             && (other.crash.is_some() || managers.sessions.is_overdue(*id, proposal.now()))
     });
@@ -105,24 +117,25 @@ pub(super) fn other_workers<C: ControllerContext>(
 }
 
 /// Whether the suspects may open as a group: the crashes have stopped, and the cluster can afford
-/// another one.
+/// another crash.
 pub(super) fn allows_groups<C: ControllerContext>(proposal: &Proposal<'_, C>) -> bool {
     let state = &proposal.managers().shards;
     let running = state
         .workers
         .iter()
-        .filter(|(id, it)| it.crash.is_none() && !state.overdue_workers.contains(id));
-    let controls = running.map(|(_, it)| &it.activity).filter(|it| it.has_settled_shard());
-    let control_age = controls.map(|it| it.session_age()).max().unwrap_or_default();
+        .filter(|(id, worker)| worker.crash.is_none() && !state.overdue_workers.contains(id));
+    let proven =
+        running.map(|(_, worker)| &worker.activity).filter(|activity| activity.is_proven());
+    let proven_age = proven.map(|activity| activity.session_age()).max().unwrap_or_default();
 
     // A restart shows a crash sooner than missing heartbeats do.
     let is_restart = |(id, worker): (&NodeId, &WorkerState)| {
         worker.crash.is_none()
-            && !worker.activity.has_settled_shard()
+            && !worker.activity.is_proven()
             && state.has_dying_predecessor(proposal.image(), *id)
     };
 
-    state.crashes.is_calm(control_age, proposal.now())
+    state.crashes.have_crashes_stopped(proven_age, proposal.now())
         && !state.workers.iter().any(is_restart)
         && !has_silent_owner(proposal)
         && has_restarts(proposal)
@@ -152,19 +165,19 @@ pub(super) fn record_crash<C: ControllerContext>(
 
     let (mut failure, mut history) = current_failure(proposal, id);
     let Involvement::Cause { survived, among } = involvement else {
-        history.on_probation_survived();
+        history.on_crash_delay_survived();
         return push_failure(proposal, id, failure, history);
     };
 
-    // A new controller does not know how long a shard was open before the failover. The shard may
-    // have outlasted its probation, so this crash must not count as its test on a control.
+    // A new controller does not know how long a shard was open before the failover. The shard's
+    // crash delay may have passed, so this crash must not count as a test on a proven process.
     let observed = worker.activity.last_heartbeat().since(state.active_since);
     let is_timing_known = survived.is_none_or(|time| time < observed);
 
     let process = if state.is_flaky(proposal.image(), owner, now) {
         Process::Flaky
-    } else if worker.activity.has_settled_shard() && is_timing_known {
-        Process::Control
+    } else if worker.activity.is_proven() && is_timing_known {
+        Process::Proven
     } else {
         Process::New
     };
@@ -203,18 +216,20 @@ fn has_restarts<C: ControllerContext>(proposal: &Proposal<'_, C>) -> bool {
         || state.workers.iter().any(|(id, worker)| worker.crash.is_none() && is_successor(*id))
 }
 
-/// Takes back the crash of a worker that has returned with its registration. It was only cut off.
+/// Discards the crash of a worker that has returned with the same registration, and so was only cut
+/// off.
 pub(super) fn revoke_crash<C: ControllerContext>(proposal: &mut Proposal<'_, C>, worker: NodeId) {
     let Some(crash) = proposal.managers_mut().shards.worker_mut(worker).crash.take() else {
         return;
     };
 
-    // A later crash of another worker still counts, but a failure that a worker has reported is
-    // none.
+    // A shard keeps its history if another worker has crashed with it since. A failure that a
+    // worker has reported is not such a crash.
     let is_last_crash = |id: &PartitionId| {
         let failure = proposal.image().shard_failure(*id);
-        failure
-            .is_some_and(|it| it.is_reported || it.worker.is_some_and(|(last, _)| last == worker))
+        failure.is_some_and(|failure| {
+            failure.is_reported || failure.worker.is_some_and(|(last, _)| last == worker)
+        })
     };
     let revoked = Vec::from_iter(crash.shards().filter(is_last_crash));
     proposal.managers_mut().shards.revoked_crashes.extend(revoked);

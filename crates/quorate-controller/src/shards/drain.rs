@@ -3,7 +3,7 @@
 //!
 //! 1. Up to `worker.moves.max` shards move at a time, each to the
 //!    [successor](OwnerCandidates::choose_successor).
-//! 2. A new worker gets one shard as its trial, and the others wait up to [`SETTLE_TIME`] for it.
+//! 2. A new worker gets one shard as its trial, and the others wait up to [`TRIAL_WAIT`] for it.
 //!    In a rolling replacement all shards then go to that worker, and move only once. A worker that
 //!    leaves ends the wait after a quarter of its leave timeout.
 //! 3. After that wait, a shard that still prepares on a worker that is not trusted goes to a
@@ -11,23 +11,28 @@
 //!
 //! The two cases differ only where the worker's future matters:
 //!
-//! | | It leaves | It is marked |
+//! | | The worker leaves | The worker is marked |
 //! |---|---|---|
-//! | no trusted worker may own a shard | the shard goes to the best other one | the shard stays open, unless it is a trial |
+//! | no trusted worker may own a shard | the next best worker takes it | it moves only as a trial |
 //! | no worker may own it | the shard is closed, so that it flushes | the shard stays open |
-//! | `prepare` fails | the shard moves without a warm-up | the shard tries again after its backoff |
+//! | `prepare` fails | the shard moves without a warm-up | the shard retries after its backoff |
 //! | the balancer is paused | the drain continues | the drain pauses |
 
+use std::time::Duration;
+
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::__private::{SelectionPosition, select_chunk};
 use quorate_metadata::shards::ShardPhase;
-use quorate_metadata::{PartitionId, Selection, SelectionPosition};
+use quorate_metadata::{PartitionId, Selection};
 use quorate_types::NodeId;
 
 use super::candidates::{Candidate, ChosenOwner, OwnerCandidates};
-use super::health::SETTLE_TIME;
 use super::placement::current_candidates;
 use super::{ShardControlManager, ShardEvent, WorkerRank, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
+
+/// How long after its start a drain waits for the trials of new workers.
+const TRIAL_WAIT: Duration = Duration::from_secs(5);
 
 /// The shards that are copied out of the image at a time.
 const SHARDS_PER_CHUNK: usize = 256;
@@ -45,15 +50,15 @@ struct Drain {
 /// What happens to an open shard.
 enum Decision {
     Start(ShardEvent),
-    /// It waits for something that ends soon.
+    /// The shard waits for a condition that ends soon.
     Wait,
-    /// It has no successor, and neither have the other shards of its topic.
+    /// Neither this shard nor any other shard of its topic has a successor.
     Stay,
 }
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// Starts the next moves of a worker, if it leaves or is marked. Each of its heartbeats calls
-    /// this, and its reports make room.
+    /// Starts the next moves of a worker that is leaving or marked. This runs on each of the
+    /// worker's heartbeats, whose reports complete earlier moves and so make room for more.
     pub(crate) fn drain_worker(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -65,15 +70,15 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         };
         drain.waits_for_trials &= !skips_trials;
 
-        // A shard that has moved is no longer selected, so the first ones are those that move or
-        // are next.
+        // A shard that has moved is no longer selected, so the selection starts with the shards
+        // that are moving or are next to move.
         let mut room = proposal.image().balancer_settings().max_worker_moves.max(1);
         let mut next = Some(SelectionPosition::default());
         let mut staying_topic = None;
         while let Some(position) = next {
             let topics = proposal.image().topics();
             let chunk =
-                topics.select_chunk(Selection::ReplicaOn(worker), position, SHARDS_PER_CHUNK);
+                select_chunk(topics, Selection::ReplicaOn(worker), position, SHARDS_PER_CHUNK);
             next = chunk.next;
 
             for (id, shard) in chunk.partitions {
@@ -116,16 +121,20 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
             }
             ShardPhase::Open { .. } => self.decide_move(proposal, drain, id),
             ShardPhase::Preparing { target, .. } if drain.has_given_up_on(target) => {
-                let successor =
-                    self.ask_candidates(proposal, &mut drain.candidates, id, |it, rng, shard| {
-                        it.choose_successor(rng, shard, Some(drain.worker))
-                    });
+                let successor = self.ask_candidates(
+                    proposal,
+                    &mut drain.candidates,
+                    id,
+                    |candidates, rng, shard| {
+                        candidates.choose_successor(rng, shard, Some(drain.worker))
+                    },
+                );
 
                 // Two workers that are not trusted would take the shard from each other, and
                 // neither would finish.
                 match successor {
-                    Ok(it) if it.rank == WorkerRank::Trusted => {
-                        Decision::Start(ShardEvent::MoveRequested(it.worker))
+                    Ok(successor) if successor.rank == WorkerRank::Trusted => {
+                        Decision::Start(ShardEvent::MoveRequested(successor.worker))
                     }
                     _ => Decision::Wait,
                 }
@@ -141,18 +150,18 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
     ) -> Decision {
         let health = proposal.managers().shards.shards.get(&id);
-        let has_lost_target = health.is_some_and(|it| it.has_lost_target());
+        let has_lost_target = health.is_some_and(|health| health.has_lost_target());
 
         // A suspect that moved during its test would be judged by the next worker's crash.
-        let is_unsettled = health.is_some_and(|it| !it.can_move(proposal.now()))
-            || proposal.image().shard_failure(id).is_some_and(|it| it.is_suspect);
+        let is_unsettled = health.is_some_and(|health| !health.can_move(proposal.now()))
+            || proposal.image().shard_failure(id).is_some_and(|failure| failure.is_suspect);
         if !drain.is_leaving && is_unsettled {
             return Decision::Wait;
         }
 
         let successor =
-            self.ask_candidates(proposal, &mut drain.candidates, id, |it, rng, shard| {
-                it.choose_successor(rng, shard, Some(drain.worker))
+            self.ask_candidates(proposal, &mut drain.candidates, id, |candidates, rng, shard| {
+                candidates.choose_successor(rng, shard, Some(drain.worker))
             });
         let successor = match successor {
             Ok(successor) => successor,
@@ -177,8 +186,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         }
     }
 
-    /// Makes the shard the trial of a new worker, or lets it wait for one. `None` if no new worker
-    /// may own it.
+    /// Uses the shard as the trial of a new worker, or lets the shard wait for a running trial.
+    /// Returns `None` if no new worker may own the shard.
     fn decide_trial(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -186,29 +195,30 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
         successor: ChosenOwner,
     ) -> Option<Decision> {
-        if !drain.candidates.standings().any(|(_, it)| it.rank == WorkerRank::Probing) {
+        if !drain.candidates.standings().any(|(_, standing)| standing.rank == WorkerRank::Probing) {
             return None;
         }
 
         let may_be_demoted =
-            drain.candidates.standing(successor.worker).is_some_and(|it| it.is_demoted);
-        let is_new = |it: Candidate<'_>| {
-            it.standing.rank == WorkerRank::Probing && (may_be_demoted || !it.standing.is_demoted)
+            drain.candidates.standing(successor.worker).is_some_and(|standing| standing.is_demoted);
+        let is_new = |candidate: Candidate<'_>| {
+            candidate.standing.rank == WorkerRank::Probing
+                && (may_be_demoted || !candidate.standing.is_demoted)
         };
-        let is_idle = |it: Candidate<'_>| {
-            is_new(it)
-                && it.standing.window > 0
-                && it.broker.replica_count == it.broker.leader_count
+        let is_idle = |candidate: Candidate<'_>| {
+            is_new(candidate)
+                && candidate.standing.window > 0
+                && candidate.broker.replica_count == candidate.broker.leader_count
         };
         let candidates = &mut drain.candidates;
-        if let Ok(idle) = self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
-            it.choose(rng, shard, is_idle)
+        if let Ok(idle) = self.ask_candidates(proposal, candidates, id, |candidates, rng, shard| {
+            candidates.choose(rng, shard, is_idle)
         }) {
             return Some(Decision::Start(ShardEvent::MoveRequested(idle.worker)));
         }
 
-        let busy = self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
-            it.choose(rng, shard, is_new)
+        let busy = self.ask_candidates(proposal, candidates, id, |candidates, rng, shard| {
+            candidates.choose(rng, shard, is_new)
         });
         busy.ok().map(|_| Decision::Wait)
     }
@@ -229,17 +239,19 @@ impl Drain {
         let state = proposal.managers_mut().shards.worker_mut(worker);
         state.drain_start =
             ((is_leaving || is_marked) && has_shards).then(|| state.drain_start.unwrap_or(now));
-        let waits_for_trials = now.since(state.drain_start?) < SETTLE_TIME;
+        let waits_for_trials = now.since(state.drain_start?) < TRIAL_WAIT;
 
         // A drain does not wait for a trial to settle. But on read-only storage every trial opens,
         // so a drain that has time waits for a worker that has failed before.
         let state = &proposal.managers().shards;
         let health = |id| state.workers.get(&id).map(|worker| &worker.health);
-        let must_settle = |id| !is_leaving && health(id).is_some_and(|it| it.was_suspended());
+        let must_settle =
+            |id| !is_leaving && health(id).is_some_and(|health| health.was_suspended());
 
         let mut candidates = current_candidates(proposal);
-        candidates
-            .trust(|id| !must_settle(id) && health(id).is_some_and(|it| it.has_opened_shard()));
+        candidates.trust(|id| {
+            !must_settle(id) && health(id).is_some_and(|health| health.has_opened_shard())
+        });
         for (id, standing) in candidates.standings_mut().filter(|(id, _)| must_settle(*id)) {
             standing.window = state.accepts_move(proposal.image(), id).into();
         }

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::{ShardFailure, ShardPhase, shard_failure_record};
+use quorate_metadata::__private::shard_failure_record;
+use quorate_metadata::shards::{ShardFailure, ShardPhase};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::extensions::ShardReport;
 use quorate_types::{NodeId, WallTime};
 
 use super::candidates::NoOwner;
-use super::health::WAIT_MAX;
 use super::health::suspect::CrashHistory;
 use super::workers::{WorkerLocation, WorkerState};
 use super::{ShardLeaderState, WorkerRank, phase_of};
@@ -18,11 +18,15 @@ use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::ActiveBrokers;
 use crate::records::version_0_record;
 
-/// The pause of a shard that no worker may own. It does not grow, because a new worker or label
-/// ends that state at once.
+/// The retry delay of a shard that no worker may own. The delay does not grow, because a new worker
+/// or label can make the shard assignable at any time.
 const NO_OWNER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A shard that has failed this often keeps failing.
+/// A process that starts at a new address within this time of a crash counts as a restart of the
+/// crashed worker, and so does not end any quarantine.
+const MAX_RESTART_TIME: Duration = Duration::from_secs(10);
+
+/// After this many failures, a shard is assumed to keep failing.
 const PERSISTENT_FAILURES: u32 = 5;
 
 /// Notes that a call for a shard in `phase` has failed on a worker.
@@ -55,11 +59,11 @@ pub(super) fn count_failure<C: ControllerContext>(
     }
 }
 
-/// `control` serves the shard without failing, which confirms its failures on other workers.
+/// `owner` serves the shard without failing, which confirms its failures on other workers.
 pub(super) fn confirm_failures<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: PartitionId,
-    control: NodeId,
+    owner: NodeId,
 ) {
     let now = proposal.now();
     let ShardLeaderState { shards, workers, .. } = &mut proposal.managers_mut().shards;
@@ -70,17 +74,20 @@ pub(super) fn confirm_failures<C: ControllerContext>(
     let Some((first, last)) = shard.failure_times() else {
         return;
     };
-    let failures = shard.on_served(control);
+    let failures = shard.on_served(owner);
 
     // A process that has started after the failures has not met the same conditions.
     let was_running = |worker: &WorkerState| worker.activity.session_start() <= last;
-    if !workers.get(&control).is_some_and(|it| was_running(it) && it.health.is_control_since(first))
+    if !workers
+        .get(&owner)
+        .is_some_and(|worker| was_running(worker) && worker.health.is_healthy_since(first))
     {
         return;
     }
 
     for failure in failures {
-        if let Some(worker) = workers.get_mut(&failure.worker).filter(|it| was_running(it)) {
+        if let Some(worker) = workers.get_mut(&failure.worker).filter(|worker| was_running(worker))
+        {
             if !failure.is_counted {
                 worker.health.on_failure(false, now);
             }
@@ -89,11 +96,14 @@ pub(super) fn confirm_failures<C: ControllerContext>(
     }
 }
 
-/// Forgets the failures that have no control, when a worker joins a cluster in which none is
-/// trusted. They would give all shards to that worker, although it is only too new to have failed.
+/// Forgets the unconfirmed failures when a worker joins a cluster in which no worker is trusted.
+/// Otherwise the new worker would receive all shards, only because it is too new to have failed.
 pub(super) fn forget_common_failures<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
     let ShardLeaderState { shards, workers, .. } = &mut proposal.managers_mut().shards;
-    if workers.values().any(|it| it.crash.is_none() && it.health.rank() == WorkerRank::Trusted) {
+    if workers
+        .values()
+        .any(|worker| worker.crash.is_none() && worker.health.rank() == WorkerRank::Trusted)
+    {
         return;
     }
 
@@ -111,7 +121,7 @@ pub(super) fn record_open<C: ControllerContext>(
     let now = proposal.now();
     let worker = proposal.managers_mut().shards.worker_mut(owner);
     worker.health.on_open_ended(true, now);
-    worker.activity.on_opened(id, history.probation(), now);
+    worker.activity.on_opened(id, history.crash_delay(), now);
 
     // The shard may still crash this worker, so its history stays until it has settled.
     if history.has_crashes() {
@@ -120,7 +130,7 @@ pub(super) fn record_open<C: ControllerContext>(
     clear_failure(proposal, id)
 }
 
-/// Draws the conclusions from the shards that have settled on a worker.
+/// Updates the health of a worker and of the shards that have just settled on that worker.
 pub(super) fn settle_shards<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     owner: NodeId,
@@ -154,7 +164,7 @@ pub(super) fn settle_shards<C: ControllerContext>(
         let worker = state.worker_mut(owner);
         worker.health.on_settled(opened_at);
         if worker.activity.on_settled() {
-            record_control(proposal, owner);
+            record_proven(proposal, owner);
         }
 
         confirm_failures(proposal, id, owner);
@@ -164,18 +174,19 @@ pub(super) fn settle_shards<C: ControllerContext>(
 }
 
 /// Notes that the first shard of a process has settled.
-fn record_control<C: ControllerContext>(proposal: &mut Proposal<'_, C>, worker: NodeId) {
+fn record_proven<C: ControllerContext>(proposal: &mut Proposal<'_, C>, worker: NodeId) {
     let now = proposal.now();
     let wall = proposal.wall_time();
     let location = proposal.image().broker(worker).map(WorkerLocation::of);
     let state = &mut proposal.managers_mut().shards;
     let started_at = state.worker_mut(worker).activity.session_start();
 
-    // A worker may restart at another address. Then only the time tells it from a new one.
+    // A worker may restart at another address. Only its start time then distinguishes the restarted
+    // worker from a new worker.
     let losses = location.and_then(|location| state.session_losses.get_mut(&location));
     let is_restart = match losses {
-        Some(losses) => losses.on_control(),
-        None => state.crashes.time_since_crash(started_at) < WAIT_MAX,
+        Some(losses) => losses.on_proven(),
+        None => state.crashes.time_since_crash(started_at) < MAX_RESTART_TIME,
     };
 
     // A process that this controller has not seen starting may be of any age.
@@ -192,7 +203,7 @@ pub(super) fn record_failure<C: ControllerContext>(
     worker: NodeId,
     reason: &str,
 ) -> Result<(), EarlyReturn> {
-    // The crashes stay, because on broken storage the code that crashes may never have run.
+    // Keep the crash history, because on broken storage the code that crashes may never have run.
     let (mut failure, history) = current_failure(proposal, id);
     add_attempt(&mut failure, proposal.image(), worker, reason);
     failure.is_reported = true;
@@ -253,7 +264,7 @@ pub(super) fn end_quarantine<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: PartitionId,
 ) -> Result<(), EarlyReturn> {
-    if !proposal.image().shard_failure(id).is_some_and(|it| it.is_quarantined()) {
+    if !proposal.image().shard_failure(id).is_some_and(|failure| failure.is_quarantined()) {
         return Ok(());
     }
 
@@ -264,12 +275,15 @@ pub(super) fn end_quarantine<C: ControllerContext>(
 
 /// Whether the shard is unlikely to open without help.
 pub(super) fn keeps_failing(image: &MetadataImage, id: PartitionId) -> bool {
-    image.shard_failure(id).is_some_and(|it| {
-        it.is_quarantined() || it.worker.is_none() || it.failure_count >= PERSISTENT_FAILURES
+    image.shard_failure(id).is_some_and(|failure| {
+        failure.is_quarantined()
+            || failure.worker.is_none()
+            || failure.failure_count >= PERSISTENT_FAILURES
     })
 }
 
-/// The failure of a shard in the log, and what still holds of its crashes.
+/// The failure of a shard in the log, and its crash history. The history is empty if the last crash
+/// turned out to be a lost connection.
 pub(super) fn current_failure<C: ControllerContext>(
     proposal: &Proposal<'_, C>,
     id: PartitionId,
@@ -280,7 +294,7 @@ pub(super) fn current_failure<C: ControllerContext>(
 
     // A worker that is back with the same registration was only cut off.
     let active = ActiveBrokers::from_proposal(proposal);
-    let is_alive = |(worker, epoch)| active.get(worker).is_some_and(|it| it.epoch == epoch);
+    let is_alive = |(worker, epoch)| active.get(worker).is_some_and(|broker| broker.epoch == epoch);
     let has_returned = !failure.is_reported && failure.worker.is_some_and(is_alive);
     if has_returned || proposal.managers().shards.revoked_crashes.contains(&id) {
         return (failure, CrashHistory::default());
@@ -290,7 +304,7 @@ pub(super) fn current_failure<C: ControllerContext>(
     (failure, history)
 }
 
-/// Whether the last attempt was where workers also crash without the help of a shard.
+/// Whether the last attempt was at an address where workers also crash without any new shard.
 pub(super) fn was_on_flaky_worker<C: ControllerContext>(
     proposal: &Proposal<'_, C>,
     failure: &ShardFailure,
@@ -309,6 +323,6 @@ pub(super) fn add_attempt(
     failure.failure_count = failure.failure_count.saturating_add(1);
     failure.quarantine_end = None;
     failure.is_reported = false;
-    failure.worker = image.broker(worker).map(|it| (worker, it.epoch));
+    failure.worker = image.broker(worker).map(|broker| (worker, broker.epoch));
     ShardReport::shorten_reason(reason).clone_into(&mut failure.reason);
 }

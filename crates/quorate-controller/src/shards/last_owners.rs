@@ -1,24 +1,23 @@
 //! Records the [last owner](quorate_metadata::MetadataImage::last_owner) of a shard that finds no
 //! successor, so that routers keep trying that worker.
 //!
-//! | Change of the shard | Its last owner |
-//! |---|---|
-//! | the session of a worker that has opened it ends | is that worker |
-//! | it becomes unowned | is written to the log |
-//! | a successor opens it | is forgotten |
+//! When a worker's session ends, the worker becomes the last owner of the shards that it has
+//! opened. The last owner is written to the log only if the shard becomes unowned, and is forgotten
+//! when a successor opens the shard.
 //!
 //! So an ordinary failover writes nothing. A successor that is cut off before it opens the shard
 //! does not replace the last owner.
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::__private::last_owner_record;
 use quorate_metadata::PartitionId;
-use quorate_metadata::shards::{LastOwner, ShardPhase, last_owner_record};
+use quorate_metadata::shards::{LastOwner, ShardPhase};
 
 use super::phases::ShardEvent;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::version_0_record;
 
-/// Call it before the record of the event, which changes the leader epoch.
+/// Call this before pushing the event's record, because that record changes the leader epoch.
 pub(super) fn update_last_owner<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: PartitionId,

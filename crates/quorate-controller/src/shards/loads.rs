@@ -1,8 +1,8 @@
 //! The loads that workers report in their heartbeats. They never reach the log.
 //!
-//! An owner averages the load of a shard from the moment at which it has opened it. The controller
-//! continues the average of the earlier owners with that one, so a move does not change what is
-//! known about a shard.
+//! An owner averages the load of a shard from the moment it opens the shard. The controller
+//! combines that average with the average of the earlier owners, so a move does not reset what is
+//! known about the shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ struct Average {
 }
 
 impl Average {
-    /// The average that one owner would have reported after the measurements of both.
+    /// The average that a single owner would have reported after both series of measurements.
     fn followed_by(self, later: Average) -> Average {
         if later.count >= ShardLoad::MAX_COUNT {
             return later;
         }
 
-        // The measurements up to a full window have equal weights, and each further one lets the
-        // earlier ones fade.
+        // Up to a full window, measurements have equal weights. Each further measurement reduces
+        // the weight of the earlier measurements.
         let earlier_count = self.count.min(ShardLoad::WINDOW);
         let count = earlier_count + later.count;
         let equal_count = count.min(ShardLoad::WINDOW);
@@ -86,7 +86,8 @@ impl ReportedLoads {
 
         for entry in reported.loads.iter().take(ShardLoads::MAX_LOADS) {
             let id = PartitionId::new(TopicId(entry.topic_id), entry.index);
-            if let Some(shard) = image.topics().partition(id).filter(|it| it.leader == Some(worker))
+            if let Some(shard) =
+                image.topics().partition(id).filter(|shard| shard.leader == Some(worker))
                 && let Ok(load) = u64::try_from(entry.load)
                 && entry.measurement_count > 0
             {
@@ -119,7 +120,7 @@ impl ReportedLoads {
         };
         let average = before_grant.followed_by(reported);
         histories[index] = Some(LoadHistory { epoch, before_grant, average });
-        self.change_count += u64::from(last.is_none_or(|it| it.average.load != average.load));
+        self.change_count += u64::from(last.is_none_or(|last| last.average.load != average.load));
     }
 }
 

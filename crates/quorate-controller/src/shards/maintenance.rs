@@ -1,10 +1,11 @@
-//! The periodic task for shards: everything that no report and no request starts.
+//! The periodic task for shards, which does the work that no report or request triggers.
 
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::{ShardPhase, recovery_lease_wait_record};
-use quorate_metadata::{PartitionId, Selection, SelectionPosition};
+use quorate_metadata::__private::{recovery_lease_wait_record, SelectionPosition};
+use quorate_metadata::shards::ShardPhase;
+use quorate_metadata::{PartitionId, Selection};
 use quorate_types::{NodeId, TopicId};
 
 use super::assignment::{Assignments, Backlog, Turn};
@@ -51,9 +52,9 @@ struct DeletionCursor {
 }
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// Reviews the ejections, gives unowned shards to workers, and completes the deletion of
-    /// topics. It is the end of a periodic task, whose progress it uses. Returns the delay of the
-    /// next run.
+    /// Reviews the ejections, assigns unowned shards, and completes the deletion of topics. Call
+    /// this last in a periodic task, because it stores its position as the task's progress. Returns
+    /// the delay until the next run.
     pub(crate) fn maintain_shards(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -145,7 +146,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
     }
 }
 
-/// Notes which workers get no shards now.
+/// Notes which workers are late with their heartbeats, and so receive no shards.
 pub(crate) fn find_overdue_workers<C: ControllerContext>(proposal: &mut Proposal<'_, C>) {
     let sessions = &proposal.managers().sessions;
     let now = proposal.now();
@@ -155,8 +156,9 @@ pub(crate) fn find_overdue_workers<C: ControllerContext>(proposal: &mut Proposal
     proposal.managers_mut().shards.overdue_workers = overdue;
 }
 
-/// The lost records may have given a shard to a worker that this log does not know. That worker is
-/// not waited for by a session, so all shards wait for the length of one.
+/// Ends the wait after a disaster recovery. A lost record may have granted a shard to a worker that
+/// the recovered log does not know. No session covers that worker's lease, so all shards wait for
+/// one session timeout.
 pub(crate) fn end_recovery_lease_wait<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
 ) -> Result<(), EarlyReturn> {

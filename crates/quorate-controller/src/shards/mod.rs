@@ -5,9 +5,9 @@
 //! heartbeats of workers on to this manager, and the [replication manager](crate::replication) the
 //! requests that name a single-owner topic.
 //!
-//! The partition record only stores their [phases](ShardPhase). Kafka's rules for replicas would
-//! complete a move before the owner has closed the shard, so `PartitionChangeBuilder` never sees
-//! these topics; `phases` decides.
+//! The partition record only stores a shard's [phase](ShardPhase). Kafka's rules for replicas would
+//! complete a move before the owner has closed the shard, so the module `phases` decides the
+//! transitions in place of `PartitionChangeBuilder`.
 //!
 //! A planned move has these steps. Workers never talk to each other.
 //!
@@ -28,8 +28,8 @@
 //!
 //! - **A shard leaves its owner only after the owner's report, or after the end of its session.**
 //!   Until then the owner may serve reads from its memory.
-//! - **A report names the epoch that it is about.** A delayed one must not end a later grant, or
-//!   start a later move.
+//! - **A report names the epoch that it is about.** A delayed report must not end a later grant,
+//!   or start a later move.
 //! - **The controller has no timeouts for the steps.** A worker gives up on its own code and
 //!   reports that, and a worker that reports nothing loses its session.
 //! - **Every step is in the log,** so a new active controller continues all moves.
@@ -40,7 +40,7 @@ mod cold_start;
 mod crashes;
 mod drain;
 mod failures;
-mod health;
+pub(crate) mod health;
 mod last_owners;
 mod loads;
 mod maintenance;
@@ -67,7 +67,7 @@ use self::cold_start::ColdStart;
 use self::health::crash_loop::SessionLosses;
 use self::health::shard::ShardHealth;
 use self::health::timeline::CrashTimeline;
-pub use self::health::worker::WorkerRank;
+pub(crate) use self::health::worker::WorkerRank;
 pub(crate) use self::loads::ReportedLoads;
 pub(crate) use self::maintenance::{end_recovery_lease_wait, find_overdue_workers};
 use self::phases::{ShardEvent, next_phase};
@@ -90,8 +90,8 @@ impl<'a, C: ControllerContext> ShardControlManager<'a, C> {
     }
 }
 
-/// What the active controller knows about shards and workers beyond the log. Its loss only makes a
-/// retry come sooner, and an ejection or a removal later.
+/// What the active controller knows about shards and workers beyond the log. Losing this state only
+/// makes a retry happen sooner, and an ejection or a removal later.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShardLeaderState {
     pub(crate) active_since: MonoTime,
@@ -99,17 +99,17 @@ pub(crate) struct ShardLeaderState {
     workers: BTreeMap<NodeId, WorkerState>,
     session_losses: BTreeMap<WorkerLocation, SessionLosses>,
     crashes: CrashTimeline,
-    /// The shards whose last crash was none, because the worker has returned.
+    /// The shards whose last crash does not count, because the worker has returned.
     revoked_crashes: BTreeSet<PartitionId>,
     /// What the last pass over the unowned shards has left.
     backlog: Backlog,
     cold_start: ColdStart,
     /// The last owners of the shards that a successor is opening.
     pending_last_owners: BTreeMap<PartitionId, LastOwner>,
-    /// Since when the workers with a drawn id have had no session.
+    /// Since when each worker with a generated id has had no session.
     pub(crate) absent_workers: BTreeMap<NodeId, MonoTime>,
-    /// The workers that have sent no heartbeat for half a session. The cluster manager keeps it up
-    /// to date.
+    /// The workers that have sent no heartbeat for half a session timeout. The cluster manager
+    /// keeps this set up to date.
     pub(crate) overdue_workers: BTreeSet<NodeId>,
 }
 
@@ -121,7 +121,7 @@ impl ShardLeaderState {
             workers.insert(worker.id, WorkerState::from_image(image, worker.id, now));
             if image
                 .worker_ejection(worker.id)
-                .is_some_and(|it| it.cause == EjectionCause::CrashLoop)
+                .is_some_and(|ejection| ejection.cause == EjectionCause::CrashLoop)
             {
                 session_losses.insert(WorkerLocation::of(worker), SessionLosses::looping(now));
             }
@@ -161,7 +161,7 @@ impl ShardLeaderState {
         self.cold_start.is_waiting()
     }
 
-    /// A new process could not register, because the session of the previous one is still active.
+    /// A new process could not register, because the previous process still has a session.
     pub(crate) fn on_duplicate_registration(&mut self, id: NodeId, now: MonoTime) {
         if self.workers.contains_key(&id) {
             self.cold_start.expect_worker(id, now);
@@ -190,7 +190,7 @@ pub(crate) fn is_single_owner(image: &MetadataImage, topic: TopicId) -> bool {
     image.topics().by_id(topic).is_some_and(|topic| topic.is_single_owner())
 }
 
-/// Pushes the record for an event of a shard that is in `phase`, if the event changes it.
+/// Pushes the record for an event of a shard that is in `phase`, unless the event changes nothing.
 fn push_shard_event<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     id: PartitionId,
@@ -220,7 +220,8 @@ fn shard_event_record(
     let before = phase.to_record(id, version);
     let mut record = next_phase(phase, event)?.to_record(id, version);
 
-    // Every node applies four records for each move, and one with fewer fields takes less time.
+    // Omit unchanged fields. Every node applies four records per move, and small records are
+    // faster.
     record.isr.take_if(|isr| before.isr.as_ref() == Some(isr));
     record.replicas.take_if(|replicas| before.replicas.as_ref() == Some(replicas));
     record.adding_replicas.take_if(|adding| before.adding_replicas.as_ref() == Some(adding));

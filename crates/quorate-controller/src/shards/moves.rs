@@ -1,8 +1,9 @@
-//! What takes a shard from its owner, or gives it one: a request, and the end of a session.
+//! Changes the owner of a shard on request, or because the owner's session has ended.
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::__private::SelectionPosition;
 use quorate_metadata::shards::ShardPhase;
-use quorate_metadata::{Partition, PartitionId, Selection, SelectionPosition};
+use quorate_metadata::{Partition, PartitionId, Selection};
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{ErrorCode, NodeId, TopicId, catch_panic};
 
@@ -18,8 +19,9 @@ use crate::partitions::for_each_selected;
 use crate::partitions::placement_rules::check_rules_of_move;
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// The record that moves a shard to the one worker in `replicas`, or cancels its move if there
-    /// are none. `None` if the shard is there or on its way, so that a request can be retried.
+    /// The record that moves a shard to the single worker in `replicas`, or cancels the move if
+    /// `replicas` is `None`. Returns `None` if the shard is already on that worker or moving there,
+    /// which makes the request idempotent.
     pub(crate) fn shard_move_record(
         &self,
         proposal: &Proposal<'_, C>,
@@ -60,7 +62,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         Ok(shard_event_record(image, id, phase, event))
     }
 
-    /// The record that starts a move of a balancer, if the shard and the target are fit for it.
+    /// The record that starts a balancer's move, if both the shard and the target are eligible.
     pub(crate) fn balancer_move_record(
         &self,
         proposal: &Proposal<'_, C>,
@@ -83,8 +85,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         checked.ok()?.ok()?
     }
 
-    /// Ends the quarantine or the backoff of an unowned shard. It gets a worker now, unless it is a
-    /// suspect that has to wait for its turn.
+    /// Ends the quarantine or the backoff of an unowned shard. The shard is assigned now, unless it
+    /// is a suspect that has to wait for its test.
     pub(crate) fn retry_shard(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -97,7 +99,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
 
         let mut candidates = current_candidates(proposal);
         let is_quarantined =
-            proposal.image().shard_failure(id).is_some_and(|it| it.is_quarantined());
+            proposal.image().shard_failure(id).is_some_and(|failure| failure.is_quarantined());
         if !is_quarantined && let Err(reason) = self.choose_worker(proposal, &mut candidates, id) {
             let message = format!("The shard stays without an owner: {reason}.");
             return Err(ApiError::new(ErrorCode::EligibleLeadersNotAvailable, message).into());
@@ -148,11 +150,11 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
 
         // A suspect that has failed its test goes first, while the restarted worker is still empty.
         let crash =
-            proposal.managers().shards.workers.get(&worker).and_then(|it| it.crash.as_ref());
+            proposal.managers().shards.workers.get(&worker).and_then(|state| state.crash.as_ref());
         if let Some(id) = crash.and_then(|crash| crash.only_cause())
             && current_failure(proposal, id).1.is_suspect()
             && let Some(phase) =
-                phase_of(proposal.image(), id).filter(|it| it.owner() == Some(worker))
+                phase_of(proposal.image(), id).filter(|phase| phase.owner() == Some(worker))
         {
             record_crash(proposal, id, worker, others)?;
             push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor: None })?;

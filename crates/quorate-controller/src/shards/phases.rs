@@ -14,7 +14,7 @@
 //! | unowned | its deletion is given up | deleted |
 //!
 //! No event leads from closing back to open, because the owner may have closed the shard already.
-//! It can get the shard again only with a new grant.
+//! The owner can serve the shard again only under a new grant.
 
 use quorate_metadata::shards::ShardPhase;
 use quorate_types::NodeId;
@@ -29,7 +29,7 @@ pub(super) enum ShardEvent {
     /// The move is cancelled, or its target has failed or leaves.
     TargetDropped,
     CloseRequested,
-    /// The owner has reported it, or its session has ended.
+    /// The owner has reported the end of its grant, or the owner's session has ended.
     GrantEnded {
         successor: Option<NodeId>,
     },
@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn a_closing_shard_is_never_served_again_under_the_same_grant() {
-        for phase in PHASES.into_iter().filter(|it| matches!(it, ShardPhase::Closing { .. })) {
+        for phase in PHASES.into_iter().filter(|phase| matches!(phase, ShardPhase::Closing { .. }))
+        {
             for next in EVENTS.into_iter().filter_map(|event| next_phase(phase, event)) {
                 assert_eq!(next.serving_owner(), None, "{phase:?} to {next:?}");
             }

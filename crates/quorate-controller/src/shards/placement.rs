@@ -1,4 +1,4 @@
-//! Asks the [`OwnerCandidates`] with what the active controller knows about workers and shards.
+//! Builds and queries the [`OwnerCandidates`], using the active controller's health state.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +25,8 @@ pub(super) fn current_candidates<C: ControllerContext>(
     let image = proposal.image();
     let managers = proposal.managers();
 
-    // Workers often die together. The shards of one would wait for the session of the next, and
-    // count as causes of its crash.
+    // Workers often die together. A shard that went to a silent worker would wait for another
+    // session to expire, and would count as a cause of that worker's crash.
     let mut candidates = OwnerCandidates::new(image, |id| {
         let is_silent = managers.shards.overdue_workers.contains(&id)
             || managers.isr_removals.is_leaving_isrs(id);
@@ -39,9 +39,9 @@ pub(super) fn current_candidates<C: ControllerContext>(
         };
         standing.window = worker.health.window();
         standing.is_flaky = managers.shards.is_flaky(image, id, proposal.now());
-        standing.is_control = worker.activity.has_settled_shard();
+        standing.is_proven = worker.activity.is_proven();
 
-        // Other shards wait for a test, so one whose `open` hangs no longer counts.
+        // Other shards wait for a test to end, so a test whose `open` hangs no longer counts.
         standing.is_testing = worker.is_testing(image, id) && !worker.health.is_stalled();
     }
     candidates
@@ -136,8 +136,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         candidates: &mut OwnerCandidates,
         id: PartitionId,
     ) -> Result<ChosenOwner, NoOwner> {
-        self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
-            it.choose(rng, shard, |_| true)
+        self.ask_candidates(proposal, candidates, id, |candidates, rng, shard| {
+            candidates.choose(rng, shard, |_| true)
         })
     }
 }

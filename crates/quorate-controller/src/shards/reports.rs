@@ -18,8 +18,8 @@ use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::ActiveBrokers;
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// Applies the reports of a worker. One that is outdated, or about a shard of another worker,
-    /// changes nothing.
+    /// Applies the reports of a worker. A report is ignored if it is outdated, or is about another
+    /// worker's shard.
     pub(crate) fn apply_shard_reports(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -102,7 +102,8 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
 
             // A failed close does not delay the successor, which has to cope with a crash as well.
             ShardReport::CLOSED | ShardReport::DELETED | ShardReport::FAILED => {
-                // No trial tests a close, so an ejection for it would end and begin again for ever.
+                // A failed `close` never leads to an ejection. A trial does not exercise `close`,
+                // so the ejection would end and begin again forever.
                 if report.kind == ShardReport::FAILED {
                     let now = proposal.now();
                     proposal.managers_mut().shards.worker_mut(owner).health.on_failure(false, now);
@@ -130,9 +131,9 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         id: PartitionId,
         phase: ShardPhase,
     ) -> Result<(), EarlyReturn> {
-        let other = self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
-            let other = it.choose_successor(rng, shard, phase.target()).ok()?;
-            (other.tier <= it.tier(phase.target()?, shard)?).then_some(other.worker)
+        let other = self.ask_candidates(proposal, candidates, id, |candidates, rng, shard| {
+            let other = candidates.choose_successor(rng, shard, phase.target()).ok()?;
+            (other.tier <= candidates.tier(phase.target()?, shard)?).then_some(other.worker)
         });
 
         let is_suspect = current_failure(proposal, id).1.is_suspect();
@@ -144,9 +145,9 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         push_shard_event(proposal, id, phase, ShardEvent::GrantEnded { successor: Some(other) })
     }
 
-    /// Gives a shard whose grant has ended without a handover to one of the best workers. The
-    /// target of its move has a warm cache, so it is preferred unless it ranks lower: nobody serves
-    /// the shard now, so it must not be a trial.
+    /// Assigns a shard whose grant has ended without a handover. The target of the shard's move has
+    /// a warm cache, and is preferred unless other workers are in a better tier: a shard that
+    /// nobody serves must not be used as a trial.
     pub(super) fn pass_shard_on(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -157,9 +158,10 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         let is_suspect = current_failure(proposal, id).1.is_suspect();
         let mut successor = phase.target().filter(|target| {
             !is_suspect
-                && self.ask_candidates(proposal, candidates, id, |it, rng, shard| {
-                    let best = it.choose(rng, shard, |_| true).ok();
-                    it.tier(*target, shard)
+                && self.ask_candidates(proposal, candidates, id, |candidates, rng, shard| {
+                    let best = candidates.choose(rng, shard, |_| true).ok();
+                    candidates
+                        .tier(*target, shard)
                         .is_some_and(|tier| best.is_none_or(|best| tier <= best.tier))
                 })
         });
@@ -185,14 +187,18 @@ fn apply_target_report<C: ControllerContext>(
         return Ok(());
     };
 
-    let is_leaving = proposal.image().broker(owner).is_some_and(|it| it.in_controlled_shutdown);
+    let is_leaving =
+        proposal.image().broker(owner).is_some_and(|broker| broker.in_controlled_shutdown);
 
-    // The target may have turned out bad since these moves began. Only the last one goes on, as a
-    // trial.
+    // The target may have been suspended or ejected since the moves to it began. Only the last move
+    // then continues, as a trial.
     let counts = proposal.image().topics().broker_counts(target);
     let is_doomed = counts.replicas > counts.leaders + 1
-        && candidates.standing(target).is_some_and(|it| it.rank >= WorkerRank::Suspended)
-        && (!is_leaving || candidates.standings().any(|(_, it)| it.rank == WorkerRank::Trusted));
+        && candidates
+            .standing(target)
+            .is_some_and(|standing| standing.rank >= WorkerRank::Suspended)
+        && (!is_leaving
+            || candidates.standings().any(|(_, standing)| standing.rank == WorkerRank::Trusted));
 
     let event = match report.kind {
         ShardReport::PREPARED if is_doomed => ShardEvent::TargetDropped,

@@ -1,5 +1,5 @@
-//! Who would take a shard over, for those who only have an image: `quorate health --without`,
-//! `brokers drain` and `demote`.
+//! Predicts which worker would take a shard over, for callers that only have an image: `quorate
+//! health --without`, `brokers drain` and `demote`.
 
 use std::collections::BTreeMap;
 

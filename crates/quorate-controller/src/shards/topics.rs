@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use quorate_config::java;
-use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, deleted_topic_record};
+use quorate_metadata::__private::deleted_topic_record;
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{Features, MetadataImage};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::records::MetadataRecord;
@@ -48,8 +49,8 @@ pub(crate) fn manual_shards_error() -> ApiError {
     ApiError::new(ErrorCode::InvalidReplicaAssignment, message)
 }
 
-/// Whether a record can end or change the grants of workers that have not asked for that: the
-/// deletion of a topic, or a new level.
+/// Whether a record can end or change grants without a request from their workers: the deletion of
+/// a topic, or a new feature level.
 ///
 /// Partition records do so only when a worker is fenced or a topic grows. Those operations report
 /// their revocations themselves.

@@ -1,4 +1,4 @@
-//! Gives a probing worker the shard with which it can show that it works.
+//! Starts *trials*: moves one healthy shard to a probing worker, to see whether the worker works.
 //!
 //! A new worker is ready only after its trial, which stops the rollout of a bad release, and an
 //! ejection ends only with a trial. Neither can depend on the balancer, which may be paused, and
@@ -16,22 +16,22 @@ use super::placement::current_candidates;
 use super::{ShardControlManager, ShardEvent, WorkerRank, push_shard_event};
 use crate::context::{ControllerContext, ManagerProposal};
 
-/// A process that crashes as it starts must not take a served shard with it.
+/// The minimum session age for a trial, so that a crash at startup interrupts no served shard.
 const TRIAL_DELAY: Duration = Duration::from_secs(2);
 
-/// The shards of each topic that are looked at to find one for a trial.
+/// How many shards of each topic are considered for a trial.
 const TRIAL_SAMPLES: usize = 64;
 
 enum TrialShard {
     Found(PartitionId, ShardPhase),
-    /// The shards that the worker may own are in motion, or have just failed.
+    /// The shards that the worker may own are moving, or have just failed.
     Later,
     None,
 }
 
 impl<C: ControllerContext> ShardControlManager<'_, C> {
-    /// Starts the trial of an active worker if one is due. `is_requested` says that the worker is
-    /// not ready yet. Returns whether it has passed a trial, or there is no shard to try it with.
+    /// Starts the trial of an active worker if a trial is due. `is_requested` says that the worker
+    /// is not ready yet. Returns `true` if the worker has passed a trial, or cannot be given any.
     pub(crate) fn continue_trial(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -81,33 +81,37 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
         for topic in topics.filter(|topic| !image.is_being_deleted(topic.id())) {
             let first = PartitionId::new(topic.id(), 0);
             let is_allowed =
-                self.ask_candidates(proposal, &mut candidates, first, |it, _, shard| {
-                    it.list(shard).any(|candidate| candidate.broker.id == worker)
+                self.ask_candidates(proposal, &mut candidates, first, |candidates, _, shard| {
+                    candidates.list(shard).any(|candidate| candidate.broker.id == worker)
                 });
             if !is_allowed {
                 continue;
             }
 
-            // A random start keeps one shard from paying for all trials, and from failing them all.
+            // Start at random, so that no single shard is interrupted by every trial, or fails them
+            // all.
             let count = topic.partition_count();
             let start = proposal.rng().index(count.max(1)) as i32;
             let shards = topic.partitions_from(start).chain(topic.partitions());
-            let shards = shards
-                .map(|(index, it)| (PartitionId::new(topic.id(), index), ShardPhase::of(&it)));
+            let shards = shards.map(|(index, shard)| {
+                (PartitionId::new(topic.id(), index), ShardPhase::of(&shard))
+            });
             let mut samples = Vec::from_iter(shards.take(TRIAL_SAMPLES.min(count)));
 
-            // An idle shard would stay open on read-only storage.
-            samples
-                .sort_by_key(|(id, _)| proposal.managers().loads.get(*id).is_none_or(|it| it == 0));
+            // Prefer shards with load, because an idle shard would stay open on read-only storage.
+            samples.sort_by_key(|(id, _)| {
+                proposal.managers().loads.get(*id).is_none_or(|load| load == 0)
+            });
 
             for (id, phase) in samples {
-                let is_quarantined = image.shard_failure(id).is_some_and(|it| it.is_quarantined());
+                let is_quarantined =
+                    image.shard_failure(id).is_some_and(|failure| failure.is_quarantined());
                 if phase.serving_owner() == Some(worker) || is_quarantined {
                     continue;
                 }
                 let chosen =
-                    self.ask_candidates(proposal, &mut candidates, id, |it, rng, shard| {
-                        it.choose(rng, shard, |candidate| candidate.broker.id == worker)
+                    self.ask_candidates(proposal, &mut candidates, id, |candidates, rng, shard| {
+                        candidates.choose(rng, shard, |candidate| candidate.broker.id == worker)
                     });
                 if chosen.is_err() {
                     continue;
@@ -122,7 +126,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                 let state = &proposal.managers().shards;
                 if matches!(phase, ShardPhase::Open { owner } if !state.is_on_trial(&image, owner))
                     && image.shard_failure(id).is_none()
-                    && state.shards.get(&id).is_none_or(|it| it.can_move(proposal.now()))
+                    && state.shards.get(&id).is_none_or(|shard| shard.can_move(proposal.now()))
                 {
                     return TrialShard::Found(id, phase);
                 }

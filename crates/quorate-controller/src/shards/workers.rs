@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::{ShardPhase, worker_ejection_record};
+use quorate_metadata::__private::worker_ejection_record;
+use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_types::{MonoTime, NodeId};
 
@@ -17,7 +18,7 @@ use super::{ShardLeaderState, phase_of};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::records::version_0_record;
 
-/// What stays the same when a worker restarts. It draws a new id then, unless it has its own.
+/// Identifies a worker across restarts. A restart generates a new id, unless the id is fixed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum WorkerLocation {
     Address(String),
@@ -38,11 +39,11 @@ impl WorkerLocation {
 pub(super) struct WorkerState {
     pub(super) health: WorkerHealth,
     pub(super) activity: Activity,
-    /// Its last heartbeat, even if that has not extended its session.
+    /// The worker's last heartbeat, even if that heartbeat did not extend the session.
     pub(super) last_contact: MonoTime,
-    /// What it was doing when its session last ended.
+    /// What the worker was doing when its session last ended.
     pub(super) crash: Option<Crash>,
-    /// Since when it has been leaving or marked.
+    /// Since when the worker has been leaving or marked.
     pub(super) drain_start: Option<MonoTime>,
 }
 
@@ -56,7 +57,7 @@ impl WorkerState {
         let is_trial = image.topics().broker_counts(worker).leaders == 1;
         let has_failures = image.has_shard_failures();
         for (id, shard) in image.topics().leaders_on(worker) {
-            let has_crashes = image.shard_failure(id).is_some_and(|it| it.has_crashes());
+            let has_crashes = image.shard_failure(id).is_some_and(|failure| failure.has_crashes());
             if matches!(ShardPhase::of(&shard), ShardPhase::Opening { .. }) {
                 // The previous controller may have acknowledged the announcement.
                 state.activity.set_announced(id, has_crashes);
@@ -80,7 +81,8 @@ impl WorkerState {
         state
     }
 
-    /// Whether it opens a suspect alone, or has not yet survived that suspect's probation.
+    /// Whether the worker is opening a suspect alone, or is still within that suspect's crash
+    /// delay.
     pub(super) fn is_testing(&self, image: &MetadataImage, owner: NodeId) -> bool {
         self.activity.is_testing(|id| phase_of(image, id) == Some(ShardPhase::Opening { owner }))
     }
@@ -91,8 +93,8 @@ impl ShardLeaderState {
         self.workers.get(&id).map_or(WorkerRank::Probing, |worker| worker.health.rank())
     }
 
-    pub(crate) fn proven_rank(&self, id: NodeId) -> WorkerRank {
-        self.workers.get(&id).map_or(WorkerRank::Probing, |worker| worker.health.proven_rank())
+    pub(crate) fn strict_rank(&self, id: NodeId) -> WorkerRank {
+        self.workers.get(&id).map_or(WorkerRank::Probing, |worker| worker.health.strict_rank())
     }
 
     /// Whether a shard that has an owner may move to the worker, apart from an ejection. A probing
@@ -113,7 +115,8 @@ impl ShardLeaderState {
 
     /// Whether the worker's only shard has yet to settle. Moving it would void the trial.
     pub(super) fn is_on_trial(&self, image: &MetadataImage, id: NodeId) -> bool {
-        let is_unsettled = |it: &WorkerState| !it.activity.is_quiet_for(it.health.settle_time());
+        let is_unsettled =
+            |worker: &WorkerState| !worker.activity.is_quiet_for(worker.health.settle_time());
         self.worker_rank(id) == WorkerRank::Probing
             && image.topics().broker_counts(id).leaders == 1
             && self.workers.get(&id).is_some_and(is_unsettled)
@@ -127,10 +130,9 @@ impl ShardLeaderState {
         };
 
         let started_at = state.activity.session_start();
-        let silent = self
-            .workers
-            .iter()
-            .filter(|(_, it)| it.crash.is_none() && it.activity.last_heartbeat() < started_at);
+        let silent = self.workers.iter().filter(|(_, other)| {
+            other.crash.is_none() && other.activity.last_heartbeat() < started_at
+        });
         silent.filter_map(|(other, _)| image.broker(*other)).any(|other| {
             other.is_active()
                 && other.epoch < worker.epoch
@@ -138,10 +140,10 @@ impl ShardLeaderState {
         })
     }
 
-    /// Whether workers at the address of this one crash without the help of a shard.
+    /// Whether workers at this worker's address crash without any new shard.
     pub(super) fn is_flaky(&self, image: &MetadataImage, id: NodeId, now: MonoTime) -> bool {
         let worker = image.broker(id).filter(|_| !self.session_losses.is_empty());
-        let losses = worker.and_then(|it| self.session_losses.get(&WorkerLocation::of(it)));
+        let losses = worker.and_then(|worker| self.session_losses.get(&WorkerLocation::of(worker)));
         losses.is_some_and(|losses| losses.is_flaky(now))
     }
 }
@@ -149,27 +151,28 @@ impl ShardLeaderState {
 /// Notes what the heartbeat of a worker says about its lease. Returns whether its session must not
 /// be extended any more.
 ///
-/// A worker whose heartbeats arrive but whose responses are lost would hold its shards for ever,
-/// and serve none of them. If no worker has a lease, the cause is more likely here, and the shards
-/// stay.
+/// A worker whose heartbeats arrive but whose responses are lost would hold its shards forever, and
+/// serve none of them. If no worker has a lease, the controller is the more likely cause, and the
+/// worker keeps its shards.
 pub(crate) fn has_forfeited_session<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
     worker: &BrokerRegistration,
     lacks_lease: bool,
 ) -> bool {
     let now = proposal.now();
-    let session = worker.worker.as_ref().filter(|_| !worker.fenced).map(|it| it.session_timeout);
+    let session =
+        worker.worker.as_ref().filter(|_| !worker.fenced).map(|info| info.session_timeout);
     let health = &mut proposal.managers_mut().shards.worker_mut(worker.id).health;
     let is_overdue = health.on_lease_report(!lacks_lease, session, now);
 
     let state = &proposal.managers().shards;
-    let has_lease = |id| state.workers.get(&id).is_some_and(|it| it.health.has_lease());
+    let has_lease = |id| state.workers.get(&id).is_some_and(|other| other.health.has_lease());
     is_overdue
         && proposal.image().topics().broker_counts(worker.id).leaders > 0
         && current_candidates(proposal).standings().any(|(id, _)| has_lease(id))
 }
 
-/// Lets time pass for each worker, and brings the ejections in the log up to date.
+/// Advances each worker's timers, and brings the ejections in the log up to date.
 pub(super) fn review_workers<C: ControllerContext>(
     proposal: &mut Proposal<'_, C>,
 ) -> Result<(), EarlyReturn> {
@@ -179,7 +182,7 @@ pub(super) fn review_workers<C: ControllerContext>(
         proposal.push_metadata(version_0_record(worker_ejection_record(id, None)))?;
     }
 
-    for registered in image.brokers().filter(|it| it.worker.is_some() && !it.fenced) {
+    for registered in image.brokers().filter(|broker| broker.worker.is_some() && !broker.fenced) {
         let id = registered.id;
         let state = &mut proposal.managers_mut().shards;
         let WorkerState { health, activity, .. } = state.workers.entry(id).or_default();
@@ -212,7 +215,7 @@ pub(super) fn is_preparing(image: &MetadataImage, worker: NodeId) -> bool {
     counts.replicas > counts.leaders
 }
 
-/// Whether the worker opens a shard. It takes a pass over the worker's shards.
+/// Whether the worker is opening a shard. This scans the worker's shards.
 pub(super) fn is_opening(image: &MetadataImage, owner: NodeId) -> bool {
     let mut shards = image.topics().leaders_on(owner);
     shards.any(|(_, shard)| ShardPhase::of(&shard) == ShardPhase::Opening { owner })

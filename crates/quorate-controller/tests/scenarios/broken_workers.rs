@@ -254,7 +254,7 @@ fn a_failover_does_not_turn_an_unrelated_crash_into_a_failed_test() {
     let mut site = ScriptedWorkers::new(6, 6);
     site.has_supervisor = false;
 
-    // Shard 0 becomes a suspect, and then opens on a control.
+    // Shard 0 becomes a suspect, and then opens on a proven process.
     site.killers.insert(0, SECOND);
     site.workers.remove(&site.owner_of(0));
     let is_on_test = (0..200).any(|_| {
@@ -264,7 +264,7 @@ fn a_failover_does_not_turn_an_unrelated_crash_into_a_failed_test() {
     });
     assert!(is_on_test);
 
-    // It outlasts its probation, but has not settled when its worker is killed.
+    // The shard outlasts its crash delay, but has not settled when its worker is killed.
     site.killers.clear();
     site.run(4 * SECOND);
     site.cluster.0.node.fail_over();

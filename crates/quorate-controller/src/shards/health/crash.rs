@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_metadata::PartitionId;
 use quorate_types::MonoTime;
 
-use super::{PROBATION_MARGIN, SETTLE_TIME};
+use super::{CRASH_DELAY_MARGIN, SETTLE_TIME};
 
 /// The recent activity of one process. Its clock is the last heartbeat, because the process is
 /// known to have been alive only until then.
@@ -17,14 +17,14 @@ use super::{PROBATION_MARGIN, SETTLE_TIME};
 pub(crate) struct Activity {
     session_start: MonoTime,
     last_heartbeat: MonoTime,
-    /// The shards with earlier crashes that it has begun to open.
+    /// The shards with earlier crashes that the process has begun to open.
     announced: BTreeSet<PartitionId>,
-    /// The shards that it has opened and that have not settled, in that order.
+    /// The open shards that have not settled yet, in the order in which they were opened.
     unsettled: VecDeque<(MonoTime, PartitionId)>,
-    has_settled_shard: bool,
-    /// Until then, a crash has an explanation even without a further shard.
-    probation_end: MonoTime,
-    /// The last suspect that it has received alone, and the end of its probation once it is open.
+    is_proven: bool,
+    /// Until this time, a shard that is already open could explain a crash.
+    crash_delay_end: MonoTime,
+    /// The suspect of the latest test and, once the suspect is open, the end of its crash delay.
     test: Option<(PartitionId, Option<MonoTime>)>,
 }
 
@@ -50,11 +50,11 @@ impl Activity {
         self.test = Some((id, None));
     }
 
-    pub(crate) fn on_opened(&mut self, id: PartitionId, probation: Duration, now: MonoTime) {
+    pub(crate) fn on_opened(&mut self, id: PartitionId, crash_delay: Duration, now: MonoTime) {
         self.unsettled.push_back((now, id));
-        self.probation_end = self.probation_end.max(now + probation);
+        self.crash_delay_end = self.crash_delay_end.max(now + crash_delay);
         if self.test == Some((id, None)) {
-            self.test = Some((id, Some(now + probation)));
+            self.test = Some((id, Some(now + crash_delay)));
         }
     }
 
@@ -69,18 +69,18 @@ impl Activity {
 
     /// Returns whether this is the first shard that has settled.
     pub(crate) fn on_settled(&mut self) -> bool {
-        if std::mem::replace(&mut self.has_settled_shard, true) {
+        if std::mem::replace(&mut self.is_proven, true) {
             return false;
         }
 
         // A release that crashes about when its first shard settles would fail both kinds of test.
-        self.probation_end = self.probation_end.max(self.last_heartbeat + PROBATION_MARGIN);
+        self.crash_delay_end = self.crash_delay_end.max(self.last_heartbeat + CRASH_DELAY_MARGIN);
         true
     }
 
-    /// Whether a test that began now could not be the only explanation of a crash.
-    pub(crate) fn is_on_probation(&self) -> bool {
-        self.last_heartbeat < self.probation_end
+    /// Whether an open shard may still crash the process, which would spoil a test that began now.
+    pub(crate) fn is_within_crash_delay(&self) -> bool {
+        self.last_heartbeat < self.crash_delay_end
     }
 
     pub(crate) fn session_start(&self) -> MonoTime {
@@ -95,12 +95,12 @@ impl Activity {
         self.last_heartbeat.since(self.session_start)
     }
 
-    /// Whether the process has shown that it does not crash with every shard.
-    pub(crate) fn has_settled_shard(&self) -> bool {
-        self.has_settled_shard
+    /// Whether the process is *proven*: it has shown that it does not crash with every shard.
+    pub(crate) fn is_proven(&self) -> bool {
+        self.is_proven
     }
 
-    /// Whether it has survived its last unsettled `open` for `time`.
+    /// Whether the process has survived for `time` since it last opened a shard that is unsettled.
     pub(crate) fn is_quiet_for(&self, time: Duration) -> bool {
         self.unsettled.back().is_none_or(|(at, _)| self.last_heartbeat.since(*at) >= time)
     }
@@ -114,11 +114,11 @@ impl Activity {
     }
 
     /// The crash of this process. `owned` lists its shards and whether each was opening.
-    /// `probation_of` returns `None` for a shard without earlier crashes.
+    /// `crash_delay_of` returns `None` for a shard without earlier crashes.
     pub(crate) fn to_crash(
         &self,
         owned: impl Iterator<Item = (PartitionId, bool)>,
-        probation_of: impl Fn(PartitionId) -> Option<Duration>,
+        crash_delay_of: impl Fn(PartitionId) -> Option<Duration>,
     ) -> Crash {
         let opened = BTreeMap::from_iter(self.unsettled.iter().map(|(at, id)| (*id, *at)));
         let mut involved = BTreeMap::new();
@@ -126,16 +126,16 @@ impl Activity {
             let survived = opened.get(&id).map(|at| self.last_heartbeat.since(*at));
 
             // Without the announcement, the worker was dead before the shard arrived.
-            if is_opening && (self.announced.contains(&id) || probation_of(id).is_none()) {
+            if is_opening && (self.announced.contains(&id) || crash_delay_of(id).is_none()) {
                 involved.insert(id, None);
             } else if !is_opening && survived.is_some_and(|time| time < SETTLE_TIME) {
                 involved.insert(id, survived);
             }
         }
 
-        // A shard with earlier crashes explains this one if it has come at the usual time.
+        // A shard with earlier crashes is a likely cause if this crash came within its crash delay.
         let is_likely = |(id, survived): &(&PartitionId, &Option<Duration>)| {
-            probation_of(**id).is_some_and(|probation| **survived < Some(probation))
+            crash_delay_of(**id).is_some_and(|crash_delay| **survived < Some(crash_delay))
         };
         let likely = BTreeSet::from_iter(involved.iter().filter(is_likely).map(|(id, _)| *id));
         Crash { last_heartbeat: self.last_heartbeat, involved, likely }
@@ -146,7 +146,7 @@ impl Activity {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Crash {
     last_heartbeat: MonoTime,
-    /// How long the process has survived the `open` of each; `None` if that was still running.
+    /// How long the process survived each shard's `open`; `None` if `open` was still running.
     involved: BTreeMap<PartitionId, Option<Duration>>,
     likely: BTreeSet<PartitionId>,
 }
@@ -154,10 +154,10 @@ pub(crate) struct Crash {
 /// The part of one shard in a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Involvement {
-    /// It had opened, and shards with earlier crashes explain this one. If the crash counted
-    /// against it, each test of a suspect would make new suspects.
-    Bystander,
-    /// It is one of `among` possible causes. `survived` is `None` if it was opening.
+    /// The shard was open, but other shards with earlier crashes explain this crash. If the crash
+    /// counted against this shard, each test of a suspect would create new suspects.
+    Unrelated,
+    /// The shard is one of `among` possible causes. `survived` is `None` if the shard was opening.
     Cause { survived: Option<Duration>, among: usize },
 }
 
@@ -170,7 +170,7 @@ impl Crash {
         self.involved.keys().copied()
     }
 
-    /// Whether a shard with earlier crashes explains this one.
+    /// Whether a shard with earlier crashes explains this crash.
     pub(crate) fn is_repeated(&self) -> bool {
         !self.likely.is_empty()
     }
@@ -185,7 +185,7 @@ impl Crash {
         Some(if self.likely.contains(&id) {
             Involvement::Cause { survived, among: self.likely.len() }
         } else if survived.is_some() && self.is_repeated() {
-            Involvement::Bystander
+            Involvement::Unrelated
         } else {
             Involvement::Cause { survived, among: self.involved.len() }
         })

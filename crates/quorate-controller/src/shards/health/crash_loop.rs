@@ -1,9 +1,10 @@
-//! The sessions that were lost at one address. They outlast the registrations, because a worker
-//! that restarts usually draws a new id.
+//! Detects a worker that keeps losing its session. Losses are counted by address, because a
+//! restarted worker usually registers with a new id. A loss counts only if another worker kept its
+//! session, so a restart of the whole cluster is not a crash loop.
 //!
 //! | From | Event | To |
 //! |---|---|---|
-//! | stable | a session is lost while a control keeps its own | lost once |
+//! | stable | a session is lost while another worker keeps its own | lost once |
 //! | lost once | the same | looping |
 //! | looping | a session lasts for [`FAILURE_MEMORY`] | lost once |
 //! | any | no session is lost for [`LOSS_MEMORY`] | stable |
@@ -22,7 +23,7 @@ pub(crate) enum LossCause {
     /// No shard was new on the worker.
     NoShard,
     Unknown,
-    /// A shard with earlier crashes was new on it.
+    /// A shard with earlier crashes was new on the worker.
     Shard,
 }
 
@@ -40,7 +41,7 @@ pub(crate) struct SessionLosses {
     last: Option<MonoTime>,
     /// The last repeated loss that no shard can have caused.
     last_idle: Option<MonoTime>,
-    /// Whether a shard explains a loss, and no process has become a control here since.
+    /// Whether a shard explains a loss, and no process at this address has settled a shard since.
     awaits_restart: bool,
 }
 
@@ -50,8 +51,8 @@ impl SessionLosses {
         SessionLosses { phase: Phase::Looping, last: Some(now), ..Default::default() }
     }
 
-    /// `has_control` says that another worker has kept its session meanwhile.
-    pub(crate) fn on_loss(&mut self, has_control: bool, cause: LossCause, now: MonoTime) {
+    /// `has_survivor` says that another worker has kept its session meanwhile.
+    pub(crate) fn on_loss(&mut self, has_survivor: bool, cause: LossCause, now: MonoTime) {
         // A single loss may be an operator's kill.
         if cause == LossCause::NoShard && self.last.is_some() {
             self.last_idle = Some(now);
@@ -59,14 +60,14 @@ impl SessionLosses {
         self.last = Some(now);
         self.awaits_restart |= cause == LossCause::Shard;
 
-        if has_control {
+        if has_survivor {
             self.phase = if self.phase == Phase::Stable { Phase::LostOnce } else { Phase::Looping };
         }
     }
 
-    /// A process has become a control here. Returns whether it is only the restart of one that a
-    /// shard has crashed.
-    pub(crate) fn on_control(&mut self) -> bool {
+    /// A process at this address has settled its first shard. Returns whether the process only
+    /// replaces a process that a shard has crashed.
+    pub(crate) fn on_proven(&mut self) -> bool {
         std::mem::take(&mut self.awaits_restart)
     }
 
@@ -81,7 +82,8 @@ impl SessionLosses {
         self.phase == Phase::Looping
     }
 
-    /// Whether workers crash here without the help of a shard, so that a crash proves nothing.
+    /// Whether workers at this address crash without any new shard. A crash here is then no
+    /// evidence against a shard.
     pub(crate) fn is_flaky(&self, now: MonoTime) -> bool {
         self.last_idle.is_some_and(|at| now.since(at) < FAILURE_MEMORY)
     }

@@ -1,6 +1,24 @@
-//! The health of workers and shards, as state machines without access to the metadata or the log.
+//! Decides whether a failure is the fault of a worker, of a shard, or of neither.
 //!
-//! The manager reports what it observes, and turns the decisions into records.
+//! Suppose that a lamp stays dark. The bulb may be broken, or the socket, or the power may be out.
+//! You find out by trying a good bulb in the socket, and the bulb in a good socket. If nothing
+//! lights up anywhere, you replace nothing.
+//!
+//! The controller does the same with shards and workers:
+//!
+//! - A *trial* checks a worker, by moving one healthy shard to the worker. A worker is ejected if
+//!   shards fail there and work elsewhere.
+//! - A *test* checks a shard that is suspected of crashing workers, by opening only that shard. The
+//!   shard is quarantined if it crashes a worker on which other shards work.
+//! - If nothing works anywhere, the cause is probably common to all, such as a bad release. An
+//!   ejection or a quarantine would outlast that cause, so the controller only retries.
+//!
+//! A shard counts as working once it has *settled*, by staying open for [`SETTLE_TIME`]. A worker's
+//! process is *proven* once any shard has settled on it.
+//!
+//! The modules are state machines without access to the metadata or the log. The shard manager
+//! reports what it observes, and turns the decisions into records. Thresholds are constants at the
+//! top of the module that applies them, and only shared thresholds are defined here.
 //!
 //! | Module | decides |
 //! |---|---|
@@ -10,10 +28,6 @@
 //! | [`crash`] | which shards may have caused a crash |
 //! | [`suspect`] | how such a shard is tested, and whether it is quarantined |
 //! | [`timeline`] | whether the cause of the crashes may have ended |
-//!
-//! One principle holds in all of them: **a finding needs a control.** A worker is ejected, or a
-//! shard quarantined, only if others have worked under the same conditions. Without a control the
-//! cause may be common to all, such as a bad release, and the finding would outlast that cause.
 
 pub(super) mod crash;
 pub(super) mod crash_loop;
@@ -22,7 +36,7 @@ pub(super) mod suspect;
 #[cfg(test)]
 mod tests;
 pub(super) mod timeline;
-pub(super) mod worker;
+pub(crate) mod worker;
 
 use std::time::Duration;
 
@@ -30,11 +44,9 @@ use std::time::Duration;
 /// that worker. On read-only storage `open` succeeds, and only the first write fails.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// The longest time for which an unowned shard waits for a better worker than the available ones.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// Failures are forgotten after this time without another one.
+/// Failures are forgotten after this time without a further failure.
 const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 
-/// A worker dies up to a heartbeat interval after its last heartbeat.
-const PROBATION_MARGIN: Duration = Duration::from_millis(1500);
+/// Added to the measured time from `open` to a crash, because a worker dies up to a heartbeat
+/// interval after its last heartbeat.
+const CRASH_DELAY_MARGIN: Duration = Duration::from_millis(1500);

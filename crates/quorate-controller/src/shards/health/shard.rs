@@ -13,27 +13,31 @@ use std::time::Duration;
 
 use quorate_types::{MonoTime, NodeId, Rng};
 
-use super::{FAILURE_MEMORY, WAIT_MAX};
+use super::FAILURE_MEMORY;
 
-/// The pause after the second failure. It doubles with each further one.
+/// The backoff after the second failure. It doubles with each further failure.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-const REMEMBERED_FAILURES_MAX: usize = 16;
+/// The limit of the backoff. It is low, because shards stay unavailable for up to this long after
+/// an outage of the storage has ended.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// A failure that waits for a control.
+const MAX_REMEMBERED_FAILURES: usize = 16;
+
+/// A failure that is confirmed if another worker can serve the shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct UnconfirmedFailure {
     pub(crate) worker: NodeId,
     pub(crate) reason: String,
-    /// Whether it has counted against the worker already.
+    /// Whether the failure has already counted against the worker.
     pub(crate) is_counted: bool,
 }
 
-/// It is kept for a while after the shard has opened, because read-only storage lets every `open`
-/// succeed.
+/// The recent failures of a shard. They are kept for a while after the shard has opened, because
+/// read-only storage lets every `open` succeed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ShardHealth {
-    /// The first and the last failure since it was last served.
+    /// The first and the last failure since the shard was last served.
     failing: Option<(MonoTime, MonoTime)>,
     failure_count: u32,
     retry_time: MonoTime,
@@ -53,7 +57,8 @@ impl ShardHealth {
         now: MonoTime,
         rng: &mut Rng,
     ) -> bool {
-        // A shard can fail some time after each `open`, on every worker. That is not news.
+        // A broken shard can fail some time after each `open`, on every worker. Only the first of
+        // these failures counts.
         let is_counted = self.failing.is_none() && (is_new_attempt || self.failed_on.is_empty());
         if is_counted || !self.failed_on.contains(&worker) {
             let failure = UnconfirmedFailure { worker, reason: reason.to_owned(), is_counted };
@@ -110,13 +115,13 @@ impl ShardHealth {
         self.failing.is_none() && self.is_due(now)
     }
 
-    /// Whether a drain must move it without a warm-up, which could crash one worker after the
-    /// other.
+    /// Whether a drain must move the shard without a warm-up, because the warm-up could crash one
+    /// worker after another.
     pub(crate) fn has_lost_target(&self) -> bool {
         self.has_lost_target
     }
 
-    /// The first and the last failure since it was last served.
+    /// The first and the last failure since the shard was last served.
     pub(crate) fn failure_times(&self) -> Option<(MonoTime, MonoTime)> {
         self.failing
     }
@@ -139,16 +144,15 @@ impl ShardHealth {
     }
 }
 
-/// The limit is low, because an outage of the storage outlasts its cause by that time.
 fn retry_delay(failure_count: u32) -> Duration {
     let Some(doublings) = failure_count.checked_sub(2) else {
         return Duration::ZERO;
     };
-    FIRST_RETRY_DELAY.saturating_mul(2u32.saturating_pow(doublings)).min(WAIT_MAX)
+    FIRST_RETRY_DELAY.saturating_mul(2u32.saturating_pow(doublings)).min(MAX_RETRY_DELAY)
 }
 
 fn push_bounded<T>(list: &mut Vec<T>, item: T) {
-    if list.len() >= REMEMBERED_FAILURES_MAX {
+    if list.len() >= MAX_REMEMBERED_FAILURES {
         list.remove(0);
     }
     list.push(item);

@@ -10,9 +10,10 @@ use super::crash::{Activity, Involvement};
 use super::crash_loop::{LossCause, SessionLosses};
 use super::shard::ShardHealth;
 use super::suspect::OtherWorkers::{Crashed, Last, Running};
-use super::suspect::Process::{Control, Flaky, New};
+use super::suspect::Process::{Flaky, New, Proven};
 use super::suspect::{
-    Controls, CrashHistory, Evidence, OtherWorkers, Process, QuarantineReason, Suspicion, Tester,
+    CrashHistory, Evidence, OtherWorkers, Process, ProvenProcesses, QuarantineReason, Suspicion,
+    Tester,
 };
 use super::timeline::CrashTimeline;
 use super::worker::{WorkerHealth, WorkerRank};
@@ -131,20 +132,24 @@ fn the_causes_of_an_ejection_are_independent() {
         ),
     ];
     for (steps, cause) in table {
-        assert_eq!(worker_after(steps).ejection(false).map(|it| it.cause), *cause, "{steps:?}");
+        assert_eq!(
+            worker_after(steps).ejection(false).map(|ejection| ejection.cause),
+            *cause,
+            "{steps:?}"
+        );
     }
 }
 
 #[test]
-fn a_crash_loop_needs_two_losses_with_a_control() {
+fn a_crash_loop_needs_two_losses_that_another_worker_survives() {
     let table: &[(&[bool], bool)] =
         &[(&[true], false), (&[true, true], true), (&[false, true, false], false)];
-    for (controls, is_loop) in table {
+    for (survivors, is_loop) in table {
         let mut losses = SessionLosses::default();
-        controls
+        survivors
             .iter()
-            .for_each(|has_control| losses.on_loss(*has_control, LossCause::Unknown, at(0)));
-        assert_eq!(losses.is_crash_loop(), *is_loop, "{controls:?}");
+            .for_each(|has_survivor| losses.on_loss(*has_survivor, LossCause::Unknown, at(0)));
+        assert_eq!(losses.is_crash_loop(), *is_loop, "{survivors:?}");
 
         losses.on_session_kept(60 * SECOND);
         assert!(!losses.is_crash_loop());
@@ -159,7 +164,8 @@ fn a_corrupt_shard_counts_once_and_only_a_new_worker_confirms_its_failures() {
     assert_eq!(counted, [true, false, false, false]);
 
     assert_eq!(health.clone().on_served(NodeId(2)), []);
-    let confirmed = Vec::from_iter(health.on_served(NodeId(3)).iter().map(|it| it.worker.0));
+    let confirmed =
+        Vec::from_iter(health.on_served(NodeId(3)).iter().map(|failure| failure.worker.0));
     assert_eq!(confirmed, [1, 2]);
 }
 
@@ -180,11 +186,11 @@ fn a_crash_involves_the_unsettled_shards_unless_a_repeated_one_explains_it() {
     assert_eq!(involvements(&activity), [None, alone(Some(SECOND)), None]);
 
     activity.set_announced(shard(2), true);
-    assert_eq!(involvements(&activity), [None, Some(Involvement::Bystander), alone(None)]);
+    assert_eq!(involvements(&activity), [None, Some(Involvement::Unrelated), alone(None)]);
 }
 
 #[test]
-fn a_process_is_on_probation_for_each_shard_with_crashes_and_after_it_became_a_control() {
+fn a_crash_delay_follows_each_shard_with_crashes_and_the_first_settled_shard() {
     let mut activity = Activity::default();
     activity.on_opened(shard(0), 3 * SECOND, at(0));
     activity.on_opened(shard(1), Duration::ZERO, at(1));
@@ -194,7 +200,7 @@ fn a_process_is_on_probation_for_each_shard_with_crashes_and_after_it_became_a_c
         if now >= 5 {
             activity.on_settled();
         }
-        assert_eq!(activity.is_on_probation(), expected, "{now} s");
+        assert_eq!(activity.is_within_crash_delay(), expected, "{now} s");
     }
 }
 
@@ -216,19 +222,19 @@ fn history_after(
 }
 
 #[test]
-fn a_quarantine_needs_a_control_and_a_second_test_if_workers_restart() {
+fn a_quarantine_needs_a_proven_process_and_a_second_test_if_workers_restart() {
     use QuarantineReason::{FailedBothTests, NoWorkerToSpare};
 
     let table: &[(&Crashes, OtherWorkers, Option<QuarantineReason>)] = &[
         (&[(New, 1); 50], Running(3), None),
         (&[(New, 1); 50], Last(1), None),
-        (&[(Control, 2); 50], Running(3), None),
-        (&[(Control, 1); 3], Running(3), None),
-        (&[(New, 9), (New, 9), (Control, 1), (Flaky, 1)], Running(3), None),
-        (&[(New, 9), (New, 9), (Control, 1), (New, 1)], Running(3), Some(FailedBothTests)),
-        (&[(New, 9), (New, 9), (New, 1), (Control, 1)], Running(3), Some(FailedBothTests)),
-        (&[(Control, 9), (Control, 9), (Control, 1)], Last(3), Some(NoWorkerToSpare)),
-        (&[(Control, 9), (Control, 1)], Last(2), Some(NoWorkerToSpare)),
+        (&[(Proven, 2); 50], Running(3), None),
+        (&[(Proven, 1); 3], Running(3), None),
+        (&[(New, 9), (New, 9), (Proven, 1), (Flaky, 1)], Running(3), None),
+        (&[(New, 9), (New, 9), (Proven, 1), (New, 1)], Running(3), Some(FailedBothTests)),
+        (&[(New, 9), (New, 9), (New, 1), (Proven, 1)], Running(3), Some(FailedBothTests)),
+        (&[(Proven, 9), (Proven, 9), (Proven, 1)], Last(3), Some(NoWorkerToSpare)),
+        (&[(Proven, 9), (Proven, 1)], Last(2), Some(NoWorkerToSpare)),
     ];
     for (crashes, others, reason) in table {
         assert_eq!(history_after(crashes, *others).1, *reason, "{crashes:?}");
@@ -238,30 +244,30 @@ fn a_quarantine_needs_a_control_and_a_second_test_if_workers_restart() {
 #[test]
 fn a_crash_that_comes_later_than_the_earlier_ones_is_no_failed_test() {
     let others = Last(2);
-    let (mut history, _) = history_after(&[(Control, 1)], others);
-    let late = Evidence { survived: Some(3 * SECOND), among: 1, process: Control, others };
+    let (mut history, _) = history_after(&[(Proven, 1)], others);
+    let late = Evidence { survived: Some(3 * SECOND), among: 1, process: Proven, others };
     assert_eq!(history.on_crash(late), None);
     assert!(history.on_crash(late).is_some());
 }
 
 #[test]
-fn a_group_is_isolated_if_it_crashes_a_single_control_or_is_quick_to_test() {
+fn a_group_is_isolated_if_it_crashes_a_single_proven_process_or_is_quick_to_test() {
     use Suspicion::{Isolated, Suspect};
 
     let late = Some(SECOND);
     for (survived, among, process, others, expected) in [
-        (late, 9, Control, Running(3), Isolated),
+        (late, 9, Proven, Running(3), Isolated),
         (late, 9, New, Running(3), Suspect),
         (late, 1, New, Running(3), Suspect),
         (late, 9, Flaky, Running(3), Suspect),
-        (late, 9, Control, Crashed, Suspect),
-        (late, 5, Control, Crashed, Suspect),
-        (late, 4, Control, Crashed, Isolated),
-        (late, 99, Control, Running(3), Suspect),
-        (late, 99, Control, Running(1), Isolated),
-        (None, 99, Control, Crashed, Isolated),
+        (late, 9, Proven, Crashed, Suspect),
+        (late, 5, Proven, Crashed, Suspect),
+        (late, 4, Proven, Crashed, Isolated),
+        (late, 99, Proven, Running(3), Suspect),
+        (late, 99, Proven, Running(1), Isolated),
+        (None, 99, Proven, Crashed, Isolated),
     ] {
-        let (mut history, _) = history_after(&[(Control, 200); 2], Running(3));
+        let (mut history, _) = history_after(&[(Proven, 200); 2], Running(3));
         assert_eq!(history.suspicion(), Suspect);
 
         let evidence = Evidence { survived, among, process, others };
@@ -274,45 +280,45 @@ fn a_group_is_isolated_if_it_crashes_a_single_control_or_is_quick_to_test() {
 }
 
 #[test]
-fn a_test_must_bring_new_evidence_or_a_control() {
-    use Controls::{Expected, Missing, Present};
-    use Tester::{BusyControl, Empty, QuietControl};
+fn a_test_must_bring_new_evidence_or_a_proven_process() {
+    use ProvenProcesses::{Expected, Missing, Present};
+    use Tester::{BusyProven, Empty, QuietProven};
 
-    let [untested, tested, failed_on_control] = [(New, 9), (New, 1), (Control, 1)]
+    let [untested, tested, failed_on_proven] = [(New, 9), (New, 1), (Proven, 1)]
         .map(|last| history_after(&[(New, 9), (New, 9), last], Running(3)).0);
     for row in [
-        (untested, QuietControl, Present, 0, true),
-        (untested, BusyControl(29 * SECOND), Present, 99, false),
-        (untested, BusyControl(30 * SECOND), Present, 99, true),
+        (untested, QuietProven, Present, 0, true),
+        (untested, BusyProven(29 * SECOND), Present, 99, false),
+        (untested, BusyProven(30 * SECOND), Present, 99, true),
         (untested, Empty(SECOND), Present, 0, false),
         (untested, Empty(SECOND), Expected, 0, true),
         (tested, Empty(99 * SECOND), Present, 99, false),
         (tested, Empty(29 * SECOND), Expected, 99, false),
         (tested, Empty(30 * SECOND), Expected, 99, true),
         (tested, Empty(SECOND), Missing, 0, true),
-        (failed_on_control, QuietControl, Present, 9, false),
-        (failed_on_control, QuietControl, Present, 10, true),
+        (failed_on_proven, QuietProven, Present, 9, false),
+        (failed_on_proven, QuietProven, Present, 10, true),
     ] {
-        let (history, tester, controls, waited, expected) = row;
-        assert_eq!(history.accepts(tester, controls, waited * SECOND), expected, "{row:?}");
+        let (history, tester, proven, waited, expected) = row;
+        assert_eq!(history.accepts(tester, proven, waited * SECOND), expected, "{row:?}");
     }
 }
 
 #[test]
-fn crashes_have_stopped_only_if_a_control_was_running() {
+fn crashes_have_stopped_only_if_a_proven_process_was_running() {
     let mut timeline = CrashTimeline::new(at(0));
     timeline.on_crash(at(7), at(10));
-    for (control_age, now, expected) in [(99, 19, false), (9, 99, false), (10, 20, true)] {
-        assert_eq!(timeline.is_calm(control_age * SECOND, at(now)), expected);
+    for (proven_age, now, expected) in [(99, 19, false), (9, 99, false), (10, 20, true)] {
+        assert_eq!(timeline.have_crashes_stopped(proven_age * SECOND, at(now)), expected);
     }
 }
 
 #[test]
 fn a_quarantine_ends_when_the_conditions_change() {
     let (untested, _) = history_after(&[(New, 9); 2], Running(3));
-    let (first, _) = history_after(&[(Control, 1); 4], Running(3));
+    let (first, _) = history_after(&[(Proven, 1); 4], Running(3));
     let mut second = first;
-    second.on_crash(Evidence { survived: None, among: 1, process: Control, others: Running(3) });
+    second.on_crash(Evidence { survived: None, among: 1, process: Proven, others: Running(3) });
 
     // The quarantine has begun at 10 s.
     let ends_after = |history: CrashHistory, observe: &dyn Fn(&mut CrashTimeline)| {
@@ -322,13 +328,13 @@ fn a_quarantine_ends_when_the_conditions_change() {
         let end = wall(10 + history.quarantine_length().as_secs() as u32);
         timeline.ends_quarantine(history, end, false, wall(30))
     };
-    assert!(ends_after(first, &|it| it.on_settled(first, at(30), wall(30))));
-    assert!(!ends_after(first, &|it| it.on_settled(first, at(11), wall(11))));
-    assert!(!ends_after(first, &|it| it.on_settled(untested, at(30), wall(30))));
-    assert!(ends_after(first, &|it| it.on_new_worker(at(11), wall(11))));
-    assert!(!ends_after(first, &|it| it.on_new_worker(at(9), wall(9))));
-    assert!(!ends_after(second, &|it| it.on_new_worker(at(28), wall(28))));
-    assert!(ends_after(second, &|it| it.on_new_worker(at(29), wall(29))));
+    assert!(ends_after(first, &|timeline| timeline.on_settled(first, at(30), wall(30))));
+    assert!(!ends_after(first, &|timeline| timeline.on_settled(first, at(11), wall(11))));
+    assert!(!ends_after(first, &|timeline| timeline.on_settled(untested, at(30), wall(30))));
+    assert!(ends_after(first, &|timeline| timeline.on_new_worker(at(11), wall(11))));
+    assert!(!ends_after(first, &|timeline| timeline.on_new_worker(at(9), wall(9))));
+    assert!(!ends_after(second, &|timeline| timeline.on_new_worker(at(28), wall(28))));
+    assert!(ends_after(second, &|timeline| timeline.on_new_worker(at(29), wall(29))));
 }
 
 #[test]
@@ -344,7 +350,7 @@ fn only_an_opened_shard_shows_that_a_worker_is_repaired() {
         (&[FailTrial, Wait(99), Open], Probing),
     ];
     for (steps, rank) in table {
-        assert_eq!(worker_after(steps).proven_rank(), *rank, "{steps:?}");
+        assert_eq!(worker_after(steps).strict_rank(), *rank, "{steps:?}");
     }
 }
 
@@ -365,8 +371,8 @@ fn a_shard_that_forgets_its_failures_tries_the_workers_again_without_a_long_back
 
 #[test]
 fn isolated_shards_open_together_again_only_after_a_new_worker_has_come() {
-    let (isolated, _) = history_after(&[(Control, 9); 3], Running(3));
-    let (tested, _) = history_after(&[(Control, 1); 3], Running(3));
+    let (isolated, _) = history_after(&[(Proven, 9); 3], Running(3));
+    let (tested, _) = history_after(&[(Proven, 1); 3], Running(3));
     for row in [(isolated, 6, false), (isolated, 8, true), (tested, 8, false)] {
         let (history, started, expected) = row;
         let mut timeline = CrashTimeline::new(at(0));
@@ -377,12 +383,12 @@ fn isolated_shards_open_together_again_only_after_a_new_worker_has_come() {
 }
 
 #[test]
-fn a_corrupt_shard_disqualifies_only_a_new_worker_as_a_control() {
+fn a_corrupt_shard_keeps_only_a_new_worker_from_confirming_failures() {
     for (steps, expected) in [(&[][..], false), (&[Step::Settle], true)] {
         let mut worker = worker_after(steps);
         worker.on_shared_failure(at(5));
-        assert_eq!(worker.is_control_since(at(6)), expected);
-        assert!(worker.is_control_since(at(35)));
+        assert_eq!(worker.is_healthy_since(at(6)), expected);
+        assert!(worker.is_healthy_since(at(35)));
     }
 }
 
@@ -390,7 +396,7 @@ fn a_corrupt_shard_disqualifies_only_a_new_worker_as_a_control() {
 fn a_shard_that_opens_and_fails_again_does_not_show_that_a_worker_is_repaired() {
     let mut worker = worker_after(&[Step::FailTrial, Step::Wait(99), Step::Open]);
     worker.on_shared_failure(at(200));
-    assert_eq!(worker.proven_rank(), WorkerRank::Suspended);
+    assert_eq!(worker.strict_rank(), WorkerRank::Suspended);
 }
 
 #[test]
@@ -398,6 +404,6 @@ fn a_restart_after_a_shard_has_crashed_it_is_no_new_worker_despite_further_lost_
     let mut losses = SessionLosses::default();
     losses.on_loss(true, LossCause::Shard, at(0));
     losses.on_loss(true, LossCause::NoShard, at(5));
-    assert!(losses.on_control());
-    assert!(!losses.on_control());
+    assert!(losses.on_proven());
+    assert!(!losses.on_proven());
 }

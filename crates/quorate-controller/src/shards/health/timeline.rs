@@ -1,20 +1,27 @@
 //! Notices that the cause of a series of crashes may have ended.
 //!
-//! | Observation | Consequence |
-//! |---|---|
-//! | no worker has crashed for [`WAIT_MAX`] | the suspects open as a group |
-//! | a shard settles that had failed a test | quarantines end early, and isolated shards join the group |
-//! | a process becomes a control that is no restart after such a crash | the same |
+//! A bad release makes suspects of healthy shards. After the rollback, these shards should return
+//! quickly and without an operator, so the controller watches for two signs:
+//!
+//! - **The crashes have stopped** if no worker has crashed for [`CRASH_FREE_TIME`]. The suspects
+//!   then open as a group.
+//! - **The conditions have changed** if a shard settles that had failed a test, or if a new process
+//!   becomes proven. The restart of a process that a shard has crashed does not count. Quarantines
+//!   then end early, and isolated shards without a failed test rejoin the group.
 
 use std::time::Duration;
 
 use quorate_types::{MonoTime, WallTime};
 
 use super::suspect::{CrashHistory, Suspicion};
-use super::{FAILURE_MEMORY, SETTLE_TIME, WAIT_MAX};
+use super::{FAILURE_MEMORY, SETTLE_TIME};
 
-/// A repeated quarantine ignores the changes during this fraction of its length: 19 s, 38 s, and so
-/// on.
+/// After this time without a crash, the suspects open as a group. A shorter time speeds up the
+/// recovery from a bad release, but risks more crashes while the cause persists.
+const CRASH_FREE_TIME: Duration = Duration::from_secs(10);
+
+/// A repeated quarantine ignores changed conditions during this fraction of its length: 19 s, 38 s,
+/// and so on.
 const COOLDOWN_DIVISOR: u32 = 64;
 
 /// The crashes of the whole cluster in which shards were involved.
@@ -24,8 +31,8 @@ pub(crate) struct CrashTimeline {
     deaths: Option<(MonoTime, MonoTime)>,
     /// When the last crash was noticed.
     last_crash: MonoTime,
-    /// Evidence from before this time is outdated. Quarantines are timed by the wall clock, which
-    /// drifts against the monotonic one, so the time is noted on both.
+    /// When the conditions last changed, which makes earlier evidence outdated. Quarantines use the
+    /// wall clock, which drifts against the monotonic clock, so the time is stored for both clocks.
     last_change: Option<(MonoTime, WallTime)>,
 }
 
@@ -44,13 +51,13 @@ impl CrashTimeline {
     }
 
     pub(crate) fn on_settled(&mut self, history: CrashHistory, now: MonoTime, wall: WallTime) {
-        // While workers keep crashing, the shard has only found a better one.
+        // If workers are still crashing, nothing has changed: the shard only found a better worker.
         if history.failed_tests() > 0 && now.since(self.last_crash) >= SETTLE_TIME {
             self.last_change = Some((now, wall));
         }
     }
 
-    /// A process that may bring a new release or more memory has become a control.
+    /// A new process, which may have a new release or more memory, has settled its first shard.
     pub(crate) fn on_new_worker(&mut self, started_at: MonoTime, wall: WallTime) {
         self.last_change = self.last_change.max(Some((started_at, wall)));
     }
@@ -63,10 +70,11 @@ impl CrashTimeline {
         now.since(self.last_crash)
     }
 
-    /// Whether the crashes have stopped. Workers that wait for their restart cannot crash, so only
-    /// the time counts for which the oldest control has been running.
-    pub(crate) fn is_calm(&self, control_age: Duration, now: MonoTime) -> bool {
-        self.time_since_crash(now).min(control_age) >= WAIT_MAX
+    /// Whether the crashes have stopped. Workers that are waiting for their restart cannot crash,
+    /// so the time without a crash counts only up to `proven_age`, the age of the oldest proven
+    /// process.
+    pub(crate) fn have_crashes_stopped(&self, proven_age: Duration, now: MonoTime) -> bool {
+        self.time_since_crash(now).min(proven_age) >= CRASH_FREE_TIME
     }
 
     /// Whether a shard opens with the others when the crashes have stopped. A group that has
@@ -88,7 +96,7 @@ impl CrashTimeline {
     ) -> bool {
         let length = history.quarantine_length();
 
-        // Without the cooldown, each worker of a rollout would pay for another test.
+        // Without the cooldown, each new worker of a rollout would cause another test and crash.
         let is_first = history.quarantine_count() <= 1;
         let cooldown = if is_first { Duration::ZERO } else { length / COOLDOWN_DIVISOR };
         let cooldown_end = WallTime(end.0.saturating_sub((length - cooldown).as_millis() as i64));

@@ -1,31 +1,39 @@
 //! The circuit breaker of a worker.
 //!
-//! A worker whose storage is broken still sends heartbeats. It has no shards, so it looks like the
-//! best place for one. Therefore a worker has to earn its shards.
+//! A worker with broken storage still sends heartbeats. It keeps losing its shards, so it looks
+//! like the best place for more. The controller therefore starts each worker with a single shard,
+//! its *trial*, and trusts the worker only when a shard has settled there.
 //!
 //! | From | Event | To |
 //! |---|---|---|
 //! | | it registers | probing |
 //! | any | a shard settles that was opened after its last failure | trusted |
-//! | probing, trusted | its trial fails, or [`FAILURES_MAX`] healthy shards | suspended |
+//! | probing, trusted | its trial fails, or [`MAX_FAILURES`] healthy shards fail | suspended |
 //! | suspended | the suspension ends | probing |
 //!
-//! The state is only a preference, so it needs no control. An *ejection* names the worker as
-//! broken, and needs another worker that serves what has failed here.
+//! The state is only a preference in placement, so the worker's own failures are enough to change
+//! the state. An *ejection* reports the worker as broken, so it also requires that another worker
+//! serves a shard that has failed here.
 
 use std::time::Duration;
 
 use quorate_metadata::shards::{EjectionCause, WorkerEjection};
 use quorate_types::MonoTime;
 
-use super::{FAILURE_MEMORY, SETTLE_TIME, WAIT_MAX};
+use super::{FAILURE_MEMORY, SETTLE_TIME};
 
-/// So many failures in a row are no coincidence.
-const FAILURES_MAX: u32 = 3;
+/// This many failures in a row suspend a worker.
+const MAX_FAILURES: u32 = 3;
 
-/// It is twice as long for an ejected worker, because each trial can cost a whole timeout of
-/// `open`.
+/// The length of a suspension. It is doubled for an ejected worker, because each trial can make a
+/// shard unavailable for the whole timeout of `open`.
 const SUSPENSION: Duration = Duration::from_secs(30);
+
+/// A worker ranks as suspended while it has shards to open and has opened none for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The stall timeout for a probing worker's first `open`, for which other shards are waiting.
+const FIRST_OPEN_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Each shard that a probing worker opens lets it receive this many more, as in TCP's slow start.
 const WINDOW_GROWTH: usize = 4;
@@ -33,13 +41,14 @@ const WINDOW_GROWTH: usize = 4;
 /// How far the controller trusts a worker, from the best to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WorkerRank {
-    /// It has served a shard for several seconds.
+    /// The worker has served a shard for several seconds.
     Trusted,
-    /// It is new, or its suspension has ended. It receives shards gradually.
+    /// The worker is new, or its suspension has ended. It receives shards gradually.
     Probing,
-    /// Shards have just failed on it, or it takes long to open one. The cause may be elsewhere.
+    /// Shards have just failed on the worker, or are slow to open there. The cause may be
+    /// elsewhere.
     Suspended,
-    /// It is [ejected](quorate_metadata::MetadataImage::worker_ejection).
+    /// The worker is [ejected](quorate_metadata::MetadataImage::worker_ejection).
     Ejected,
 }
 
@@ -62,7 +71,7 @@ enum Progress {
 enum Lease {
     Unknown,
     Held,
-    /// It was missing for a whole session, and has not been reported since.
+    /// The lease was missing for a whole session timeout, and has not been reported since.
     Lost,
 }
 
@@ -76,9 +85,9 @@ pub(crate) struct WorkerHealth {
     /// When a shard that was failing already has last failed here too, while the worker was not
     /// trusted.
     last_shared_failure: Option<MonoTime>,
-    /// Whether it has opened no shard since its last failure.
+    /// Whether the worker has opened no shard since its last failure.
     has_failed_last: bool,
-    /// The failure for which it is ejected.
+    /// The error for which the worker is ejected.
     confirmed_failure: Option<String>,
     lease: Lease,
     lacks_lease_since: Option<MonoTime>,
@@ -154,20 +163,21 @@ impl WorkerHealth {
         if is_outdated && self.breaker == Breaker::Trusted {
             self.failure_count = 0;
         }
-        let added = if is_trial { FAILURES_MAX } else { 1 };
+        let added = if is_trial { MAX_FAILURES } else { 1 };
         self.failure_count = self.failure_count.saturating_add(added);
         self.last_failure = Some(now);
         self.has_failed_last = true;
 
-        // The shards that it has kept do not extend a suspension, or it might never get a trial.
+        // Failures of the worker's remaining shards do not extend a suspension. Otherwise the
+        // worker might never receive a trial.
         if self.was_suspended() && !matches!(self.breaker, Breaker::Suspended { .. }) {
             self.breaker = Breaker::Suspended { since: now };
         }
     }
 
-    /// A shard that was failing elsewhere has failed here too. That does not count against the
-    /// worker. But a process that starts during an outage sees no other kind of failure, and is no
-    /// control.
+    /// A shard that was failing elsewhere has failed here too, which does not count against the
+    /// worker. But a process that starts during an outage sees only such failures, and its later
+    /// success must not confirm the failures of other workers.
     pub(crate) fn on_shared_failure(&mut self, now: MonoTime) {
         if self.breaker != Breaker::Trusted {
             self.last_shared_failure = Some(now);
@@ -189,7 +199,8 @@ impl WorkerHealth {
         }
     }
 
-    /// No shard exists that could end the ejection, so the ejection protects none either.
+    /// Ends an ejection for failed shards, because no shard is available for a trial. Such an
+    /// ejection could never end, and protects no shard.
     pub(crate) fn on_trial_impossible(&mut self) {
         self.confirmed_failure = None;
     }
@@ -216,15 +227,14 @@ impl WorkerHealth {
         is_overdue
     }
 
-    /// Lets time pass. `is_busy` takes a pass over the worker's shards, so it is called rarely.
+    /// Advances the timers. `is_busy` scans the worker's shards, so it is called rarely.
     pub(crate) fn on_tick(&mut self, now: MonoTime, is_busy: impl FnOnce() -> bool) {
         let suspension = self.doubled_if_ejected(SUSPENSION);
         if matches!(self.breaker, Breaker::Suspended { since } if now.since(since) >= suspension) {
             self.breaker = Breaker::Probing { opening: 0, opened: 0 };
         }
 
-        // Other shards wait for the first `open` of a probing worker, so it has less time.
-        let limit = if self.has_opened_shard() { WAIT_MAX } else { SETTLE_TIME };
+        let limit = if self.has_opened_shard() { STALL_TIMEOUT } else { FIRST_OPEN_STALL_TIMEOUT };
         match self.progress {
             Progress::Idle => {}
             Progress::Waiting { since } if now.since(since) < limit => {}
@@ -241,7 +251,7 @@ impl WorkerHealth {
 
 /// Decisions.
 impl WorkerHealth {
-    /// Its rank, apart from an ejection.
+    /// The worker's rank, ignoring any ejection.
     pub(crate) fn rank(&self) -> WorkerRank {
         match self.breaker {
             _ if self.is_stalled() => WorkerRank::Suspended,
@@ -251,28 +261,28 @@ impl WorkerHealth {
         }
     }
 
-    /// Its rank for a promise that it can take shards over. The end of a suspension only allows
-    /// another attempt, and does not show that the worker is repaired.
-    pub(crate) fn proven_rank(&self) -> WorkerRank {
+    /// The rank to use when promising that the worker can take shards over. The end of a suspension
+    /// only allows another attempt, and does not show that the worker is repaired.
+    pub(crate) fn strict_rank(&self) -> WorkerRank {
         if self.has_failed_last { WorkerRank::Suspended } else { self.rank() }
     }
 
-    /// Whether it has shards to open, and has opened none for long.
+    /// Whether the worker has shards to open, and has opened none within the stall timeout.
     pub(crate) fn is_stalled(&self) -> bool {
         self.progress == Progress::Stalled
     }
 
-    /// Whether it has opened a shard since it began to probe.
+    /// Whether the worker has opened a shard since it began probing.
     pub(crate) fn has_opened_shard(&self) -> bool {
         matches!(self.breaker, Breaker::Trusted | Breaker::Probing { opened: 1.., .. })
     }
 
-    /// Whether no shard has settled since its last suspension.
+    /// Whether the worker was suspended, and has not settled a shard since.
     pub(crate) fn was_suspended(&self) -> bool {
-        self.failure_count >= FAILURES_MAX
+        self.failure_count >= MAX_FAILURES
     }
 
-    /// How many more unowned shards it may take now, although better workers are available.
+    /// How many more unowned shards the worker may receive now, even if better workers exist.
     pub(crate) fn window(&self) -> usize {
         match self.breaker {
             Breaker::Probing { opening, opened } => {
@@ -283,7 +293,7 @@ impl WorkerHealth {
         }
     }
 
-    /// Whether it is probing, and opens nothing.
+    /// Whether the worker is probing, and is not opening any shard.
     pub(crate) fn can_begin_trial(&self) -> bool {
         self.rank() == WorkerRank::Probing
             && matches!(self.breaker, Breaker::Probing { opening: 0, .. })
@@ -295,9 +305,10 @@ impl WorkerHealth {
         self.doubled_if_ejected(SETTLE_TIME)
     }
 
-    /// Whether it is a control for failures that began at `time`. If its own shards have failed at
-    /// about that time, its success only shows that the cause has ended.
-    pub(crate) fn is_control_since(&self, time: MonoTime) -> bool {
+    /// Whether the worker has had no failure since shortly before `time`. Only then does its
+    /// success confirm failures that began elsewhere at `time`. Otherwise, the success only shows
+    /// that a common cause has ended.
+    pub(crate) fn is_healthy_since(&self, time: MonoTime) -> bool {
         self.last_failure.max(self.last_shared_failure).is_none_or(|last| last + SUSPENSION <= time)
     }
 
@@ -305,7 +316,8 @@ impl WorkerHealth {
         self.lease == Lease::Held
     }
 
-    /// Why it is ejected. The three conditions are independent, and the gravest one is named.
+    /// Why the worker is ejected. The three causes are independent, and the most severe is
+    /// returned.
     pub(crate) fn ejection(&self, is_in_crash_loop: bool) -> Option<WorkerEjection> {
         if self.lease == Lease::Lost {
             Some(WorkerEjection::new(EjectionCause::NoLease, ""))

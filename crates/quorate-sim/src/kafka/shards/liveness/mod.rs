@@ -48,7 +48,7 @@ const REBALANCE_TIME: Duration = Duration::from_secs(20);
 
 /// The longest that a worker needs to clear one suspect: the five seconds after an `open` in which
 /// a death counts against a shard, the controller's margin, and a heartbeat.
-const PROBATION_TIME: Duration = Duration::from_secs(7);
+const SUSPECT_TEST_TIME: Duration = Duration::from_secs(7);
 
 /// The longest that a suspect waits for a worker that is stable and opens nothing else.
 const QUIET_WORKER_WAIT: Duration = Duration::from_secs(30);
@@ -229,7 +229,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
                 let mut gap_max = self.gap_max();
                 if history.was_suspect {
                     self.last_suspect = now;
-                    gap_max += QUIET_WORKER_WAIT + PROBATION_TIME * self.suspect_count_max;
+                    gap_max += QUIET_WORKER_WAIT + SUSPECT_TEST_TIME * self.suspect_count_max;
                 }
 
                 // Each loss of a healthy worker may interrupt a shard anew.
