@@ -1,7 +1,7 @@
 //! A broker: all parts of this crate together.
 //!
-//! It does no I/O: the driver passes inputs to it, executes its outputs, and runs the jobs of its
-//! storage. Outputs are queued in order, so the driver can take them after several inputs.
+//! The broker does no I/O: the driver passes inputs to it, executes its outputs, and runs the jobs
+//! of its storage. Outputs are queued in order, so the driver can take them after several inputs.
 //!
 //! A new image is published in this order:
 //! 1. to the cache, which clients read. A client that finds a leader too early gets
@@ -12,7 +12,7 @@
 
 #[cfg(test)]
 mod tests;
-mod worker;
+pub(crate) mod worker;
 
 use std::collections::VecDeque;
 use std::task::Waker;
@@ -23,7 +23,6 @@ use quorate_metadata::{
 };
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{BrokerEpoch, DirectoryId, MonoTime, Offset};
-pub use worker::FIRST_WORKER_HEARTBEAT_INTERVAL;
 
 use crate::cache::{MetadataCache, MetadataCacheConfig};
 use crate::directory_assignments::{self, AssignmentsManager};
@@ -39,7 +38,8 @@ use crate::replicas::{
 };
 use crate::shards::LocalShards;
 
-/// The id of a broker's request: the part that has sent it, and the number that this part gave it.
+/// The id of a broker's request: the part that sent the request, and the number that this part
+/// assigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BrokerRequestId {
     /// Registration or heartbeat.
@@ -69,7 +69,8 @@ pub enum BrokerInput {
     Start,
     /// Time has passed.
     Tick,
-    /// A request has got its response or has failed. Late, lost and repeated responses are allowed.
+    /// A request has received its response or has failed. Late, lost and repeated responses are
+    /// allowed.
     Response {
         /// The id of the request.
         id: BrokerRequestId,
@@ -148,7 +149,8 @@ impl Broker {
     ) -> Broker {
         let broker = lifecycle.node_id;
         if storage.inter_broker_listener.is_none() {
-            storage.inter_broker_listener = lifecycle.listeners.first().map(|it| it.name.clone());
+            storage.inter_broker_listener =
+                lifecycle.listeners.first().map(|listener| listener.name.clone());
         }
 
         Broker {
@@ -265,7 +267,7 @@ impl Broker {
         }
         let of_shards = self.shards.as_ref().and_then(LocalShards::deadline);
         if self.is_stopped() {
-            // The calls of a worker have deadlines of their own.
+            // A worker waits for its shard calls instead, and each call has its own deadline.
             return self.closing.and_then(|(_, deadline)| {
                 if self.is_worker() { of_shards } else { Some(deadline) }
             });
@@ -288,14 +290,14 @@ impl Broker {
         self.replicas.is_closed() && self.replicas.directories().all(ReplicaDirectory::is_intact)
     }
 
-    /// The epoch for the [clean-shutdown file](crate::clean_shutdown); `None` if it must not be
-    /// written.
+    /// The epoch for the [clean-shutdown file](crate::clean_shutdown); `None` if the file must not
+    /// be written.
     pub fn clean_shutdown_epoch(&self) -> Option<BrokerEpoch> {
-        // A process that has not registered has not touched the records of the previous one.
+        // A process that has not registered has not touched the records of the previous process.
         let epoch = self.lifecycle.epoch().or(self.lifecycle.config().previous_broker_epoch);
 
-        // As in Kafka, a stop before the log recovery does not make up for a crash: its damage is
-        // still there.
+        // As in Kafka, a stop is unclean if the logs have not been recovered since the last crash,
+        // because the damage from that crash is still on disk.
         epoch.filter(|_| {
             !self.is_worker() && self.replicas.is_repaired() && self.is_storage_closed()
         })
@@ -328,8 +330,9 @@ impl Broker {
             || (delta.has_changed(ImageSection::Cluster)
                 && delta.brokers().any(|change| change.key == config.node_id));
         let image = delta.after();
-        let own =
-            image.broker(config.node_id).filter(|it| Some(it.epoch) == self.lifecycle.epoch());
+        let own = image
+            .broker(config.node_id)
+            .filter(|broker| Some(broker.epoch) == self.lifecycle.epoch());
         let Some(own) = own.filter(|_| has_changed) else {
             return false;
         };
@@ -339,7 +342,8 @@ impl Broker {
             && image.features().metadata_version().has_directories()
             && !config.directories.is_empty();
 
-        // A delayed request without the feature can replace the registration that had it.
+        // A delayed registration request that lacks the tables feature can overwrite a later
+        // registration that listed the feature.
         let has_lost_tables = !own.features.contains_key(Features::TABLES)
             && delta.before().has_manager()
             && image.has_manager();
@@ -394,7 +398,7 @@ impl Broker {
         self.send_directory_assignments(now);
     }
 
-    /// Returns whether there were any.
+    /// Handles the lifecycle's outputs. Returns whether there were any outputs.
     fn process_lifecycle_outputs(&mut self, now: MonoTime) -> bool {
         let mut any = false;
         while let Some(output) = self.lifecycle.poll() {
@@ -437,7 +441,11 @@ impl Broker {
 
     /// Reports the stop when the storage has closed, or has taken too long.
     fn finish_closing(&mut self, now: MonoTime) {
-        if self.shards.as_ref().is_some_and(|it| !it.is_closed() && !it.has_leave_expired()) {
+        if self
+            .shards
+            .as_ref()
+            .is_some_and(|shards| !shards.is_closed() && !shards.has_leave_expired())
+        {
             return;
         }
 
@@ -461,7 +469,7 @@ impl Broker {
         self.replicas.directories().all(ReplicaDirectory::has_failed)
     }
 
-    /// Returns whether there were any.
+    /// Ticks the replicas and handles their outputs. Returns whether there were any outputs.
     fn process_replicas_outputs(&mut self, now: MonoTime) -> bool {
         self.replicas.tick(now);
 
@@ -483,8 +491,8 @@ impl Broker {
                     }
                 }
                 ReplicasOutput::ProposeIsr(partition, change) => {
-                    // A partition has one proposal at a time, and the last one was resolved or
-                    // withdrawn.
+                    // A partition has one proposal at a time, and the previous proposal was
+                    // resolved or withdrawn.
                     let submitted =
                         self.alter_partition_manager.submit_change(now, partition, change);
                     debug_assert_eq!(submitted, Ok(()));
@@ -533,7 +541,7 @@ impl Broker {
         }
     }
 
-    /// Returns whether there were any.
+    /// Ticks the ISR manager and handles its outputs. Returns whether there were any outputs.
     fn process_isr_outputs(&mut self, now: MonoTime) -> bool {
         self.alter_partition_manager.tick(now);
 

@@ -1,7 +1,7 @@
 //! The file `.kafka_cleanshutdown`, which a clean shutdown leaves in each log directory.
 //!
-//! It contains the broker epoch. The next registration reports it, so the controller can tell a
-//! clean shutdown from a crash and keep the broker in the ELR (KIP-966).
+//! The file contains the broker epoch. The next registration reports that epoch, so the controller
+//! can tell a clean shutdown from a crash and keep the broker in the ELR (KIP-966).
 
 use quorate_types::BrokerEpoch;
 use serde_core::Serializer as _;

@@ -3,12 +3,12 @@
 //!
 //! Invariants:
 //! - One request is pending at a time, with at most [`MAX_REPLICAS_PER_REQUEST`] replicas.
-//! - The latest directory of a replica wins, over a queued and over a sent one.
+//! - The latest directory of a replica replaces any assignment that is queued or in flight.
 //! - Replicas that have left this broker are not sent.
 //!
-//! A request is sent 100 ms after the first assignment, to include later ones, or at once if more
-//! are queued than fit. A failed request is retried with a backoff of 100 ms to 10 s. A replica
-//! that the controller rejects is included in the next request.
+//! A request is sent 100 ms after the first assignment, to include later assignments, or at once if
+//! the queue exceeds one request. A failed request is retried with a backoff of 100 ms to 10 s. A
+//! replica that the controller rejects is included in the next request.
 
 #[cfg(test)]
 mod tests;
@@ -42,7 +42,7 @@ pub struct AssignmentsManager {
     queued: BTreeMap<PartitionId, DirectoryId>,
     /// The assignments in the pending request.
     in_flight: InFlightRequest<BTreeMap<PartitionId, DirectoryId>>,
-    /// Until when queued assignments wait for others; `None` if nothing is queued.
+    /// When the batching delay ends; `None` if nothing is queued.
     batch_until: Option<MonoTime>,
     backoff: Backoff,
     outputs: VecDeque<(RequestNumber, AssignReplicasToDirsRequest)>,
@@ -105,7 +105,7 @@ impl AssignmentsManager {
                 _ => self.backoff.on_failure(now),
             }
 
-            // The rest is sent again, unless a newer directory is queued.
+            // The remaining assignments are sent again, unless a newer directory is queued.
             for (partition, directory) in sent {
                 if has_replica(partition) {
                     self.queued.entry(partition).or_insert(directory);
@@ -148,7 +148,7 @@ impl AssignmentsManager {
         self.batch_until.map(|until| until.max(self.backoff.retry_at()))
     }
 
-    /// Lets queued assignments wait for others, unless they already do or fill a request.
+    /// Starts the batching delay, unless the delay is already running or the queue fills a request.
     fn start_batch(&mut self, now: MonoTime) {
         if self.queued.is_empty() {
             self.batch_until = None;
@@ -192,7 +192,7 @@ fn remove_accepted(
     response: &AssignReplicasToDirsResponse,
 ) {
     for topic in response.directories.iter().flat_map(|dir| &dir.topics) {
-        let accepted = topic.partitions.iter().filter(|it| it.error_code.is_none());
+        let accepted = topic.partitions.iter().filter(|partition| partition.error_code.is_none());
         for partition in accepted {
             let topic = TopicId(topic.topic_id);
             sent.remove(&PartitionId::new(topic, partition.partition_index));

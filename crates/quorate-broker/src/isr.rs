@@ -1,12 +1,14 @@
 //! Sends ISR changes to the controller (AlterPartition).
 //!
 //! Invariants:
-//! - A broker has one request pending at a time. It contains the pending changes of all partitions.
-//! - A partition has one pending change. Another one is rejected until the first is resolved.
+//! - A broker has one request pending at a time. That request contains the pending changes of all
+//!   partitions.
+//! - A partition has at most one pending change. A second change is rejected until the first is
+//!   resolved.
 //! - A change stays pending until the controller responds to it, however long that takes, or until
 //!   newer metadata withdraws it.
-//! - A response resolves only the change that was sent. If that was withdrawn and another one
-//!   submitted, the new one is sent with the next request.
+//! - A response resolves only the change that was sent. If that change has been withdrawn and
+//!   replaced, the replacement is sent with the next request.
 //!
 //! [`IsrErrorAction`] lists the errors of a partition. If the whole request fails, all changes are
 //! sent again after 50 ms.
@@ -38,7 +40,7 @@ pub struct IsrChange {
     /// The partition epoch that the change is based on.
     pub partition_epoch: PartitionEpoch,
     /// The new ISR. Each member has the broker epoch that the leader knows; the controller does not
-    /// check a missing one.
+    /// check the epoch of a member with `None`.
     pub isr: Vec<(NodeId, Option<BrokerEpoch>)>,
     /// Whether the leader is still recovering from an unclean election.
     pub leader_recovery: LeaderRecovery,
@@ -63,11 +65,11 @@ pub struct CommittedIsr {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IsrErrorAction {
     /// `INELIGIBLE_REPLICA`, `OPERATION_NOT_ATTEMPTED`: the ISR has not changed. The leader keeps
-    /// the committed one and may propose a change again later.
+    /// the committed ISR and may propose a change again later.
     Revert,
     /// `UNKNOWN_TOPIC_OR_PARTITION`, `UNKNOWN_TOPIC_ID`, `FENCED_LEADER_EPOCH`,
     /// `INVALID_UPDATE_VERSION`, `INVALID_REQUEST`, `NEW_LEADER_ELECTED`: the leader's metadata is
-    /// out of date. It proposes nothing until it has newer metadata.
+    /// out of date. The leader proposes nothing until it has newer metadata.
     AwaitMetadata,
     /// All other errors: [`AlterPartitionManager`] sends the change again.
     Retry,
@@ -241,7 +243,7 @@ impl AlterPartitionManager {
             broker_id: self.broker.0,
             broker_epoch: epoch.0,
             topics: pending
-                .chunk_by(|(one, _), (next, _)| one.topic == next.topic)
+                .chunk_by(|(id, _), (next, _)| id.topic == next.topic)
                 .map(|of_topic| RequestTopicData {
                     topic_id: of_topic[0].0.topic.0,
                     partitions: of_topic

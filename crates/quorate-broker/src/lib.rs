@@ -16,7 +16,8 @@
 //!   [`ReplicaStorage`](replicas::ReplicaStorage). For each partition that the broker leads, it
 //!   also maintains the in-sync replica set (ISR) and the high watermark. A
 //!   [`PartitionReplica`](replicas::PartitionReplica) replicates your log over your own protocol.
-//! - [`shards`] opens and closes the shards of a worker, and maintains the worker's lease.
+//! - [`shards`] opens and closes the shards of a worker, and maintains the worker's lease. To run a
+//!   worker, use `WorkerSpec` of the crate `quorate`.
 //! - [`isr`] sends the ISR changes of partition leaders to the controller.
 //! - [`directory_assignments`] tells the controller which log directory holds each replica.
 //!
@@ -100,3 +101,17 @@ pub use cache::{
 };
 pub use lifecycle::{BrokerLifecycleManager, BrokerState, LifecycleConfig, ShutdownReason};
 pub use outbound_requests::RequestNumber;
+
+/// For quorate's own nodes, which drive workers and share API handling between brokers and
+/// controllers. This module can change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::broker::worker::FIRST_WORKER_HEARTBEAT_INTERVAL;
+    pub use crate::cache::api_versions::{
+        FORWARDABLE_API_KEYS, api_versions_response, unsupported_version_response,
+    };
+    pub use crate::shards::call::{ShardCall, ShardCallResult};
+    pub use crate::shards::config::WorkerConfig;
+    pub use crate::shards::lease::LeaseClock;
+    pub use crate::shards::runner::ShardRunner;
+}

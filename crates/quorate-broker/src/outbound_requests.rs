@@ -30,7 +30,7 @@ impl<T> InFlightRequest<T> {
         InFlightRequest { next_id: 0, sent: None }
     }
 
-    /// Starts a request. No other may be pending.
+    /// Starts a request. No other request may be pending.
     pub(crate) fn start_request(
         &mut self,
         now: MonoTime,

@@ -203,7 +203,7 @@ pub(crate) fn partition_id(n: u8, index: i32) -> PartitionId {
 #[derive(Default)]
 pub(crate) struct EmptyStorage {
     pub(crate) replicas: BTreeMap<PartitionId, AssignedReplica>,
-    /// It cannot open the partitions with this index.
+    /// The storage cannot open the partitions with this index.
     pub(crate) damaged_index: Option<i32>,
 }
 
@@ -213,7 +213,8 @@ impl ReplicaStorage for EmptyStorage {
         directory: &ReplicaDirectory,
         _: &BTreeSet<PartitionId>,
     ) -> io::Result<Vec<PartitionId>> {
-        let here = self.replicas.values().filter(|it| it.directory.id() == directory.id());
+        let here =
+            self.replicas.values().filter(|replica| replica.directory.id() == directory.id());
         Ok(here.map(|replica| replica.partition).collect())
     }
 

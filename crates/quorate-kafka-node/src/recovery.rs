@@ -17,7 +17,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_engine::ReplicatedState;
-use quorate_metadata::shards::{ShardPhase, recovery_lease_wait_record};
+use quorate_metadata::__private::recovery_lease_wait_record;
+use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{
     ConfigKind, Features, MetadataImage, MetadataStateMachine, Partition, PartitionId,
     SnapshotRecords, Topic,

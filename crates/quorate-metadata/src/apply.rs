@@ -125,7 +125,7 @@ impl MetadataImage {
     }
 
     /// Snapshots without the feature contain no eligible leader replicas. Removing them here makes
-    /// a replayed image equal to a loaded one. The partition epochs do not change.
+    /// a replayed image equal to a loaded image. The partition epochs do not change.
     fn set_feature_level(&mut self, record: &FeatureLevelRecord) -> Result<(), InvalidRecordKind> {
         let had_elr = self.features.is_elr_enabled();
         self.features.set_level(record)?;
@@ -147,12 +147,13 @@ impl MetadataImage {
     }
 
     fn set_table_entry(&mut self, record: &TableEntryRecord) -> Result<(), InvalidRecordKind> {
-        // Only the feature keeps out the nodes that cannot read this record.
+        // The finalized feature is the only thing that keeps nodes that cannot read this record out
+        // of the cluster.
         if !self.features.has_tables() {
             return Err(InvalidRecordKind::TablesNotFinalized);
         }
 
-        // No deletion of a topic would ever remove the entry.
+        // An entry that belongs to a missing topic would never be removed by a topic deletion.
         if let Some(topic) = record.topic_id.non_zero().map(TopicId)
             && record.value.is_some()
             && self.topics.by_id(topic).is_none()

@@ -1,14 +1,14 @@
 //! The labels, weights and marks of brokers, and the settings of the balancer.
 //!
-//! All of them are dynamic configurations of brokers, so they are in the log and work with Kafka's
-//! own brokers too. Set them with IncrementalAlterConfigs. Those brokers describe unknown keys as
-//! sensitive, so read them from an image.
+//! All these values are dynamic configurations of brokers, so they are in the log and work with
+//! Kafka's own brokers too. Set them with IncrementalAlterConfigs. Kafka's brokers describe unknown
+//! keys as sensitive, so read the values from an image.
 //!
-//! What a broker or worker registers for itself has keys of its own, so that it never replaces what
-//! an operator has set.
+//! The values that a broker or worker registers for itself are stored under separate keys, so that
+//! they never replace an operator's values.
 //!
-//! A controller refuses invalid values. The readers here skip one that another controller has
-//! accepted.
+//! A controller refuses invalid values. The readers here skip an invalid value that another
+//! controller has accepted.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,8 +25,8 @@ pub const LABELS_CONFIG: &str = "quorate.labels";
 pub const WEIGHT_CONFIG: &str = "quorate.weight";
 /// The [`BrokerMark`] of one broker: `drain` or `demote`.
 pub const MARK_CONFIG: &str = "quorate.mark";
-/// The keys that operators set for one broker. They outlive its registration, unless an operator
-/// removes that.
+/// The keys that operators set for one broker. These keys outlive the broker's registration, unless
+/// an operator unregisters the broker.
 pub(crate) const OPERATOR_CONFIGS: [&str; 3] = [LABELS_CONFIG, WEIGHT_CONFIG, MARK_CONFIG];
 
 /// The labels in the last registration of a broker. The controller sets this key.
@@ -36,11 +36,11 @@ pub const REGISTERED_WEIGHT_CONFIG: &str = "quorate.registered.weight";
 /// The [address](MetadataImage::advertised_address) in the last registration of a broker. The
 /// controller sets this key.
 pub const REGISTERED_ADDRESS_CONFIG: &str = "quorate.registered.address";
-/// Since when a worker with a drawn id is not registered, in milliseconds since 1970. The
+/// The time at which a worker with a random id was unregistered, in milliseconds since 1970. The
 /// controller sets this key, and removes all keys of the worker a day later.
 pub const UNREGISTERED_SINCE_CONFIG: &str = "quorate.unregistered.since.ms";
 
-/// All keys that belong to one broker. They are removed when an operator unregisters it.
+/// All keys that belong to one broker. They are removed when an operator unregisters the broker.
 pub const BROKER_CONFIGS: [&str; 7] = [
     LABELS_CONFIG,
     WEIGHT_CONFIG,
@@ -51,12 +51,12 @@ pub const BROKER_CONFIGS: [&str; 7] = [
     UNREGISTERED_SINCE_CONFIG,
 ];
 
-/// The keys of the [`BalancerSettings`] begin with this. They are set for all brokers.
+/// The keys of the [`BalancerSettings`] begin with this prefix. These keys are set for all brokers.
 pub const BALANCER_CONFIG_PREFIX: &str = "quorate.balancer.";
 /// The key of [`BalancerSettings::is_paused`].
 pub const PAUSED_CONFIG: &str = "quorate.balancer.paused";
 
-/// The weight of a broker that has none set.
+/// The weight of a broker without a configured weight.
 pub const DEFAULT_WEIGHT: u32 = 100;
 
 const WEIGHTS: RangeInclusive<u32> = 1..=1_000_000;
@@ -77,9 +77,9 @@ pub struct InvalidBalancingConfig(String);
 /// replicas or shards, and is elected only if no other replica can lead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BrokerMark {
-    /// It gives up its leaderships, and keeps its replicas. A worker gives up its shards.
+    /// A broker gives up its leaderships, and keeps its replicas. A worker gives up its shards.
     Demote,
-    /// It gives up its replicas too.
+    /// A broker gives up its replicas as well as its leaderships.
     Drain,
 }
 
@@ -108,12 +108,12 @@ impl fmt::Display for BrokerMark {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BrokerSettings {
-    /// Those of its registration, and over them those of [`LABELS_CONFIG`].
+    /// The labels from the node's registration, overridden by the labels in [`LABELS_CONFIG`].
     pub labels: BTreeMap<String, String>,
-    /// From 1 to 1,000,000: that of [`WEIGHT_CONFIG`], or else that of its registration, or else
-    /// [`DEFAULT_WEIGHT`].
+    /// The weight, from 1 to 1,000,000. [`WEIGHT_CONFIG`] takes precedence over the node's
+    /// registration. The default is [`DEFAULT_WEIGHT`].
     pub weight: u32,
-    /// Its mark.
+    /// The node's mark.
     pub mark: Option<BrokerMark>,
 }
 
@@ -121,11 +121,11 @@ pub struct BrokerSettings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DrainProgress {
-    /// Its replicas, or the shards that it owns or prepares.
+    /// The number of replicas on a broker, or of shards that a worker owns or prepares.
     pub replicas: usize,
-    /// The partitions that it leads, or the shards that it owns.
+    /// The number of partitions that a broker leads, or of shards that a worker owns.
     pub leaders: usize,
-    /// Those of its replicas or shards that are moving away.
+    /// The number of replicas or shards that are moving away from the node.
     pub moving: usize,
 }
 
@@ -144,29 +144,30 @@ impl DrainProgress {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BalancerSettings {
-    /// `paused`: whether it starts no moves. By default false.
+    /// `paused`: if set, the balancer starts no moves. By default false.
     pub is_paused: bool,
     /// `interval.ms`: the time between two plans while nothing moves, and between two rounds of
     /// leader moves. By default one second.
     pub interval: Duration,
-    /// `fill.delay.ms`: how long a worker must have been active before it takes load from the
-    /// others. A worker that it replaces can stop meanwhile, and its shards then move once. By
-    /// default three seconds.
+    /// `fill.delay.ms`: how long a worker must have been active before it takes load from other
+    /// workers. A worker that is being replaced can stop meanwhile, and its shards then move only
+    /// once. By default three seconds.
     pub fill_delay: Duration,
-    /// `moves.max`: the most shards that move at a time. By default 1,024.
+    /// `moves.max`: the maximum number of shards that move at a time. By default 1,024.
     pub max_moves: usize,
-    /// `worker.moves.max`: the most shards that move to or from one worker at a time. By
-    /// default 512. A plan starts no more, and its cost grows with the cluster, so this limits how
-    /// fast a new worker of a large cluster is filled.
+    /// `worker.moves.max`: the maximum number of shards that move to or from one worker at a time.
+    /// By default 512. A plan starts at most this many moves per worker, and the cost of a plan
+    /// grows with the cluster, so this setting limits how fast a new worker of a large cluster is
+    /// filled.
     pub max_worker_moves: usize,
-    /// `leader.moves.max`: the most leaders of replicated partitions that move in one interval. By
-    /// default 100.
+    /// `leader.moves.max`: the maximum number of leaders of replicated partitions that move in one
+    /// interval. By default 100.
     pub max_leader_moves: usize,
-    /// `leader.return.enable`: whether it returns leaders to their preferred replicas gradually, in
-    /// place of Kafka's periodic election. By default false.
+    /// `leader.return.enable`: whether the balancer returns leaders to their preferred replicas
+    /// gradually, in place of Kafka's periodic election. By default false.
     pub returns_leaders: bool,
-    /// `leader.return.delay.ms`: how long a broker must have been in sync for that. By default one
-    /// minute.
+    /// `leader.return.delay.ms`: how long a broker must have been in sync before leaders return to
+    /// it. By default one minute.
     pub leader_return_delay: Duration,
 }
 
@@ -225,10 +226,11 @@ impl MetadataImage {
             [(REGISTERED_LABELS_CONFIG, REGISTERED_WEIGHT_CONFIG), (LABELS_CONFIG, WEIGHT_CONFIG)]
         {
             labels.extend(
-                config(labels_key).and_then(|it| parse_labels(it).ok()).unwrap_or_default(),
+                config(labels_key).and_then(|text| parse_labels(text).ok()).unwrap_or_default(),
             );
-            weight =
-                config(weight_key).and_then(|it| parse_number(it, WEIGHTS).ok()).unwrap_or(weight);
+            weight = config(weight_key)
+                .and_then(|text| parse_number(text, WEIGHTS).ok())
+                .unwrap_or(weight);
         }
         BrokerSettings { labels, weight, mark: config(MARK_CONFIG).and_then(BrokerMark::from_name) }
     }
@@ -267,7 +269,8 @@ impl MetadataImage {
     /// pending reassignments.
     pub fn drain_progress(&self, id: NodeId) -> DrainProgress {
         let counts = self.topics().broker_counts(id);
-        let moving = self.topics().reassigning().filter(|(_, it)| it.removing.contains(&id));
+        let moving =
+            self.topics().reassigning().filter(|(_, partition)| partition.removing.contains(&id));
         DrainProgress { replicas: counts.replicas, leaders: counts.leaders, moving: moving.count() }
     }
 

@@ -39,7 +39,8 @@ pub struct StoredMetadata {
     pub snapshot_id: Option<OffsetAndEpoch>,
     /// The voters of a dynamic quorum.
     pub voters: Option<VoterSet>,
-    /// Files and records that could not be read. The image contains everything before them.
+    /// Files and records that could not be read. The image contains everything before the
+    /// unreadable part.
     pub problems: Vec<String>,
 }
 
@@ -134,7 +135,8 @@ impl ImageReader<'_> {
             }
             match load_snapshot(self.files, *id) {
                 Ok(loaded) => {
-                    self.found.voters = loaded.header.quorum.as_ref().map(|(_, it)| it.clone());
+                    self.found.voters =
+                        loaded.header.quorum.as_ref().map(|(_, voters)| voters.clone());
                     // The snapshot written by `format` contains voters only.
                     if *id != OffsetAndEpoch::default() {
                         self.found.snapshot_id = Some(*id);
@@ -205,8 +207,8 @@ impl ImageReader<'_> {
     }
 
     fn finish(mut self) -> StoredMetadata {
-        // There is nothing to catch up with. The end of the log would not do: it may be within a
-        // transaction.
+        // There is nothing to catch up with. The log end cannot serve as the high watermark,
+        // because it may lie inside a transaction.
         self.loader.update_high_watermark(Offset::ZERO);
         self.loader
             .publish(&mut |_: &_, image: &MetadataImage, _| self.found.image = image.clone());

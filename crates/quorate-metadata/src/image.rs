@@ -101,6 +101,8 @@ impl MetadataImage {
     /// supports the feature for tables, or that feature is finalized.
     pub fn has_manager(&self) -> bool {
         self.features.has_tables()
-            || self.controllers().any(|it| it.features.contains_key(Features::TABLES))
+            || self
+                .controllers()
+                .any(|controller| controller.features.contains_key(Features::TABLES))
     }
 }

@@ -6,17 +6,17 @@ use quorate_types::{BrokerEpoch, NodeId, Offset, TopicId};
 
 use crate::{Features, PartitionId};
 
-/// A record that cannot be applied. It does not change the image.
+/// A record that cannot be applied. Such a record does not change the image.
 ///
-/// The active controller never appends such a record. A controller that reads one from the log
-/// stops. A broker skips it, counts it, and writes no more snapshots.
+/// The active controller never appends such a record. A controller that reads an invalid record
+/// from the log stops. A broker skips and counts the record, and writes no more snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{record_name} at offset {offset} does not fit: {reason}")]
 #[non_exhaustive]
 pub struct InvalidRecord {
     /// The name of the record.
     pub record_name: &'static str,
-    /// Its offset.
+    /// The record's offset.
     pub offset: Offset,
     /// The reason.
     pub reason: InvalidRecordKind,
@@ -26,29 +26,29 @@ pub struct InvalidRecord {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidRecordKind {
-    /// It changes a topic that does not exist.
+    /// The record changes a topic that does not exist.
     #[error("there is no topic {0}")]
     UnknownTopic(TopicId),
-    /// It refers to a topic that does not exist.
+    /// The record refers to a topic that does not exist.
     #[error("there is no topic {0:?}")]
     UnknownTopicName(String),
-    /// It changes a partition that does not exist.
+    /// The record changes a partition that does not exist.
     #[error("there is no partition {0}")]
     UnknownPartition(PartitionId),
-    /// It creates a topic whose name is taken.
+    /// The record creates a topic whose name is taken.
     #[error("topic {name:?} exists with id {id}")]
     TopicNameTaken {
         /// The name.
         name: Arc<str>,
-        /// The id of the topic that has it.
+        /// The id of the topic that has this name.
         id: TopicId,
     },
-    /// It creates a topic whose id is taken.
+    /// The record creates a topic whose id is taken.
     #[error("topic id {id} belongs to {name:?}")]
     TopicIdTaken {
         /// The id.
         id: TopicId,
-        /// The name of the topic that has it.
+        /// The name of the topic that has this id.
         name: Arc<str>,
     },
     /// The partition index is negative.
@@ -70,18 +70,18 @@ pub enum InvalidRecordKind {
         /// The number of directories.
         directories: usize,
     },
-    /// It changes a broker that is not registered.
+    /// The record changes a broker that is not registered.
     #[error("broker {0} is not registered")]
     UnknownBroker(NodeId),
-    /// It removes a controller that is not registered.
+    /// The record removes a controller that is not registered.
     #[error("controller {0} is not registered")]
     UnknownController(NodeId),
-    /// It has another epoch than the registration of the broker.
+    /// The record's broker epoch differs from the epoch of the broker's registration.
     #[error("broker {id} is registered with epoch {registered}, the record names {named}")]
     OtherBrokerEpoch {
         /// The broker.
         id: NodeId,
-        /// The epoch of its registration.
+        /// The epoch of the broker's registration.
         registered: BrokerEpoch,
         /// The epoch in the record.
         named: BrokerEpoch,
@@ -94,25 +94,25 @@ pub enum InvalidRecordKind {
     UnknownValue {
         /// The field.
         field: &'static str,
-        /// Its value.
+        /// The field's value.
         value: i64,
     },
     /// The `metadata.version` is not supported.
     #[error("metadata.version {0} is not known here")]
     UnknownMetadataVersion(i16),
-    /// It removes an access control entry that does not exist.
+    /// The record removes an access control entry that does not exist.
     #[error("there is no access control entry {0}")]
     UnknownAcl(quorate_types::Uuid),
-    /// It removes a credential that does not exist.
+    /// The record removes a credential that does not exist.
     #[error("user {0:?} has no such credential")]
     UnknownCredential(String),
-    /// It changes a user's table before the feature for tables is finalized.
+    /// The record changes a user's table before the feature for tables is finalized.
     #[error("the feature {} is not finalized", Features::TABLES)]
     TablesNotFinalized,
-    /// It turns the feature for tables off.
+    /// The record turns the feature for tables off.
     #[error("the feature {} cannot be lowered", Features::TABLES)]
     TablesLowered,
-    /// It lowers the level of the user's program.
+    /// The record lowers the level of the user's program.
     #[error("the feature {} cannot be lowered", Features::PROGRAM)]
     ProgramLevelLowered,
 }

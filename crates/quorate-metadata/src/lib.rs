@@ -109,10 +109,22 @@ pub use table_error::TableError;
 pub use topic_name::{InvalidTopicName, check_topic_name};
 pub use topics::{
     BrokerCounts, DirectoryList, LeaderRecovery, NodeList, Partition, PartitionId,
-    PartitionLeaderChange, Selection, SelectionChunk, SelectionPosition, Topic, Topics,
+    PartitionLeaderChange, Selection, Topic, Topics,
 };
 #[cfg(feature = "serde")]
 pub use typed_table::Table;
+
+/// For quorate's own controller, which writes the reserved tables and walks partitions in steps.
+/// This module can change in any release.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::shards::ejection::worker_ejection_record;
+    pub use crate::shards::last_owner::last_owner_record;
+    pub use crate::shards::table_records::{
+        deleted_topic_record, recovery_lease_wait_record, shard_failure_record,
+    };
+    pub use crate::topics::partition_selection::{SelectionChunk, SelectionPosition, select_chunk};
+}
 
 /// Runs the code in the README as a doctest.
 #[cfg(doctest)]

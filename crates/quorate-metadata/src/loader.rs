@@ -1,6 +1,6 @@
 //! Builds images from committed batches and snapshots.
 //!
-//! Brokers use it. On a controller the engine does this.
+//! Brokers use this loader. On a controller, the engine builds the images.
 
 use std::convert::Infallible;
 
@@ -19,7 +19,7 @@ use crate::{Delta, InvalidRecord, LoadedSnapshot, MetadataImage, MetadataStateMa
 pub trait MetadataPublisher {
     /// Handles a new `image`, which contains all records before the offset `end`.
     ///
-    /// `delta` leads from the previous image to this one, also after a snapshot was loaded. The
+    /// `delta` leads from the previous image to `image`, also after a snapshot was loaded. The
     /// first delta starts at the empty image. A delta is empty if the new records changed nothing.
     fn on_metadata_update(&mut self, delta: &Delta, image: &MetadataImage, end: Offset);
 }
@@ -35,7 +35,8 @@ impl<F: FnMut(&Delta, &MetadataImage, Offset)> MetadataPublisher for F {
 /// - There is no image before the node has *caught up* for the first time: it has applied all
 ///   records below the high watermark, and at least one of them was a metadata record.
 /// - The records of an open transaction are not visible before its end.
-/// - Invalid records are counted and skipped. After one, no snapshots are written.
+/// - Invalid records are counted and skipped. After the first invalid record, no snapshots are
+///   written.
 ///
 /// ```
 /// use quorate_engine::DecodedBatch;
@@ -77,9 +78,9 @@ pub struct Loader {
 /// The records of a log that could not be applied.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct InvalidRecords {
-    /// Their number.
+    /// The number of invalid records.
     pub count: u64,
-    /// The last one.
+    /// The most recent invalid record.
     pub last: Option<InvalidRecord>,
 }
 
@@ -115,8 +116,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Replaces the image with that of a snapshot. Continue reading at [`end`](Self::end).
-    /// A snapshot that ends before the applied records is ignored.
+    /// Replaces the image with a snapshot's image. Continue reading at [`end`](Self::end). A
+    /// snapshot that ends before the applied records is ignored.
     ///
     /// # Errors
     /// If the snapshot's offset is negative, or its epoch contradicts the applied records. Nothing
@@ -135,8 +136,8 @@ impl Loader {
     }
 
     /// Reports the end of the committed log. The loader publishes its first image only after it has
-    /// applied the log up to this offset, so that a starting node does not act on old metadata.
-    /// A lower offset than an earlier one is ignored.
+    /// applied the log up to this offset, so that a starting node does not act on old metadata. An
+    /// offset below a previously reported offset is ignored.
     pub fn update_high_watermark(&mut self, end: Offset) {
         self.high_watermark = self.high_watermark.max(Some(end));
     }

@@ -55,7 +55,7 @@ impl MetadataVersion {
     /// The highest supported level, 4.4-IV2.
     pub const LATEST: MetadataVersion = MetadataVersion(33);
 
-    /// The levels that have changed records. A downgrade below one of them loses data.
+    /// The levels that have changed records. A downgrade below any of these levels loses data.
     const RECORDS_CHANGED: [i16; 10] = [8, 11, 13, 14, 15, 17, 23, 30, 32, 33];
 
     /// Converts a feature level, or returns `None` if quorate does not support that level.
@@ -200,7 +200,7 @@ impl fmt::Display for MetadataVersion {
     }
 }
 
-/// The text is no supported `metadata.version`.
+/// The text is not a supported `metadata.version`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{text:?} is no metadata.version: a release such as 4.2-IV1 or a level from {} to {} is wanted",

@@ -2,8 +2,8 @@
 //!
 //! In a rolling upgrade two versions of a program run side by side, and the old version drops what
 //! it does not know. So each node declares the [`ProgramLevels`] that it supports, and the cluster
-//! has one finalized [level](MetadataImage::program_level). A program writes a new form of its data
-//! only from the level on that introduced it.
+//! has one finalized [level](MetadataImage::program_level). A program writes a new data format only
+//! once the level that introduced the format is finalized.
 //!
 //! 1. A level is finalized only if all registered nodes support it, and it is never lowered.
 //! 2. A node whose range does not include the cluster's level cannot register.
@@ -128,8 +128,8 @@ pub enum ProgramLevelError {
     },
 }
 
-/// The features that a registered controller, broker or worker lists. It is displayed as its role
-/// and id.
+/// The features that a registered controller, broker or worker lists. `Display` prints the node's
+/// role and id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeFeatures<'a> {
@@ -137,15 +137,15 @@ pub struct NodeFeatures<'a> {
     pub role: &'static str,
     /// The node.
     pub id: NodeId,
-    /// Whether it is a fenced broker or worker.
+    /// Whether the node is a fenced broker or worker.
     pub is_fenced: bool,
     /// The supported levels by feature.
     pub ranges: &'a BTreeMap<String, VersionRange>,
 }
 
 impl NodeFeatures<'_> {
-    /// The supported levels of a feature. A node that does not list one of Kafka's supports only
-    /// level 0.
+    /// The supported levels of a feature. A node that does not list a Kafka feature supports only
+    /// level 0 of that feature.
     pub fn range(&self, feature: &str) -> VersionRange {
         match feature {
             Features::PROGRAM => ProgramLevels::of(self.ranges).range(),

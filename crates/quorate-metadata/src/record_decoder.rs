@@ -37,7 +37,7 @@ pub enum RecordDecodeError {
     NewerFormat {
         /// The feature.
         feature: String,
-        /// Its level.
+        /// The finalized level.
         level: i16,
     },
 }
@@ -72,8 +72,8 @@ pub(crate) fn for_each_record<E: From<RecordDecodeError>>(
             .map_err(|error| RecordDecodeError::Record { at, error })?;
 
         // The following records may have tagged fields that this version would drop, or types that
-        // it would take for damage. Logs and snapshots are all read here, so no node and no tool
-        // gets beyond such a level.
+        // it would mistake for corruption. Logs and snapshots are all read here, so no node and no
+        // tool reads past such a level.
         if let MetadataRecord::FeatureLevel(feature) = &record.data
             && Features::is_newer_format(&feature.name, feature.feature_level)
         {

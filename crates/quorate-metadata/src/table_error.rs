@@ -4,7 +4,7 @@
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TableError {
-    /// A key has no JSON.
+    /// A key cannot be encoded as JSON.
     #[error("a key of table {table} cannot be encoded as JSON: {reason}")]
     InvalidKey {
         /// The table.
@@ -12,7 +12,7 @@ pub enum TableError {
         /// The encoder's message.
         reason: String,
     },
-    /// An entry is too large, has no JSON, or could not be read again.
+    /// An entry is too large, cannot be encoded as JSON, or could not be read again.
     #[error("entry {key} of table {table} cannot be stored: {reason}")]
     Unwritable {
         /// The table.

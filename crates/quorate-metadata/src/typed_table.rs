@@ -15,8 +15,8 @@ use crate::{Change, Delta, MetadataImage, TableError, TableValue};
 /// The maximum size of an encoded key in bytes.
 const MAX_KEY_BYTES: usize = 4 * 1024;
 
-/// The maximum size of an encoded value in bytes. A batch of the log or of a snapshot holds
-/// several.
+/// The maximum size of an encoded value in bytes. A batch of the log or of a snapshot holds several
+/// values.
 const MAX_VALUE_BYTES: usize = 1024 * 1024;
 
 /// The number of bytes of a key that an error shows.
@@ -63,7 +63,7 @@ pub struct Table<K, V> {
     types: PhantomData<fn() -> (K, V)>,
 }
 
-// Deriving these would require them of the keys and values.
+// Deriving these traits would require the keys and values to implement them too.
 impl<K, V> Copy for Table<K, V> {}
 
 impl<K, V> Clone for Table<K, V> {
@@ -202,8 +202,8 @@ impl Delta {
     /// The added, changed and removed entries of one table, including those of deleted topics. An
     /// entry that now belongs to another topic counts as changed.
     ///
-    /// A change whose key, old value or new value cannot be decoded is an error, and the others
-    /// follow it. [`Table::get`] on [`after`](Delta::after) does not need the old value.
+    /// A change whose key, old value or new value cannot be decoded yields an error, and the
+    /// iteration continues. [`Table::get`] on [`after`](Delta::after) does not need the old value.
     pub fn table<K, V>(
         &self,
         table: Table<K, V>,

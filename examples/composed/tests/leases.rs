@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use quorate_broker::shards::{ShardRunner, WorkerConfig};
+use quorate_broker::__private::{ShardRunner, WorkerConfig};
 use quorate_broker::{Broker, BrokerInput, LifecycleConfig};
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};

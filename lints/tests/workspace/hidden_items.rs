@@ -1,15 +1,18 @@
 //! A public item is a promise, and `#[doc(hidden)]` would take it out of the lists in `public-api`
-//! and out of their check. So only a few modules named `__private` are hidden, and each of them
-//! says why.
+//! and out of their check. So only a few modules named `__private` and the methods that need their
+//! types are hidden, and each of them says why.
 
 use crate::sources::{code_lines, contains_identifier};
 use crate::tree;
 
 /// The hidden items of all crates. Make a new item private, move it to an internal crate, or
 /// document it instead.
-const ALLOWED: [&str; 4] = [
+const ALLOWED: [&str; 7] = [
     "crates/quorate/src/lib.rs: pub mod __private {",
+    "crates/quorate-broker/src/broker/worker.rs: impl Broker {",
+    "crates/quorate-broker/src/lib.rs: pub mod __private {",
     "crates/quorate-controller/src/lib.rs: pub mod __private {",
+    "crates/quorate-metadata/src/lib.rs: pub mod __private {",
     "crates/quorate-protocol/src/codec/mod.rs: pub mod __private {",
     "crates/quorate-sim/src/lib.rs: pub mod __private {",
 ];

@@ -14,22 +14,25 @@ use crate::lifecycle::{LifecycleConfig, LifecycleInput};
 use crate::replicas::ReplicaStorageConfig;
 use crate::shards::{LeaseClock, LocalShards, ShardCall, ShardCallResult, WorkerConfig};
 
-/// The heartbeat interval of a worker until it knows its session.
+/// The heartbeat interval of a worker until it knows its session timeout.
 pub const FIRST_WORKER_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A worker keeps its lease although several heartbeats are lost, or the controllers elect a new
-/// leader.
+/// Heartbeats are frequent enough that a worker keeps its lease through several lost heartbeats, or
+/// through a controller election.
 const HEARTBEATS_PER_SESSION: u32 = 6;
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
+// Only quorate's own nodes drive a worker, with the types in `__private`.
+#[doc(hidden)]
 impl Broker {
-    /// A worker that has not started. It has no directories, and the interval and the
-    /// [timeout](crate::BrokerLifecycleManager::request_timeout) of its heartbeats follow from its
-    /// session.
+    /// Creates a worker, without starting it. A worker has no directories, and the interval and the
+    /// [timeout](crate::BrokerLifecycleManager::request_timeout) of its heartbeats are derived from
+    /// its session timeout.
     ///
-    /// The driver runs its [calls](Broker::poll_shard_call), and sets a [waker](Broker::set_waker).
+    /// The driver must run the worker's [calls](Broker::poll_shard_call), and set a
+    /// [waker](Broker::set_waker).
     pub fn for_worker(
         mut lifecycle: LifecycleConfig,
         cache: MetadataCacheConfig,
@@ -42,13 +45,13 @@ impl Broker {
 
         let shards = LocalShards::new(lifecycle.node_id, config, clock);
 
-        // Its replicas never get an image, so they have no jobs. A broker without any directory
-        // would count as failed.
+        // A worker never passes an image to `replicas`, so there are no storage jobs. The
+        // placeholder directory is needed because a broker without directories counts as failed.
         let storage = ReplicaStorageConfig::new(vec![(DirectoryId::UNASSIGNED, PathBuf::new())]);
         Broker { shards: Some(shards), ..Broker::create(lifecycle, cache, storage) }
     }
 
-    /// Whether it was created [for a worker](Broker::for_worker).
+    /// Whether this broker was created [for a worker](Broker::for_worker).
     pub fn is_worker(&self) -> bool {
         self.shards.is_some()
     }
@@ -59,27 +62,29 @@ impl Broker {
         self.shards.as_ref()?.lease_expires_at()
     }
 
-    /// Whether a controller has ever told this worker that it has passed its trial, or needs none.
+    /// Whether a controller has ever told this worker that it has passed its trial, or needs no
+    /// trial.
     pub fn has_passed_trial(&self) -> bool {
         self.shards.as_ref().is_some_and(LocalShards::has_passed_trial)
     }
 
-    /// Tells a worker whether records of the metadata log are on their way to it. While they are,
-    /// the controller renews the lease although the worker lags, for up to three session timeouts.
+    /// Tells a worker whether it is still receiving records of the metadata log. During that time
+    /// the controller renews the lease despite the worker's lag, for up to three session timeouts.
     pub fn set_catching_up(&mut self, is_catching_up: bool) {
         if let Some(shards) = &mut self.shards {
             shards.is_catching_up = is_catching_up;
         }
     }
 
-    /// The next call of a worker's owner. Take all of them after the outputs, and run them
-    /// concurrently.
+    /// Returns the next call to the worker's shard owner. Drain the calls after the outputs, and
+    /// run the calls concurrently.
     pub fn poll_shard_call(&mut self, now: MonoTime) -> Option<ShardCall> {
         self.shards.as_mut()?.poll_call(now)
     }
 
-    /// A call has ended. Its report is sent at the next [`Tick`](super::BrokerInput::Tick), which
-    /// is due at once, so that the results of one round share a heartbeat.
+    /// Accepts the result of a call. The result is reported to the controller at the next
+    /// [`Tick`](super::BrokerInput::Tick), which is due at once, so that the results of one round
+    /// share a heartbeat.
     pub fn on_shard_call_done(&mut self, result: ShardCallResult) {
         if let Some(shards) = &mut self.shards {
             shards.on_call_done(result);
@@ -87,8 +92,8 @@ impl Broker {
         }
     }
 
-    /// Adds a [measurement](crate::shards::ShardRunner::measure_loads) of a worker's loads.
-    /// Heartbeats report their averages.
+    /// Adds a [measurement](crate::shards::runner::ShardRunner::measure_loads) of a worker's loads.
+    /// Heartbeats report the average load of each shard.
     pub fn on_shard_loads(&mut self, loads: BTreeMap<PartitionId, u64>) {
         if let Some(shards) = &mut self.shards {
             shards.set_loads(loads);
@@ -108,7 +113,7 @@ impl Broker {
         }
     }
 
-    /// Tells the lifecycle what the worker has applied.
+    /// Tells the lifecycle how much of the metadata log the worker has applied.
     pub(super) fn on_shards_updated(&mut self, now: MonoTime) {
         let Some(shards) = &self.shards else {
             return;
@@ -121,8 +126,8 @@ impl Broker {
         if let Some(session_timeout) = shards.session_timeout() {
             let interval = (session_timeout / HEARTBEATS_PER_SESSION)
                 .clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
-            // A renewal waits for the disks of the controllers. One that is given up too early
-            // never arrives.
+            // A lease renewal waits for the controllers' disks. With too short a timeout, the
+            // worker would abandon every heartbeat before the renewal arrives.
             let timeout = (session_timeout / 3).max(HEARTBEAT_TIMEOUT_MIN);
             self.lifecycle.set_heartbeat_timing(interval, timeout);
 

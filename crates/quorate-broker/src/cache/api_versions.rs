@@ -1,7 +1,8 @@
 //! ApiVersions on a broker's listener: the supported APIs and features.
 //!
-//! The broker forwards some APIs to the active controller. Of these it offers only the versions
-//! that the controller supports too. Before it knows the controller's versions, it offers its own.
+//! The broker forwards some APIs to the active controller. For these APIs the broker offers only
+//! the versions that the controller supports too. Until the broker knows the controller's versions,
+//! it offers its own versions.
 
 use std::collections::BTreeMap;
 
@@ -181,8 +182,8 @@ fn api_version_to_wire((key, range): (i16, VersionRange)) -> ApiVersion {
 
 /// The response to an ApiVersions request whose version the server does not know (KIP-511).
 ///
-/// Encode the response in version 0, which every client can decode. It lists only the versions of
-/// ApiVersions, so that the client can retry with one of them.
+/// Encode the response in version 0, which every client can decode. The response lists only the
+/// versions of ApiVersions, so that the client can retry with a supported version.
 pub fn unsupported_version_response() -> ApiVersionsResponse {
     let range = VersionRange { min: 0, max: API_VERSIONS_MAX_VERSION };
     ApiVersionsResponse {
@@ -201,7 +202,7 @@ fn is_valid_request(request: &ApiVersionsRequest, version: i16) -> bool {
     names_both_or_neither && (version < 3 || is_valid_client_software(request))
 }
 
-/// Whether the name and the version of the client's software are valid. From version 3 on they
+/// Whether the name and the version of the client's software are valid. From version 3 on, both
 /// contain only letters, digits, `-` and `.`, and begin and end with a letter or digit (KIP-511).
 fn is_valid_client_software(request: &ApiVersionsRequest) -> bool {
     let is_valid = |text: &str| {

@@ -7,7 +7,8 @@ use quorate_types::{ErrorCode, NodeId, Rng};
 use super::listener_view::ListenerView;
 use super::{ClientContext, MetadataCache};
 
-/// The endpoint type of brokers. Controllers handle requests for theirs on their own listeners.
+/// The endpoint type of brokers. Controllers handle requests for controller endpoints on their own
+/// listeners.
 const ENDPOINT_TYPE_BROKERS: i8 = DescribeClusterRequest::BROKERS;
 
 impl MetadataCache {

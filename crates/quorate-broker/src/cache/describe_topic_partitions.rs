@@ -1,8 +1,8 @@
 //! DescribeTopicPartitions (KIP-966): topics in pages, with the ELR of their partitions.
 //!
 //! Topics are sorted by name. A response has a limited number of partitions. Its cursor names the
-//! first partition of the next page, which may be deleted before the next request. Partitions have
-//! no errors.
+//! first partition of the next page, which may be deleted before the next request. The response
+//! never sets an error code on a partition.
 
 use std::collections::BTreeSet;
 
@@ -143,7 +143,7 @@ impl TopicsPage<'_> {
         true
     }
 
-    /// Whether the page is full. If so, the next one starts with this topic.
+    /// Whether the page is full. If so, the next page starts with this topic.
     fn end_page_if_full(&mut self, name: &str) -> bool {
         if self.remaining_partitions == 0 {
             self.response.next_cursor = Some(cursor_at(name, 0));

@@ -11,8 +11,8 @@ pub(super) struct ListenerView<'a> {
 }
 
 impl<'a> ListenerView<'a> {
-    /// The brokers that clients can connect to: they are unfenced and have the listener. Those in a
-    /// controlled shutdown are included.
+    /// The brokers that clients can connect to: they are unfenced and have the listener. Brokers in
+    /// a controlled shutdown are included.
     pub(super) fn alive_brokers(
         self,
     ) -> impl Iterator<Item = (&'a BrokerRegistration, &'a RegisteredListener)> {
@@ -28,7 +28,7 @@ impl<'a> ListenerView<'a> {
             .filter_map(move |broker| Some((broker, broker.endpoint(self.listener)?)))
     }
 
-    /// The leader, or why it cannot be returned. It may be fenced.
+    /// The leader, which may be fenced, or the reason why the response cannot name a leader.
     pub(super) fn leader(self, partition: &Partition) -> Result<NodeId, LeaderError> {
         let leader = partition
             .leader
@@ -51,7 +51,7 @@ impl<'a> ListenerView<'a> {
             .collect()
     }
 
-    /// Those of `brokers` that are unfenced and have the listener.
+    /// The members of `brokers` that are unfenced and have the listener.
     pub(super) fn alive_broker_ids(self, brokers: &[NodeId]) -> Vec<i32> {
         brokers
             .iter()

@@ -10,8 +10,8 @@
 //! | topic ids or missing names below version 12 | `INVALID_REQUEST` for each topic |
 //! | the client may not describe the topic | omitted if all topics are requested, otherwise `TOPIC_AUTHORIZATION_FAILED` with only the requested name or id |
 //!
-//! The controller id is that of any unfenced broker, which forwards the requests for the controller
-//! (KIP-590).
+//! The controller id in the response names a random unfenced broker, which forwards the requests
+//! for the controller (KIP-590).
 
 use std::collections::BTreeSet;
 
@@ -208,8 +208,8 @@ impl TopicsBuilder<'_> {
             return (self.topic_response(topic), false);
         }
 
-        // A coordinator creates its own topic. With the defaults of other topics it would lose its
-        // state to retention.
+        // A coordinator creates its own topic. If the topic were created here with the normal
+        // defaults, retention would delete the coordinator's state.
         let missing = missing_topic_error(name);
         let create = missing == ErrorCode::UnknownTopicOrPartition
             && !is_internal_topic(name)

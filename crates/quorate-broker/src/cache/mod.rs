@@ -2,14 +2,14 @@
 //! DescribeTopicPartitions and ApiVersions. FindCoordinator always gets an error.
 //!
 //! Each response is a function of the last published image and the request. Nothing here waits,
-//! sends requests or changes metadata. The image is only replaced by newer ones, so a client never
-//! sees older metadata than before.
+//! sends requests or changes metadata. The image is only replaced by newer images, so a client
+//! never sees older metadata than before.
 //!
 //! The active controller handles changes. Topic configurations are handled elsewhere, because they
 //! need the definitions of all configuration keys. Permissions are an argument, the
 //! [`ClientAuthorizer`].
 
-mod api_versions;
+pub(crate) mod api_versions;
 mod describe_cluster;
 mod describe_topic_partitions;
 mod find_coordinator;
@@ -22,14 +22,12 @@ use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::{AclOperation, Delta, MetadataImage, MetadataPublisher, check_topic_name};
 use quorate_types::{ErrorCode, Offset};
 
-pub use api_versions::{
-    ApiVersionManager, FORWARDABLE_API_KEYS, api_versions_response, unsupported_version_response,
-};
+pub use api_versions::ApiVersionManager;
 pub use find_coordinator::find_coordinator;
 pub use metadata::MetadataResult;
 
 /// The value of "authorized operations" in a response if the client did not request them.
-pub const AUTHORIZED_OPERATIONS_OMITTED: i32 = i32::MIN;
+const AUTHORIZED_OPERATIONS_OMITTED: i32 = i32::MIN;
 
 /// Whether this is one of Kafka's internal topics, such as `__consumer_offsets`.
 pub fn is_internal_topic(name: &str) -> bool {

@@ -20,9 +20,9 @@ pub struct LifecycleConfig {
     pub cluster_id: String,
     /// Identifies this process. Generate a new random id at **every** start.
     ///
-    /// With a reused id, the controller mistakes the new process for the previous one. It does not
-    /// notice that a crash may have lost records. After a controlled shutdown, it still considers
-    /// the broker to be shutting down, and never elects it.
+    /// With a reused id, the controller mistakes the new process for the previous process, and does
+    /// not notice that a crash may have lost records. After a controlled shutdown, the controller
+    /// still considers the broker to be shutting down, and never elects it.
     pub incarnation: IncarnationId,
     /// The listeners that clients and other brokers connect to.
     pub listeners: Vec<RegisteredListener>,
@@ -31,15 +31,15 @@ pub struct LifecycleConfig {
     ///
     /// The default includes [`Features::TABLES`], which a cluster with a manager requires.
     pub features: BTreeMap<String, VersionRange>,
-    /// The supported levels of the user's program. They are listed only together with the feature
-    /// for tables.
+    /// The supported levels of the user's program. The registration lists these levels only
+    /// together with the feature for tables.
     pub program_levels: ProgramLevels,
     /// Where followers and routers reach this broker with a protocol of your own. Kafka's
     /// controllers ignore this address.
     pub address: Option<String>,
     /// `broker.rack`
     pub rack: Option<String>,
-    /// The labels for placers. Those in `quorate.labels` take precedence.
+    /// The labels for placers. The labels in `quorate.labels` take precedence.
     pub labels: BTreeMap<String, String>,
     /// The weight for placers. `quorate.weight` takes precedence.
     pub weight: Option<u32>,
@@ -54,17 +54,17 @@ pub struct LifecycleConfig {
     /// [`clean_shutdown`](crate::clean_shutdown).
     pub previous_broker_epoch: Option<BrokerEpoch>,
     /// `broker.heartbeat.interval.ms`: the time between heartbeats, and the delay after a failure.
-    /// The broker [shortens](super::BrokerLifecycleManager::heartbeat_interval) it to fit its
-    /// session.
+    /// The broker [shortens](super::BrokerLifecycleManager::heartbeat_interval) this interval to
+    /// fit its session timeout.
     pub heartbeat_interval: Duration,
     /// `initial.broker.registration.timeout.ms`
     pub registration_timeout: Duration,
     /// `log.dir.failure.timeout.ms`
     pub directory_failure_timeout: Duration,
-    /// The timeout of a controlled shutdown. That of a worker counts from the last response to a
-    /// heartbeat.
+    /// The timeout of a controlled shutdown. For a worker, the timeout counts from the last
+    /// response to a heartbeat.
     pub controlled_shutdown_timeout: Duration,
-    /// Set for a worker, by [`Broker::for_worker`](crate::Broker::for_worker).
+    /// The registration data of a worker, which quorate's own nodes set. `None` for a broker.
     pub worker: Option<WorkerRegistration>,
 }
 
@@ -99,7 +99,7 @@ impl LifecycleConfig {
         }
     }
 
-    /// The registration request. Directories ascend, and features have Kafka's order.
+    /// The registration request. Directories are sorted, and features have Kafka's order.
     pub(super) fn registration_request(&self, lists_tables: bool) -> BrokerRegistrationRequest {
         let mut directories = self.directories.clone();
         directories.sort_unstable();

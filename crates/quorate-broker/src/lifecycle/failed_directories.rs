@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use quorate_types::{DirectoryId, MonoTime};
 
-/// Each heartbeat reports all failed directories. The controller must accept each of them once
-/// before its deadline.
+/// Each heartbeat reports all failed directories. The controller must accept a report of each
+/// directory before that directory's deadline.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FailedDirectories {
-    /// The deadline for reporting a directory; `None` after the controller has accepted it.
+    /// The deadline for reporting a directory; `None` after the controller has accepted the report.
     deadlines: BTreeMap<DirectoryId, Option<MonoTime>>,
 }
 
 impl FailedDirectories {
-    /// Adds a directory. A known one keeps its deadline.
+    /// Adds a directory. A known directory keeps its deadline.
     pub(super) fn add_directory(&mut self, directory: DirectoryId, deadline: MonoTime) {
         self.deadlines.entry(directory).or_insert(Some(deadline));
     }

@@ -10,15 +10,15 @@ use crate::outbound_requests::RequestNumber;
 pub enum BrokerState {
     /// The broker has not started.
     NotRunning,
-    /// It registers and catches up with the metadata log.
+    /// The broker registers and catches up with the metadata log.
     Starting,
-    /// It has caught up and is fenced.
+    /// The broker has caught up and is fenced.
     Recovery,
-    /// It has been unfenced and serves clients.
+    /// The broker has been unfenced and serves clients.
     Running,
-    /// It waits until it leads no partitions.
+    /// The broker waits until it leads no partitions.
     PendingControlledShutdown,
-    /// It has stopped.
+    /// The broker has stopped.
     ShuttingDown,
 }
 
@@ -39,7 +39,7 @@ pub enum ShutdownReason {
     RegistrationTimedOut,
     /// The failure of this directory could not be reported in time.
     DirectoryNotReported(DirectoryId),
-    /// All log directories have failed. Only a [`Broker`](crate::Broker) has this reason.
+    /// All log directories have failed. Only a [`Broker`](crate::Broker) reports this reason.
     AllDirectoriesFailed,
 }
 
@@ -50,7 +50,7 @@ pub enum LifecycleInput {
     Start,
     /// Time has passed.
     Tick,
-    /// A request has got its response or has failed.
+    /// A request has received its response or has failed.
     Response {
         /// The id of the request.
         id: RequestNumber,
@@ -71,10 +71,11 @@ pub enum LifecycleInput {
     /// stays the same.
     RegisterAgain,
     /// The log shows that the cluster has a manager. From now on the registration lists the feature
-    /// for users' tables; an earlier one is retried. Further inputs of this kind have no effect.
+    /// for users' tables; a broker that has registered without the feature registers again. Further
+    /// inputs of this kind have no effect.
     ManagerFound,
     /// The broker has caught up and recovers its replicas. That can take minutes, so the heartbeats
-    /// until [`ReadyToUnfence`](LifecycleInput::ReadyToUnfence) have the normal interval.
+    /// until [`ReadyToUnfence`](LifecycleInput::ReadyToUnfence) use the normal interval.
     RecoveryStarted,
     /// The broker is ready to serve clients. Its next heartbeats request unfencing.
     ReadyToUnfence,
@@ -89,7 +90,8 @@ pub enum LifecycleInput {
 /// The actions and events that the driver processes.
 #[derive(Debug, Clone, PartialEq)]
 pub enum LifecycleOutput {
-    /// Send a request to the active controller. After its timeout the broker ignores the response.
+    /// Send a request to the active controller. After the request's timeout, the broker ignores the
+    /// response.
     Send {
         /// The id for [`LifecycleInput::Response`].
         id: RequestNumber,
@@ -110,7 +112,7 @@ pub enum LifecycleOutput {
     },
     /// The broker was fenced (`true`) or unfenced (`false`).
     Fenced(bool),
-    /// The controller has rejected a registration. The broker will retry it. The response contains
+    /// The controller has rejected a registration. The broker will retry. The response contains
     /// only this code, so look for the reason in the log of the active controller.
     RegistrationRejected(ErrorCode),
     /// The broker has stopped. Follows the change to [`BrokerState::ShuttingDown`].

@@ -16,18 +16,19 @@
 //!   too long.
 //!
 //! Invariants:
-//! - One request is pending at a time. If another one is urgent, it is sent as soon as the pending
-//!   one succeeds. After a failure the broker waits for the heartbeat interval before it retries
-//!   it. After a timeout it does not wait if the interval is shorter than [`REQUEST_TIMEOUT`].
-//! - Lost, repeated and late responses only delay the broker. It repeats its registration with the
-//!   same incarnation id, so it gets the same epoch.
+//! - One request is pending at a time. An urgent request is sent as soon as the pending request
+//!   succeeds. After a failure the broker waits for the heartbeat interval before it retries. After
+//!   a timeout the broker retries at once if the interval is shorter than [`REQUEST_TIMEOUT`].
+//! - Lost, repeated and late responses only delay the broker. The broker retries its registration
+//!   with the same incarnation id, so it receives the same epoch.
 //! - The state never goes back. A fenced broker keeps its state. Its heartbeats still
 //!   request unfencing and report the offset of its image.
 //!
 //! ## Registering again
 //! A stock broker that gets `STALE_BROKER_EPOCH` repeats its heartbeat forever. This broker
 //! registers again, with the same incarnation id, if
-//! 1. two heartbeats in a row got this error, so it is not a passing state of a new controller; and
+//! 1. two heartbeats in a row failed with this error, which rules out a transient state of a new
+//!    controller; and
 //! 2. the published image is past the offset of the registration, and has no registration with its
 //!    epoch. The broker was unregistered, or another process has registered its id.
 //!
@@ -95,7 +96,7 @@ const SHUTDOWN_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The number of consecutive `STALE_BROKER_EPOCH` errors before the broker may register again.
 const MIN_STALE_EPOCH_ERRORS: u32 = 2;
 
-/// A worker reports one of this many rejected registrations.
+/// A worker reports only every nth rejected registration, where n is this value.
 const WORKER_REJECTIONS_PER_EVENT: u32 = 20;
 
 /// The lifecycle of a broker. Pass inputs to [`handle`](BrokerLifecycleManager::handle), take all
@@ -182,7 +183,8 @@ impl BrokerLifecycleManager {
         match input {
             LifecycleInput::Start => self.start(now),
             LifecycleInput::Tick => {}
-            // The driver has the same timeout and may report it first. It is handled below.
+            // The driver uses the same timeout, and may report it as a failure before the next
+            // tick. `check_deadlines` below handles that case as a timeout.
             LifecycleInput::Response { response: None, .. }
                 if self.in_flight.deadline().is_some_and(|deadline| deadline <= now) => {}
             LifecycleInput::Response { id, response } => {
@@ -228,7 +230,7 @@ impl BrokerLifecycleManager {
             return None;
         }
 
-        // While a request is pending, the next one waits for its response or its timeout.
+        // While a request is pending, the next request waits for the response or the timeout.
         let next_request = match self.in_flight.deadline() {
             Some(until) => Some(until),
             None => self.schedule.due(),
@@ -373,8 +375,8 @@ impl BrokerLifecycleManager {
         let is_outdated = self.lists_tables && !listed_tables;
         if !response.error_code.is_none() {
             let is_expected = if self.config.worker.is_some() {
-                // The first attempt can come before the controllers have registered, and attempts
-                // are frequent.
+                // A worker's first attempt can arrive before the controllers have registered. Its
+                // retries are frequent, so only some rejections are reported.
                 self.rejection_count % WORKER_REJECTIONS_PER_EVENT != 1
             } else {
                 // In a cluster with tables, this is the normal response to the first registration.
@@ -440,7 +442,8 @@ impl BrokerLifecycleManager {
                 self.heartbeat_interval()
             }
 
-            // A response to a heartbeat from before the request says nothing about the shutdown.
+            // Only the response to a heartbeat that requested the shutdown can approve or reject
+            // it.
             BrokerState::PendingControlledShutdown if requested_shutdown => {
                 if response.should_shut_down {
                     return self.stop(ShutdownReason::Controlled);
@@ -475,7 +478,8 @@ impl BrokerLifecycleManager {
     }
 
     /// Handles a lost registration; see "Registering again" in the module's documentation. The next
-    /// request becomes a registration. It is not sent earlier, because it follows an error.
+    /// request becomes a registration. That request keeps its retry delay, because it follows an
+    /// error.
     fn check_lost_registration(&mut self) {
         let Some(epoch) = self.epoch.filter(|_| self.is_registered) else {
             return;
@@ -503,15 +507,17 @@ impl BrokerLifecycleManager {
     /// Handles passed deadlines.
     fn check_deadlines(&mut self, now: MonoTime) {
         if let Some(expired) = self.in_flight.take_if_expired(now) {
-            // Each attempt waits for a commit of its own, so on slow disks all would be late. A
-            // worker sets another timeout when it knows its session.
+            // Each registration attempt waits for its own commit, so on slow disks every attempt
+            // would exceed a fixed timeout. A worker replaces this timeout once it knows its
+            // session timeout.
             if matches!(expired, PendingRequest::Registration { .. })
                 && self.config.worker.is_some()
             {
                 self.request_timeout = (2 * self.request_timeout).min(4 * REQUEST_TIMEOUT);
             }
 
-            // A short interval has already passed, and more waiting could cost the session.
+            // A short heartbeat interval has already elapsed during the timeout. A further delay
+            // could let the session expire.
             if self.heartbeat_interval() < REQUEST_TIMEOUT {
                 self.schedule.schedule_at(now);
             } else {

@@ -8,7 +8,7 @@ use quorate_types::MonoTime;
 #[derive(Debug, Clone, Default)]
 pub(super) struct RequestSchedule {
     due: Option<MonoTime>,
-    /// Whether to send it as soon as the pending request succeeds.
+    /// Whether to send the next request as soon as the pending request succeeds.
     is_next_immediate: bool,
 }
 
@@ -19,19 +19,19 @@ impl RequestSchedule {
         *self = RequestSchedule { due: Some(time), is_next_immediate: false };
     }
 
-    /// Schedules the next request for the time when the pending one succeeds.
+    /// Schedules the next request for the time when the pending request succeeds.
     pub(super) fn make_next_immediate(&mut self) {
         self.is_next_immediate = true;
     }
 
-    /// The pending request has succeeded. The next one follows after `interval`, or at once if
+    /// The pending request has succeeded. The next request follows after `interval`, or at once if
     /// that was requested.
     pub(super) fn schedule_after_success(&mut self, now: MonoTime, interval: Duration) {
         let delay = if self.is_next_immediate { Duration::ZERO } else { interval };
         self.schedule_at(now + delay);
     }
 
-    /// The pending request has failed. The next one always follows after `interval`.
+    /// The pending request has failed. The next request always follows after `interval`.
     pub(super) fn schedule_after_failure(&mut self, now: MonoTime, interval: Duration) {
         self.schedule_at(now + interval);
     }

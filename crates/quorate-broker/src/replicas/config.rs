@@ -12,10 +12,10 @@ const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicaStorageConfig {
-    /// `log.dirs`, with their ids. The broker registers with these.
+    /// `log.dirs`, with their ids. The broker registers with these directories.
     pub directories: Vec<(DirectoryId, PathBuf)>,
-    /// Whether `log.dirs` has another directory, whose id cannot be read. Replicas that may be
-    /// there are not created again.
+    /// Whether `log.dirs` has a further directory whose id cannot be read. Replicas that may be in
+    /// that directory are not created again.
     pub has_offline_directory: bool,
     /// `replica.lag.time.max.ms`
     pub max_replica_lag_time: Duration,

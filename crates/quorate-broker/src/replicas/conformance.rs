@@ -1,8 +1,8 @@
 //! A conformance suite for implementations of [`ReplicaStorage`].
 //!
 //! [`check_replica_storage`] makes random calls in an order that a broker could, restarts the
-//! storage now and then, and checks which replicas it recovers. It writes no records. The simulator
-//! with data in `quorate-sim` tests the replication of those.
+//! storage now and then, and checks which replicas it recovers. The suite writes no records. The
+//! simulator with data in `quorate-sim` tests the replication of records.
 //!
 //! ```
 //! use quorate_broker::replicas::{ReplicaStorage, conformance};
@@ -40,11 +40,11 @@ pub enum ReplicaStorageProperty {
     Succeeds,
     /// `assign` starts the ISR of a leader.
     StartsLeaders,
-    /// After `close` and a restart, `recover` finds each replica in its directory, also one that is
-    /// no longer assigned. A storage that keeps nothing of replicas without records may find none
-    /// instead.
+    /// After `close` and a restart, `recover` finds each replica in its directory, even a replica
+    /// that is no longer assigned. A storage that keeps nothing of replicas without records may
+    /// return no replicas instead.
     KeepsReplicas,
-    /// A replica is gone after `remove`, also one that is set aside.
+    /// A replica is gone after `remove`, even if its records are quarantined instead of deleted.
     DeletesReplicas,
 }
 
@@ -53,8 +53,8 @@ const BROKER: NodeId = NodeId(1);
 
 type Outcome<T = ()> = Result<T, (ReplicaStorageProperty, String)>;
 
-/// Makes `steps` random changes to a new storage. `directories` exist and have no replicas.
-/// `restart` gets the closed storage and returns the one of the next process.
+/// Makes `steps` random changes to a new storage. `directories` must exist and contain no replicas.
+/// `restart` receives the closed storage and returns the storage of the next process.
 ///
 /// # Errors
 /// The first violated property, or a property that the steps were too few to exercise.
@@ -149,8 +149,8 @@ impl Model {
     }
 
     fn recover(&mut self, storage: &mut dyn ReplicaStorage) -> Outcome {
-        // One replica was removed while the broker was down. All others are named, so that the
-        // storage shows a replica that it should have deleted before.
+        // One replica was removed while the broker was down. All other partitions are listed as
+        // assigned, so that the storage reveals a replica that it should have deleted before.
         let removed = self.random_partition();
         let all = (0..PARTITION_COUNT).map(|index| PartitionId::new(self.topic, index));
         let assigned: BTreeSet<_> = all.filter(|id| *id != removed).collect();
@@ -158,7 +158,8 @@ impl Model {
         for directory in &self.directories {
             let found = succeeds("recover", storage.recover(directory, &assigned))?;
             let found = BTreeSet::from_iter(found);
-            let here = self.replicas.values().filter(|it| it.directory.id() == directory.id());
+            let here =
+                self.replicas.values().filter(|replica| replica.directory.id() == directory.id());
             let expected: BTreeSet<_> = here.map(|replica| replica.partition).collect();
 
             let path = directory.path().display();
@@ -331,7 +332,13 @@ mod tests {
     #[test]
     fn a_run_that_is_too_short_to_check_a_property_fails() {
         let check = |steps| {
-            check_replica_storage(EmptyStorage::default(), |it| it, &["/data".into()], 7, steps)
+            check_replica_storage(
+                EmptyStorage::default(),
+                |storage| storage,
+                &["/data".into()],
+                7,
+                steps,
+            )
         };
         assert!(check(0).unwrap_err().is_unchecked);
         assert!(check(2).unwrap_err().is_unchecked);
@@ -342,7 +349,8 @@ mod tests {
     fn violations_are_found() {
         for property in [Succeeds, StartsLeaders, KeepsReplicas, DeletesReplicas] {
             let storage = BrokenStorage(EmptyStorage::default(), property);
-            let checked = check_replica_storage(storage, |it| it, &["/data".into()], 7, 1000);
+            let checked =
+                check_replica_storage(storage, |storage| storage, &["/data".into()], 7, 1000);
             assert_eq!(checked.expect_err("a violation").property, property);
         }
     }

@@ -1,9 +1,8 @@
-//! Decides at the start in which directory each replica is, from the copies that the storage has
-//! found.
+//! Chooses each replica's directory at startup, among the copies that the storage has found.
 //!
-//! An empty or older copy in place of the current one could become the leader. So a replica stays
-//! offline if its current copy may be in a directory that cannot be read, or cannot be told from an
-//! older one.
+//! An empty or older copy in place of the current copy could become the leader. So a replica stays
+//! offline if its current copy may be in a directory that cannot be read, or cannot be
+//! distinguished from an older copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +11,8 @@ use quorate_types::{DirectoryId, NodeId};
 
 use super::replica_directory::ReplicaDirectories;
 
-/// The directories of the replicas that were found, and of those that must not be created again.
-/// [`DirectoryId::LOST`] if the directory is not known.
+/// The directories of the replicas that were found, and of the replicas that must not be created
+/// again. [`DirectoryId::LOST`] if the directory is not known.
 pub(super) fn choose_directories(
     broker: NodeId,
     image: &MetadataImage,
@@ -23,11 +22,13 @@ pub(super) fn choose_directories(
 ) -> BTreeMap<PartitionId, DirectoryId> {
     let named = |id| {
         let partition = image.topics().partition(id);
-        partition.and_then(|it| it.directory(broker)).unwrap_or(DirectoryId::UNASSIGNED)
+        partition
+            .and_then(|partition| partition.directory(broker))
+            .unwrap_or(DirectoryId::UNASSIGNED)
     };
 
-    // Of two copies, the one that the metadata names has been in use. It names none after the
-    // replica has failed.
+    // If there are two copies, the metadata names the copy that was in use. After the replica has
+    // failed, the metadata names neither copy.
     let mut chosen = BTreeMap::new();
     for &(id, directory) in found {
         if named(id) == directory || !chosen.contains_key(&id) {

@@ -2,15 +2,16 @@
 //! failure makes those partitions unavailable.
 //!
 //! The leader compares committed metadata, so it sees both the followers that it has removed for
-//! lagging and those that the controller has fenced. One failure can affect thousands of
-//! partitions, so a line names the partition with the smallest ISR, and counts the other changes.
+//! lagging and the followers that the controller has fenced. One failure can affect thousands of
+//! partitions, so a log line names the partition with the smallest ISR, and counts the other
+//! changes.
 
 use std::time::Duration;
 
 use quorate_metadata::{Delta, LocalReplica};
 use quorate_types::{MonoTime, NodeId};
 
-/// The shortest time between two lines.
+/// The shortest time between two log lines.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The ISR shrinks that are not logged yet.

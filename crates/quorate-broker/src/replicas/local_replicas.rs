@@ -10,6 +10,7 @@
 //! | `WaitingForRegistration` | `Closed` | the broker stops |
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -28,9 +29,41 @@ use super::replica_directory::ReplicaDirectories;
 use super::storage_jobs::{Job, Removal};
 use super::{
     AssignedReplica, FollowedLeader, PartitionIsr, RemovalReason, ReplicaDirectory, ReplicaRole,
-    ReplicaStorageConfig, ReplicasOutput, SharedIsr, StorageJob, StorageJobResult,
+    ReplicaStorageConfig, SharedIsr, StorageJob, StorageJobResult,
 };
-use crate::isr::CommittedIsr;
+use crate::isr::{CommittedIsr, IsrChange};
+
+/// What the other parts of the broker have to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ReplicasOutput {
+    RecoveryStarted,
+    /// The storage has done the jobs of the metadata before `end`.
+    Applied {
+        end: Offset,
+        registered_epoch: Option<BrokerEpoch>,
+        /// Whether the broker may be unfenced.
+        is_recovered: bool,
+    },
+    ProposeIsr(PartitionId, IsrChange),
+    WithdrawIsr(PartitionId),
+    /// The replica is in another directory than the metadata says.
+    ReportDirectory(PartitionId, DirectoryId),
+    /// The directory at `path` has a second copy of a replica.
+    CopyIgnored {
+        partition: PartitionId,
+        path: PathBuf,
+        used: DirectoryId,
+    },
+    /// The storage is told to quarantine these replicas.
+    UnknownReplicas(Vec<(PartitionId, PathBuf)>),
+    DirectoryFailed {
+        directory: DirectoryId,
+        path: PathBuf,
+        reason: String,
+    },
+    /// Log why a replica is offline.
+    ReplicaOffline(String),
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -45,20 +78,21 @@ enum Phase {
 #[derive(Debug)]
 enum RunningJob {
     Recover,
-    /// With the [`ReplicasOutput::Applied`] for its end.
+    /// Holds the [`ReplicasOutput::Applied`] to emit when the job is done.
     Assign(ReplicasOutput),
     Close,
 }
 
 #[derive(Debug)]
 struct Replica {
-    /// [`DirectoryId::LOST`] if it may be in any directory that has failed.
+    /// [`DirectoryId::LOST`] if the replica may be in any directory that has failed.
     directory: DirectoryId,
-    /// Its directory in the last metadata. A wrong one is reported once.
+    /// The replica's directory according to the latest image. Kept so that a mismatch is reported
+    /// only once.
     directory_in_metadata: Option<DirectoryId>,
     leader_epoch: LeaderEpoch,
     role: ReplicaRole,
-    /// Whether the storage has found it or was told of it.
+    /// Whether the storage has recovered this replica, or has received it in an Assign job.
     is_in_storage: bool,
 }
 
@@ -71,7 +105,7 @@ pub struct LocalReplicas {
     config: ReplicaStorageConfig,
     phase: Phase,
     is_shutting_down: bool,
-    /// Whether the last crash, if any, has been followed by a Recover.
+    /// Whether the last crash, if any, has been followed by a Recover job.
     is_repaired: bool,
     image: MetadataImage,
     image_end: Offset,
@@ -79,8 +113,8 @@ pub struct LocalReplicas {
     replicas: BTreeMap<PartitionId, Replica>,
     /// The partitions led here whose ISR lacks a replica. They are updated when brokers change.
     under_replicated: BTreeSet<PartitionId>,
-    /// The replicas that are [lost](DirectoryId::LOST) here and not in the metadata, or the
-    /// reverse.
+    /// The replicas that are [lost](DirectoryId::LOST) according to either this broker or the
+    /// metadata, but not both.
     misreported: BTreeSet<PartitionId>,
     /// The changes for the next Assign.
     to_remove: Vec<Removal>,
@@ -226,7 +260,8 @@ impl LocalReplicas {
     fn on_replica_failed(&mut self, id: PartitionId, directory: DirectoryId, reason: &str) {
         let name = self.partition_name(id);
         if !self.image.features().metadata_version().has_directories() {
-            // The controller would keep the replica as the leader.
+            // This metadata version cannot report a single replica, so the controller would keep
+            // the failed replica as the leader. Fail the whole directory instead.
             if let Some(directory) = self.directories.get(directory) {
                 directory.fail(format_args!("the replica of {name} has failed: {reason}"));
             }
@@ -245,7 +280,7 @@ impl LocalReplicas {
         if self.phase == Phase::Running
             && self.replicas.get(&id).is_some_and(|replica| replica.directory == directory)
         {
-            // This also replaces a report of its real directory that still waits.
+            // This report also replaces any queued report of the replica's real directory.
             self.outputs.push_back(ReplicasOutput::ReportDirectory(id, DirectoryId::LOST));
             self.update_replica(id);
         }
@@ -343,9 +378,9 @@ impl LocalReplicas {
     }
 
     fn on_registration_changed(&mut self) {
-        // Older metadata is about an earlier process. It may lack replicas, which Recover would
-        // remove. It may also name this broker as leader, although a crash has cost it the end of
-        // its log.
+        // Older metadata describes an earlier process, and may lack replicas, which Recover would
+        // remove. Such metadata may also name this broker as leader, although a crash has removed
+        // the end of the broker's log.
         if self.phase == Phase::WaitingForRegistration && self.is_registered() {
             self.phase = Phase::Recovering;
             self.outputs.push_back(ReplicasOutput::RecoveryStarted);
@@ -364,7 +399,9 @@ impl LocalReplicas {
         let chosen =
             choose_directories(self.broker, &self.image, &found, &self.directories, has_offline);
 
-        for &(partition, directory) in found.iter().filter(|(id, it)| chosen[id] != *it) {
+        for &(partition, directory) in
+            found.iter().filter(|(id, directory)| chosen[id] != *directory)
+        {
             let path = self.directories.path(directory);
             let used = chosen[&partition];
             self.outputs.push_back(match used {
@@ -385,7 +422,8 @@ impl LocalReplicas {
         self.update_all_replicas();
     }
 
-    /// Returns the replicas that are assigned to this broker.
+    /// Queues the removal of found replicas that are not assigned to this broker, and returns the
+    /// remaining replicas.
     fn remove_unassigned(
         &mut self,
         mut found: Vec<(PartitionId, DirectoryId)>,
@@ -395,8 +433,9 @@ impl LocalReplicas {
             BTreeSet::from_iter(found.extract_if(.., |(id, _)| !assigned.contains(id)));
         for (id, directory) in unassigned {
             let reason = self.removals.reason_at_start(&self.image, id);
-            self.to_remove
-                .extend(self.directories.get(directory).map(|it| (id, it.clone(), reason)));
+            self.to_remove.extend(
+                self.directories.get(directory).map(|directory| (id, directory.clone(), reason)),
+            );
         }
         found
     }
@@ -415,8 +454,8 @@ impl LocalReplicas {
             changed.extend(&self.under_replicated);
         }
 
-        // The version decides whether directories are reported, and a broker's configuration has
-        // the default of `min.insync.replicas`.
+        // The metadata version decides whether directories are reported, and a broker's
+        // configuration sets the default of `min.insync.replicas`.
         let mut affects_all = delta.metadata_version().is_some();
         for change in delta.configs() {
             let resource = change.resource();
@@ -455,7 +494,7 @@ impl LocalReplicas {
         }
     }
 
-    /// Brings a replica in line with the image, and notes what the storage has to do for that.
+    /// Updates a replica from the image, and queues the resulting work for the storage.
     fn update_replica(&mut self, id: PartitionId) {
         let partition = self.image.topics().partition(id);
         let Some(partition) = partition.filter(|partition| partition.has_replica(self.broker))
@@ -517,9 +556,11 @@ impl LocalReplicas {
         }
     }
 
-    /// The role of a replica that is online. A leader that stays gets the new metadata.
+    /// The role of a replica that is online. If the replica remains the leader, its ISR is updated
+    /// from the new metadata.
     fn next_role(&mut self, id: PartitionId, partition: &Partition) -> ReplicaRole {
-        // With another registration, the roles in the metadata are those of another process.
+        // If the image contains a different registration of this broker, its roles belong to
+        // another process.
         let (Some(leader), Some(epoch), true) =
             (partition.leader, self.epoch, self.is_registered())
         else {
@@ -614,11 +655,12 @@ impl LocalReplicas {
         !self.to_remove.is_empty() || !self.to_assign.is_empty()
     }
 
-    /// The Assign with all changes since the last one.
+    /// Builds an Assign job with all changes since the previous job.
     fn take_changes(&mut self) -> Job {
         let unknown =
             self.to_remove.iter().filter(|(.., reason)| *reason == RemovalReason::Unknown);
-        let unknown: Vec<_> = unknown.map(|(id, it, _)| (*id, it.path().to_owned())).collect();
+        let unknown: Vec<_> =
+            unknown.map(|(id, directory, _)| (*id, directory.path().to_owned())).collect();
         if !unknown.is_empty() {
             self.outputs.push_back(ReplicasOutput::UnknownReplicas(unknown));
         }
@@ -626,7 +668,7 @@ impl LocalReplicas {
         let changed = std::mem::take(&mut self.to_assign);
         let mut assigned: Vec<_> = changed.into_iter().filter_map(|id| self.assign(id)).collect();
 
-        // Clients wait for the leaders, so those come first.
+        // Clients wait for the leaders, so leaders are assigned first.
         assigned.sort_by_key(|replica| !matches!(replica.role, ReplicaRole::Leader(_)));
         Job::Assign { removed: std::mem::take(&mut self.to_remove), assigned }
     }
@@ -659,7 +701,7 @@ impl LocalReplicas {
         }
     }
 
-    /// Reports the offset of the image if the storage has nothing left to do for it.
+    /// Reports the offset of the image if the storage has nothing left to do for that image.
     fn report_if_applied(&mut self) {
         let is_idle = self.running_job.is_none() && !self.has_changes();
         if is_idle && matches!(self.phase, Phase::WaitingForRegistration | Phase::Running) {
@@ -668,8 +710,8 @@ impl LocalReplicas {
     }
 }
 
-/// The storage and its tasks can outlive a broker that has crashed or failed. They must neither
-/// accept appends nor wait for commits then.
+/// The storage and its tasks can outlive a broker that has crashed or failed. Resigning keeps those
+/// tasks from accepting appends and from waiting for commits.
 impl Drop for LocalReplicas {
     fn drop(&mut self) {
         self.resign_all();

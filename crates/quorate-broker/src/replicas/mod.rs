@@ -4,8 +4,8 @@
 //! which replicas exist, in which directory they are, who leads, and who is in sync.
 //!
 //! # Jobs
-//! The broker calls the storage through [`StorageJob`]s, one at a time. The driver runs them away
-//! from the broker's thread, so a slow storage never delays a heartbeat.
+//! The broker calls the storage through [`StorageJob`]s, one at a time. The driver runs the jobs
+//! away from the broker's thread, so a slow storage never delays a heartbeat.
 //!
 //! | Job | When | Calls |
 //! |---|---|---|
@@ -13,42 +13,45 @@
 //! | Assign | replicas were added or removed, or have another role or configuration | [`remove`](ReplicaStorage::remove), then [`assign`](ReplicaStorage::assign) for leaders, then for the others |
 //! | Close | the broker stops | [`close`](ReplicaStorage::close) for each directory |
 //!
-//! - Changes that arrive during a job are merged into the next one.
+//! - Changes that arrive during a job are merged into the next job.
 //! - The broker requests unfencing after Recover and the first Assign.
-//! - A heartbeat reports an offset of the metadata only when its jobs are done. The controller
-//!   grants a shutdown when all brokers report the offset that has moved the leaderships.
+//! - A heartbeat reports an offset of the metadata only when the jobs up to that offset are done.
+//!   The controller grants a shutdown when all brokers report the offset that has moved the
+//!   leaderships.
 //! - A stop is marked as clean only after Close. The controller then trusts that the broker has
 //!   lost no records (KIP-966).
 //!
 //! # Directories
-//! A replica stays in the directory in which Recover finds it. A new one goes to the directory that
-//! the metadata names, or else to the one with the fewest replicas. An error or a panic in
-//! `recover`, `remove` or `close` costs the directory: its replicas become
+//! A replica stays in the directory in which Recover finds it. A new replica goes to the directory
+//! that the metadata names, or else to the directory with the fewest replicas. An error or a panic
+//! in `recover`, `remove` or `close` takes the directory offline: its replicas become
 //! [`Idle`](ReplicaRole::Idle), and the controller moves their leaderships (KIP-858). A broker
 //! without a working directory shuts down.
 //!
-//! Of two copies, the one that the metadata names is used, and the other is logged. While a
-//! directory is offline at the start, a replica that may be in it stays offline: an empty or older
-//! copy in its place could become the leader.
+//! If a replica has two copies, the broker uses the copy that the metadata names, and logs the
+//! other copy. While a directory is offline at the start, a replica that may be in that directory
+//! stays offline: an empty or older copy in its place could become the leader.
 //!
 //! # Failed replicas
-//! An error or a panic in `assign` [costs only that replica](ReplicaDirectory::fail_replica):
-//! 1. It becomes `Idle`, and the broker logs a warning.
-//! 2. The broker reports it in the directory [`LOST`](quorate_types::DirectoryId::LOST). The
-//!    controller removes it from the ISR and does not elect it.
+//! An error or a panic in `assign`
+//! [takes only that replica offline](ReplicaDirectory::fail_replica):
+//! 1. The replica becomes `Idle`, and the broker logs a warning.
+//! 2. The broker reports the replica's directory as [`LOST`](quorate_types::DirectoryId::LOST). The
+//!    controller removes the replica from the ISR and does not elect it.
 //! 3. The broker's stop is not clean, since the replica may lack records. So the next process is in
 //!    no ELR, and its storage may remove damaged records.
-//! 4. The next process assigns the replica again and reports its real directory. It requests
-//!    unfencing when the metadata shows that directory, because a report causes no election.
+//! 4. The next process assigns the replica again and reports its real directory. That process
+//!    requests unfencing when the metadata shows that directory, because a report causes no
+//!    election.
 //!
 //! # Removals
-//! The storage learns a [`RemovalReason`] for each replica that leaves, also for those that Recover
-//! finds without an assignment. The broker logs the unknown ones.
+//! The storage learns a [`RemovalReason`] for each replica that leaves, also for replicas that
+//! Recover finds without an assignment. The broker logs the replicas whose reason is unknown.
 //!
 //! # Replication
 //! If your data is a log, implement [`ReplicaLog`], and keep each log in a [`PartitionReplica`].
 //! That type makes all decisions of a leader and of a follower, and you carry its messages. The
-//! library opens no connection for data, and stores none.
+//! library opens no connection for data, and stores no data.
 //!
 //! To replicate in another way, use the [`SharedIsr`] in the leader's role directly: report appends
 //! and the progress of followers, and read the high watermark. [`PartitionIsr`] lists the rules.
@@ -70,7 +73,6 @@ mod removals;
 mod replica_directory;
 mod replica_log;
 mod replica_storage;
-mod replicas_output;
 mod shared_isr;
 mod storage_jobs;
 #[cfg(test)]
@@ -78,6 +80,7 @@ mod tests;
 
 pub use config::ReplicaStorageConfig;
 pub use local_replicas::LocalReplicas;
+pub(crate) use local_replicas::ReplicasOutput;
 pub use partition_isr::PartitionIsr;
 pub use partition_replica::{
     AppendedEntry, EpochEnd, FetchedData, PartitionReplica, ReplicaFetchRequest,
@@ -89,6 +92,5 @@ pub use replica_log::{LogEntry, ReplicaLog};
 pub use replica_storage::{
     AssignedReplica, FollowedLeader, RemovalReason, ReplicaRole, ReplicaStorage,
 };
-pub(crate) use replicas_output::ReplicasOutput;
 pub use shared_isr::SharedIsr;
 pub use storage_jobs::{StorageJob, StorageJobResult};

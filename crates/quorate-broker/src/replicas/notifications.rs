@@ -18,7 +18,7 @@ pub(super) enum Notification {
     ReplicaFailed { partition: PartitionId, directory: DirectoryId, reason: String },
 }
 
-/// The events that the broker has not handled yet. Clones share them.
+/// The events that the broker has not handled yet. Clones share the queue.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Notifications(Arc<Mutex<Queue>>);
 

@@ -10,10 +10,10 @@ use quorate_types::{
 use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 
 /// The in-sync replicas (ISR) and the high watermark of a partition, as its leader sees them during
-/// one leader epoch. It does no I/O and reads no clock.
+/// one leader epoch. This type does no I/O and reads no clock.
 ///
-/// A broker keeps one for each partition that it leads, and hands it to its storage as a
-/// [`SharedIsr`](super::SharedIsr). Use this type directly only without such a broker.
+/// A broker keeps a `PartitionIsr` for each partition that it leads, and hands it to its storage as
+/// a [`SharedIsr`](super::SharedIsr). Use this type directly only without such a broker.
 ///
 /// # Rules
 /// The controller elects a leader from the ISR or the eligible leader replicas (ELR) without
@@ -21,10 +21,10 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// high watermark.** These rules keep that true:
 ///
 /// 1. The high watermark is the lowest log end in the ISR. It never decreases.
-/// 2. A proposed member counts at once, and a removed one until the controller confirms the
-///    removal. The controller may have accepted a proposal long before the leader learns of it
+/// 2. A proposed member counts at once, and a removed member counts until the controller confirms
+///    the removal. The controller may have accepted a proposal long before the leader learns of it
 ///    (KIP-497).
-/// 3. The high watermark stands still while the ISR is smaller than `min.insync.replicas`. The
+/// 3. The high watermark does not advance while the ISR is smaller than `min.insync.replicas`. The
 ///    replicas that have left such an ISR are in the ELR (KIP-966).
 /// 4. A follower is proposed only at the moment of a fetch, and only if that fetch reaches the high
 ///    watermark and the start of the leader epoch. A new leader's high watermark can be lower than
@@ -38,7 +38,7 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// 6. A member that has not reached the leader's log end for `replica.lag.time.max.ms` is removed
 ///    (KIP-16).
 /// 7. The high watermark also waits for a follower that may join and keeps up. Under steady load
-///    that follower would otherwise never reach it (KAFKA-4485, KAFKA-15021).
+///    that follower would otherwise never reach the high watermark (KAFKA-4485, KAFKA-15021).
 ///
 /// # Proposals
 /// | Proposal | Next | When |
@@ -48,9 +48,10 @@ use crate::isr::{CommittedIsr, IsrChange, IsrErrorAction};
 /// | pending | pending | any other error: the controller may have accepted an earlier copy |
 /// | pending | none | the metadata has a newer partition epoch |
 ///
-/// As in Kafka, a rejected member ends the proposal although its request may have been retried. If
-/// an earlier copy reaches the controller after that rejection, and the member is eligible again by
-/// then, it is in the ISR without being counted until the metadata arrives.
+/// As in Kafka, a proposal ends when the controller rejects a member, even if the request was
+/// retried. An earlier copy of the request may reach the controller after that rejection. If the
+/// member is eligible again by then, it joins the ISR, but the leader does not count it until the
+/// metadata arrives.
 ///
 /// # Example
 /// ```
@@ -115,21 +116,21 @@ struct Proposal {
 #[derive(Debug, Clone)]
 struct Follower {
     id: NodeId,
-    /// The epoch of its registration.
+    /// The epoch of the follower's registration.
     registered_epoch: Option<BrokerEpoch>,
-    /// Whether it is unfenced and not shutting down.
+    /// Whether the follower is unfenced and not shutting down.
     is_active: bool,
     last_fetch: Option<Fetch>,
-    /// The last time at which it had the whole log of the leader.
+    /// The last time at which the follower had the whole log of the leader.
     caught_up_at: Option<MonoTime>,
-    /// Whether it has caught up within the maximum lag, and has been active since.
+    /// Whether the follower has caught up within the maximum lag, and has been active since.
     is_keeping_up: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Fetch {
     at: MonoTime,
-    /// `None` if the version of the request has none.
+    /// `None` if the version of the request has no broker epoch.
     broker_epoch: Option<BrokerEpoch>,
     /// The follower's log end.
     offset: Offset,
@@ -288,7 +289,7 @@ impl PartitionIsr {
             return Err(ErrorCode::UnknownLeaderEpoch);
         };
 
-        // A late fetch of an earlier process says nothing about the log of the current one.
+        // A late fetch of an earlier process says nothing about the log of the current process.
         let broker_epoch = (broker_epoch.0 >= 0).then_some(broker_epoch);
         if broker_epoch.is_some() && broker_epoch < self.followers[index].registered_epoch {
             return Err(ErrorCode::NotLeaderOrFollower);
@@ -319,8 +320,8 @@ impl PartitionIsr {
     /// and pass zero.
     ///
     /// The follower takes the two epochs from its [`FollowedLeader`](super::FollowedLeader) and its
-    /// [`AssignedReplica`](super::AssignedReplica). It must report in every leader epoch, after
-    /// appends, and repeatedly while it is outside the ISR.
+    /// [`AssignedReplica`](super::AssignedReplica). The follower must report in every leader epoch,
+    /// after appends, and repeatedly while it is outside the ISR.
     ///
     /// # Errors
     /// The error code to send to the follower. The report is then ignored.
@@ -335,8 +336,8 @@ impl PartitionIsr {
         self.on_follower_fetch(now, follower, broker_epoch, leader_epoch, offset)
     }
 
-    /// Proposes to remove the members that have lagged for more than `max_lag` (rule 6). Call it at
-    /// intervals of about half that time.
+    /// Proposes to remove the members that have lagged for more than `max_lag` (rule 6). Call this
+    /// method at intervals of about half that time.
     pub fn remove_lagging_followers(&mut self, now: MonoTime, max_lag: Duration) {
         if self.phase != Phase::Leading {
             return;
@@ -345,7 +346,8 @@ impl PartitionIsr {
         let mut isr = self.isr.clone();
         for follower in &mut self.followers {
             // A member with the whole log does not lag, however long ago it has fetched. A member
-            // that has not fetched in this epoch gets the full time from the first check.
+            // that has not fetched in this epoch is allowed the full `max_lag`, counted from the
+            // first check.
             let has_whole_log = follower.log_end() == Some(self.log_end);
             if isr.contains(&follower.id) && (has_whole_log || follower.caught_up_at.is_none()) {
                 follower.caught_up_at = Some(now);
@@ -371,8 +373,8 @@ impl PartitionIsr {
         }
 
         // The controller accepts a proposal only for its current partition epoch. So a newer state
-        // either contains the proposal or excludes it for good. An older state is behind a
-        // response.
+        // either contains the proposal or excludes it for good. An older state means that the image
+        // lags behind an AlterPartition response.
         if partition.partition_epoch > self.partition_epoch {
             self.partition_epoch = partition.partition_epoch;
             self.isr.clone_from(&partition.isr);
@@ -382,8 +384,8 @@ impl PartitionIsr {
             self.set_replicas(&partition.replicas);
         }
 
-        // Nobody is proposed here (rule 4): the high watermark may have passed the last fetch of a
-        // follower while it was fenced.
+        // No follower is proposed here (rule 4): the high watermark may have passed the last fetch
+        // of a follower while it was fenced.
         for follower in &mut self.followers {
             let broker = image.broker(follower.id);
             follower.registered_epoch = broker.map(|broker| broker.epoch);
@@ -396,8 +398,8 @@ impl PartitionIsr {
         self.advance_high_watermark();
     }
 
-    /// Returns the ISR change to send to the controller, if there is a new one. Pass the outcome to
-    /// [`on_isr_response`](Self::on_isr_response).
+    /// Returns the ISR change to send to the controller, if there is a new proposal. Pass the
+    /// outcome to [`on_isr_response`](Self::on_isr_response).
     pub fn take_proposal(&mut self) -> Option<IsrChange> {
         let proposal = self.proposal.as_mut().filter(|proposal| !proposal.is_taken)?;
         proposal.is_taken = true;
@@ -434,7 +436,7 @@ impl PartitionIsr {
                 self.proposal = None;
             }
             // The error may be the response to a retried request whose first copy was accepted. The
-            // proposal counts until the metadata tells (rule 2).
+            // proposal counts until the metadata shows the outcome (rule 2).
             Err(_) => {}
         }
         self.advance_high_watermark();
@@ -452,7 +454,8 @@ impl PartitionIsr {
         self.proposal.as_ref().is_some_and(|proposal| proposal.is_taken)
     }
 
-    /// A partition with fewer replicas than `min.insync.replicas` needs only all of them.
+    /// A partition with fewer replicas than `min.insync.replicas` needs only as many ISR members as
+    /// it has replicas.
     fn is_below_min_isr(&self) -> bool {
         self.isr.len() < self.min_isr.min(self.followers.len() + 1)
     }
@@ -472,8 +475,8 @@ impl PartitionIsr {
             return;
         }
 
-        // It may be far from the log end. Without the full time to get there it would leave again
-        // at once.
+        // The new member may be far behind the log end. Restart its lag timer, or the next lag
+        // check would remove the member again.
         follower.caught_up_at = Some(now);
 
         let mut isr = self.isr.clone();
@@ -485,8 +488,9 @@ impl PartitionIsr {
         debug_assert_eq!(self.phase, Phase::Leading, "only a leader proposes an ISR");
         debug_assert!(self.proposal.is_none(), "a proposal replaces one that may be committed");
 
-        // The controller checks these epochs, because its registrations may be newer (KIP-903).
-        // They are fixed now: a later fetch may come from a new process that has lost the records.
+        // The controller checks these epochs, because its registrations may be newer (KIP-903). The
+        // epochs are captured now: a later fetch may come from a new process that has lost the
+        // records.
         let broker_epoch = |member: &NodeId| {
             if *member == self.leader {
                 return self.leader_broker_epoch;

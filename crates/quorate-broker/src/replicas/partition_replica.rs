@@ -10,7 +10,7 @@ use super::{
     AssignedReplica, FollowedLeader, LogEntry, ReplicaDirectory, ReplicaLog, ReplicaRole, SharedIsr,
 };
 
-/// A follower's request for the entries after its log. It also acknowledges that log.
+/// A follower's request for the entries after its log. The request also acknowledges that log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ReplicaFetchRequest {
@@ -131,8 +131,9 @@ impl AppendedEntry {
 /// 2. A diverged fetch acknowledges nothing. Otherwise different entries at the same offsets would
 ///    count as replicated.
 /// 3. The follower truncates to the end of the reported epoch in the leader's log or in its own,
-///    whichever is earlier. If the logs differ even before that offset, the next fetch shows it
-///    (KIP-279). The follower never truncates to its high watermark, which lags behind the commits.
+///    whichever is earlier. If the logs differ even before that offset, the next fetch detects the
+///    divergence (KIP-279). The follower never truncates to its high watermark, which lags behind
+///    the commits.
 /// 4. A truncation is synced before the next append. A power failure could otherwise bring removed
 ///    entries back among the new entries.
 /// 5. The follower adopts the leader's high watermark only when the logs agree (KAFKA-14704).
@@ -202,7 +203,8 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         &self.log
     }
 
-    /// The log, for maintenance such as compaction. Never append or truncate through it.
+    /// The log, for maintenance such as compaction. Never append or truncate through this
+    /// reference.
     pub fn log_mut(&mut self) -> &mut L {
         &mut self.log
     }
@@ -240,7 +242,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         EpochEnd { epoch: self.epoch_before(end).unwrap_or(epoch), end }
     }
 
-    /// Handles an error that you have met while using the log directly, as if a method of
+    /// Handles an error that you have encountered while using the log directly, as if a method of
     /// [`ReplicaLog`](ReplicaLog#errors) had returned it. Returns the error code for the client.
     pub fn on_log_error(&mut self, error: io::Error) -> ErrorCode {
         match error.kind() {
@@ -307,7 +309,8 @@ impl<L: ReplicaLog> PartitionReplica<L> {
 
 /// As the leader.
 impl<L: ReplicaLog> PartitionReplica<L> {
-    /// The ISR, if this replica leads. Pass the leader epoch of a request, if it has one.
+    /// The ISR, if this replica leads. Pass the leader epoch of a request, if the request names an
+    /// epoch.
     ///
     /// # Errors
     /// `KAFKA_STORAGE_ERROR` if the log has failed, `NOT_LEADER_OR_FOLLOWER` in any other role, or
@@ -388,8 +391,8 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// Handles a follower's request, and reads about `max_bytes` of entries for it. With a limit of
     /// 0 nothing is read. `now` is the time of the broker's clock.
     ///
-    /// Call this method once, when the request arrives, because it counts as a sign of life. A
-    /// fetch can commit entries, so accept it only from other brokers.
+    /// Call this method once, when the request arrives, because each call counts as a sign that the
+    /// follower is alive. A fetch can commit entries, so accept fetches only from other brokers.
     pub fn handle_fetch(
         &mut self,
         now: MonoTime,
@@ -402,8 +405,9 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// Compares this log with a log that ends at `end`, and whose last entry has `last_epoch`.
     /// Returns `None` if that log is a prefix of this log (rule 1).
     ///
-    /// [`handle_fetch`](Self::handle_fetch) does this for followers. A consumer can use it to
-    /// detect that an unclean election has removed entries that it has read (KIP-320).
+    /// [`handle_fetch`](Self::handle_fetch) makes this comparison for followers. A consumer can use
+    /// this method to detect that an unclean election has removed entries that it has read
+    /// (KIP-320).
     pub fn find_divergence(&self, end: Offset, last_epoch: LeaderEpoch) -> Option<EpochEnd> {
         // Nearly all fetches end here, without a search.
         if self.epoch_before(end) == Some(last_epoch) {

@@ -7,7 +7,7 @@
 //! | either, and a disaster recovery may be the cause | unknown | unknown |
 //!
 //! A disaster recovery can undo the creation of a topic and a reassignment. The replica may then be
-//! the only one with the records.
+//! the only copy of the records.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ use super::RemovalReason;
 pub(super) struct RemovalContext {
     /// The first offset after the last disaster recovery of the metadata log.
     last_recovery: Option<Offset>,
-    /// Whether the image has followed from the previous one without a recovery.
+    /// Whether the image has followed from the previous image without a recovery.
     is_continued: bool,
 }
 
@@ -31,15 +31,15 @@ impl RemovalContext {
         self.last_recovery = Some(start);
     }
 
-    /// A new image replaces the one that ends at `previous_end`.
+    /// A new image replaces the image that ends at `previous_end`.
     pub(super) fn on_image(&mut self, previous_end: Offset) {
         // The new image may end before the last recovery, and still be the result of an earlier
-        // one.
+        // recovery.
         self.is_continued = self.last_recovery.is_none_or(|start| start <= previous_end);
     }
 
-    /// The reason for a replica that the previous image has assigned to this broker, and `image`
-    /// does not.
+    /// The removal reason for a replica that the previous image assigned to this broker, but
+    /// `image` no longer does.
     pub(super) fn reason_for_change(
         &self,
         image: &MetadataImage,

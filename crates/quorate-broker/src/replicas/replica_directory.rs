@@ -1,5 +1,5 @@
-//! The log directories of a broker: their failure and that of single replicas, and the choice of
-//! one for a new replica.
+//! The log directories of a broker. This module tracks failed directories and replicas, and chooses
+//! the directory for a new replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -43,12 +43,12 @@ impl ReplicaDirectory {
         }))
     }
 
-    /// The id in its `meta.properties`.
+    /// The id in the directory's `meta.properties`.
     pub fn id(&self) -> DirectoryId {
         self.0.id
     }
 
-    /// Its path.
+    /// The directory's path.
     pub fn path(&self) -> &Path {
         &self.0.path
     }
@@ -115,9 +115,9 @@ impl fmt::Debug for ReplicaDirectory {
 /// All directories of a broker.
 #[derive(Debug)]
 pub(super) struct ReplicaDirectories {
-    /// Each with its number of replicas.
+    /// Each directory with its number of replicas.
     by_id: BTreeMap<DirectoryId, (ReplicaDirectory, usize)>,
-    /// The replicas that have failed on their own.
+    /// The replicas that have failed while their directory was online.
     failed_replicas: BTreeSet<(PartitionId, DirectoryId)>,
 }
 
@@ -157,8 +157,8 @@ impl ReplicaDirectories {
         self.is_online(id) && !self.failed_replicas.contains(&(partition, id))
     }
 
-    /// The directory that the metadata must name for a replica in `id`. For a failed replica it is
-    /// [`DirectoryId::LOST`], which the controller treats as offline (KIP-858).
+    /// The directory that the metadata must name for a replica in `id`. For a failed replica the
+    /// result is [`DirectoryId::LOST`], which the controller treats as offline (KIP-858).
     pub(super) fn reported(&self, partition: PartitionId, id: DirectoryId) -> DirectoryId {
         if self.failed_replicas.contains(&(partition, id)) { DirectoryId::LOST } else { id }
     }
@@ -168,8 +168,8 @@ impl ReplicaDirectories {
         self.is_online(id) && self.failed_replicas.insert((partition, id))
     }
 
-    /// The directory for a new replica: the one that the metadata names, or else the emptiest.
-    /// Cordoned ones are the last choice (KIP-1066).
+    /// The directory for a new replica: the directory that the metadata names, or else the
+    /// directory with the fewest replicas. Cordoned directories are the last choice (KIP-1066).
     pub(super) fn choose(
         &self,
         named: Option<DirectoryId>,

@@ -29,7 +29,7 @@ pub struct LogEntry {
 /// # Durability
 /// An append need not be synced, because the controller does not trust a replica whose broker has
 /// crashed (KIP-966). After a crash the log may therefore have lost entries at its end, but it must
-/// not have lost or changed an entry before one that it still has.
+/// not have lost or changed an entry that precedes a surviving entry.
 ///
 /// # Errors
 /// The kind of an error decides how much goes offline until the broker restarts:
@@ -41,7 +41,7 @@ pub struct LogEntry {
 /// | any other | The disk has failed. | all replicas in the directory |
 ///
 /// # Removing old entries
-/// Offsets may have gaps, so a log can compact its committed entries. It must keep its
+/// Offsets may have gaps, so a log can compact its committed entries. The log must keep its
 /// [`end`](Self::end) and the results of [`epoch_at`](Self::epoch_at). There is no transfer of
 /// snapshots: a new follower receives only the entries that the leader still has.
 #[doc(alias = "UnifiedLog")]

@@ -12,8 +12,9 @@ use super::{ReplicaDirectory, SharedIsr};
 /// Stores a broker's replicas, and starts and stops their fetchers.
 ///
 /// The methods are called one at a time and may block. An error or a panic in `assign` takes that
-/// replica offline. In any other method, it takes the whole directory offline. To test your
-/// implementation, use the module `conformance`, which needs the Cargo feature of that name.
+/// replica offline. In any other method, an error or a panic takes the whole directory offline. To
+/// test your implementation, use the module `conformance`, which needs the Cargo feature of that
+/// name.
 #[doc(alias = "LogManager")]
 pub trait ReplicaStorage: Send {
     /// Returns the replicas that exist in a directory. The broker calls this method once for each
@@ -45,9 +46,10 @@ pub trait ReplicaStorage: Send {
     /// same as before. The leader epoch never decreases.
     ///
     /// # Errors
-    /// If the replica cannot be used. It is [offline](ReplicaDirectory::fail_replica) until the
-    /// broker restarts, and gets no other role than [`Idle`](ReplicaRole::Idle) meanwhile. If the
-    /// cause is the whole directory, [fail](ReplicaDirectory::fail) that as well.
+    /// If the replica cannot be used. The replica stays [offline](ReplicaDirectory::fail_replica)
+    /// until the broker restarts, and is assigned no role except [`Idle`](ReplicaRole::Idle)
+    /// meanwhile. If the cause is the whole directory, [fail](ReplicaDirectory::fail) the directory
+    /// as well.
     fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()>;
 
     /// Stops a replica, and either deletes or quarantines its records, depending on `reason`. The
@@ -82,11 +84,11 @@ pub enum RemovalReason {
     /// The partition was reassigned to other brokers, which have its records. Delete this copy.
     Moved,
     /// The metadata does not explain the replica, so this may be the last copy of its records.
-    /// **Set them aside,** under a name that no replica has and that replaces nothing. Kafka's
-    /// brokers rename the directory to `…-stray`.
+    /// **Quarantine the records,** under a name that no replica has and that overwrites nothing.
+    /// Kafka's brokers rename the directory to `…-stray`.
     ///
-    /// The metadata may have been recovered from an older source. A topic that was deleted while
-    /// the broker was down cannot be told from that.
+    /// The metadata may have been recovered from an older source. The broker cannot distinguish
+    /// that case from a topic that was deleted while the broker was down.
     Unknown,
 }
 
@@ -96,7 +98,7 @@ pub enum RemovalReason {
 pub struct AssignedReplica {
     /// The partition.
     pub partition: PartitionId,
-    /// The name of its topic.
+    /// The name of the partition's topic.
     pub topic_name: Arc<str>,
     /// The directory of the replica. It never changes.
     pub directory: ReplicaDirectory,
@@ -111,14 +113,14 @@ pub struct AssignedReplica {
 /// What a replica does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplicaRole {
-    /// It accepts appends and fetches. Stop fetching, then call [`SharedIsr::start`].
-    /// Each leader epoch has its own [`SharedIsr`].
+    /// The replica accepts appends and fetches. Stop fetching, then call [`SharedIsr::start`]. Each
+    /// leader epoch has its own [`SharedIsr`].
     Leader(SharedIsr),
-    /// It copies the leader's log. In a new leader epoch it first truncates what the leader does
-    /// not have.
+    /// The replica copies the leader's log. In a new leader epoch, the replica first truncates the
+    /// records that the leader does not have.
     Follower(FollowedLeader),
-    /// It does nothing: the partition has no leader, the broker is shutting down or has lost its
-    /// registration, or the replica or its directory has failed.
+    /// The replica neither leads nor follows: the partition has no leader, the broker is shutting
+    /// down or has lost its registration, or the replica or its directory has failed.
     Idle,
 }
 
@@ -133,10 +135,10 @@ pub struct FollowedLeader {
     pub address: Option<String>,
     /// This broker.
     pub follower: NodeId,
-    /// The epoch of this broker. The leader needs it to tell this process from an earlier one
-    /// (KIP-903).
+    /// The epoch of this broker. The leader needs the epoch to distinguish this process from an
+    /// earlier process (KIP-903).
     pub follower_epoch: BrokerEpoch,
-    /// Whether this broker is in the ISR. A follower outside it must keep reporting to the leader,
-    /// also when there is nothing to copy.
+    /// Whether this broker is in the ISR. A follower outside the ISR must keep reporting to the
+    /// leader, also when there is nothing to copy.
     pub is_in_isr: bool,
 }

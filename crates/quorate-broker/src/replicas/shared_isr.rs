@@ -14,17 +14,17 @@ use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offse
 use super::PartitionIsr;
 use super::notifications::{Notification, Notifications};
 
-/// The [`PartitionIsr`] of a leader epoch, for any thread. Clones are equal and refer to the same
-/// one.
+/// The [`PartitionIsr`] of a leader epoch, usable from any thread. Clones are equal and refer to
+/// the same state.
 ///
 /// The storage reports appends and fetches. The broker applies the metadata, removes followers that
 /// lag, sends proposals, and ends the epoch. So the high watermark can move without a call of the
 /// storage.
 ///
-/// Each partition has its own lock. It covers both the proposals and the high watermark, so the
-/// high watermark cannot pass a follower while that is being proposed.
+/// Each partition has its own lock. The lock covers both the proposals and the high watermark, so
+/// the high watermark cannot pass a follower while that follower is being proposed.
 ///
-/// All times are those of the broker's monotonic clock.
+/// All times come from the broker's monotonic clock.
 #[derive(Clone)]
 pub struct SharedIsr(Arc<Shared>);
 
@@ -36,7 +36,7 @@ struct Shared {
 
 struct State {
     isr: PartitionIsr,
-    /// The tasks that wait for a commit, by the awaited end and a number.
+    /// The tasks that wait for a commit, by the awaited end offset and a unique waiter number.
     waiters: BTreeMap<(Offset, u64), Waker>,
     next_waiter: u64,
 }
@@ -128,8 +128,8 @@ impl SharedIsr {
         self.0.state.lock().isr.is_committed(end)
     }
 
-    /// Waits until the high watermark reaches `end`. It has no timeout, works on any executor, and
-    /// can be dropped at any time.
+    /// Waits until the high watermark reaches `end`. The future has no timeout, works on any
+    /// executor, and can be dropped at any time.
     ///
     /// # Errors
     /// `NOT_LEADER_OR_FOLLOWER` if the epoch ends first.
@@ -144,7 +144,8 @@ impl SharedIsr {
         self.0.state.lock().isr.is_waiting_for_start()
     }
 
-    /// Makes a change, and wakes those whom it concerns.
+    /// Applies `change`, wakes the tasks whose wait is over, and notifies the broker of a new
+    /// proposal.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut PartitionIsr) -> T) -> T {
         let mut guard = self.0.state.lock();
         let state = &mut *guard;
@@ -195,7 +196,7 @@ impl fmt::Debug for SharedIsr {
 struct Committed {
     isr: SharedIsr,
     end: Offset,
-    /// Its number among the waiters, once it has waited.
+    /// This future's number in `waiters`, assigned when the future first has to wait.
     waiter: Option<u64>,
 }
 

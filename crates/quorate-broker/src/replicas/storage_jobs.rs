@@ -9,8 +9,8 @@ use quorate_types::{DirectoryId, catch_panic};
 
 use super::{AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage};
 
-/// Work for the storage. [`run`](StorageJob::run) it and pass the result back to the broker, which
-/// has no other job until then. The [module](super) lists the jobs.
+/// Work for the storage. [`run`](StorageJob::run) the job and pass the result back to the broker,
+/// which issues no other job until then. The [module](super) lists the jobs.
 #[derive(Debug)]
 #[must_use = "the broker waits for the result"]
 pub struct StorageJob(pub(super) Job);
@@ -50,7 +50,7 @@ impl StorageJob {
                 }
             }
             Job::Assign { removed, assigned } => {
-                // A new topic can have the name of a removed one, so removals come first.
+                // A new topic can have the name of a removed topic, so removals come first.
                 for (partition, directory, reason) in &removed {
                     let remove = || storage.remove(*partition, directory, *reason);
                     call(directory, format_args!("remove {partition}"), remove);
@@ -70,7 +70,7 @@ impl StorageJob {
 }
 
 fn assign(storage: &mut dyn ReplicaStorage, replica: &AssignedReplica) {
-    // A replica in a failed directory may only stop. The next job tells it to.
+    // A replica in a failed directory may only stop. The next job makes the replica idle.
     if replica.directory.has_failed() && replica.role != ReplicaRole::Idle {
         return;
     }
@@ -94,7 +94,8 @@ fn assign(storage: &mut dyn ReplicaStorage, replica: &AssignedReplica) {
     }
 }
 
-/// Makes one call of the storage. `None` if it has failed, and with it the directory.
+/// Makes one call to the storage. If the call fails, marks the directory as failed and returns
+/// `None`.
 fn call<T>(
     directory: &ReplicaDirectory,
     action: fmt::Arguments<'_>,

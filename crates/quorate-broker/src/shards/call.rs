@@ -9,7 +9,7 @@ use quorate_metadata::PartitionId;
 
 use super::{CloseReason, Grant, ShardInfo};
 
-/// A call that is due. Pass it to [`ShardRunner::run`](super::ShardRunner::run).
+/// A call that is due. Pass the call to [`ShardRunner::run`](super::runner::ShardRunner::run).
 #[derive(Debug)]
 pub struct ShardCall {
     pub(super) shard: ShardInfo,
@@ -18,7 +18,7 @@ pub struct ShardCall {
 }
 
 impl ShardCall {
-    /// The shard that it is for.
+    /// The shard that the call is for.
     pub fn shard(&self) -> &ShardInfo {
         &self.shard
     }
@@ -34,7 +34,8 @@ impl ShardCall {
     }
 }
 
-/// The end of a call. Pass it to [`Broker::on_shard_call_done`](crate::Broker::on_shard_call_done).
+/// The result of a call. Pass the result to
+/// [`Broker::on_shard_call_done`](crate::Broker::on_shard_call_done).
 #[derive(Debug)]
 pub struct ShardCallResult {
     pub(super) shard: PartitionId,
@@ -79,7 +80,7 @@ impl Cancellation {
         }
     }
 
-    /// Whether the call is cancelled. If not, `waker` is woken when it is.
+    /// Whether the call is cancelled. If not, `waker` is woken on cancellation.
     pub(super) fn poll(&self, waker: &Waker) -> bool {
         let mut state = self.0.lock();
         state.waker = Some(waker.clone());

@@ -1,11 +1,11 @@
-//! How many calls of its owner a worker runs at a time.
+//! Limits how many calls to its shard owner a worker runs concurrently.
 //!
 //! Calls that share a slow disk all finish late. If they time out together and are retried
 //! together, none ever finishes. So the limit adapts, like a congestion window:
 //!
 //! | Event | The limit |
 //! |---|---|
-//! | a call times out beside others | becomes a quarter of their number |
+//! | a call times out while other calls run | becomes a quarter of the number of running calls |
 //! | a call times out alone | returns to the maximum, because concurrency was not the cause |
 //! | a call succeeds within a third of its timeout | grows by one, so that it doubles with each round of calls |
 
@@ -20,7 +20,7 @@ pub(super) struct ConcurrencyLimit {
     /// The calls that had started before the last timeout say nothing about the present limit.
     last_timeout: Option<MonoTime>,
     last_success: Option<MonoTime>,
-    /// The rounds of calls in a row that have timed out while no call has succeeded.
+    /// The number of consecutive rounds of calls that have timed out without any successful call.
     fruitless_rounds: u32,
 }
 
@@ -53,9 +53,9 @@ impl ConcurrencyLimit {
         }
     }
 
-    /// A call that has started at `started_at` has timed out. It is one of `running_count`. For the
-    /// first call of its round, returns how many rounds in a row have passed without any success;
-    /// else zero.
+    /// Handles the timeout of a call that started at `started_at`, and is one of `running_count`
+    /// running calls. For the first timeout of a round, returns the number of consecutive rounds
+    /// without a success. For later timeouts of that round, returns zero.
     pub(super) fn on_timeout(
         &mut self,
         now: MonoTime,

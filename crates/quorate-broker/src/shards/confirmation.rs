@@ -1,10 +1,10 @@
-//! Lets concurrent requests share the reads with which the storage confirms a grant whose lease has
-//! expired.
+//! When the lease has expired, a request confirms its grant by reading the storage. This module
+//! lets concurrent requests share those reads.
 //!
 //! A read of the storage that shows the owner's fence as the newest proves that no successor had
 //! served anything when that read *began*. So a request may use only a check that began after the
 //! request had read or written. One check runs at a time, and the requests that arrive meanwhile
-//! share the next one.
+//! share the next check.
 
 use parking_lot::Mutex;
 
@@ -19,7 +19,7 @@ pub enum ConfirmError {
     /// The grant has ended, or the storage does not show its fence as the newest.
     #[error(transparent)]
     NotOwner(#[from] NotOwner),
-    /// The storage could not be read. It has the text of that error.
+    /// The storage could not be read. The value is the text of the read error.
     #[error("the worker has no lease, and the storage has not confirmed its ownership: {0}")]
     Storage(String),
 }
@@ -44,14 +44,16 @@ enum Turn<'a> {
     Own(RunningCheck<'a>),
 }
 
-/// Lets the next check begin, also if the request of this one is dropped or panics.
+/// A guard that lets the next check begin, even if the request that runs this check is dropped or
+/// panics.
 struct RunningCheck<'a> {
     checks: &'a StorageChecks,
     number: u64,
 }
 
 impl StorageChecks {
-    /// The result of a check that begins after this call: `check`, or that of another request.
+    /// Returns the result of a check that begins after this call. Either runs `check`, or shares
+    /// the check of another request.
     pub(super) async fn run_or_share(
         &self,
         check: impl Future<Output = Result<(), ConfirmError>>,

@@ -1,18 +1,19 @@
 //! The lease of a worker, and the grants that depend on it.
 //!
 //! The leader epoch fences writes. Reads from memory reach no storage that could reject them, so
-//! they need a promise of the controller instead: it gives the worker's shards to nobody else
-//! before the session ends. The request path compares a deadline with the clock, because a frozen
-//! process runs no callback.
+//! they need a promise instead: the controller does not reassign the worker's shards before the
+//! session ends. The request path compares a deadline with the clock, because a frozen process runs
+//! no callback.
 //!
-//! 1. **A renewal counts from the sending of its heartbeat.** The session counts from the arrival,
-//!    which is later. The response can be delayed for any time.
+//! 1. **A renewal counts from the sending of its heartbeat.** The session counts from the
+//!    heartbeat's arrival, which is later. The response can be delayed for any time.
 //! 2. **The lease is a tenth shorter than the session,** because the two clocks run at different
 //!    rates.
 //! 3. **A renewal counts only when the log is applied up to the end that it names,** and the grants
-//!    that were lost there have ended. A fresh lease with an old image would revive them.
-//! 4. **An expired lease only suspends the grants.** After an outage of the controllers they are
-//!    valid again. Meanwhile the storage can [confirm](Grant::confirm) them.
+//!    that were lost up to that offset have ended. A fresh lease with an old image would revive
+//!    those grants.
+//! 4. **An expired lease only suspends the grants.** After an outage of the controllers the grants
+//!    are valid again. Meanwhile the storage can [confirm](Grant::confirm) them.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -28,11 +29,12 @@ use quorate_types::{LeaderEpoch, MonoTime, Offset};
 use super::confirmation::{ConfirmError, StorageChecks};
 use super::waiters::Waiters;
 
-/// The renewals that wait for the log. Each active controller adds at most one.
+/// The maximum number of renewals that wait for the log to be applied. Each active controller adds
+/// at most one renewal.
 const PENDING_RENEWALS_MAX: usize = 8;
 
-/// The clock of a lease. It must keep counting while the machine is suspended. If it cannot be
-/// read, it returns the largest time, at which no lease is valid.
+/// The clock of a lease. The clock must keep counting while the machine is suspended. If the clock
+/// cannot be read, it must return the largest time, at which no lease is valid.
 pub type LeaseClock = Arc<dyn Fn() -> MonoTime + Send + Sync>;
 
 /// Why this worker must not serve a shard now. The client should look up the owner, and retry.
@@ -46,8 +48,8 @@ pub enum NotOwner {
     /// again later.
     #[error("the worker's lease has expired, so another worker may own the shard")]
     LeaseExpired,
-    /// The request was routed with another topic id or number of shards than this worker knows. The
-    /// router or the worker is behind, so the client has to compute the shard again.
+    /// The request was routed with a different topic id or number of shards than this worker knows.
+    /// The router or the worker is behind, so the client has to compute the shard again.
     #[error("the request was routed with another topic id or number of shards than the worker has")]
     RouteMismatch,
 }
@@ -63,7 +65,7 @@ pub(super) struct Release {
 struct SharedLease {
     clock: LeaseClock,
     is_required: bool,
-    /// A time of `clock`. The maximum for a worker without a lease.
+    /// When the lease expires, according to `clock`. `u64::MAX` for a worker without a lease.
     deadline: AtomicU64,
     releases: Mutex<(Vec<Release>, Option<Waker>)>,
 }
@@ -85,22 +87,25 @@ struct GrantState {
     /// Whether the last request has dropped the shard, so that the owner's `close` runs.
     is_drained: AtomicBool,
     storage_checks: StorageChecks,
-    /// The shards of the topic in the worker's newest metadata; 0 if it is being deleted.
+    /// The number of shards of the topic in the worker's newest metadata; 0 if the topic is being
+    /// deleted.
     shard_count: AtomicI32,
     lease: Arc<SharedLease>,
 }
 
 impl Grant {
-    /// The fencing token. Every later grant for the shard has a larger one, so the storage must
-    /// reject a write with a smaller one than it has seen.
+    /// The fencing token. Every later grant for the shard has a larger epoch, so the storage must
+    /// reject a write whose epoch is below the largest epoch seen so far.
     pub fn epoch(&self) -> LeaderEpoch {
         self.0.epoch
     }
 
-    /// Checks that no other worker can own the shard yet. It reads the clock and two atomics.
+    /// Checks that no other worker can own the shard yet. The check reads the clock and two
+    /// atomics.
     ///
-    /// Call it **after** a read from memory, and before the response: the process can be frozen
-    /// between any two statements. It does not replace the [fence](Self::epoch) for writes.
+    /// Call this method **after** a read from memory, and before the response: the process can be
+    /// frozen between any two statements. The check does not replace the [fence](Self::epoch) for
+    /// writes.
     ///
     /// # Errors
     /// If the grant has ended, or the lease has expired.
@@ -117,24 +122,24 @@ impl Grant {
         Ok(())
     }
 
-    /// Like [`check`](Self::check), but without a valid lease it asks the storage. So a worker can
-    /// keep serving while the controllers are down. It is safe only if every `open` fences the
-    /// storage durably before it reads.
+    /// Like [`check`](Self::check), but asks the storage if there is no valid lease. So a worker
+    /// can keep serving while the controllers are down. This method is safe only if every `open`
+    /// fences the storage durably before reading.
     ///
-    /// Call it **after** the read or the durable write, and before every response that reveals
-    /// state, which includes "not found" and a failed compare-and-set. Never acknowledge a write
-    /// that is only in a buffer.
+    /// Call this method **after** the read or the durable write, and before every response that
+    /// reveals state, which includes "not found" and a failed compare-and-set. Never acknowledge a
+    /// write that is only in a buffer.
     ///
     /// `is_newest_fence` reads the storage, bypassing every cache, and returns whether the newest
-    /// fence there is the one that `open` wrote for this grant. Missing or shortened data is
-    /// `false`, which [releases](Self::release) the grant. Give the read a timeout, because
-    /// concurrent requests share it and wait for it. It is not called while the lease is valid. A
-    /// worker that is configured without a lease always asks the storage.
+    /// fence there is the fence that `open` wrote for this grant. For missing or truncated data,
+    /// return `false`, which [releases](Self::release) the grant. Give the read a timeout, because
+    /// concurrent requests wait for the same read. `is_newest_fence` is not called while the lease
+    /// is valid. A worker that is configured without a lease always asks the storage.
     ///
     /// # Errors
-    /// If the grant has ended, or the storage has not confirmed it. After a durable write, the
-    /// outcome of that write is then unknown: the next owner may have read it. Do not report it as
-    /// a refusal.
+    /// If the grant has ended, or the storage has not confirmed the grant. After a durable write,
+    /// the outcome of that write is then unknown: the next owner may have read the data. Do not
+    /// report the write as refused.
     pub async fn confirm<F, E>(
         &self,
         is_newest_fence: impl FnOnce() -> F,
@@ -158,23 +163,25 @@ impl Grant {
         };
         self.0.storage_checks.run_or_share(check).await?;
 
-        // The storage has denied it, or a write has failed meanwhile and left the memory in doubt.
+        // The storage has denied the grant, or a write has failed meanwhile and left the in-memory
+        // state in doubt.
         if self.has_ended() {
             return Err(NotOwner::NotOpen.into());
         }
         Ok(())
     }
 
-    /// Completes when the shard begins to close, or the grant ends. It is cancel safe.
+    /// Completes when the shard begins to close, or the grant ends. This method is cancel safe.
     ///
     /// A shard is closed only after its last request, and nobody serves it meanwhile. So a request
-    /// that can take long, such as a download or a subscription, selects on this and ends early.
+    /// that can take long, such as a download or a subscription, should select on this future and
+    /// end early.
     pub async fn closing(&self) {
         self.0.closing_waiters.wait_for(|| self.is_closing().then_some(())).await;
     }
 
     /// Whether [`closing`](Self::closing) has completed. Running requests may still finish, but new
-    /// ones are refused.
+    /// requests are refused.
     pub fn is_closing(&self) -> bool {
         self.0.is_closing.load(Ordering::Acquire)
     }
@@ -251,7 +258,8 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// A lease that has expired, or one that never does unless it `is_required`.
+    /// Creates a lease that starts out expired. If `is_required` is false, the lease never expires
+    /// instead.
     pub(super) fn new(clock: LeaseClock, is_required: bool) -> Lease {
         let deadline = AtomicU64::new(if is_required { 0 } else { u64::MAX });
         let shared =
@@ -263,7 +271,7 @@ impl Lease {
         (self.shared.clock)()
     }
 
-    /// When it expires, by its own clock; `None` if the worker needs no lease.
+    /// When the lease expires, by its own clock; `None` if the worker needs no lease.
     pub(super) fn expires_at(&self) -> Option<MonoTime> {
         self.shared.is_required.then(|| MonoTime(self.shared.deadline.load(Ordering::Acquire)))
     }
@@ -304,8 +312,8 @@ impl Lease {
         self.pending_renewals.push_back(Renewal { sent_at, log_end });
     }
 
-    /// Extends the lease by the renewals that name at most `applied_end`. The grants that were lost
-    /// before it must have ended.
+    /// Extends the lease by the renewals whose log end is at most `applied_end`. The grants that
+    /// were lost before that offset must have ended.
     pub(super) fn apply_renewals(&mut self, applied_end: Offset, session_timeout: Duration) {
         let length = session_timeout - session_timeout / 10;
         self.pending_renewals.retain(|renewal| {
@@ -317,7 +325,7 @@ impl Lease {
         });
     }
 
-    /// Ends the lease, because the session of a new registration does not cover it.
+    /// Ends the lease, because the session of a new registration does not cover the old lease.
     pub(super) fn reset(&mut self) {
         self.pending_renewals.clear();
         if self.shared.is_required {

@@ -1,6 +1,8 @@
-//! Averages the loads of a worker's shards, and sends them with its heartbeats, a part at a time.
+//! Averages the loads of a worker's shards, and sends them with its heartbeats, a limited number of
+//! shards at a time.
 //!
-//! The owner keeps the average, so a new active controller has it with the first report.
+//! The owner keeps the average, so a new active controller learns the average from the first
+//! report.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -10,11 +12,11 @@ use quorate_protocol::extensions::{Extension, ShardLoad, ShardLoads};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 
 /// A measurement counts as at most this many times the average. Otherwise one absurd value would
-/// outweigh the true ones for most of an hour.
+/// outweigh the true values for most of an hour.
 const SPIKE_FACTOR_MAX: f64 = 1000.0;
 
-/// Smaller averages are sent as this one. They come from a few requests a minute, so their
-/// differences are chance.
+/// Smaller averages are rounded up to this value. Such averages come from a few requests a minute,
+/// so their differences are noise.
 const AVERAGE_MIN: f64 = 0.1;
 
 /// The average of a shard's load since it was opened here, as [`ShardLoad::WINDOW`] defines it.
@@ -34,19 +36,19 @@ impl Average {
     }
 }
 
-/// The averages. Each is sent at most once after a measurement, since the next one makes up for a
-/// lost heartbeat.
+/// The average load of each shard. An average is sent at most once per measurement, because the
+/// next measurement makes up for a lost heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct MeasuredLoads {
     loads: BTreeMap<PartitionId, Average>,
     unsent_count: usize,
-    /// A new measurement continues after this shard. Otherwise the last ones of a large worker
-    /// would never be sent.
+    /// Sending resumes after this shard, even after a new measurement. Otherwise the last shards of
+    /// a large worker would never be reported.
     last_sent: Option<PartitionId>,
 }
 
 impl MeasuredLoads {
-    /// Adds a measurement of all shards, and forgets those that it lacks.
+    /// Adds a measurement of all shards, and forgets the shards that the measurement omits.
     pub(super) fn add_measurement(&mut self, loads: BTreeMap<PartitionId, u64>) {
         let averages = loads.into_iter().map(|(id, load)| match self.loads.get(&id) {
             Some(average) => (id, average.with_measurement(load)),

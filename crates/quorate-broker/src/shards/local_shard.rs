@@ -27,7 +27,7 @@ use super::{CloseReason, Grant};
 pub(super) enum Duty {
     None,
     Prepare(PartitionEpoch),
-    /// It has prepared, and waits for the owner to close.
+    /// This worker has prepared the shard, and waits for the current owner to close it.
     Wait,
     Own(LeaderEpoch),
     Close(LeaderEpoch, CloseReason),
@@ -78,8 +78,8 @@ pub(super) enum Step {
 pub(super) enum Lane {
     /// Closes, discards, and the opens of shards that have not failed.
     Regular,
-    /// The opens of shards that have failed. If they hang, they must not take all places of a
-    /// lowered limit.
+    /// The opens of shards that have failed. If these calls hang, they must not use up a lowered
+    /// concurrency limit.
     Retry,
     Prepare,
 }
@@ -89,7 +89,7 @@ pub(super) enum Lane {
 pub(super) struct RunningCall {
     pub(super) step: Step,
     pub(super) lane: Lane,
-    /// By the clock of the lease.
+    /// Measured with the lease's clock.
     pub(super) started_at: MonoTime,
     pub(super) deadline: MonoTime,
     pub(super) has_timed_out: bool,
@@ -103,14 +103,14 @@ pub(super) type Outcome = (i8, i32, String);
 pub(super) struct LocalShard {
     pub(super) topic: Arc<str>,
     duty: Duty,
-    /// From the start of `open` until it has failed, or `close` has returned.
+    /// Set from the start of `open` until `open` fails or `close` returns.
     grant: Option<Grant>,
     /// The grant whose report `OPENING` the controller has acknowledged.
     pub(super) announced: Option<LeaderEpoch>,
-    /// The move for which `prepare` was called, until `open` or `discard` is.
+    /// The move for which `prepare` was called. Cleared when `open` or `discard` is called.
     prepared_for: Option<PartitionEpoch>,
-    /// The duty whose last report is made. The metadata shows it until the controller has acted on
-    /// that.
+    /// The duty whose final report has been made. The metadata keeps showing this duty until the
+    /// controller has acted on the report.
     finished: Option<Duty>,
     is_stopping: bool,
     pub(super) call: Option<RunningCall>,
@@ -130,7 +130,8 @@ impl LocalShard {
         }
     }
 
-    /// Whether the owner has nothing of this shard, or only a call that hangs.
+    /// Whether the owner holds no state for this shard. A shard whose call has timed out also
+    /// counts as closed.
     pub(super) fn is_closed(&self) -> bool {
         match &self.call {
             Some(call) => call.has_timed_out,
@@ -160,7 +161,8 @@ impl LocalShard {
     pub(super) fn set_duty(&mut self, duty: Duty) {
         self.duty = duty;
 
-        // Another leader epoch means that the shard was taken away, even if it has come back since.
+        // A different leader epoch means that the shard was taken away, even if it has come back
+        // since.
         if let Some(grant) = &self.grant
             && duty.grant_epoch() != Some(grant.epoch())
         {
@@ -175,7 +177,7 @@ impl LocalShard {
         }
     }
 
-    /// The topic has got more shards, or is being deleted.
+    /// Updates the grant after the topic has gained shards, or its deletion has begun.
     pub(super) fn set_shard_count(&self, count: i32) {
         if let Some(grant) = &self.grant {
             grant.set_shard_count(count);
@@ -208,7 +210,7 @@ impl LocalShard {
         self.finish(ShardReport::CLOSED, String::new())
     }
 
-    /// The worker crashes.
+    /// Ends the grant and cancels the running call, as if the worker had crashed.
     pub(super) fn abandon(&self) {
         if let Some(grant) = &self.grant {
             grant.end();
@@ -244,8 +246,8 @@ impl LocalShard {
             (Some(_), Duty::Close(_, reason)) => Some(Step::Close(reason)),
             (Some(_), _) => None,
 
-            // A worker opens also a shard that is to be closed at once, so that its owner can
-            // delete it.
+            // Open the shard even if it must be closed at once, so that the owner can delete its
+            // data.
             (None, Duty::Own(epoch) | Duty::Close(epoch, _)) if !self.is_finished() => {
                 Some(Step::Open(epoch))
             }
@@ -258,7 +260,7 @@ impl LocalShard {
         }
     }
 
-    /// Starts the next step. `new_grant` is called if that opens the shard.
+    /// Starts the next step. `new_grant` is called if the step opens the shard.
     pub(super) fn start_step(
         &mut self,
         step: Step,
@@ -319,7 +321,7 @@ impl LocalShard {
                 match (step, result) {
                     // The release or the timeout that has ended the grant is reported already.
                     (Step::Close(CloseReason::Lost), _) => self.fail(String::new()),
-                    // It was cancelled, which is not the shard's fault.
+                    // The `open` was cancelled, which is not the shard's fault.
                     (Step::Open(_), _) if self.is_stopping => {
                         self.finish(ShardReport::CLOSED, String::new())
                     }
@@ -333,8 +335,8 @@ impl LocalShard {
         }
     }
 
-    /// The running call has reached its deadline. Whatever the metadata asks for waits for that
-    /// call, so it fails.
+    /// The running call has reached its deadline. The current duty cannot proceed until that call
+    /// returns, so the duty is reported as failed.
     pub(super) fn on_timeout(&mut self, reason: String) -> Option<Outcome> {
         self.abandon();
         self.fail(reason)
@@ -348,7 +350,7 @@ impl LocalShard {
         )
     }
 
-    /// Makes the last report of the current duty, once.
+    /// Makes the final report of the current duty, once.
     fn finish(&mut self, kind: i8, reason: String) -> Option<Outcome> {
         let epoch = match self.duty {
             _ if self.is_finished() => return None,
@@ -360,8 +362,8 @@ impl LocalShard {
         Some((kind, epoch, reason))
     }
 
-    /// Whether the last report of the current duty is made. To own and to close under one grant are
-    /// one duty.
+    /// Whether the final report of the current duty has been made. `Own` and `Close` with the same
+    /// grant count as one duty.
     fn is_finished(&self) -> bool {
         self.finished.is_some_and(|finished| {
             finished == self.duty

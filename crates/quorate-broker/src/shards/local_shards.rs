@@ -1,5 +1,5 @@
-//! All shards of a worker: it turns changes of the metadata into calls, and their results into
-//! reports.
+//! All shards of a worker. This module turns metadata changes into calls to the owner, and the
+//! results of those calls into reports to the controller.
 //!
 //! A report is sent with the next heartbeat, and again until a response acknowledges it.
 
@@ -26,7 +26,7 @@ use leave::{Leave, LeaveStage};
 /// The calls of one lane.
 #[derive(Debug, Default)]
 struct CallQueue {
-    /// A shard can be here twice, or no longer need a call.
+    /// A shard can be queued twice, or no longer need a call.
     waiting: VecDeque<PartitionId>,
     running_count: usize,
 }
@@ -35,9 +35,9 @@ struct CallQueue {
 #[derive(Debug, Clone, Copy)]
 struct SentHeartbeat {
     id: RequestNumber,
-    /// By the clock of the lease.
+    /// Measured with the lease's clock.
     sent_at: MonoTime,
-    /// It has the first reports of the queue.
+    /// The number of reports that the heartbeat carries, from the front of the queue.
     report_count: usize,
     had_lease: bool,
 }
@@ -52,18 +52,21 @@ pub(crate) struct LocalShards {
     lease: Lease,
     /// Whether the lease has expired while its last renewal was on the way.
     was_renewed_late: bool,
-    /// It never becomes false again, because a new active controller does not know past trials.
+    /// This flag never becomes false again, because a new active controller does not know past
+    /// trials.
     has_passed_trial: bool,
-    /// Whether records are on their way to this worker.
+    /// Whether this worker is still receiving records of the metadata log.
     pub(crate) is_catching_up: bool,
     shards: BTreeMap<PartitionId, LocalShard>,
     prepares: CallQueue,
     retries: CallQueue,
     other_calls: CallQueue,
     prepare_limit: ConcurrencyLimit,
-    /// The limit of the retries, and that of the other calls. Its maximum holds for both together.
+    /// The current limit applies to `retries` and to `other_calls` separately. The maximum applies
+    /// to both queues together.
     call_limit: ConcurrencyLimit,
-    /// The shards that are not opened while the lease has expired. They may have moved on long ago.
+    /// The shards whose `open` is deferred until the lease is valid, because they may have moved to
+    /// another worker long ago.
     waiting_for_lease: Vec<PartitionId>,
     deadlines: BTreeSet<(MonoTime, PartitionId)>,
     reports: VecDeque<ShardReport>,
@@ -117,13 +120,14 @@ impl LocalShards {
         self.has_passed_trial
     }
 
-    /// The end of the image, and the epoch that it has for this worker's id.
+    /// The end offset of the image, and the broker epoch that the image records for this worker's
+    /// id.
     pub(crate) fn applied(&self) -> (Offset, Option<BrokerEpoch>) {
         (self.image_end, self.image.broker(self.worker).map(|broker| broker.epoch))
     }
 
     /// The length of the session, if the image has the registration of this process. An older image
-    /// is about an earlier process with this id, whose grants are not this one's.
+    /// describes an earlier process with this id, whose grants do not belong to this process.
     pub(crate) fn session_timeout(&self) -> Option<Duration> {
         let own =
             self.image.broker(self.worker).filter(|broker| Some(broker.epoch) == self.epoch)?;
@@ -166,11 +170,11 @@ impl LocalShards {
 
         resized.into_iter().for_each(|topic| self.update_shard_count(topic));
 
-        // The grants that this image has taken have ended by now.
+        // Renewals come last, after the grants that this image revokes have ended.
         self.apply_renewals();
     }
 
-    /// Adds the first reports to a heartbeat that is sent now.
+    /// Adds the oldest queued reports to a heartbeat that is sent now.
     pub(crate) fn add_to_heartbeat(
         &mut self,
         id: RequestNumber,
@@ -206,7 +210,7 @@ impl LocalShards {
         self.loads.add_measurement(loads);
     }
 
-    /// A request of the lifecycle has got a response.
+    /// Handles the response to a request of the lifecycle.
     pub(crate) fn on_response(&mut self, id: RequestNumber, response: &Response) {
         let Response::BrokerHeartbeat(response) = response else {
             return;
@@ -231,7 +235,8 @@ impl LocalShards {
         }
     }
 
-    /// Whether a heartbeat should be sent at once. It is true once for new reports.
+    /// Whether a heartbeat should be sent at once. Returns true only once after new reports were
+    /// queued.
     pub(crate) fn take_new_reports(&mut self) -> bool {
         std::mem::take(&mut self.has_new_reports)
     }
@@ -250,7 +255,7 @@ impl LocalShards {
             let lane = self.next_lane()?;
             let id = self.queue_of(lane).waiting.pop_front()?;
             match self.shards.get(&id).and_then(LocalShard::next_step) {
-                // Another queue has it too.
+                // The step belongs to another lane, where the shard is queued too.
                 Some(step) if (lane == Lane::Prepare) != matches!(step, Step::Prepare(_)) => {}
                 Some(Step::Open(_)) if !self.lease.is_valid() => self.waiting_for_lease.push(id),
                 Some(Step::Open(epoch)) if self.needs_announcement(id, epoch) => {
@@ -310,7 +315,7 @@ impl LocalShards {
 
     /// The latest time for the next [`tick`](Self::tick).
     pub(crate) fn deadline(&self) -> Option<MonoTime> {
-        // A report can also be made after the last tick, when the calls are taken.
+        // `poll_call` can queue a report after the last tick.
         if self.lease.has_releases() || self.has_new_reports {
             return Some(MonoTime::ZERO);
         }
@@ -327,9 +332,9 @@ impl LocalShards {
         }
     }
 
-    /// Whether the owner has closed all shards, or has taken too long for that.
+    /// Whether the owner has closed all shards, or has taken too long to close them.
     pub(crate) fn is_closed(&self) -> bool {
-        // The counts come first, because this is asked after each call.
+        // Check the counters before scanning the shards, because this method runs after each call.
         self.running_count(Lane::Prepare) + self.running_count(Lane::Regular) == 0
             && self.shards.values().all(LocalShard::is_closed)
     }
@@ -351,13 +356,13 @@ impl LocalShards {
     /// `shard` is `None` if the metadata does not name this worker for it.
     fn update_shard(&mut self, id: PartitionId, shard: Option<&Partition>) {
         let close_reason = |target: Option<NodeId>| {
-            // Only the mark in the log counts. A topic that is absent may have been lost in a
-            // disaster recovery.
+            // Only the deletion mark in the log counts. A topic that is absent may have been lost
+            // in a disaster recovery.
             if self.image.is_being_deleted(id.topic) {
                 return CloseReason::Deleted;
             }
             let is_leaving =
-                self.image.broker(self.worker).is_some_and(|it| it.in_controlled_shutdown);
+                self.image.broker(self.worker).is_some_and(|worker| worker.in_controlled_shutdown);
             if is_leaving && target.is_none() {
                 CloseReason::WorkerStops
             } else {
@@ -380,7 +385,7 @@ impl LocalShards {
         self.schedule(id);
     }
 
-    /// Tells the request path the number of shards, which can change while they are open.
+    /// Tells the request path the number of shards, which can change while the shards are open.
     fn update_shard_count(&self, topic: TopicId) {
         let count = served_shard_count(&self.image, topic);
         let shards = self.shards.range(PartitionId::new(topic, 0)..);
@@ -454,8 +459,8 @@ impl LocalShards {
         Some(ShardCall { shard, method, cancellation })
     }
 
-    /// A call that blocks its thread cannot be dropped. So it keeps a deadline, at which later
-    /// duties fail too.
+    /// A call that blocks its thread cannot be dropped. The call therefore receives a new deadline,
+    /// at which any later duty of the shard fails too.
     fn on_timeout(&mut self, now: MonoTime, id: PartitionId) {
         let Some(call) = self.shards.get_mut(&id).and_then(|shard| shard.call.as_mut()) else {
             return;
@@ -484,9 +489,9 @@ impl LocalShards {
         self.report(id, outcome);
     }
 
-    /// Fails the calls that have not started. If the storage hangs, each would wait for the
-    /// timeouts of all before it, while another worker could serve its shard. A close gets a second
-    /// chance with fewer calls at a time, because it flushes.
+    /// Fails the calls that have not started. If the storage hangs, each call would wait for the
+    /// timeouts of all earlier calls, while another worker could serve its shard. A close gets a
+    /// second chance with fewer calls at a time, because it flushes.
     fn give_up_waiting_calls(&mut self, fruitless_rounds: u32) {
         let waiting = self.other_calls.waiting.iter().chain(&self.retries.waiting);
         for id in Vec::from_iter(waiting.copied()) {
@@ -559,8 +564,8 @@ impl LocalShards {
         is_due(&self.retries).then_some(Lane::Retry)
     }
 
-    /// Whether the controller must learn of an `open` before it begins. If the shard kills this
-    /// worker at once, nothing else tells the controller that the shard has ever arrived here.
+    /// Whether the controller must learn of an `open` in advance. If the shard kills this worker at
+    /// once, nothing else tells the controller that the shard has ever arrived here.
     fn needs_announcement(&self, id: PartitionId, epoch: LeaderEpoch) -> bool {
         self.image.shard_failure(id).is_some_and(|failure| failure.has_crashes())
             && self.shards.get(&id).is_some_and(|shard| shard.announced != Some(epoch))
@@ -622,8 +627,8 @@ impl fmt::Debug for LocalShards {
     }
 }
 
-/// The number of a topic's shards, or 0 if it is being deleted: a write would be acknowledged, and
-/// deleted next.
+/// The number of a topic's shards, or 0 if the topic is being deleted. The 0 rejects requests,
+/// because a write would be acknowledged and then deleted.
 fn served_shard_count(image: &MetadataImage, topic: TopicId) -> i32 {
     let topic = image.topics().by_id(topic).filter(|_| !image.is_being_deleted(topic));
     topic.map_or(0, |topic| topic.partition_count().try_into().unwrap_or(i32::MAX))

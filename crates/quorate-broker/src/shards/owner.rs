@@ -9,27 +9,27 @@ use quorate_types::TopicId;
 
 use super::Grant;
 
-/// Any error of a [`ShardOwner`]. Its text is logged with that of its sources, and operators see
-/// its start.
+/// Any error of a [`ShardOwner`]. The worker logs the error with its sources, and reports the
+/// beginning of that text for operators.
 pub type ShardError = Box<dyn Error + Send + Sync>;
 
 /// Opens and closes the shards that the controller gives to this worker.
 ///
 /// In a planned move, the new owner's [`prepare`](Self::prepare) returns before the old owner's
-/// [`close`](Self::close) begins, and that returns before the new owner's [`open`](Self::open)
-/// begins. If an owner dies or is cut off, the next one opens when its lease has ended, without a
-/// `prepare`.
+/// [`close`](Self::close) begins, and `close` returns before the new owner's [`open`](Self::open)
+/// begins. If an owner dies or is cut off, the next owner opens the shard when the old owner's
+/// lease has ended, without a `prepare`.
 ///
-/// Calls for one shard are in order, and calls for different shards run concurrently. They must not
-/// block the thread. A call that fails or panics costs only its shard. So does one that exceeds its
-/// [timeout](super::WorkerConfig): its future is dropped.
+/// Calls for one shard are in order, and calls for different shards run concurrently. Calls must
+/// not block the thread. A call that fails or panics affects only its own shard. The same holds for
+/// a call that exceeds its timeout, whose future is dropped.
 pub trait ShardOwner: Send + Sync + 'static {
     /// An open shard.
     type Shard: Send + Sync + 'static;
 
-    /// Warms up for a shard that another worker still serves and changes. It must not write the
-    /// shard's data. The next call for the shard is `open` or [`discard`](Self::discard), also if
-    /// this one has failed or was dropped.
+    /// Warms up for a shard that another worker still serves and changes. This method must not
+    /// write the shard's data. The next call for the shard is `open` or [`discard`](Self::discard),
+    /// even if `prepare` has failed or was dropped.
     ///
     /// # Errors
     /// The move is cancelled. If the owner is leaving, the shard moves without a warm-up.
@@ -45,26 +45,27 @@ pub trait ShardOwner: Send + Sync + 'static {
     }
 
     /// Opens a shard. First fence its storage with [`Grant::epoch`], so that no earlier owner can
-    /// write to it any more, and then read it.
+    /// write any more, and then read the shard's data.
     ///
-    /// Do not take missing data for a new shard: this worker may have been given the wrong storage.
-    /// Create the data before the topic, or check first that the storage belongs to this cluster.
+    /// Do not mistake missing data for a new shard: this worker may have been given the wrong
+    /// storage. Create the data before the topic, or check first that the storage belongs to this
+    /// cluster.
     ///
     /// A shard without an owner is also opened to be deleted. If an earlier deletion has failed, a
-    /// part of its data is gone; [`MetadataImage::is_being_deleted`] tells.
+    /// part of its data is gone; [`MetadataImage::is_being_deleted`] identifies this case.
     ///
     /// # Errors
-    /// The controller tries another worker, after a pause that grows.
+    /// The controller tries another worker, with increasing backoff.
     fn open(
         &self,
         shard: &ShardInfo,
         grant: Grant,
     ) -> impl Future<Output = Result<Self::Shard, ShardError>> + Send;
 
-    /// Closes a shard when no request uses it any more. Unless it is [lost](CloseReason::Lost),
-    /// flush here: the next owner waits for that as long as this worker has its session. A pause or
-    /// a network fault can end the session at any time, so the flush has to be fenced like every
-    /// write.
+    /// Closes a shard when no request uses it any more. Unless the shard is
+    /// [lost](CloseReason::Lost), flush here: the next owner waits for the flush as long as this
+    /// worker has its session. A pause or a network fault can end the session at any time, so the
+    /// flush has to be fenced like every write.
     ///
     /// # Errors
     /// The next owner opens the shard anyway, as after a crash. A deletion is tried again.
@@ -75,20 +76,21 @@ pub trait ShardOwner: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), ShardError>> + Send;
 
     /// The present load of an open shard, in a unit that all workers and topics share. The balancer
-    /// evens out the sums. Without loads, which is the default, it evens out the numbers of shards.
+    /// evens out the total loads of the workers. Without loads, which is the default, the balancer
+    /// evens out the numbers of shards.
     ///
-    /// It is called once a second for each shard. Return a present value, such as bytes in memory,
-    /// or the work since the last call, such as `shard.requests.swap(0, Relaxed)`. Do not average:
-    /// the library does that over about a minute, and keeps the average when the shard moves. An
-    /// average below 0.1 counts as 0.1.
+    /// This method is called once a second for each shard. Return a present value, such as bytes in
+    /// memory, or the work since the last call, such as `shard.requests.swap(0, Relaxed)`. Do not
+    /// average: the library averages over about a minute, and keeps the average when the shard
+    /// moves. An average below 0.1 counts as 0.1.
     fn load(&self, shard: &Self::Shard) -> Option<u64> {
         let _ = shard;
         None
     }
 }
 
-/// The owner of shards that have no state, for a worker that only needs to know which ones it has,
-/// or has none.
+/// The owner of shards that have no state, for a worker that only needs to know which shards it
+/// owns, or that owns no shards.
 impl ShardOwner for () {
     type Shard = ();
 
@@ -105,15 +107,15 @@ impl ShardOwner for () {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CloseReason {
-    /// It moves to another worker, which waits for the close.
+    /// The shard moves to another worker, which waits for the close.
     Moved,
-    /// This worker stops, and no other has prepared for the shard.
+    /// This worker stops, and no other worker has prepared for the shard.
     WorkerStops,
-    /// Its topic is deleted. Delete its data; only this reason allows that.
+    /// The shard's topic is being deleted. Delete the shard's data; no other reason allows that.
     Deleted,
     /// The grant has ended without a handover, and another worker may own the shard already. Free
-    /// its memory. A flush is safe behind the fence of its storage, which rejects it if another
-    /// owner has opened the shard.
+    /// the shard's memory. A flush is safe behind the fence of the storage, which rejects the flush
+    /// if another owner has opened the shard.
     Lost,
 }
 
@@ -126,31 +128,32 @@ pub struct ShardInfo {
 }
 
 impl ShardInfo {
-    /// The name of its topic.
+    /// The name of the shard's topic.
     pub fn topic(&self) -> &str {
         &self.topic
     }
 
-    /// The id of its topic. Key shared data by this and not by the name: a topic that is created
-    /// again has the same name, and its epochs start at zero.
+    /// The id of the shard's topic. Key shared data by this id and not by the name: a topic that is
+    /// created again has the same name, and its epochs start at zero.
     pub fn topic_id(&self) -> TopicId {
         self.id.topic
     }
 
-    /// Its index in the topic, from 0.
+    /// The shard's index in the topic, from 0.
     pub fn index(&self) -> i32 {
         self.id.index
     }
 
     /// The finalized [level of your program](MetadataImage::program_level) when the call began.
-    /// Write a new form of the shard's data only from its level on. The level can rise while the
-    /// shard is open.
+    /// Write a new data format only once the level that introduced the format is finalized. The
+    /// level can rise while the shard is open.
     pub fn program_level(&self) -> i16 {
         self.image.program_level()
     }
 
     /// The metadata when the call began, with the topic's configuration and a manager's tables. Do
-    /// not keep it for long: it holds the memory of everything that changes afterwards.
+    /// not keep the image for long, because it retains the old version of everything that changes
+    /// afterwards.
     pub fn image(&self) -> &MetadataImage {
         &self.image
     }

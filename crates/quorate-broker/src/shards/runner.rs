@@ -18,8 +18,8 @@ use super::{
     ShardRef,
 };
 
-/// The open shards by topic name and index. A lost shard can still be there beside one of a new
-/// topic with its name.
+/// The open shards by topic name and index. An entry is a list, because a lost shard can coexist
+/// with a shard of a new topic that has the same name.
 type ShardMap<S> = BTreeMap<Arc<str>, BTreeMap<i32, Vec<OpenShard<S>>>>;
 
 /// An owner with its open shards.
@@ -42,8 +42,8 @@ impl<O: ShardOwner> ShardRunner<O> {
     /// The shard that a router has chosen, for one request.
     ///
     /// # Errors
-    /// If it is not open here, has begun to close, or the lease has expired. Also if the router had
-    /// another topic id or number of shards.
+    /// If the shard is not open here, has begun to close, or the lease has expired. Also if the
+    /// router used a different topic id or number of shards.
     pub fn shard(&self, topic: &str, routed: ShardRef) -> Result<OpenShard<O::Shard>, NotOwner> {
         let shard = self.unconfirmed_shard(topic, routed)?;
         shard.grant().check()?;
@@ -54,8 +54,8 @@ impl<O: ShardOwner> ShardRunner<O> {
     /// [confirm](Grant::confirm) the grant before it responds.
     ///
     /// # Errors
-    /// If the shard is not open here, or has begun to close. Also if the router had another topic
-    /// id or number of shards.
+    /// If the shard is not open here, or has begun to close. Also if the router used a different
+    /// topic id or number of shards.
     pub fn unconfirmed_shard(
         &self,
         topic: &str,
@@ -98,16 +98,18 @@ impl<O: ShardOwner> ShardRunner<O> {
     pub fn open_shards(&self) -> Vec<(Arc<str>, i32)> {
         let mut open = Vec::new();
         for (topic, shards) in self.shards.read().iter() {
-            let indexes =
-                shards.iter().filter(|(_, shards)| shards.iter().any(|it| !it.grant().has_ended()));
+            let indexes = shards
+                .iter()
+                .filter(|(_, shards)| shards.iter().any(|shard| !shard.grant().has_ended()));
             open.extend(indexes.map(|(index, _)| (topic.clone(), *index)));
         }
         open
     }
 
-    /// Asks the owner for the [load](ShardOwner::load) of each open shard. Call it about once a
-    /// second, and pass the result to [`Broker::on_shard_loads`](crate::Broker::on_shard_loads). A
-    /// shard for which it panics has no load.
+    /// Asks the owner for the [load](ShardOwner::load) of each open shard. Call this method about
+    /// once a second, and pass the result to
+    /// [`Broker::on_shard_loads`](crate::Broker::on_shard_loads). A shard for which the owner
+    /// panics has no load.
     pub fn measure_loads(&self) -> BTreeMap<PartitionId, u64> {
         // The owner may use this runner, so the lock is released first.
         let mut open = Vec::new();
@@ -127,7 +129,8 @@ impl<O: ShardOwner> ShardRunner<O> {
     pub async fn run(self: Arc<Self>, call: ShardCall) -> ShardCallResult {
         let ShardCall { shard, method, cancellation } = call;
 
-        // Requests lose the shard also if the call is cancelled before it starts.
+        // Remove the shard from the request path first, in case the call is cancelled before it
+        // starts.
         let open = matches!(method, Method::Close(_)).then(|| self.remove(&shard)).flatten();
 
         let call = async {
@@ -159,7 +162,8 @@ impl<O: ShardOwner> ShardRunner<O> {
         open: OpenShard<O::Shard>,
         reason: CloseReason,
     ) -> Result<(), ShardError> {
-        // A request that is still running may change the shard, and the flush must include that.
+        // A request that is still running may change the shard, and the flush must include that
+        // change.
         let handback = open.0.handback.clone();
         let grant = open.grant().clone();
         drop(open);
@@ -238,12 +242,12 @@ fn error_with_causes(error: &dyn Error) -> String {
 
 /// An open shard, for the time of one request. It dereferences to your [`ShardOwner::Shard`].
 ///
-/// The shard is closed only when all of these are dropped, so do not keep one. A long request ends
-/// when [`Grant::closing`] completes.
+/// The shard is closed only when every `OpenShard` for it is dropped, so do not keep an `OpenShard`
+/// beyond its request. A long request should end when [`Grant::closing`] completes.
 pub struct OpenShard<S>(Arc<SharedShard<S>>);
 
 struct SharedShard<S> {
-    /// It is taken only in `drop`.
+    /// Always `Some` until `drop` takes the value.
     value: Option<S>,
     grant: Grant,
     topic: TopicId,
@@ -276,7 +280,7 @@ impl<S> Drop for SharedShard<S> {
 }
 
 impl<S> OpenShard<S> {
-    /// The shard's grant. [Check](Grant::check) it after each read.
+    /// The shard's grant. [Check](Grant::check) the grant after each read.
     pub fn grant(&self) -> &Grant {
         &self.0.grant
     }

@@ -6,13 +6,13 @@ use std::str::FromStr;
 
 use quorate_types::TopicId;
 
-/// The shard that a router has chosen, and what the choice was based on. It travels with the
-/// request.
+/// The shard that a router has chosen, and what the choice was based on. A `ShardRef` travels with
+/// the request.
 ///
-/// A name and an index are not enough. After a topic was created again or has got more shards, an
-/// outdated router sends a key to a shard in which no other router looks for it.
+/// A name and an index are not enough. After a topic was created again or has gained more shards,
+/// an outdated router sends a key to a shard in which no other router looks for that key.
 ///
-/// Put the three fields on your wire, or the text, which has no spaces:
+/// Send either the three fields or the text form, which has no spaces:
 ///
 /// ```
 /// use quorate_broker::shards::ShardRef;
@@ -39,7 +39,7 @@ impl fmt::Display for ShardRef {
     }
 }
 
-/// The text is not that of a [`ShardRef`].
+/// The text is not a valid [`ShardRef`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a shard is written as INDEX/SHARD_COUNT/TOPIC_ID; take it from the shard's route")]
 #[non_exhaustive]

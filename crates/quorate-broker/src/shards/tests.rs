@@ -102,7 +102,7 @@ impl Worker {
             .unwrap()
             .reports
             .iter()
-            .map(|it| it.kind)
+            .map(|report| report.kind)
             .collect()
     }
 
@@ -335,7 +335,8 @@ fn opens_that_share_a_slow_disk_all_finish_although_they_first_time_out_together
     let mut open_count = 0;
     while open_count < SHARDS {
         assert!(worker.now() < MonoTime::ZERO + Duration::from_secs(80), "{open_count} are open");
-        running.extend(std::iter::from_fn(|| worker.next_call()).map(|it| (it, DISK_MS_PER_OPEN)));
+        running
+            .extend(std::iter::from_fn(|| worker.next_call()).map(|call| (call, DISK_MS_PER_OPEN)));
         let share = STEP_MS as f64 / running.len() as f64;
         worker.heartbeat(STEP_MS);
 

@@ -13,7 +13,8 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::{MetadataImage, SelectionPosition};
+use quorate_metadata::__private::SelectionPosition;
+use quorate_metadata::MetadataImage;
 use quorate_protocol::codec::UnknownTags;
 use quorate_protocol::extensions::{BrokerSession, Extension, ShardReports};
 use quorate_protocol::messages::{ApiKey, BrokerHeartbeatRequest, BrokerHeartbeatResponse};

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_metadata::SelectionPosition;
+use quorate_metadata::__private::SelectionPosition;
 use quorate_types::{DirectoryId, NodeId};
 
 /// The brokers and the failed directories whose replicas are being removed from the ISRs.

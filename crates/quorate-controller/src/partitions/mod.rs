@@ -7,7 +7,8 @@ pub(crate) mod placement_rules;
 pub(crate) mod topic_to_place;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::{Partition, PartitionId, Selection, SelectionPosition};
+use quorate_metadata::__private::{SelectionPosition, select_chunk};
+use quorate_metadata::{Partition, PartitionId, Selection};
 use quorate_protocol::records::PartitionChangeRecord;
 
 use crate::context::{ControllerContext, ManagerProposal};
@@ -30,7 +31,7 @@ pub(crate) fn for_each_selected<C: ControllerContext>(
     {
         // Partitions are copied out in chunks, because every record changes the image.
         let limit = proposal.remaining_budget().min(PARTITIONS_PER_CHUNK);
-        let chunk = proposal.image().topics().select_chunk(selection, position, limit);
+        let chunk = select_chunk(proposal.image().topics(), selection, position, limit);
         next = chunk.next;
 
         // A short chunk before the end means that the scan has skipped many other partitions, which

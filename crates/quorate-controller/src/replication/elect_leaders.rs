@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_engine::{EarlyReturn, Proposal};
+use quorate_metadata::__private::SelectionPosition;
 use quorate_metadata::shards::ShardPhase;
-use quorate_metadata::{MetadataImage, PartitionId, Selection, SelectionPosition};
+use quorate_metadata::{MetadataImage, PartitionId, Selection};
 use quorate_protocol::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
     TopicPartitions,

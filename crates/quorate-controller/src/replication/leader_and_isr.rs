@@ -1,7 +1,8 @@
 //! Updates leaders and ISRs when brokers come and go.
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::{PartitionId, Selection, SelectionPosition};
+use quorate_metadata::__private::SelectionPosition;
+use quorate_metadata::{PartitionId, Selection};
 use quorate_types::{NodeId, TopicId};
 
 use super::ReplicationControlManager;

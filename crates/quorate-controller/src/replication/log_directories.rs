@@ -1,7 +1,8 @@
 //! Log directories of brokers: assignment of replicas, and failures (KIP-858).
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::{MetadataImage, PartitionId, Selection, SelectionPosition};
+use quorate_metadata::__private::SelectionPosition;
+use quorate_metadata::{MetadataImage, PartitionId, Selection};
 use quorate_protocol::messages::ApiKey;
 use quorate_protocol::messages::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, RequestTopicData,

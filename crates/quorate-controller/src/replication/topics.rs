@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::shards::deleted_topic_record;
+use quorate_metadata::__private::deleted_topic_record;
 use quorate_metadata::{ConfigResource, MetadataImage, check_topic_name};
 use quorate_placement::PlacementSpec;
 use quorate_protocol::messages::create_topics::CreatableTopic;

@@ -1,6 +1,6 @@
 //! The APIs of a controller's listener, and the supported and finalized features.
 
-use quorate_broker::cache;
+use quorate_broker::__private;
 use quorate_controller::ControllerConfig;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
@@ -87,5 +87,5 @@ pub fn api_versions_response(
     let finalized = features.iter().chain([(Features::KRAFT, kraft_version.0)]).chain(lowest);
     let finalized_epoch = end.map_or(-1, |end| end.0 - 1);
     let supported = config.feature_ranges();
-    cache::api_versions_response(request, version, apis, &supported, finalized, finalized_epoch)
+    __private::api_versions_response(request, version, apis, &supported, finalized, finalized_epoch)
 }

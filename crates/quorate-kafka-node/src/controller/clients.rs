@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::cache::{FORWARDABLE_API_KEYS, unsupported_version_response};
+use quorate_broker::__private::{FORWARDABLE_API_KEYS, unsupported_version_response};
 use quorate_controller::__private::command_api_error;
 use quorate_controller::{ApiError, RequestContext};
 use quorate_engine::CommandError;

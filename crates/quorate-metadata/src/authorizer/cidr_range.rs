@@ -12,8 +12,8 @@ pub struct CidrRange(IpNet);
 impl CidrRange {
     /// Parses a network. `None` for any other text, such as a single address.
     ///
-    /// The syntax is that of Kafka 4.4. A stricter one would ignore denials that Kafka has stored,
-    /// and a more lenient one would store denials that Kafka's brokers ignore.
+    /// The syntax matches Kafka 4.4. A stricter parser would ignore denials that Kafka has stored,
+    /// and a more lenient parser would store denials that Kafka's brokers ignore.
     pub fn parse(text: &str) -> Option<CidrRange> {
         let (host, length) = text.split_once('/')?;
         let Host::Address(address) = Host::parse(host) else {

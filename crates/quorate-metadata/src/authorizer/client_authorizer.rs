@@ -45,7 +45,7 @@ pub struct AuthorizerConfig {
 }
 
 impl AuthorizerConfig {
-    /// These principals may do everything. All others need an ACL.
+    /// Creates settings in which `super_users` may do everything. All other principals need an ACL.
     pub fn new(super_users: impl IntoIterator<Item = Principal>) -> AuthorizerConfig {
         AuthorizerConfig { super_users: super_users.into_iter().collect(), ..Default::default() }
     }
@@ -79,14 +79,14 @@ impl<'a> ClientAuthorizer<'a> {
         principal: &Principal,
         host: &'a str,
     ) -> ClientAuthorizer<'a> {
-        let is_super_user = config.is_some_and(|it| it.super_users.contains(principal));
+        let is_super_user = config.is_some_and(|config| config.super_users.contains(principal));
         if is_super_user || (config.is_none() && plugin.is_none()) {
             return ClientAuthorizer::allow_all();
         }
 
         let client = RestrictedClient {
             allow_everyone_if_no_acl_found: config
-                .is_some_and(|it| it.allow_everyone_if_no_acl_found),
+                .is_some_and(|config| config.allow_everyone_if_no_acl_found),
             plugin,
             image,
             principal: principal.to_string(),
@@ -145,7 +145,7 @@ impl<'a> ClientAuthorizer<'a> {
         let is_allowed = |name| self.allows_topic(operation, name);
 
         // The topic need not exist yet, so the names and prefixes of the ACLs are tried. No topic
-        // has the empty name, so it stands for the topics that only `*` or no ACL covers.
+        // has the empty name, so that name stands for the topics that only `*` or no ACL covers.
         let acls = client.image.acls().iter().map(|(_, acl)| acl);
         let names = acls
             .filter(|acl| acl.resource_type == ResourceType::TOPIC)
@@ -155,8 +155,9 @@ impl<'a> ClientAuthorizer<'a> {
             return true;
         }
 
-        // The rules of a plugin are unknown, so it is asked about the topics that exist.
-        client.plugin.is_some() && client.image.topics().iter().any(|it| is_allowed(it.name()))
+        // The rules of a plugin are unknown, so the plugin is asked about the topics that exist.
+        client.plugin.is_some()
+            && client.image.topics().iter().any(|topic| is_allowed(topic.name()))
     }
 
     /// The operations that the client may perform on the cluster, encoded as in responses: bit *n*
@@ -165,13 +166,17 @@ impl<'a> ClientAuthorizer<'a> {
         if !self.allows_cluster(AclOperation::DESCRIBE) {
             return 0;
         }
-        operation_bits(CLUSTER_OPERATIONS.into_iter().filter(|it| self.allows_cluster(*it)))
+        operation_bits(
+            CLUSTER_OPERATIONS.into_iter().filter(|operation| self.allows_cluster(*operation)),
+        )
     }
 
     /// The operations that the client may perform on a topic, encoded like
-    /// [those on the cluster](Self::cluster_operations).
+    /// [the operations on the cluster](Self::cluster_operations).
     pub fn topic_operations(&self, topic: &str) -> i32 {
-        operation_bits(TOPIC_OPERATIONS.into_iter().filter(|it| self.allows_topic(*it, topic)))
+        operation_bits(
+            TOPIC_OPERATIONS.into_iter().filter(|operation| self.allows_topic(*operation, topic)),
+        )
     }
 }
 

@@ -1,8 +1,8 @@
 //! Authorization: the trait [`Authorizer`], and Kafka's [`StandardAuthorizer`] over the ACLs of a
 //! metadata image.
 //!
-//! A [`ClientAuthorizer`] checks the permissions of one client with either. Controllers and brokers
-//! use the same rules.
+//! A [`ClientAuthorizer`] checks the permissions of one client with the standard authorizer or your
+//! own. Controllers and brokers use the same rules.
 //!
 //! ```
 //! use quorate_metadata::authorizer::{AuthorizerConfig, ClientAuthorizer, Principal};

@@ -9,9 +9,9 @@
 //! | an observer | READ | `quorate:observer` |
 //! | the worker with id 7 | WRITE | `quorate:worker:7` |
 //!
-//! Only an ACL whose name begins with `quorate:` grants them. ACLs for `*`, shorter prefixes and
-//! `allow.everyone.if.no.acl.found` are meant for real topics, and the log contains credentials.
-//! Every denial counts.
+//! Only an ACL whose name begins with `quorate:` grants these permissions. ACLs for `*`, shorter
+//! prefixes and `allow.everyone.if.no.acl.found` are meant for real topics, and the log contains
+//! credentials. Every denial counts.
 
 use quorate_types::NodeId;
 
@@ -49,8 +49,9 @@ impl ClientAuthorizer<'_> {
         };
 
         let principals = [client.principal.as_str(), WILDCARD_PRINCIPAL];
-        let acls =
-            principals.into_iter().flat_map(|it| client.image.acls().reserved_for_principal(it));
+        let acls = principals
+            .into_iter()
+            .flat_map(|principal| client.image.acls().reserved_for_principal(principal));
         acls.filter_map(worker_resource).any(|name| self.allows_topic(AclOperation::WRITE, &name))
     }
 }
@@ -60,8 +61,8 @@ fn worker_resource(acl: &Acl) -> Option<String> {
     let name = &*acl.resource_name;
     let is_prefix = acl.pattern_type == PatternType::PREFIXED;
 
-    // The `*` matches no literal ACL, so the denial of one worker does not affect the others of a
-    // prefix.
+    // The `*` matches no literal ACL, so the denial of one worker does not affect the other workers
+    // that the prefix covers.
     if is_prefix && WORKER_RESOURCE_PREFIX.starts_with(name) {
         return Some(format!("{WORKER_RESOURCE_PREFIX}*"));
     }

@@ -9,19 +9,22 @@ use quorate_types::{MonoTime, Panic, catch_panic};
 use crate::{AclOperation, MetadataImage, ResourceType};
 
 /// Decides what clients may do (`authorizer.class.name`). The default is the
-/// [`StandardAuthorizer`](super::StandardAuthorizer), to which your own can leave any action.
+/// [`StandardAuthorizer`](super::StandardAuthorizer), to which your authorizer can delegate any
+/// action.
 ///
-/// It is not asked in two cases:
+/// The authorizer is bypassed in two cases:
 ///
 /// - **Super users** may do everything. Make controllers and brokers super users, so that a wrong
-///   policy cannot stop the quorum. Until a node has loaded its metadata, it serves only them.
+///   policy cannot stop the quorum. Until a node has loaded its metadata, it serves only super
+///   users.
 /// - **Topic names that begin with `quorate:`** stand for the permissions of
-///   [observers](super::OBSERVER_RESOURCE) and workers, and only ACLs grant them. A rule for all
-///   topics would otherwise reveal the credentials in the log.
+///   [observers](super::OBSERVER_RESOURCE) and workers, and only ACLs grant these permissions. A
+///   rule for all topics would otherwise reveal the credentials in the log.
 ///
 /// A request can cause many calls, such as one for each topic of the cluster, and a controller
-/// makes them on the thread that also runs Raft. So an authorizer must not block: load policies in
-/// the background, and decide from memory. A panic denies the action, and the node reports it.
+/// makes the calls on the thread that also runs Raft. So an authorizer must not block: load
+/// policies in the background, and decide from memory. A panic denies the action, and the node
+/// reports the panic.
 pub trait Authorizer: Send + Sync {
     /// Decides whether a client may perform an action. `metadata` is the current image of this
     /// node, which includes the ACLs and your manager's tables.
@@ -32,12 +35,12 @@ pub trait Authorizer: Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Action<'a> {
-    /// The client, written as in ACLs: `User:alice`. For a forwarded request it is the broker's
-    /// client.
+    /// The client, written as in ACLs: `User:alice`. For a forwarded request the principal is the
+    /// broker's client.
     pub principal: &'a str,
     /// The client's IP address, written as in ACLs: `10.0.0.1` or `0:0:0:0:0:0:0:1`.
     pub host: &'a str,
-    /// The operation. None implies another: a producer needs DESCRIBE on its topic too.
+    /// The operation. No operation implies another: a producer needs DESCRIBE on its topic too.
     pub operation: AclOperation,
     /// The type of the resource.
     pub resource_type: ResourceType,
@@ -64,7 +67,7 @@ impl<'a> Action<'a> {
 pub enum AuthorizationResult {
     /// The client may perform the action.
     Allowed,
-    /// It may not.
+    /// The client may not perform the action.
     Denied,
     /// No rule covers the resource. The action is denied, unless `allow.everyone.if.no.acl.found`
     /// is set.
@@ -79,7 +82,8 @@ pub struct AuthorizerPlugin {
     panics: Arc<Mutex<Panics>>,
 }
 
-/// Any client may be able to cause panics. So only the latest one is kept, and few are reported.
+/// Any client may be able to cause panics. So only the latest panic is kept, and reports are rate
+/// limited.
 #[derive(Default)]
 struct Panics {
     unreported: Option<Panic>,

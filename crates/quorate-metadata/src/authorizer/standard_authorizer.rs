@@ -8,11 +8,11 @@
 //! 2. Otherwise an ACL that allows the operation, or all operations, allows it. READ, WRITE, DELETE
 //!    and ALTER include DESCRIBE, and ALTER_CONFIGS includes DESCRIBE_CONFIGS. Denials include
 //!    nothing else.
-//! 3. Otherwise it is denied, unless no ACL matches the resource, for any principal. Then
-//!    `allow.everyone.if.no.acl.found` decides.
+//! 3. Otherwise the operation is denied, unless no ACL matches the resource, for any principal.
+//!    Then `allow.everyone.if.no.acl.found` decides.
 //!
 //! Unlike in Kafka, a topic name that begins with `quorate:` is allowed only by an ACL whose name
-//! begins so too. No real topic has such a name; see `node_permissions.rs`.
+//! has the same prefix. No real topic has such a name; see `node_permissions.rs`.
 
 use std::iter;
 
@@ -91,7 +91,7 @@ fn matches_host(acl: &Acl, client: &str) -> bool {
     }
 
     // Kafka can match an IPv6 host that names an interface, such as `fe80::%eth0/64`. Interfaces
-    // are unknown here, so such a denial applies to all of them, rather than to none.
+    // are unknown here, so such a denial applies to all interfaces, rather than to none.
     match acl.host.split_once('%') {
         Some((address, scope))
             if acl.permission == AclPermission::DENY && address.contains(':') =>

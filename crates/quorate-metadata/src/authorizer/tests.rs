@@ -1,4 +1,4 @@
-//! Compares the authorizer with Kafka's, and with a simple one that checks every ACL.
+//! Compares the authorizer with Kafka's, and with a simple authorizer that checks every ACL.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -274,7 +274,7 @@ fn cluster_operations_are_a_bit_field_and_empty_without_describe() {
         ..read_permission_acl("kafka-cluster", "User:a", AclPermission::ALLOW)
     };
     let of = |operations: &[AclOperation]| {
-        let acls: Vec<Acl> = operations.iter().map(|it| on_cluster(*it)).collect();
+        let acls: Vec<Acl> = operations.iter().map(|operation| on_cluster(*operation)).collect();
         let (image, _) = image_with_acls(&acls, &[]);
         let config = authorizer_config(&[], false);
         ClientAuthorizer::new(Some(&config), None, &image, &Principal::user("a"), "h")
@@ -341,8 +341,8 @@ fn only_acls_make_an_observer_or_a_worker() {
     assert!(alice(None, &plugin(|_| AuthorizationResult::Denied), &image).allows_observer());
 }
 
-/// Idempotent producers need this. Plugins for Kafka have failed at it, because its default method
-/// knows only ACLs.
+/// Idempotent producers need this check. Plugins for Kafka have failed the check, because Kafka's
+/// default method knows only ACLs.
 #[test]
 fn a_plugin_that_allows_an_existing_topic_allows_any_topic() {
     let plugin = plugin(|action| match (action.operation, action.resource_name) {

@@ -15,10 +15,10 @@ use crate::{
 
 /// The changes between two images.
 ///
-/// A delta does not record changes. It compares the images when you call a method, and skips the
-/// parts that they share. You can therefore create a delta from any two images, for example after
-/// you have skipped some updates or loaded a snapshot. A change that was undone between the two
-/// images does not appear.
+/// A delta does not record changes. A delta compares the images when you call a method, and skips
+/// the parts that they share. You can therefore create a delta from any two images, for example
+/// after you have skipped some updates or loaded a snapshot. A change that was undone between the
+/// two images does not appear.
 #[derive(Debug, Clone, Default)]
 #[doc(alias = "MetadataDelta")]
 pub struct Delta {

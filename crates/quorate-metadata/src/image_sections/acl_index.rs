@@ -1,13 +1,13 @@
 //! An index of the access control entries by resource and principal.
 //!
-//! It is one ordered set, sorted by resource type, pattern type, resource name, principal and the
-//! other fields. Queries are ranges:
+//! The index is one ordered set, sorted by resource type, pattern type, resource name, principal
+//! and the other fields. Queries are ranges:
 //!
 //! - all entries of a pattern, or those for a principal;
 //! - the prefix patterns of a name, from the longest to the shortest. The last pattern before the
-//!   name in this order is either a prefix of it, or has a common beginning with it that no longer
-//!   prefix can exceed. So there are at most two steps for each letter of the name, for any number
-//!   of entries.
+//!   name in this order is either a prefix of the name, or shares a beginning with the name that
+//!   bounds the length of any matching prefix. So there are at most two steps for each letter of
+//!   the name, for any number of entries.
 //!
 //! The entries of quorate's own permissions are also indexed by their principal, because a fetch
 //! need not name a worker.
@@ -39,13 +39,13 @@ struct AclEntry {
     id: AclId,
 }
 
-/// A position in the order: that of an entry, or before or after entries.
+/// A position in the order: at an entry, or before or after entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct AclPosition<'a> {
     resource_type: ResourceType,
     pattern_type: PatternType,
     name: &'a str,
-    /// Whether it is after all entries with that name.
+    /// Whether the position is after all entries with that name.
     is_after_name: bool,
     principal: &'a str,
     host: &'a str,
@@ -103,7 +103,7 @@ impl<'a> AclPosition<'a> {
     }
 }
 
-/// Anything with a position in the order. It allows queries with borrowed names.
+/// Anything with a position in the order. This trait allows queries with borrowed names.
 trait HasAclPosition {
     fn position(&self) -> AclPosition<'_>;
 }

@@ -172,8 +172,8 @@ impl Cluster {
     /// Replaces or removes the registration of a broker. All changes of the brokers go through this
     /// function.
     fn put_broker(&mut self, id: NodeId, after: Option<BrokerRegistration>) {
-        let count = |one: Option<&BrokerRegistration>, is: fn(&BrokerRegistration) -> bool| {
-            usize::from(one.is_some_and(is))
+        let count = |broker: Option<&BrokerRegistration>, is: fn(&BrokerRegistration) -> bool| {
+            usize::from(broker.is_some_and(is))
         };
         self.fenced_count += count(after.as_ref(), |broker| broker.fenced);
         self.shutting_down_count += count(after.as_ref(), |broker| broker.in_controlled_shutdown);
@@ -212,31 +212,31 @@ impl Cluster {
 pub struct BrokerRegistration {
     /// The broker.
     pub id: NodeId,
-    /// Its epoch.
+    /// The broker's epoch.
     pub epoch: BrokerEpoch,
-    /// The incarnation id of its process.
+    /// The incarnation id of the broker's process.
     pub incarnation: IncarnationId,
     /// The endpoints by listener name.
     pub endpoints: Vec<RegisteredListener>,
     /// The supported feature levels.
     pub features: BTreeMap<String, VersionRange>,
-    /// Its rack.
+    /// The broker's rack.
     pub rack: Option<Arc<str>>,
-    /// Whether it is fenced, so that it cannot lead partitions or join an ISR.
+    /// Whether the broker is fenced, so that it cannot lead partitions or join an ISR.
     pub fenced: bool,
-    /// Whether it is in controlled shutdown.
+    /// Whether the broker is in controlled shutdown.
     pub in_controlled_shutdown: bool,
-    /// Whether it was registered during a migration from ZooKeeper.
+    /// Whether the broker was registered during a migration from ZooKeeper.
     pub is_migrating_zk_broker: bool,
     /// The online log directories, in ascending order; none below 3.7-IV2.
     pub directories: Vec<DirectoryId>,
     /// The cordoned log directories, which get no new replicas (KIP-1066), in ascending order.
     /// `None` below 4.3-IV0 and until the broker has reported them.
     pub cordoned_directories: Option<Vec<DirectoryId>>,
-    /// Set if it is a worker, which owns [shards](crate::shards) and has no replicas.
+    /// Set if the node is a worker, which owns [shards](crate::shards) and has no replicas.
     pub worker: Option<Arc<WorkerInfo>>,
-    /// The offset of its last RegisterBroker record, which it must have applied to be unfenced.
-    /// After loading a snapshot, the last offset of the snapshot.
+    /// The offset of the broker's last RegisterBroker record, which the broker must have applied to
+    /// be unfenced. After loading a snapshot, the last offset of the snapshot.
     pub registration_offset: Offset,
 }
 
@@ -294,7 +294,8 @@ impl BrokerRegistration {
             is_migrating_zk_broker: record.is_migrating_zk_broker,
             directories: sorted_directories(&record.log_dirs),
             cordoned_directories: record.cordoned_log_dirs.as_deref().map(sorted_directories),
-            worker: WorkerRegistration::find_in(&record.unknown_tags).map(|it| Arc::new(it.into())),
+            worker: WorkerRegistration::find_in(&record.unknown_tags)
+                .map(|worker| Arc::new(worker.into())),
             registration_offset: at,
         })
     }
@@ -363,9 +364,10 @@ impl Eq for BrokerRegistration {}
 pub struct ControllerRegistration {
     /// The controller.
     pub id: NodeId,
-    /// The incarnation id of its process.
+    /// The incarnation id of the controller's process.
     pub incarnation: IncarnationId,
-    /// Whether it was ready for a migration from ZooKeeper; kept because the records contain it.
+    /// Whether the controller was ready for a migration from ZooKeeper; kept because the records
+    /// contain this field.
     pub zk_migration_ready: bool,
     /// The endpoints by listener name.
     pub endpoints: Vec<RegisteredListener>,
@@ -445,7 +447,8 @@ impl From<&RegisteredListener> for Endpoint {
     }
 }
 
-/// The endpoints in the order of their names. Of two with the same name, the later one is used.
+/// The endpoints in the order of their names. If two endpoints have the same name, the later
+/// endpoint is used.
 fn listeners_from_records(
     id: NodeId,
     listeners: &[records::Listener],

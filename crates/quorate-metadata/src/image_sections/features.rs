@@ -31,12 +31,12 @@ impl Features {
     pub const ELR: &'static str = "eligible.leader.replicas.version";
     /// The feature of the quorum's protocol.
     pub const KRAFT: &'static str = "kraft.version";
-    /// The feature for users' [`Tables`](crate::Tables). Kafka does not have it and cannot read a
-    /// log with it. It cannot be lowered.
+    /// The feature for users' [`Tables`](crate::Tables). Kafka does not know this feature, and
+    /// cannot read a log that enables it. The level cannot be lowered.
     pub const TABLES: &'static str = "quorate.tables.version";
     /// The supported levels of [`TABLES`](Features::TABLES).
     pub const TABLES_LEVELS: VersionRange = VersionRange { min: 0, max: 1 };
-    /// The feature for the [version of a user's program](crate::ProgramLevels). It cannot be
+    /// The feature for the [version of a user's program](crate::ProgramLevels). The level cannot be
     /// lowered.
     pub const PROGRAM: &'static str = "quorate.program.version";
 
@@ -72,7 +72,7 @@ impl Features {
             .unwrap_or(MetadataVersion::MINIMUM)
     }
 
-    /// Whether there is a `metadata.version`. A log without one was never bootstrapped.
+    /// Whether there is a `metadata.version`. A log without a version was never bootstrapped.
     pub fn has_metadata_version(&self) -> bool {
         self.levels.contains_key(MetadataVersion::FEATURE)
     }

@@ -71,7 +71,7 @@ impl ScramCredentials {
         removed.ok_or_else(|| InvalidRecordKind::UnknownCredential(record.name.clone()))
     }
 
-    /// The credentials after that one, as records.
+    /// The credentials after the id `after`, as records.
     pub(crate) fn to_records(
         &self,
         after: Option<ScramCredentialId>,

@@ -20,7 +20,8 @@ pub struct TableKey {
 }
 
 impl TableKey {
-    /// Copies both, because a slice of a record would keep its whole batch in memory.
+    /// Copies the name and the key, because a slice of a record would keep its whole batch in
+    /// memory.
     fn new(table: &str, key: &[u8]) -> TableKey {
         TableKey { table: table.into(), key: Bytes::copy_from_slice(key) }
     }
@@ -38,11 +39,12 @@ pub struct TableValue {
 /// The entries of all users' tables. With the feature `serde`, `Table` gives them types.
 ///
 /// A table exists while it has entries. An entry may belong to a topic, and is then deleted with
-/// it. The topic is no part of the key: setting a key again replaces both the value and the topic.
+/// that topic. The topic is not part of the key: setting a key again replaces both the value and
+/// the topic.
 #[derive(Debug, Clone, Default, Eq)]
 pub struct Tables {
     entries: OrdMap<TableKey, TableValue>,
-    /// The entries that belong to a topic, so that deleting one needs no scan.
+    /// The entries that belong to a topic, so that deleting a topic needs no scan.
     by_topic: OrdSet<(TopicId, TableKey)>,
 }
 

@@ -23,11 +23,11 @@ pub enum EjectionCause {
     /// Shards fail on this worker, and other workers serve them. The ejection ends when a trial
     /// shard stays open.
     FailedShards = 0,
-    /// Workers at its address have lost two sessions within a few minutes. The ejection ends when
-    /// it keeps its session.
+    /// Workers at this worker's address have lost two sessions within a few minutes. The ejection
+    /// ends when the worker keeps its session.
     CrashLoop = 1,
-    /// It has sent heartbeats without a lease for a whole session. The ejection ends when it
-    /// reports a lease.
+    /// The worker has sent heartbeats without a lease for a whole session. The ejection ends when
+    /// the worker reports a lease.
     NoLease = 2,
 }
 
@@ -35,7 +35,7 @@ impl EjectionCause {
     const ALL: [EjectionCause; 3] =
         [EjectionCause::FailedShards, EjectionCause::CrashLoop, EjectionCause::NoLease];
 
-    /// Its name in logs and metrics: `failed_shards`, `crash_loop` or `no_lease`.
+    /// The cause's name in logs and metrics: `failed_shards`, `crash_loop` or `no_lease`.
     pub fn name(self) -> &'static str {
         match self {
             EjectionCause::FailedShards => "failed_shards",
@@ -55,16 +55,16 @@ impl fmt::Display for EjectionCause {
     }
 }
 
-/// The controller's finding that a worker is bad (Envoy's *outlier ejection*). An ejected worker
-/// keeps the shards that it serves, and gets another one only as a trial, or if no better worker
-/// may own it.
+/// The controller's finding that a worker is unhealthy (Envoy's *outlier ejection*). An ejected
+/// worker keeps the shards that it serves, and receives a further shard only as a trial, or if no
+/// better worker may own that shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WorkerEjection {
-    /// Why it is ejected.
+    /// Why the worker is ejected.
     pub cause: EjectionCause,
-    /// The last failure of a shard on the worker, or else empty. It is text from the worker's code,
-    /// and is not escaped.
+    /// The last failure of a shard on the worker, or else empty. The text comes from the worker's
+    /// code, and is not escaped.
     pub reason: String,
 }
 
@@ -77,15 +77,16 @@ impl WorkerEjection {
 
 /// Ejected workers.
 impl MetadataImage {
-    /// Why the controller keeps shards away from a registered worker, if it does.
+    /// Why the controller keeps shards away from a registered worker, or `None` if the worker is
+    /// not ejected.
     pub fn worker_ejection(&self, worker: NodeId) -> Option<WorkerEjection> {
         let entry = self.tables().get(EJECTED_WORKERS, &worker.0.to_be_bytes())?;
         let (epoch, ejection) = decode(&entry.bytes)?;
         (self.broker(worker)?.epoch == epoch).then_some(ejection)
     }
 
-    /// The ids that have an entry. That of a registration which has ended has no
-    /// [ejection](Self::worker_ejection).
+    /// The ids of the workers that have a stored ejection entry. If the ejected registration has
+    /// ended, the id is still listed but has no [ejection](Self::worker_ejection).
     pub fn ejected_workers(&self) -> impl Iterator<Item = NodeId> {
         self.tables().entries(EJECTED_WORKERS).filter_map(|(entry, _)| worker_of_key(&entry.key))
     }

@@ -24,7 +24,7 @@ pub(super) const LAST_OWNERS: &str = "quorate:last-owners";
 pub struct LastOwner {
     /// The worker.
     pub worker: NodeId,
-    /// The epoch of its grant.
+    /// The epoch of the worker's grant.
     pub epoch: LeaderEpoch,
 }
 
@@ -38,7 +38,8 @@ impl MetadataImage {
     pub fn last_owner(&self, shard: PartitionId) -> Option<LastOwner> {
         let last = decode(&self.tables().get(LAST_OWNERS, &shard_key(shard))?.bytes)?;
         let is_unowned = ShardPhase::of(&self.topics().partition(shard)?) == ShardPhase::Unowned;
-        let is_quarantined = self.shard_failure(shard).is_some_and(|it| it.is_quarantined());
+        let is_quarantined =
+            self.shard_failure(shard).is_some_and(|failure| failure.is_quarantined());
 
         // A worker that has returned follows the log again, which ends its old grants.
         let is_absent = self.broker(last.worker)?.fenced;

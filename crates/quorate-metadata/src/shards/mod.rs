@@ -14,11 +14,12 @@
 //! | closing, without a target | A | recovered | A | A | | A |
 //! | deleted | none | recovered | | | | |
 //!
-//! What a partition has no field for is in [tables](crate::Tables) whose names begin with
-//! `quorate:`.
+//! State that fits no field of a partition is stored in [tables](crate::Tables) whose names begin
+//! with `quorate:`.
 
-mod ejection;
-mod last_owner;
+pub(crate) mod ejection;
+pub(crate) mod last_owner;
+pub(crate) mod table_records;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,21 +28,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::codec::{Message, Reader};
 use quorate_protocol::extensions::{ShardFailureData, WorkerLabel, WorkerRegistration};
-use quorate_protocol::records::{PartitionChangeRecord, TableEntryRecord};
+use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{BrokerEpoch, NodeId, TopicId, WallTime};
 
-pub use self::ejection::{EjectionCause, WorkerEjection, worker_ejection_record};
-pub use self::last_owner::{LastOwner, last_owner_record};
+pub use self::ejection::{EjectionCause, WorkerEjection};
+pub use self::last_owner::LastOwner;
 use crate::{LeaderRecovery, MetadataImage, MetadataVersion, Partition, PartitionId};
 
-/// A request creates a single-owner topic with this configuration, set to `true`. It is not stored
-/// as one, because it cannot change.
+/// A request creates a single-owner topic with this configuration, set to `true`. The value is not
+/// stored as a topic configuration, because it cannot change.
 pub const SINGLE_OWNER_CONFIG: &str = "quorate.single.owner";
 
-/// Workers draw their ids from here on, far from those that people choose.
+/// The lowest id that a worker draws at random. The value is far above the ids that people choose.
 pub const FIRST_DRAWN_ID: NodeId = NodeId(1 << 30);
 
-/// The names of quorate's own tables begin with this. A manager cannot write them.
+/// The names of quorate's own tables begin with this prefix. A manager cannot write these tables.
 pub const RESERVED_TABLE_PREFIX: &str = "quorate:";
 
 /// An entry for each topic that is being deleted. The key is the topic's id.
@@ -51,26 +52,26 @@ const DELETED_TOPICS: &str = "quorate:deleted-topics";
 /// index.
 const SHARD_FAILURES: &str = "quorate:shard-failures";
 
-/// One entry with an empty key, from a disaster recovery until the leases from before it have
-/// ended.
+/// One entry with an empty key. The entry exists from a disaster recovery until all earlier leases
+/// have ended.
 const RECOVERY: &str = "quorate:recovery";
 
 /// Where a shard is on its way from one owner to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShardPhase {
-    /// It waits for a worker.
+    /// The shard waits for a worker.
     Unowned,
     /// The owner has a new grant, and does not serve yet.
     Opening {
         /// The owner.
         owner: NodeId,
     },
-    /// The owner serves it.
+    /// The owner serves the shard.
     Open {
         /// The owner.
         owner: NodeId,
     },
-    /// The owner serves it, while the target of a move warms up.
+    /// The owner serves the shard, while the target of a move warms up.
     Preparing {
         /// The owner.
         owner: NodeId,
@@ -84,8 +85,8 @@ pub enum ShardPhase {
         /// The next owner, if one has prepared.
         target: Option<NodeId>,
     },
-    /// Its last owner has deleted its data, or that was given up. The topic is removed when that is
-    /// true of all its shards.
+    /// The last owner has deleted the shard's data, or the deletion was abandoned. The topic is
+    /// removed when all its shards are in this phase.
     Deleted,
 }
 
@@ -105,7 +106,7 @@ impl ShardPhase {
         }
     }
 
-    /// Its name in lower case, such as `preparing`.
+    /// The phase's name in lower case, such as `preparing`.
     pub fn name(self) -> &'static str {
         match self {
             ShardPhase::Unowned => "unowned",
@@ -181,22 +182,26 @@ impl ShardPhase {
     }
 }
 
-/// What the registration of a worker has beyond that of a broker.
+/// The registration data that only workers have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WorkerInfo {
-    /// Where clients reach it, in the form that it has chosen; empty for nowhere.
+    /// The address at which clients reach the worker, in a format that the worker has chosen, or
+    /// empty if there is no address.
     pub address: String,
-    /// The labels that it claims. [`MetadataImage::broker_settings`] has the valid ones, with those
-    /// of operators.
+    /// The labels that the worker has registered. [`MetadataImage::broker_settings`] returns the
+    /// effective labels, which include the operator's labels.
     pub labels: BTreeMap<String, String>,
-    /// The length of its session. Every controller honours it, whatever its own setting is.
+    /// The worker's session timeout. Every controller honours this value, regardless of its own
+    /// setting.
     pub session_timeout: Duration,
-    /// Whether it relies on a lease, so that it keeps its shards until its session ends.
+    /// Whether the worker relies on a lease, so that it keeps its shards until its session ends.
     pub has_lease: bool,
-    /// Whether it has drawn its id, so that its registration is removed when it is gone.
+    /// Whether the worker drew its id at random. The registration of such a worker is removed when
+    /// the worker is gone.
     pub is_ephemeral: bool,
-    /// The most shards that it owns and prepares at a time, if it has declared a limit.
+    /// The maximum number of shards that the worker owns and prepares at a time, if it has declared
+    /// a limit.
     pub max_shards: Option<usize>,
 }
 
@@ -232,8 +237,8 @@ impl From<&WorkerInfo> for WorkerRegistration {
     }
 }
 
-/// Why a shard is not open. It is removed when the shard opens, or a few seconds later if owners
-/// have died.
+/// Why a shard is not open. The failure is cleared when the shard opens, or a few seconds later if
+/// owners have died.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ShardFailure {
@@ -241,27 +246,30 @@ pub struct ShardFailure {
     pub failure_count: u32,
     /// The controller's own notes on the [crashes](Self::has_crashes). Their format is private.
     pub crash_history: Bytes,
-    /// Whether it may be what crashes its owners, so that it waits for a suitable worker.
+    /// Whether the shard is suspected of crashing its owners, and therefore waits for a suitable
+    /// worker.
     pub is_suspect: bool,
-    /// When its quarantine ends, if it is quarantined because it kills its owners. It stays unowned
-    /// until then, unless it is moved to a worker or an unclean election is requested for it.
+    /// When the quarantine ends, if the shard is quarantined for crashing its owners. The shard
+    /// stays unowned until then, unless it is moved to a worker or an unclean election is requested
+    /// for it.
     pub quarantine_end: Option<WallTime>,
     /// The worker of the last attempt, with the epoch of its registration. `None` if no worker may
     /// own the shard.
     pub worker: Option<(NodeId, BrokerEpoch)>,
-    /// What has happened in the last attempt. It can be text from the worker's code.
+    /// What has happened in the last attempt. The text can come from the worker's code.
     pub reason: String,
     /// Whether that worker has reported the failure. Otherwise its session has ended.
     pub is_reported: bool,
 }
 
 impl ShardFailure {
-    /// Whether the session of an owner has ended while it opened the shard, or a few seconds later.
+    /// Whether an owner's session ended while that owner was opening the shard, or a few seconds
+    /// later.
     pub fn has_crashes(&self) -> bool {
         !self.crash_history.is_empty()
     }
 
-    /// Whether the shard gets no worker for now, because it kills its owners.
+    /// Whether the shard is kept unowned for now, because it crashes its owners.
     pub fn is_quarantined(&self) -> bool {
         self.quarantine_end.is_some()
     }
@@ -318,7 +326,8 @@ impl MetadataImage {
     }
 
     /// How many more shards a worker may receive under its [limit](WorkerInfo::max_shards), or
-    /// `usize::MAX` if it has none. A shard that moves counts for both its owner and its target.
+    /// `usize::MAX` if the worker has no limit. A shard that moves counts for both its owner and
+    /// its target.
     pub fn shard_room(&self, worker: NodeId) -> usize {
         match self.worker(worker).and_then(|info| info.max_shards) {
             Some(max) => max.saturating_sub(self.topics().broker_counts(worker).replicas),
@@ -342,7 +351,8 @@ impl MetadataImage {
         self.tables().entries(SHARD_FAILURES).next().is_some()
     }
 
-    /// Whether the owners of a single-owner topic's shards are deleting them.
+    /// Whether a single-owner topic is being deleted, which lasts until the owners have deleted its
+    /// shards.
     pub fn is_being_deleted(&self, topic: TopicId) -> bool {
         self.tables().get(DELETED_TOPICS, topic.0.as_bytes()).is_some()
     }
@@ -362,8 +372,8 @@ impl MetadataImage {
         }
     }
 
-    /// How long a new active controller gives no shard to a worker. It is set from a disaster
-    /// recovery until the leases from before it have ended.
+    /// How long a new active controller waits before it assigns shards to workers. The wait is set
+    /// from a disaster recovery until all earlier leases have ended.
     pub fn recovery_lease_wait(&self) -> Option<Duration> {
         let value = &self.tables().get(RECOVERY, &[])?.bytes;
         Some(duration_from_ms(value.first_chunk().map_or(0, |ms| i64::from_be_bytes(*ms))))
@@ -387,42 +397,6 @@ pub fn describe_reserved_entry(table: &str, key: &[u8], value: &Bytes) -> Option
         last_owner::LAST_OWNERS => last_owner::describe_entry(key, value),
         ejection::EJECTED_WORKERS => ejection::describe_entry(key, value),
         _ => None,
-    }
-}
-
-/// Builds the record that marks a single-owner topic as being deleted.
-pub fn deleted_topic_record(topic: TopicId) -> TableEntryRecord {
-    TableEntryRecord {
-        table: DELETED_TOPICS.to_owned(),
-        topic_id: topic.0,
-        key: Bytes::copy_from_slice(topic.0.as_bytes()),
-        value: Some(Bytes::new()),
-        ..Default::default()
-    }
-}
-
-/// Builds the record that stores the failure of a shard. With `None`, the record clears the
-/// failure.
-pub fn shard_failure_record(
-    shard: PartitionId,
-    failure: Option<&ShardFailure>,
-) -> TableEntryRecord {
-    TableEntryRecord {
-        table: SHARD_FAILURES.to_owned(),
-        topic_id: shard.topic.0,
-        key: shard_key(shard).into(),
-        value: failure.map(ShardFailure::encode),
-        ..Default::default()
-    }
-}
-
-/// Builds the record that sets the [wait after a recovery](MetadataImage::recovery_lease_wait).
-/// With `None`, the record ends the wait.
-pub fn recovery_lease_wait_record(wait: Option<Duration>) -> TableEntryRecord {
-    TableEntryRecord {
-        table: RECOVERY.to_owned(),
-        value: wait.map(|wait| Bytes::copy_from_slice(&duration_to_ms(wait).to_be_bytes())),
-        ..Default::default()
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! - [`SnapshotRecords`] returns the records of an image in groups of about a thousand, so that the
 //!   caller can do other work in between.
-//! - [`SnapshotFile`] returns them as the batches of a snapshot file.
+//! - [`SnapshotBatches`] returns the records as the batches of a snapshot file.
 //! - [`SnapshotLoader`] builds an image from a snapshot file.
 //!
 //! Loading a snapshot gives an equal image if the `metadata.version` is the same.

@@ -30,8 +30,8 @@ pub struct LoadedSnapshot {
     pub size_bytes: u64,
     /// The header with the append time of the last record, and the voters.
     pub header: SnapshotHeader,
-    /// Topics with configurations in the file that do not exist. Their configurations are not in
-    /// the image, so a new topic with such a name has none.
+    /// Topics that do not exist, but have configurations in the file. Their configurations are not
+    /// in the image, so a new topic with such a name does not inherit them.
     ///
     /// Kafka 4.2 writes such files after it has replayed the creation and the deletion of a topic
     /// at once.

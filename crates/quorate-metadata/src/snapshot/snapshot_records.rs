@@ -26,7 +26,7 @@ pub struct SnapshotRecords {
     stage: SnapshotStage,
 }
 
-/// The next part of the image. A key is the last one that was written.
+/// The next part of the image. A variant's key is the last key that was written.
 #[derive(Debug, Clone)]
 enum SnapshotStage {
     Features,
@@ -135,8 +135,8 @@ impl SnapshotRecords {
         self.write_records(out, self.image.controllers().map(|controller| controller.to_record()));
     }
 
-    /// Writes the remaining partitions of a topic, or those of the next one, up to the limit.
-    /// Returns the next position, or `None` after the last topic.
+    /// Writes the remaining partitions of a topic, or the partitions of the next topic, up to the
+    /// limit. Returns the next position, or `None` after the last topic.
     fn write_partitions(
         &self,
         place: Option<(Arc<str>, i32)>,

@@ -152,7 +152,8 @@ impl BitmapChunk {
         }
     }
 
-    /// A bitmap has members: it becomes a list before it is empty.
+    /// A dense chunk is never empty, because it is converted to a list before its last member is
+    /// removed.
     fn is_empty(&self) -> bool {
         matches!(self, BitmapChunk::Sparse(members) if members.is_empty())
     }

@@ -8,15 +8,17 @@ use quorate_types::{DirectoryId, NodeId};
 use super::radix_tree::RadixTree;
 use super::topic_indexes::broker_key;
 
-/// All directories that partitions have ever used. There are as few as there are disks, so none is
-/// removed, and a number has the same meaning in all later versions.
+/// All directories that partitions have ever used. There are only as many directories as disks, so
+/// no directory is removed, and a number has the same meaning in all later versions.
 #[derive(Clone, Default)]
 pub(super) struct DirectoryInterner {
-    /// A new directory copies it, but that is rare, and every unpacked replica reads it.
+    /// A plain vector, because unpacking reads it for every replica. Adding a directory copies the
+    /// vector, but that is rare.
     by_number: Arc<Vec<DirectoryId>>,
     numbers: OrdMap<DirectoryId, u32>,
-    /// The directory of each broker's latest replica, with its number. The next replica mostly has
-    /// the same one, and a search of `numbers` takes longer than the rest of packing a partition.
+    /// The directory of each broker's latest replica, with its number. The next replica is usually
+    /// in the same directory, and a search of `numbers` takes longer than the rest of packing a
+    /// partition.
     last_used: RadixTree<(DirectoryId, u32)>,
 }
 
@@ -56,12 +58,13 @@ impl DirectoryInterner {
         self.by_number.get(number as usize).copied().unwrap_or_default()
     }
 
-    /// Whether all numbers have the same meaning in both, so that packed
-    /// partitions can be compared directly.
+    /// Whether all numbers have the same meaning in both interners, so that packed partitions can
+    /// be compared directly.
     pub(super) fn shares_numbering_with(&self, other: &DirectoryInterner) -> bool {
         let own = &self.by_number;
         let others = &other.by_number;
-        Arc::ptr_eq(own, others) || own.iter().zip(others.iter()).all(|(one, two)| one == two)
+        Arc::ptr_eq(own, others)
+            || own.iter().zip(others.iter()).all(|(id, other_id)| id == other_id)
     }
 }
 

@@ -9,7 +9,7 @@
 //! - [`TopicIndexes`] contains the indexes.
 //!
 //! Ordinals, slots and directory numbers are internal. An equal image that was loaded from a
-//! snapshot may have other ones; `topics_diff` handles that.
+//! snapshot may use different numbers; `topics_diff` handles that.
 
 mod bitmap;
 mod directory_interner;
@@ -17,7 +17,7 @@ mod ordinal_allocator;
 mod packed_partition;
 mod partition;
 mod partition_record;
-mod partition_selection;
+pub(crate) mod partition_selection;
 mod radix_tree;
 mod topic_indexes;
 mod topics_diff;
@@ -34,7 +34,7 @@ use self::directory_interner::DirectoryInterner;
 use self::ordinal_allocator::OrdinalAllocator;
 use self::packed_partition::PackedPartition;
 pub use self::partition::{DirectoryList, LeaderRecovery, NodeList, Partition, PartitionId};
-pub use self::partition_selection::{Selection, SelectionChunk, SelectionPosition};
+pub use self::partition_selection::Selection;
 use self::radix_tree::RadixTree;
 use self::topic_indexes::{IndexedFields, TopicIndexes};
 pub use self::topics_diff::PartitionLeaderChange;
@@ -49,7 +49,7 @@ pub struct Topics {
     /// same topic.
     last_used_slot: u32,
     slots: RadixTree<TopicEntry>,
-    /// The free slots below the highest one ever used.
+    /// The free slots below the highest slot ever used.
     free_slots: Bitmap,
     packed_partitions: RadixTree<PackedPartition>,
     out_of_line: OrdMap<u32, Arc<Partition>>,
@@ -64,7 +64,7 @@ pub struct Topics {
 struct TopicEntry {
     id: TopicId,
     name: Arc<str>,
-    /// The range of ordinals. Not all of them need to have a partition.
+    /// The range of ordinals. Not every ordinal needs to have a partition.
     first_ordinal: u32,
     ordinal_count: u32,
     /// The number of partitions.
@@ -84,9 +84,9 @@ pub struct Topic<'a> {
 pub struct BrokerCounts {
     /// Partitions with a replica on the broker.
     pub replicas: usize,
-    /// Partitions that it leads.
+    /// Partitions that the broker leads.
     pub leaders: usize,
-    /// ISRs that it belongs to.
+    /// ISRs that the broker belongs to.
     pub isr_members: usize,
 }
 
@@ -298,7 +298,8 @@ impl<'a> Topic<'a> {
         self.entry.partition_count as usize
     }
 
-    /// Whether its partitions are [shards](crate::shards) with one owner, and not replicated.
+    /// Whether the topic's partitions are [shards](crate::shards) with one owner, and not
+    /// replicated.
     pub fn is_single_owner(self) -> bool {
         self.entry.is_single_owner
     }

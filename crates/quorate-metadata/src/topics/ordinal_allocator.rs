@@ -2,7 +2,7 @@
 
 use im::OrdMap;
 
-/// The number of free ranges that are checked for a large enough one.
+/// The maximum number of free ranges that an allocation checks for enough room.
 const MAX_CHECKED_RANGES: usize = 32;
 
 /// The free ordinals: all from the tail on, and the ranges of deleted topics.

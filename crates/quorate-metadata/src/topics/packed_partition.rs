@@ -1,8 +1,9 @@
 //! A partition in 44 bytes.
 //!
-//! It has space for three replicas. ISR, ELRs and leader are positions among them. Partitions that
-//! need more (more replicas, a reassignment, an ELR member that is no replica) are stored out of
-//! line. Only the move of a shard has a packed form, because a worker can move thousands a second.
+//! The packed form has space for three replicas. ISR, ELRs and leader are positions among these
+//! replicas. Partitions that need more (more replicas, a reassignment, an ELR member that is no
+//! replica) are stored out of line. Only the move of a shard has a packed form, because a worker
+//! can move thousands a second.
 
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{LeaderEpoch, NodeId, PartitionEpoch};
@@ -26,7 +27,7 @@ pub(super) struct PackedPartition {
     directories: [u32; MAX_REPLICAS],
     leader_epoch: i32,
     partition_epoch: i32,
-    /// The slot of its topic.
+    /// The slot of the partition's topic.
     pub(super) topic_slot: u32,
     isr: ReplicaPositions,
     elr: ReplicaPositions,
@@ -40,7 +41,7 @@ pub(super) struct PackedPartition {
 enum PackedLayout {
     Recovered,
     Recovering,
-    /// It is recovered, the first replica is being removed, and the others are being added.
+    /// The leader is recovered, the first replica is being removed, and the others are being added.
     Moving,
     /// Only the topic and the epochs are valid.
     OutOfLine,
@@ -93,7 +94,8 @@ impl PackedPartition {
             None => ReplicaPosition(0),
         };
 
-        // The directories come last, so that a partition that cannot be packed interns none.
+        // The directories come last, so that a partition that cannot be packed interns no
+        // directory.
         for (place, directory) in partition.directories.iter().enumerate() {
             let broker = NodeId(packed.replicas[place]);
             packed.directories[place] = directories.assign_number(broker, *directory);
@@ -147,9 +149,9 @@ impl PackedPartition {
         Some(partition)
     }
 
-    /// The partition after a change that does not affect the replicas and their directories. It
-    /// equals the result of [`Partition::merged`] without unpacking the partition. Returns `None`
-    /// for other changes.
+    /// The partition after a change that does not affect the replicas and their directories.
+    /// Computes the same result as [`Partition::merged`] without unpacking the partition. Returns
+    /// `None` for other changes.
     pub(super) fn merged(&self, record: &PartitionChangeRecord) -> Option<PackedPartition> {
         let moves_replicas = record.replicas.is_some()
             || record.removing_replicas.is_some()
@@ -224,7 +226,8 @@ impl PackedPartition {
         let mut roles = [(NodeId(NO_NODE), ReplicaRole::default()); 4];
         let mut count = 0;
         for (place, replica) in replicas.iter().enumerate() {
-            // A record may contain a broker twice. Positions refer to its first one.
+            // A record may contain a broker twice. Positions refer to the broker's first
+            // occurrence.
             if !replicas[..place].contains(replica) {
                 roles[count] = (NodeId(*replica), self.role_at(place));
                 count += 1;
@@ -352,7 +355,7 @@ impl PackedPartition {
 }
 
 impl ReplicaPosition {
-    /// The bit of its replica; 0 for none.
+    /// The bit of the replica at this position; 0 for none.
     #[inline]
     fn bit(self) -> u8 {
         (1u32 << (self.0 & 0xf) >> 1) as u8

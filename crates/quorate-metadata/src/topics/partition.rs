@@ -3,10 +3,10 @@
 use quorate_types::{DirectoryId, LeaderEpoch, NodeId, PartitionEpoch, TopicId};
 use smallvec::SmallVec;
 
-/// A list of brokers. Up to four need no allocation.
+/// A list of brokers. Up to four brokers need no allocation.
 pub type NodeList = SmallVec<[NodeId; 4]>;
 
-/// The directories of the replicas. Up to three need no allocation.
+/// The directories of the replicas. Up to three directories need no allocation.
 pub type DirectoryList = SmallVec<[DirectoryId; 3]>;
 
 /// The id of a partition. A topic that is created again has another id.
@@ -81,7 +81,7 @@ impl LeaderRecovery {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[doc(alias = "PartitionRegistration")]
 pub struct Partition {
-    /// The replicas. The first one is the preferred leader.
+    /// The replicas. The first replica is the preferred leader.
     pub replicas: NodeList,
     /// The directories of the replicas, in the same order.
     pub directories: DirectoryList,

@@ -37,7 +37,7 @@ impl Partition {
     }
 
     /// The state after a change. The partition epoch always increases. The leader epoch increases
-    /// if the record sets a leader, even the same one.
+    /// if the record sets a leader, even the same leader.
     pub(crate) fn merged(
         &self,
         record: &PartitionChangeRecord,
@@ -131,8 +131,8 @@ impl Partition {
     }
 }
 
-/// The directories of the replicas. If there are none or all are unassigned, their number is
-/// adapted to the replicas, as for partitions that are older than directories.
+/// The directories of the replicas. If the list is empty or all directories are unassigned, the
+/// list is resized to the number of replicas, as for partitions that are older than directories.
 fn replica_directories(
     id: PartitionId,
     directories: DirectoryList,

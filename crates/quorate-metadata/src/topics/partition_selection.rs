@@ -1,8 +1,8 @@
 //! Selections of partitions, and walks over them while they change.
 //!
 //! A walk follows the ordinals. A relocated topic gets ordinals after all others, so a walk that
-//! continues later meets all partitions that existed at its start, some possibly twice. It may miss
-//! partitions that are created meanwhile.
+//! continues later visits all partitions that existed at its start, some possibly twice. The walk
+//! may miss partitions that are created meanwhile.
 
 use quorate_types::{DirectoryId, NodeId};
 
@@ -36,11 +36,11 @@ pub enum Selection {
     Reassigning,
 }
 
-/// The position at which [`Topics::select_chunk`] continues. The default is the start.
+/// The position at which [`select_chunk`] continues. The default is the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SelectionPosition(u32);
 
-/// The result of one call of [`Topics::select_chunk`].
+/// The result of one call of [`select_chunk`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SelectionChunk {
     /// The partitions.
@@ -60,35 +60,6 @@ impl Topics {
         ordinals.filter_map(move |ordinal| filter.partition_at(ordinal))
     }
 
-    /// Returns up to `limit` partitions of a selection, starting at `from`. Use it to spread the
-    /// work on many partitions over several steps, between which the metadata may change.
-    ///
-    /// A chunk can be short or empty before the end, so continue until
-    /// [`next`](SelectionChunk::next) is `None`. The walk visits every selected partition that
-    /// existed at its start, possibly twice, and may miss partitions that are created later.
-    pub fn select_chunk(
-        &self,
-        selection: Selection,
-        from: SelectionPosition,
-        limit: usize,
-    ) -> SelectionChunk {
-        let index = self.selection_index(selection).into_iter();
-        let ordinals = index.flat_map(|index| index.iter_from(from.0));
-        let filter = PartitionFilter::new(self, selection);
-        let mut partitions = Vec::with_capacity(limit.min(MAX_INITIAL_CAPACITY));
-        for (looked_at, ordinal) in ordinals.enumerate() {
-            if partitions.len() >= limit || looked_at >= limit.saturating_mul(MAX_CHECKS_PER_RESULT)
-            {
-                let next = Some(SelectionPosition(ordinal));
-                return SelectionChunk { partitions, next };
-            }
-            if let Some(selected) = filter.partition_at(ordinal) {
-                partitions.push(selected);
-            }
-        }
-        SelectionChunk { partitions, next: None }
-    }
-
     /// The index that contains the selection, possibly with other partitions.
     fn selection_index(&self, selection: Selection) -> Option<&Bitmap> {
         match selection {
@@ -104,7 +75,36 @@ impl Topics {
     }
 }
 
-/// Filters the partitions of a selection. Others are not unpacked.
+/// Returns up to `limit` partitions of a selection, starting at `from`. Use this function to
+/// spread the work on many partitions over several steps, between which the metadata may
+/// change.
+///
+/// A chunk can be short or empty before the end, so continue until
+/// [`next`](SelectionChunk::next) is `None`. The walk visits every selected partition that
+/// existed at its start, possibly twice, and may miss partitions that are created later.
+pub fn select_chunk(
+    topics: &Topics,
+    selection: Selection,
+    from: SelectionPosition,
+    limit: usize,
+) -> SelectionChunk {
+    let index = topics.selection_index(selection).into_iter();
+    let ordinals = index.flat_map(|index| index.iter_from(from.0));
+    let filter = PartitionFilter::new(topics, selection);
+    let mut partitions = Vec::with_capacity(limit.min(MAX_INITIAL_CAPACITY));
+    for (looked_at, ordinal) in ordinals.enumerate() {
+        if partitions.len() >= limit || looked_at >= limit.saturating_mul(MAX_CHECKS_PER_RESULT) {
+            let next = Some(SelectionPosition(ordinal));
+            return SelectionChunk { partitions, next };
+        }
+        if let Some(selected) = filter.partition_at(ordinal) {
+            partitions.push(selected);
+        }
+    }
+    SelectionChunk { partitions, next: None }
+}
+
+/// Filters the partitions of a selection. Partitions outside the selection are not unpacked.
 struct PartitionFilter<'a> {
     topics: &'a Topics,
     selection: Selection,
@@ -142,7 +142,7 @@ impl<'a> PartitionFilter<'a> {
             Selection::InDirectory(broker, _) => self
                 .directory_number
                 .is_some_and(|number| packed.has_replica_in_directory(broker, number)),
-            // Their indexes contain no other partitions.
+            // The indexes of these selections contain no other partitions.
             Selection::ReplicaOn(_)
             | Selection::Leaderless
             | Selection::NotPreferred

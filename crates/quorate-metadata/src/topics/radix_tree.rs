@@ -4,7 +4,8 @@
 //! comparison skips shared parts.
 //!
 //! Every change asks each node on its path whether it is shared. The `Arc` of the standard library
-//! needs an atomic write for that, because of its weak references. That of `triomphe` only reads.
+//! needs an atomic write for that, because of its weak references. The `Arc` of `triomphe` only
+//! reads.
 
 use std::ops::Range;
 #[cfg(not(feature = "triomphe"))]
@@ -50,7 +51,7 @@ impl<T> Clone for TreeNode<T> {
 }
 
 impl<T: Clone> RadixTree<T> {
-    /// Sets or removes a value. Returns the previous one.
+    /// Sets or removes a value. Returns the previous value.
     pub(super) fn set(&mut self, index: u32, value: Option<T>) -> Option<T> {
         if let Some(value) = value {
             return self.entry(index).replace(value);
@@ -73,7 +74,8 @@ impl<T: Clone> RadixTree<T> {
         self.root.remove_range(&range, self.height, 0);
     }
 
-    /// A mutable reference to a value. Shared nodes on its path are copied even if there is none.
+    /// A mutable reference to a value. Shared nodes on its path are copied even if there is no
+    /// value.
     #[inline]
     pub(super) fn get_mut(&mut self, index: u32) -> Option<&mut T> {
         if height_for(index) > self.height {
@@ -94,8 +96,8 @@ impl<T: Clone> RadixTree<T> {
         }
     }
 
-    /// The place of a value, on a path that is not shared. The caller must leave a value in it,
-    /// because only a removal frees empty nodes.
+    /// The place of a value, on a path that is not shared. The caller must leave a value in that
+    /// place, because only a removal frees empty nodes.
     fn entry(&mut self, index: u32) -> &mut Option<T> {
         while self.height < height_for(index) {
             self.add_level();
@@ -168,10 +170,10 @@ impl<T> RadixTree<T> {
     where
         T: PartialEq,
     {
-        self.diff_by(other, |one, two| one != two)
+        self.diff_by(other, |left, right| left != right)
     }
 
-    /// The pairs of values for which `differs` is true, among those in leaves that are not shared.
+    /// The pairs of values for which `differs` is true, skipping the leaves that both trees share.
     pub(super) fn diff_by<'a>(
         &'a self,
         other: &'a RadixTree<T>,
@@ -180,11 +182,12 @@ impl<T> RadixTree<T> {
         let height = self.height.max(other.height);
         let leaves =
             UnsharedLeaves::new(NodeView::of(self, height), NodeView::of(other, height), height, 0);
-        leaves.flat_map(move |(base, one, two)| {
-            // The processor could not predict a branch for each value.
-            let bit = |slot| u64::from(differs(one.value(slot), two.value(slot))) << slot;
+        leaves.flat_map(move |(base, left, right)| {
+            // Collect the results in a bit mask, because a branch for each value would be
+            // unpredictable.
+            let bit = |slot| u64::from(differs(left.value(slot), right.value(slot))) << slot;
             let slots = set_bits((0..FAN_OUT).map(bit).sum());
-            slots.map(move |slot| (base + slot as u32, one.value(slot), two.value(slot)))
+            slots.map(move |slot| (base + slot as u32, left.value(slot), right.value(slot)))
         })
     }
 }
@@ -246,7 +249,7 @@ impl<T: Clone> TreeNode<T> {
     }
 }
 
-/// A subtree, or one that is lifted to a larger height.
+/// A subtree, possibly lifted to a larger height.
 enum NodeView<'a, T> {
     Empty,
     Lifted(&'a TreeNode<T>, u32),
@@ -293,11 +296,11 @@ impl<'a, T> NodeView<'a, T> {
     fn is_shared_with(self, other: NodeView<'a, T>) -> bool {
         match (self, other) {
             (NodeView::Empty, NodeView::Empty) => true,
-            (NodeView::Node(TreeNode::Leaf(one)), NodeView::Node(TreeNode::Leaf(two))) => {
-                Arc::ptr_eq(one, two)
+            (NodeView::Node(TreeNode::Leaf(left)), NodeView::Node(TreeNode::Leaf(right))) => {
+                Arc::ptr_eq(left, right)
             }
-            (NodeView::Node(TreeNode::Inner(one)), NodeView::Node(TreeNode::Inner(two))) => {
-                Arc::ptr_eq(one, two)
+            (NodeView::Node(TreeNode::Inner(left)), NodeView::Node(TreeNode::Inner(right))) => {
+                Arc::ptr_eq(left, right)
             }
             _ => false,
         }
@@ -311,8 +314,8 @@ struct UnsharedLeaves<'a, T> {
 }
 
 struct DiffFrame<'a, T> {
-    one: NodeView<'a, T>,
-    two: NodeView<'a, T>,
+    left: NodeView<'a, T>,
+    right: NodeView<'a, T>,
     level: u32,
     base: u64,
     next: usize,
@@ -320,8 +323,8 @@ struct DiffFrame<'a, T> {
 
 impl<'a, T> UnsharedLeaves<'a, T> {
     fn new(
-        one: NodeView<'a, T>,
-        two: NodeView<'a, T>,
+        left: NodeView<'a, T>,
+        right: NodeView<'a, T>,
         height: u32,
         first: u32,
     ) -> UnsharedLeaves<'a, T> {
@@ -329,18 +332,24 @@ impl<'a, T> UnsharedLeaves<'a, T> {
             path: Vec::with_capacity(height as usize + 1),
             first: u64::from(first),
         };
-        pairs.descend_into(one, two, height, 0);
+        pairs.descend_into(left, right, height, 0);
         pairs
     }
 
-    fn descend_into(&mut self, one: NodeView<'a, T>, two: NodeView<'a, T>, level: u32, base: u64) {
-        if one.is_shared_with(two) {
+    fn descend_into(
+        &mut self,
+        left: NodeView<'a, T>,
+        right: NodeView<'a, T>,
+        level: u32,
+        base: u64,
+    ) {
+        if left.is_shared_with(right) {
             return;
         }
         let passed = self.first.saturating_sub(base) >> (BITS * level);
         self.path.push(DiffFrame {
-            one,
-            two,
+            left,
+            right,
             level,
             base,
             next: usize::try_from(passed).unwrap_or(FAN_OUT),
@@ -354,16 +363,16 @@ impl<'a, T> Iterator for UnsharedLeaves<'a, T> {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let frame = self.path.last_mut()?;
-            let DiffFrame { one, two, level, base, next: slot } = *frame;
+            let DiffFrame { left, right, level, base, next: slot } = *frame;
             if slot >= FAN_OUT {
                 self.path.pop();
             } else if level == 0 {
                 self.path.pop();
-                return Some((u32::try_from(base).ok()?, one, two));
+                return Some((u32::try_from(base).ok()?, left, right));
             } else {
                 frame.next += 1;
                 let base = base + ((slot as u64) << (BITS * level));
-                self.descend_into(one.child(slot), two.child(slot), level - 1, base);
+                self.descend_into(left.child(slot), right.child(slot), level - 1, base);
             }
         }
     }

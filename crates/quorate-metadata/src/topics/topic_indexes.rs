@@ -28,14 +28,14 @@ pub(super) struct TopicIndexes {
     normalized_names: OrdSet<(Arc<str>, Arc<str>)>,
 }
 
-/// The index entries of a broker. Empty ones are removed.
+/// The index entries of a broker. Empty entries are removed.
 #[derive(Clone, Default, PartialEq, Eq)]
 struct BrokerIndexes {
     /// The partitions with a replica on the broker.
     replicas: Bitmap,
-    /// The number of partitions that it leads.
+    /// The number of partitions that the broker leads.
     leader_count: usize,
-    /// The number of ISRs that it belongs to.
+    /// The number of ISRs that the broker belongs to.
     isr_member_count: usize,
 }
 
@@ -72,7 +72,7 @@ impl TopicIndexes {
         }
     }
 
-    /// Does the same for a packed partition whose replicas have not changed.
+    /// Updates the indexes for a packed partition whose replicas have not changed.
     pub(super) fn update_leader_and_isr(
         &mut self,
         ordinal: u32,
@@ -84,8 +84,16 @@ impl TopicIndexes {
         }
 
         let both = [before, after];
-        update_bitmap(&mut self.leaderless, ordinal, both.map(|it| it.is_leaderless()));
-        update_bitmap(&mut self.not_preferred, ordinal, both.map(|it| !it.has_preferred_leader()));
+        update_bitmap(
+            &mut self.leaderless,
+            ordinal,
+            both.map(|partition| partition.is_leaderless()),
+        );
+        update_bitmap(
+            &mut self.not_preferred,
+            ordinal,
+            both.map(|partition| !partition.has_preferred_leader()),
+        );
     }
 
     /// Removes the partitions in a range of ordinals, which have these fields.

@@ -85,15 +85,15 @@ impl Topics {
     }
 
     fn names_differ(&self, other: &Topics) -> bool {
-        let renamed = |one: Option<&TopicEntry>, other: Option<&TopicEntry>| {
-            one.zip(other).is_some_and(|(one, other)| one.id == other.id && one.name != other.name)
+        let renamed = |old: Option<&TopicEntry>, new: Option<&TopicEntry>| {
+            old.zip(new).is_some_and(|(old, new)| old.id == new.id && old.name != new.name)
         };
         let moved = diff_maps(&self.by_id, &other.by_id).any(|change| {
-            let one = change.before.and_then(|slot| self.slots.get(*slot));
-            let two = change.after.and_then(|slot| other.slots.get(*slot));
-            renamed(one, two)
+            let old = change.before.and_then(|slot| self.slots.get(*slot));
+            let new = change.after.and_then(|slot| other.slots.get(*slot));
+            renamed(old, new)
         });
-        moved || self.slots.diff(&other.slots).any(|(_, one, two)| renamed(one, two))
+        moved || self.slots.diff(&other.slots).any(|(_, old, new)| renamed(old, new))
     }
 }
 
@@ -145,26 +145,26 @@ impl<'a> TopicsDiff<'a> {
     /// thousands, so they are compared without unpacking them.
     fn leader_changes_by_ordinal(self) -> impl Iterator<Item = PartitionLeaderChange> + use<'a> {
         let may_have_other_leader =
-            |one: Option<&PackedPartition>, two: Option<&PackedPartition>| {
-                one.zip(two).is_some_and(|(one, two)| one.may_have_other_leader(two))
+            |old: Option<&PackedPartition>, new: Option<&PackedPartition>| {
+                old.zip(new).is_some_and(|(old, new)| old.may_have_other_leader(new))
             };
         let before = &self.before.packed_partitions;
         let after = &self.after.packed_partitions;
         let changes =
-            before.diff_by(after, may_have_other_leader).filter_map(move |(ordinal, one, two)| {
-                let one = one?;
-                let two = two?;
-                if one.is_out_of_line() || two.is_out_of_line() {
-                    let mut changes = self.changes_at(ordinal, Some(one), Some(two));
+            before.diff_by(after, may_have_other_leader).filter_map(move |(ordinal, old, new)| {
+                let old = old?;
+                let new = new?;
+                if old.is_out_of_line() || new.is_out_of_line() {
+                    let mut changes = self.changes_at(ordinal, Some(old), Some(new));
                     return changes.find_map(|change| PartitionLeaderChange::of(&change));
                 }
 
                 let is_same_partition =
-                    one.topic_slot == two.topic_slot && self.has_same_ordinals(one.topic_slot);
+                    old.topic_slot == new.topic_slot && self.has_same_ordinals(old.topic_slot);
                 if !is_same_partition {
                     return None;
                 }
-                Some(two.leader_change(one, self.after.partition_id(ordinal, two)?))
+                Some(new.leader_change(old, self.after.partition_id(ordinal, new)?))
             });
 
         let out_of_line = self.out_of_line_changes();
@@ -183,26 +183,26 @@ impl<'a> TopicsDiff<'a> {
         let changes = before
             .packed_partitions
             .diff(&after.packed_partitions)
-            .flat_map(move |(ordinal, one, two)| self.changes_at(ordinal, one, two));
+            .flat_map(move |(ordinal, old, new)| self.changes_at(ordinal, old, new));
         changes.chain(self.out_of_line_changes())
     }
 
-    /// Partitions that are stored out of line and have changed without their
-    /// packed form.
+    /// Partitions that are stored out of line and have changed while their packed form has stayed
+    /// the same.
     fn out_of_line_changes(self) -> impl Iterator<Item = Change<PartitionId, Partition>> + use<'a> {
         let TopicsDiff { before, after } = self;
         diff_maps(&before.out_of_line, &after.out_of_line).flat_map(move |change| {
             let ordinal = *change.key;
-            let one = before.packed_partitions.get(ordinal);
-            let two = after.packed_partitions.get(ordinal);
-            let same = one.filter(|_| one == two);
+            let old = before.packed_partitions.get(ordinal);
+            let new = after.packed_partitions.get(ordinal);
+            let same = old.filter(|_| old == new);
             same.into_iter()
                 .flat_map(move |packed| self.changes_at(ordinal, Some(packed), Some(packed)))
         })
     }
 
-    /// The change at one ordinal. If a topic has replaced another one there, these are two
-    /// partitions.
+    /// The change at one ordinal. If a topic has replaced another topic at that ordinal, the result
+    /// covers two partitions.
     fn changes_at(
         self,
         ordinal: u32,
@@ -213,7 +213,7 @@ impl<'a> TopicsDiff<'a> {
         let old = before.filter(steady);
         let new = after.filter(steady);
         let pairs = match (old, new) {
-            (Some(one), Some(two)) if one.topic_slot != two.topic_slot => {
+            (Some(removed), Some(added)) if removed.topic_slot != added.topic_slot => {
                 [(old, None), (None, new)]
             }
             _ => [(old, new), (None, None)],
@@ -236,7 +236,7 @@ impl<'a> TopicsDiff<'a> {
     /// Whether the slot has the same topic in both versions, which was not relocated.
     fn has_same_ordinals(self, slot: u32) -> bool {
         let entries = self.before.slots.get(slot).zip(self.after.slots.get(slot));
-        entries.is_some_and(|(one, two)| one.id == two.id && one.first_ordinal == two.first_ordinal)
+        entries.is_some_and(|(old, new)| old.id == new.id && old.first_ordinal == new.first_ordinal)
     }
 
     /// Compares a topic partition by partition.
@@ -250,7 +250,7 @@ impl<'a> TopicsDiff<'a> {
         let mut new = new.peekable();
         std::iter::from_fn(move || {
             let index = match (old.peek(), new.peek()) {
-                (Some((one, _)), Some((two, _))) => *one.min(two),
+                (Some((old_index, _)), Some((new_index, _))) => *old_index.min(new_index),
                 (Some((index, _)), None) | (None, Some((index, _))) => *index,
                 (None, None) => return None,
             };

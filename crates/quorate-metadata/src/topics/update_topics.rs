@@ -124,7 +124,7 @@ impl Topics {
         let ordinal = self.use_topic(id.topic).and_then(|(_, entry)| entry.ordinal(id.index));
 
         // Most changes affect only the leader and the ISR. Fencing a broker can cause millions of
-        // them.
+        // such changes.
         if let Some(ordinal) = ordinal
             && let Some(packed) = self.packed_partitions.get_mut(ordinal)
             && let Some(after) = packed.merged(record)
@@ -189,8 +189,8 @@ impl Topics {
             return Some(first);
         }
 
-        // A relocated topic gets spare ordinals, so that it is relocated less often. It is placed
-        // after all others, so that a running walk does not miss it.
+        // A relocated topic gets spare ordinals, so that it is relocated less often. The topic is
+        // placed after all other topics, so that a running walk does not miss it.
         let len = len.max(old + old / 2);
         let to = match old {
             0 => self.ordinals.allocate(len)?,
@@ -222,7 +222,8 @@ impl Topics {
         topic.flat_map(|topic| topic.packed_partitions(0)).map(|(ordinal, _)| ordinal).collect()
     }
 
-    /// Adds, replaces or removes the partition at an ordinal. `slot` is that of its topic.
+    /// Adds, replaces or removes the partition at an ordinal. `slot` is the slot of the partition's
+    /// topic.
     fn replace_partition(&mut self, ordinal: u32, slot: u32, after: Option<&Partition>) {
         let packed = after
             .and_then(|partition| PackedPartition::pack(partition, slot, &mut self.directories));

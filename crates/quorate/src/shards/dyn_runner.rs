@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_broker::shards::{ShardCall, ShardCallResult, ShardOwner, ShardRunner};
+use quorate_broker::__private::{ShardCall, ShardCallResult, ShardRunner};
+use quorate_broker::shards::ShardOwner;
 use quorate_metadata::PartitionId;
 
 use crate::box_future::BoxFuture;

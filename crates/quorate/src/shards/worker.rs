@@ -5,9 +5,8 @@ use std::ops::{Deref, RangeInclusive};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate_broker::shards::{
-    LeaseClock, NotOwner, OpenShard, ShardOwner, ShardRef, ShardRunner, WorkerConfig,
-};
+use quorate_broker::__private::{LeaseClock, ShardRunner, WorkerConfig};
+use quorate_broker::shards::{NotOwner, OpenShard, ShardOwner, ShardRef};
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::events::PublishedMetadata;
 use quorate_metadata::shards::FIRST_DRAWN_ID;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult};
+use quorate_broker::__private::{LeaseClock, ShardCall, ShardCallResult};
 use quorate_kafka_node::metrics::KafkaMetrics;
 use quorate_metadata::MetadataImage;
 use quorate_metadata::shards::{EjectionCause, ShardPhase};

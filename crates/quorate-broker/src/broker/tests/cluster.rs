@@ -32,7 +32,7 @@ fn broker_config(id: i32, incarnation: u8) -> LifecycleConfig {
     config
 }
 
-/// A process of a broker. Messages to it never reach the next process.
+/// A process of a broker. Messages to this process never reach the next process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct BrokerProcess {
     id: i32,
@@ -51,7 +51,7 @@ enum Message {
 pub(super) struct BrokersWithController {
     pub(super) controller: SingleNode<QuorumController>,
     rng: Rng,
-    /// One of this many messages is lost; 0 for none.
+    /// On average, one message in this many is lost. 0 disables the loss.
     pub(super) loss_one_in: u64,
     pub(super) brokers: BTreeMap<i32, Broker>,
     storages: BTreeMap<i32, EmptyStorage>,
@@ -277,7 +277,9 @@ impl BrokersWithController {
                 let response = self.send_request(request);
                 self.lose_or_send(Message::Response(process, id, Some(response)));
             }
-            Message::Fetch(replicas) => replicas.iter().for_each(|it| self.deliver_fetch(it)),
+            Message::Fetch(replicas) => {
+                replicas.iter().for_each(|replica| self.deliver_fetch(replica))
+            }
             Message::Response(process, id, response)
                 if self.current_process_id(process.id) == process =>
             {

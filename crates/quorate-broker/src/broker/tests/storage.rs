@@ -10,7 +10,12 @@ use crate::testing::broker_directory;
 use crate::{BrokerInput, ShutdownReason};
 
 fn partition(cluster: &BrokersWithController, topic: &str, index: i32) -> Partition {
-    cluster.image().topics().by_name(topic).and_then(|it| it.partition(index)).expect("a partition")
+    cluster
+        .image()
+        .topics()
+        .by_name(topic)
+        .and_then(|topic| topic.partition(index))
+        .expect("a partition")
 }
 
 fn is_fenced(cluster: &BrokersWithController, id: i32) -> bool {
@@ -56,7 +61,7 @@ fn a_broker_keeps_its_session_and_stays_fenced_during_a_slow_recovery() {
 fn a_slow_storage_delays_the_shutdown_of_another_broker_but_no_heartbeat() {
     let mut cluster = cluster_with_storage(&[broker_directory(1)]);
 
-    // Broker 1 gets the leaderships of broker 3, and its storage does not take them.
+    // Broker 1 receives the leaderships of broker 3, but its storage does not run the job.
     cluster.send_input(3, BrokerInput::BeginControlledShutdown);
     cluster.run_for(25_000);
     assert!(!is_fenced(&cluster, 1));

@@ -518,7 +518,7 @@ fn a_broker_with_a_short_interval_retries_a_heartbeat_as_soon_as_it_times_out() 
         }
         assert_eq!(test.sent_heartbeat().broker_epoch, 40);
 
-        // After an earlier failure it still waits.
+        // After an earlier failure the broker still waits.
         test.disconnect(5001);
         assert_eq!(test.broker.deadline(), Some(at(5501)));
     }

@@ -119,7 +119,8 @@ fn a_proposed_member_holds_the_high_watermark_until_the_metadata_tells() {
     leader.fetch(3, 0);
     assert_eq!(leader.take_proposed(), [1, 2, 3]);
 
-    // The controller has accepted it, but the response is lost. Follower 3 stops fetching.
+    // The controller has accepted the proposal, but the response is lost. Follower 3 stops
+    // fetching.
     leader.append(5);
     leader.advance_to(60_000);
     leader.fetch(2, 5);

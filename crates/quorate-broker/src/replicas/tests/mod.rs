@@ -26,14 +26,14 @@ fn at(millis: u64) -> MonoTime {
 struct RecordingStorage {
     calls: Vec<String>,
     removals: Vec<(PartitionId, RemovalReason)>,
-    /// The replicas that it has before the start.
+    /// The replicas that the storage has before the start.
     on_disk: Vec<(PartitionId, DirectoryId)>,
     replicas: BTreeMap<PartitionId, AssignedReplica>,
     /// The log end of each new leader.
     log_end: Offset,
     /// Calls for this directory fail.
     broken: Option<DirectoryId>,
-    /// They panic instead.
+    /// Whether the failing calls panic instead of returning an error.
     panics: bool,
 }
 
@@ -82,7 +82,8 @@ impl ReplicaStorage for RecordingStorage {
         reason: RemovalReason,
     ) -> io::Result<()> {
         self.removals.push((partition, reason));
-        let name = self.replicas.remove(&partition).map_or("?".into(), |it| it.topic_name);
+        let name =
+            self.replicas.remove(&partition).map_or("?".into(), |replica| replica.topic_name);
         self.calls.push(format!("remove {name}-{}", partition.index));
         self.check(directory)
     }
@@ -124,7 +125,7 @@ impl TestReplicas {
         TestReplicas { log, published, replicas, storage }
     }
 
-    /// The same with one directory, after the recovery.
+    /// Like `with_directories`, but with one directory, after the recovery.
     fn new() -> TestReplicas {
         let mut test = TestReplicas::with_directories(&[1]);
         assert_eq!(test.publish(), ["recover 0"]);

@@ -4,7 +4,7 @@ use super::*;
 use crate::replicas::RemovalReason::{Deleted, Moved, Unknown};
 use crate::testing::partition_id;
 
-/// Replaces the metadata by one in which topic 1 is missing, and topic 2 is on other brokers.
+/// Replaces the metadata by metadata in which topic 1 is missing, and topic 2 is on other brokers.
 fn remove_both_replicas(test: &mut TestReplicas) {
     test.log.remove_topic(1);
     test.log.add_partition(2, 0, &[2, 3], &[2, 3]);
@@ -58,7 +58,8 @@ fn an_image_between_two_recoveries_deletes_nothing() {
 fn at_the_start_a_missing_topic_is_unknown_and_so_is_a_move_in_a_recovered_log() {
     for (is_recovered, expected) in [(false, [Unknown, Moved]), (true, [Unknown; 2])] {
         let mut test = TestReplicas::with_directories(&[1]);
-        test.storage.on_disk = [1, 2].map(|it| (partition_id(it, 0), broker_directory(1))).into();
+        test.storage.on_disk =
+            [1, 2].map(|topic| (partition_id(topic, 0), broker_directory(1))).into();
         add_both_replicas(&mut test);
         remove_both_replicas(&mut test);
         if is_recovered {

@@ -99,7 +99,7 @@ proptest! {
             }
 
             let pairs = leader.log().iter().zip(follower.log());
-            let equal = pairs.take_while(|(one, other)| one == other).count();
+            let equal = pairs.take_while(|(entry, other)| entry == other).count();
             prop_assert!(equal >= common);
             prop_assert!(leader.high_watermark().max(follower.high_watermark()).0 <= equal as i64);
         }

@@ -1,12 +1,12 @@
-//! The deadline of a worker that leaves. Its process is killed soon afterwards, so no flush may
-//! depend on another worker.
+//! The deadline of a worker that leaves. The worker's process is killed soon afterwards, so no
+//! flush may depend on another worker.
 //!
 //! | Part of the timeout | From then on |
 //! |---|---|
 //! | none | the controller hands the shards over |
 //! | a quarter | the shards no longer wait for the trial of a new worker |
 //! | half | requests are told to end, and the worker closes the remaining shards itself and reports that |
-//! | three quarters | the limit of concurrent calls is lifted, so that a shard which hangs keeps no other from its flush |
+//! | three quarters | the limit of concurrent calls is lifted, so that a shard which hangs does not block the flush of other shards |
 //! | all | the worker stops, and names the shards that are not closed |
 
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::shards::local_shard::{LocalShard, Step};
 /// How often the worker logs what it waits for.
 const LOG_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The most shards that such a line names.
+/// The maximum number of shards that a log line names.
 const LOGGED_SHARDS_MAX: usize = 8;
 
 /// The rows of the [table](self).
@@ -78,11 +78,12 @@ impl LocalShards {
         self.leave.as_ref().map_or(&[], |leave| &leave.unclosed)
     }
 
-    /// Notes that a step has failed. If it was to flush a shard, the leave must not end with
-    /// success.
+    /// Notes that a step has failed. If the step should have flushed a shard, the leave must not
+    /// end with success.
     pub(super) fn record_failed_step(&mut self, id: PartitionId, step: Step, reason: &str) {
         if matches!(step, Step::Close(CloseReason::Moved | CloseReason::WorkerStops))
-            && let Some(leave) = self.leave.as_mut().filter(|it| it.stage < LeaveStage::Expired)
+            && let Some(leave) =
+                self.leave.as_mut().filter(|leave| leave.stage < LeaveStage::Expired)
             && let Some(shard) = self.shards.get(&id)
         {
             leave.unclosed.push(format!("{}-{} ({reason})", shard.topic, id.index));
@@ -121,7 +122,7 @@ impl LocalShards {
     fn enter_stage(&mut self, stage: LeaveStage) {
         let mut unclosed = Vec::new();
         match stage {
-            // The next heartbeat says so.
+            // Send a heartbeat at once, to tell the controller to skip the trials.
             LeaveStage::SkippingTrials => self.has_new_reports = true,
             LeaveStage::Closing if !self.is_stopped => {
                 self.warnings.push(format!(

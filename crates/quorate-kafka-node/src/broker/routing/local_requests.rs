@@ -1,6 +1,7 @@
 //! The handler of each API that the storage does not serve.
 
-use quorate_broker::cache::{ClientContext, FORWARDABLE_API_KEYS, find_coordinator};
+use quorate_broker::__private::FORWARDABLE_API_KEYS;
+use quorate_broker::cache::{ClientContext, find_coordinator};
 use quorate_controller::__private::{
     DescribeConfigsContext, cluster_authorization_error, describe_acls, describe_configs,
     is_sasl_key, is_tls_key, no_authorizer_error,

@@ -23,7 +23,7 @@ mod session;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_broker::cache::FORWARDABLE_API_KEYS;
+use quorate_broker::__private::FORWARDABLE_API_KEYS;
 use quorate_broker::{ApiVersionManager, MetadataCache};
 use quorate_controller::{NodeSetting, TopicConfigKeys};
 use quorate_metadata::authorizer::{AuthorizerConfig, AuthorizerPlugin, ClientAuthorizer};

@@ -7,10 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_broker::shards::{
-    CloseReason, Grant, NotOwner, ShardCall, ShardCallResult, ShardError, ShardInfo, ShardOwner,
-    ShardRunner,
-};
+use quorate_broker::__private::{ShardCall, ShardCallResult, ShardRunner};
+use quorate_broker::shards::{CloseReason, Grant, NotOwner, ShardError, ShardInfo, ShardOwner};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_types::{LeaderEpoch, NodeId, TopicId};
 

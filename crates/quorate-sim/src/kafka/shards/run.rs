@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_broker::shards::WorkerConfig;
+use quorate_broker::__private::WorkerConfig;
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::messages::Request;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult, WorkerConfig};
+use quorate_broker::__private::{LeaseClock, ShardCall, ShardCallResult, WorkerConfig};
 use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::events::KafkaEvent;

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_broker::shards::{
-    NotOwner, OpenShard, ShardCall, ShardError, ShardOwner, ShardRef, ShardRunner,
-};
+use quorate_broker::__private::{ShardCall, ShardRunner};
+use quorate_broker::shards::{NotOwner, OpenShard, ShardError, ShardOwner, ShardRef};
 use quorate_controller::manager::{Manager, decode_response, encode_request, is_transient};
 use quorate_controller::{ApiError, Plugins};
 use quorate_metadata::{MetadataImage, PartitionId, ProgramLevels};

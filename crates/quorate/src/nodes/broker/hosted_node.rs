@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crossbeam_channel::Sender;
+use quorate_broker::__private::{ShardCall, ShardCallResult};
 use quorate_broker::replicas::StorageJobResult;
-use quorate_broker::shards::{ShardCall, ShardCallResult};
 use quorate_kafka_node::broker::BrokerNode;
 use quorate_kafka_node::broker::routing::TopicCreation;
 use quorate_kafka_node::events::{KafkaEvent, PublishedMetadata};
