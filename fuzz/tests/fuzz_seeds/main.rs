@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate_fuzz::key_stores;
+
 fn seeds(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds").join(target);
     let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
@@ -55,5 +57,27 @@ fn the_seeds_of_controller_settings_are_valid() {
     {
         let warnings = quorate_cli::validate_config(path, data).unwrap();
         assert!(warnings.is_empty(), "{warnings:?}");
+    }
+}
+
+#[test]
+fn the_seeds_of_key_stores_are_valid_and_no_damage_causes_a_panic() {
+    let checks: [(_, fn(&[u8])); 2] = [("jks", key_stores::check_jks), ("pkcs12", key_stores::check_pkcs12)];
+    for (format, check) in checks {
+        for (_, data) in seeds(format) {
+            key_stores::read("keystore", format, &data).unwrap();
+            for position in (0..data.len()).step_by(41) {
+                let mut damaged = data.clone();
+                damaged[position] ^= 0x80;
+                check(&damaged);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_checksum_of_a_jks_file_is_that_of_keytool() {
+    for (_, data) in seeds("jks") {
+        assert_eq!(key_stores::with_jks_checksum(&data), data);
     }
 }

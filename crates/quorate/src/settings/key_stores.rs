@@ -3,7 +3,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use p12_keystore::{Certificate, KeyStore as Pkcs12, KeyStoreEntry};
+use p12_keystore::{Certificate, KeyStore as Pkcs12, KeyStoreEntry, Pkcs12ImportPolicy};
 use quorate_runtime::tls::{KeyStore, TrustStore, is_self_issued};
 use regex::Regex;
 use rustls::pki_types::pem::{self, PemObject};
@@ -41,7 +41,7 @@ pub fn parse_key_store(
                 KeyStoreEntry::PrivateKeyChain(key) => Some(key),
                 _ => None,
             }))?;
-            (entry.key().to_vec(), entry.chain().iter().map(certificate_der).collect())
+            (entry.key().as_der().to_vec(), entry.certs().iter().map(certificate_der).collect())
         }
         KeyStoreKind::Jks => {
             // Unlike a trust store, a key store always needs its password in Kafka.
@@ -91,7 +91,7 @@ pub fn parse_pem_key_store(
         })?;
         let base64: String = encrypted[1].split_whitespace().collect();
         let der = STANDARD.decode(base64).map_err(|error| invalid(error.to_string()))?;
-        let key = pkcs8::EncryptedPrivateKeyInfo::try_from(&*der)
+        let key = pkcs8::EncryptedPrivateKeyInfoRef::try_from(&*der)
             .and_then(|encrypted| encrypted.decrypt(password))
             .map_err(|error| invalid(error.to_string()))?;
         PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into()
@@ -122,7 +122,7 @@ pub fn parse_trust_store(
             let trusted = store.entries().filter_map(|(_, entry)| match entry {
                 KeyStoreEntry::Certificate(trusted) => Some(certificate_der(trusted)),
                 KeyStoreEntry::PrivateKeyChain(key) => {
-                    key.chain().first().map(certificate_der).filter(is_self_issued)
+                    key.certs().first().map(certificate_der).filter(is_self_issued)
                 }
                 _ => None,
             });
@@ -163,7 +163,9 @@ fn open_pkcs12(bytes: &[u8], password: Option<&str>) -> Result<Pkcs12, SettingsE
          -importkeystore -srckeystore OLD -destkeystore NEW.p12 -deststoretype PKCS12",
         ));
     }
-    Pkcs12::from_pkcs12(bytes, password.unwrap_or_default()).map_err(|error| {
+
+    let password = password.unwrap_or_default();
+    Pkcs12::from_pkcs12(bytes, password, Pkcs12ImportPolicy::Strict).map_err(|error| {
         SettingsError::new(format!("it is not a PKCS12 file, or the password is wrong: {error}"))
     })
 }
