@@ -15,10 +15,9 @@ mod session_timing;
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
-use quorate_broker::broker::FIRST_WORKER_HEARTBEAT_INTERVAL;
+use quorate_broker::__private::{FIRST_WORKER_HEARTBEAT_INTERVAL, LeaseClock, ShardCall, ShardCallResult, WorkerConfig};
 use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput, ShutdownReason};
 use quorate_broker::replicas::{ReplicaStorageConfig, StorageJob, StorageJobResult};
-use quorate_broker::shards::{LeaseClock, ShardCall, ShardCallResult, WorkerConfig};
 use quorate_broker::{
     Broker, BrokerInput, BrokerOutput, BrokerRequestId, MetadataCacheConfig, clean_shutdown,
 };
@@ -88,7 +87,7 @@ impl BrokerNode {
     }
 
     /// Creates the node of a worker, whose driver has a
-    /// [`ShardRunner`](quorate_broker::shards::ShardRunner). The driver runs its
+    /// `ShardRunner`. The driver runs its
     /// [calls](BrokerNode::poll_shard_call), and sets a [waker](BrokerNode::set_waker).
     ///
     /// # Errors

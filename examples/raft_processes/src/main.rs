@@ -1,7 +1,7 @@
 //! `quorate-raft` alone in three processes, with a transport and a file format of their own.
 //!
-//! `raft-processes DIRECTORY` starts the nodes, kills them with SIGKILL, and checks that no
-//! acknowledged write is lost. `raft-processes DIRECTORY ID` is one node; see `node.rs`.
+//! `cargo run -- DIRECTORY` starts the nodes, kills them with SIGKILL, and checks that no
+//! acknowledged write is lost. `cargo run -- DIRECTORY ID` is one node; see `node.rs`.
 
 mod disk;
 mod network;

@@ -1,12 +1,16 @@
 //! A `QuorumController` on raft-rs, without `quorate-raft`. The placer, the manager and the brokers
-//! are those of `examples/composed`, whose files `run` copies here. Disks and network are in
-//! memory.
+//! are those of `examples/composed`. Disks and network are in memory.
+//!
+//! Run it with `cargo run` in this directory.
 
+#[path = "../../composed/broker.rs"]
 mod broker;
+#[path = "../../composed/cluster.rs"]
 mod cluster;
 mod controllers;
 mod log;
 mod node;
+#[path = "../../composed/search.rs"]
 mod search;
 
 use anyhow::{Context, ensure};
