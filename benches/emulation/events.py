@@ -233,7 +233,10 @@ def busy_writer(context):
         time.sleep(2)
         latencies = cluster.measure_writes(1, 10)
         yield Figure(f"median commit at {rtt_ms} ms, round trips", statistics.median(latencies) / rtt_ms, 1.25)
-        yield Figure(f"mean commit at {rtt_ms} ms, round trips", statistics.mean(latencies) / rtt_ms)
+
+        # At 30 ms, the syncs and the client alone take about a tenth of a round trip.
+        goal = 1.1 if rtt_ms == 100 else 1.25
+        yield Figure(f"mean commit at {rtt_ms} ms, round trips", statistics.mean(latencies) / rtt_ms, goal)
 
 
 def measure_failovers(context, count, disturb):

@@ -54,7 +54,8 @@ pub fn read(store: &str, format: &str, data: &[u8]) -> Result<(), SettingsError>
     // A client reads its key store only if it has a trust store.
     if store == "keystore" {
         let path = write("authority.pem", AUTHORITY);
-        properties += &format!("ssl.truststore.type=PEM\nssl.truststore.location={}\n", path.display());
+        properties +=
+            &format!("ssl.truststore.type=PEM\nssl.truststore.location={}\n", path.display());
     }
     load_client_security(&write("client.properties", properties.as_bytes())).map(drop)
 }

@@ -287,6 +287,11 @@ impl ConnectionPool {
         self.connections.get(address)?.conn()
     }
 
+    pub(crate) fn renews_login_by(&self, address: &Address, time: MonoTime) -> bool {
+        let renew_at = self.connections.get(address).and_then(|peer| peer.renew_login_at);
+        renew_at.is_some_and(|renew_at| renew_at <= time)
+    }
+
     /// The traffic of all connections since the start.
     pub fn metrics(&self) -> ChannelMetrics {
         self.metrics

@@ -227,7 +227,7 @@ pub enum NodeOutput {
         /// The connection.
         conn: ConnId,
     },
-    /// The peer is a voter that keeps several fetches pending. Pass its requests on without waiting
+    /// The peer is a voter that keeps several fetches pending. Pass its fetches on without waiting
     /// for earlier responses.
     AllowPipelining {
         /// The connection.

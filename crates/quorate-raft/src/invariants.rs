@@ -19,7 +19,7 @@ impl<P> Raft<P> {
         debug_assert_eq!(self.timer.kind(), Timer::of_role(role), "the timer of {role}");
         debug_assert!(role != Role::Leader || !self.is_failed(), "a failed node still leads");
         debug_assert!(
-            role == Role::Leader || self.pending_fetches.len() == 0,
+            role == Role::Leader || self.pending_fetches.next_due().is_none(),
             "fetches wait at a node that is {role}"
         );
         debug_assert!(

@@ -540,6 +540,7 @@ impl<P> Raft<P> {
                 explain!(self, "voter {voter} has reported its endpoints and versions");
 
                 // The voter has sent this request in place of a fetch.
+                self.discard_window(voter);
                 self.record_contact(Some(voter));
                 self.apply_voter_update(update);
                 ErrorCode::None

@@ -62,7 +62,8 @@ fn the_seeds_of_controller_settings_are_valid() {
 
 #[test]
 fn the_seeds_of_key_stores_are_valid_and_no_damage_causes_a_panic() {
-    let checks: [(_, fn(&[u8])); 2] = [("jks", key_stores::check_jks), ("pkcs12", key_stores::check_pkcs12)];
+    let checks: [(_, fn(&[u8])); 2] =
+        [("jks", key_stores::check_jks), ("pkcs12", key_stores::check_pkcs12)];
     for (format, check) in checks {
         for (_, data) in seeds(format) {
             key_stores::read("keystore", format, &data).unwrap();

@@ -105,7 +105,7 @@ pub struct LocalReplicas {
     config: ReplicaStorageConfig,
     phase: Phase,
     is_shutting_down: bool,
-    /// Whether the last crash, if any, has been followed by a Recover job.
+    /// Whether the storage has recovered and opened all replicas since the last crash, if any.
     is_repaired: bool,
     image: MetadataImage,
     image_end: Offset,
@@ -328,10 +328,12 @@ impl LocalReplicas {
     }
 
     pub(crate) fn on_job_done(&mut self, result: StorageJobResult) {
-        self.is_repaired |= matches!(self.running_job, Some(RunningJob::Recover));
+        // A storage may open and repair its logs as late as in `assign`.
+        self.is_repaired |= matches!(self.running_job, Some(RunningJob::Assign(_)));
         match self.running_job.take() {
             Some(RunningJob::Recover) if self.phase == Phase::Recovering => {
                 self.on_recovered(result.found);
+                self.is_repaired |= !self.has_changes();
             }
             Some(RunningJob::Assign(applied)) => self.outputs.push_back(applied),
             Some(RunningJob::Close) => self.phase = Phase::Closed,

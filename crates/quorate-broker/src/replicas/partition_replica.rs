@@ -25,6 +25,7 @@ pub struct ReplicaFetchRequest {
     /// The end of the follower's log.
     pub offset: Offset,
     /// The epoch of the follower's last entry, or `None` if its log is empty.
+    /// As in Kafka, the leader does not compare the logs then, so never omit this value.
     pub last_epoch: Option<LeaderEpoch>,
 }
 

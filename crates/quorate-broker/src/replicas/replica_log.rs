@@ -40,10 +40,13 @@ pub struct LogEntry {
 /// | `InvalidData`, or a panic | This log is damaged. | the replica |
 /// | any other | The disk has failed. | all replicas in the directory |
 ///
+/// A panic in `end` or `epoch_at` reaches your code that has called the replica.
+///
 /// # Removing old entries
-/// Offsets may have gaps, so a log can compact its committed entries. The log must keep its
-/// [`end`](Self::end) and the results of [`epoch_at`](Self::epoch_at). There is no transfer of
-/// snapshots: a new follower receives only the entries that the leader still has.
+/// Offsets may have gaps, so a log can compact its committed entries. The log must keep its last
+/// entry and the first entry of each epoch, though their data may be emptied. Otherwise a new
+/// follower would not learn where the epochs begin, and could later overlook a divergence. There is
+/// no transfer of snapshots: a new follower receives only the entries that the leader still has.
 #[doc(alias = "UnifiedLog")]
 pub trait ReplicaLog {
     /// The offset after the last entry, or 0 if the log is empty.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_engine::{EarlyReturn, Proposal};
-use quorate_metadata::__private::{recovery_lease_wait_record, SelectionPosition};
+use quorate_metadata::__private::{SelectionPosition, recovery_lease_wait_record};
 use quorate_metadata::shards::ShardPhase;
 use quorate_metadata::{PartitionId, Selection};
 use quorate_types::{NodeId, TopicId};

@@ -15,7 +15,9 @@ mod session_timing;
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 
-use quorate_broker::__private::{FIRST_WORKER_HEARTBEAT_INTERVAL, LeaseClock, ShardCall, ShardCallResult, WorkerConfig};
+use quorate_broker::__private::{
+    FIRST_WORKER_HEARTBEAT_INTERVAL, LeaseClock, ShardCall, ShardCallResult, WorkerConfig,
+};
 use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput, ShutdownReason};
 use quorate_broker::replicas::{ReplicaStorageConfig, StorageJob, StorageJobResult};
 use quorate_broker::{

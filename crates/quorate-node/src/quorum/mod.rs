@@ -630,7 +630,11 @@ impl Quorum {
         if let Ok(rpc::PeerResponse::Fetch(fetch)) = &result
             && fetch.error.is_none()
         {
-            self.divergence_checker().on_leader_fetched(&peer, fetch.leadership.epoch);
+            // The late response of a deposed leader cannot change this log. A needless new check
+            // would wait behind the window at the current leader.
+            if fetch.leadership.epoch >= self.local.raft.epoch() {
+                self.divergence_checker().on_leader_fetched(&peer, fetch.leadership.epoch);
+            }
             has_leader_committed = fetch.high_watermark.is_some();
         }
         if let Ok(response) = &result {

@@ -246,7 +246,7 @@ impl PeerClient {
         }
 
         let mut peer_log = PeerLog::default();
-        let result = match result {
+        let mut result = match result {
             Ok(mut response) => {
                 peer_log = PeerLog::of_response(&mut response);
                 self.peer_response_from_wire(local, outbox, &sent, response)
@@ -256,6 +256,14 @@ impl PeerClient {
             Err(OutboundError::Unsupported) => Err(RpcError::Unsupported),
             Err(OutboundError::Malformed) => Err(RpcError::Malformed),
         };
+
+        // A login is renewed only on an idle connection. Acknowledgements would wait until a whole
+        // window has expired, so the window is closed beforehand.
+        if let (Some(to), Ok(rpc::PeerResponse::Fetch(fetch))) = (&sent.to, &mut result)
+            && self.pool.renews_login_by(to, now.mono + local.config.raft.request_timeout)
+        {
+            fetch.max_window = 1;
+        }
 
         if let (Some(to), Some(error)) = (&sent.to, request_level_error(&result))
             && let Some(text) = self.peer_errors.record_error(to, error, &local.config.cluster_id)

@@ -1,14 +1,14 @@
 //! Keeps the requests of peers until they have their responses, and adds the bytes of batches and
 //! snapshots to Raft's responses.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::messages::Response;
 use quorate_raft::rpc::{self, FetchResult, LeaderAndEpoch};
 use quorate_raft::{RaftInput, RequestId, Role};
-use quorate_types::{DirectoryId, ErrorCode, MonoTime, NodeId, ReplicaKey};
+use quorate_types::{DirectoryId, ErrorCode, MonoTime, NodeId, Offset, ReplicaKey};
 
 use super::QuorumEvent;
 use super::conversions::{add_window_tag, pick_endpoint};
@@ -78,8 +78,8 @@ pub(super) struct PendingRequests {
     budget: ResponseBudget,
     /// How fast each voter has received its last large response.
     voter_speeds: BTreeMap<NodeId, Speed>,
-    /// The connections on which fetches may be pipelined.
-    window_connections: BTreeSet<ConnId>,
+    /// The connections on which fetches may be pipelined, with the end of their last large response.
+    window_connections: BTreeMap<ConnId, Offset>,
 }
 
 impl PendingRequests {
@@ -125,9 +125,15 @@ impl RequestHandler<'_> {
             _ => (None, Duration::ZERO),
         };
 
+        // A pipelined fetch may have left before the last large response arrived, and then says
+        // nothing about the duration of that transfer.
+        let large_end = self.requests.window_connections.get(&conn);
+        let is_early = matches!(body, rpc::Request::Fetch(fetch) if fetch.window > 1 && Some(&fetch.offset) < large_end);
+
         let reader = (!max_wait.is_zero()).then_some(conn);
         let name = (replica.map(|replica| replica.id), directory);
         if reader.is_some()
+            && !is_early
             && let Some(time) = self.requests.budget.on_request(self.now.mono, conn, name)
             && let Some(voter) = replica.filter(|_| self.is_voter(replica))
         {
@@ -152,12 +158,15 @@ impl RequestHandler<'_> {
     /// Returns whether fetches may be pipelined on a voter's connection.
     fn allow_window(&mut self, conn: ConnId) -> bool {
         let connections = &mut self.requests.window_connections;
-        if connections.len() < MAX_WINDOW_CONNECTIONS && connections.insert(conn) {
+        let has_room = connections.len() < MAX_WINDOW_CONNECTIONS;
+        if has_room && self.local.raft.role() == Role::Leader && !connections.contains_key(&conn) {
+            connections.insert(conn, Offset::ZERO);
+
             // A vote and a single fetch must get past a window that the voter has abandoned.
             let requests = usize::from(FETCH_WINDOW) + 2;
             self.outbox.outputs.push(NodeOutput::AllowPipelining { conn, requests });
         }
-        connections.contains(&conn)
+        connections.contains_key(&conn)
     }
 
     pub(super) fn cancel_request(&mut self, from: RequestId) {
@@ -289,6 +298,8 @@ impl RequestHandler<'_> {
                 && bytes <= SMALL_BYTES_MAX
             {
                 self.outbox.send_to_raft(RaftInput::RecordsSent { to, end: last.end });
+            } else if let (Some(last), Some(conn)) = (records.last(), request.reader) {
+                self.requests.window_connections.entry(conn).and_modify(|end| *end = last.end);
             }
         }
         self.queue_response(to.0, Response::Fetch(message));

@@ -14,7 +14,7 @@
 //!    [`Limits::max_unanswered_requests`], which all connections share. So a flood on some
 //!    connections does not make the others wait for long.
 //!
-//! Rules 2 to 4 do not apply to the few small requests that the node lets a voter pipeline. Each of
+//! Rules 2 to 4 do not apply to the few fetches that the node lets a voter pipeline. Each of
 //! those fetches carries an acknowledgement, for which a commit may wait.
 //!
 //! These limits only delay requests. `connection_quotas.rs` closes connections if all of them
@@ -160,12 +160,13 @@ impl FlowControl {
             bytes.max(response_bytes).clamp(self.min_request_cost, self.max_in_flight_cost)
         };
 
+        let is_small_fetch =
+            bytes <= MAX_PIPELINED_REQUEST_BYTES && api_of_request(request) == Some(ApiKey::Fetch);
         let may_pipeline = |state: &FlowState| {
-            bytes <= MAX_PIPELINED_REQUEST_BYTES
-                && state.in_flight.len() < state.max_pipelined_requests
+            is_small_fetch && state.in_flight.len() < state.max_pipelined_requests
         };
         let has_room = |state: &FlowState| {
-            state.in_flight_cost.saturating_add(cost) <= self.max_in_flight_cost
+            state.in_flight_cost + cost <= self.max_in_flight_cost
                 && (state.unanswered_request_count == 0 || !is_large)
         };
         self.wait_until(|state| may_pipeline(state) || has_room(state)).await;
@@ -179,9 +180,11 @@ impl FlowControl {
             permit = self.shared_request_permits.clone().acquire_owned() => permit.ok(),
         };
 
+        // A window must leave room for the voter's other requests.
         let mut state = self.state.lock();
+        let cost = if may_pipeline(&state) { 0 } else { cost };
         state.in_flight.push_back(InFlightRequest { cost, bytes });
-        state.in_flight_cost = state.in_flight_cost.saturating_add(cost);
+        state.in_flight_cost += cost;
         state.unanswered_request_count += 1;
         state.shared_permits.extend(shared_permit);
     }
@@ -230,7 +233,7 @@ impl FlowControl {
                 let Some(request) = state.in_flight.pop_front() else {
                     break;
                 };
-                state.in_flight_cost = state.in_flight_cost.saturating_sub(request.cost);
+                state.in_flight_cost -= request.cost;
                 released += request.bytes;
             }
         }
@@ -325,6 +328,21 @@ mod tests {
         flow.throttle(Duration::ZERO);
         assert!(!future_completes_soon(flow.admit_request(&[0])).await);
         flow.admit_request(&[0]).await;
+    }
+
+    #[tokio::test]
+    async fn only_the_allowed_number_of_fetches_is_pipelined() {
+        let request = |api: ApiKey| [&api.code().to_be_bytes()[..], &[0; 20]].concat();
+        let flow = flow_control_with_permits(0).await;
+        let is_admitted =
+            async |api| future_completes_soon(flow.admit_request(&request(api))).await;
+        assert!(is_admitted(ApiKey::Fetch).await);
+        assert!(!is_admitted(ApiKey::Fetch).await);
+
+        flow.allow_pipelining(2);
+        assert!(!is_admitted(ApiKey::FetchSnapshot).await);
+        assert!(is_admitted(ApiKey::Fetch).await);
+        assert!(!is_admitted(ApiKey::Fetch).await);
     }
 
     #[tokio::test]

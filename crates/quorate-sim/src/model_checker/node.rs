@@ -309,6 +309,9 @@ impl ModelNode {
                 if let DiskOp::SaveElection(state) = op {
                     self.check_election(state)?;
                 }
+                if let DiskOp::Append(batches) = &op {
+                    self.check_append(batches)?;
+                }
 
                 // The numbers have a gap after a restart.
                 if self.disk.queue.is_empty() {
@@ -416,6 +419,21 @@ impl ModelNode {
         };
         let response = response.into_peer_response(read_log, read_snapshot);
         Ok(response.expect("no node requests DescribeQuorum"))
+    }
+
+    /// Logs are compared by their epochs, which would not show that a batch of the same epoch is
+    /// missing. Every data batch of the model has one record.
+    fn check_append(&self, batches: &[ModelBatch]) -> Result<()> {
+        let mut end = self.disk.current().end();
+        for batch in batches {
+            let records = batch.control_records.len().max(1) as i64;
+            if batch.base != end || batch.end != end + records {
+                let detail = format!("it appends {}..{} at {end}", batch.base, batch.end);
+                return self.violation("a log lacks no batch", detail);
+            }
+            end = batch.end;
+        }
+        Ok(())
     }
 
     fn check_invariants(&mut self) -> Result<()> {

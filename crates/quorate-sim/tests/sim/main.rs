@@ -2,6 +2,7 @@
 
 mod faulty_logs;
 mod fencing;
+mod fetch_window;
 mod model_checker;
 mod replay;
 mod seeds;

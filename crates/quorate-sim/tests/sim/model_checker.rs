@@ -42,6 +42,17 @@ fn slow_voter_changes_and_snapshots_violate_no_invariant() {
 }
 
 #[test]
+fn windows_of_fetches_violate_no_invariant() {
+    for scope in [
+        "voters=2 window=3 slow-disks slow-reads cut-responses settled epochs=1 appends=2",
+        "voters=2 window=2 slow-reads settled epochs=1 appends=2 losses=1 duplicates=1 late-messages=1",
+        "voters=2 window=2 settled epochs=2 timeouts=1 crashes=1 appends=1",
+    ] {
+        assert!(check(scope).commits > 0, "{scope}");
+    }
+}
+
+#[test]
 fn paced_observers_violate_no_invariant() {
     for scope in [
         "voters=1 observers=1 dynamic paced settled epochs=2 timeouts=1 voter-changes=2",

@@ -176,3 +176,16 @@ fn close_waits_for_the_running_job() {
     let isr = test.isr_of(partition_id(1, 0));
     assert_eq!(isr.check_append(false), Err(ErrorCode::NotLeaderOrFollower));
 }
+
+#[test]
+fn a_crash_is_not_repaired_by_a_process_that_stops_before_it_assigns_its_replicas() {
+    let mut test = TestReplicas::with_directories(&[1]);
+    test.log.add_topic(1, "orders").add_partition(1, 0, &[2, 1], &[2]);
+    test.apply_metadata();
+    let recover = test.replicas.poll_job().unwrap();
+    test.finish_job(recover);
+
+    test.replicas.close();
+    test.run_jobs();
+    assert!(test.replicas.is_closed() && !test.replicas.is_repaired());
+}

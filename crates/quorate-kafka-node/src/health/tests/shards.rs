@@ -1,6 +1,8 @@
 //! Tests of the problems of shards.
 
-use quorate_metadata::__private::{deleted_topic_record, recovery_lease_wait_record, shard_failure_record, worker_ejection_record};
+use quorate_metadata::__private::{
+    deleted_topic_record, recovery_lease_wait_record, shard_failure_record, worker_ejection_record,
+};
 use quorate_metadata::balancing::MARK_CONFIG;
 use quorate_metadata::shards::{EjectionCause, ShardFailure, ShardPhase, WorkerEjection};
 use quorate_metadata::{Delta, Features, PartitionId};

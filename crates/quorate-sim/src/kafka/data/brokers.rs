@@ -49,6 +49,7 @@ pub(super) struct DataProcess<R: Replication> {
     pub(super) storage: R::Storage,
     pub(super) appends: Vec<PendingAppend>,
     job: Option<StorageJob>,
+    /// Whether its replicas have got their first roles, so that all of them are open.
     has_recovered: bool,
     /// Where the logs ended before the last job, which may have closed them.
     log_ends: BTreeMap<PartitionId, Offset>,
@@ -224,7 +225,7 @@ impl<R: Replication> DataSimulation<R> {
 
         let text = job.to_string();
         let result = job.run(&mut process.storage);
-        process.has_recovered = true;
+        process.has_recovered |= text.contains("assign");
         process.log_ends = log_ends;
         self.nodes.note(Some(id), || format!("storage: {text}"));
         self.check_directories()?;
