@@ -62,9 +62,8 @@ fn the_seeds_of_controller_settings_are_valid() {
 
 #[test]
 fn the_seeds_of_key_stores_are_valid_and_no_damage_causes_a_panic() {
-    let checks: [(_, fn(&[u8])); 2] =
-        [("jks", key_stores::check_jks), ("pkcs12", key_stores::check_pkcs12)];
-    for (format, check) in checks {
+    for format in ["jks", "pkcs12"] {
+        let check = if format == "jks" { key_stores::check_jks } else { key_stores::check_pkcs12 };
         for (_, data) in seeds(format) {
             key_stores::read("keystore", format, &data).unwrap();
             for position in (0..data.len()).step_by(41) {

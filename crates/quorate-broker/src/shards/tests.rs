@@ -8,9 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use quorate_metadata::shards::{
-    ShardFailure, ShardPhase, deleted_topic_record, shard_failure_record,
-};
+use quorate_metadata::__private::{deleted_topic_record, shard_failure_record};
+use quorate_metadata::shards::{ShardFailure, ShardPhase};
 use quorate_metadata::{Delta, Features, MetadataImage, MetadataVersion};
 use quorate_protocol::extensions::{
     Extension, LeaseRenewal, ShardReport, ShardReports, WorkerRegistration,

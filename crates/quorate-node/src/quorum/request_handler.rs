@@ -31,8 +31,9 @@ use crate::io::{ConnId, NodeOutput, Now};
 /// window.
 const SHORTENED_CHUNK_BYTES: u32 = 1 << 10;
 
-/// How many fetches a voter keeps pending.
-pub(super) const FETCH_WINDOW: u8 = 8;
+/// How many fetches a voter keeps pending. With many writers, a record waits about one
+/// sixteenth of a round trip for a fetch.
+pub(super) const FETCH_WINDOW: u8 = 16;
 
 /// Any client can claim to be a voter, and a window is exempt from flow control. So further
 /// connections get no window.

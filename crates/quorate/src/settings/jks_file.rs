@@ -61,8 +61,13 @@ fn decode_entries(mut bytes: &[u8], password: Option<&str>) -> jks::Result<Vec<E
 /// Decrypts the private key of an entry to PKCS#8.
 pub(super) fn decrypt_key(encrypted: &[u8], password: &str) -> Result<Vec<u8>, SettingsError> {
     // The crate panics on malformed DER.
-    let algorithm = <[AnyRef<'_>; 2]>::from_der(encrypted)
-        .and_then(|[algorithm, _key]| algorithm.decode_as::<AlgorithmIdentifierRef<'_>>());
+    let algorithm = AnyRef::from_der(encrypted).and_then(|key_info| {
+        key_info.sequence(|fields| {
+            let algorithm = AlgorithmIdentifierRef::decode(fields)?;
+            let _key = AnyRef::decode(fields)?;
+            Ok(algorithm)
+        })
+    });
     if !algorithm.is_ok_and(|algorithm| algorithm.oid == KEY_PROTECTOR) {
         return Err(SettingsError::new(DAMAGED));
     }
