@@ -15,8 +15,8 @@ use tokio::time::timeout;
 /// How long a caller waits for a node, which may be frozen.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
 /// A blob must fit into the response to a fetch, where JSON makes it up to four times as large.
-pub const MAX_BLOB_BYTES: usize = 64 << 10;
-const MAX_LINE_BYTES: u64 = 1 << 20;
+pub const MAX_BLOB_BYTES: usize = 8 << 10;
+const MAX_LINE_BYTES: u64 = 64 << 10;
 
 /// A request to the leader of a partition.
 #[derive(Serialize, Deserialize)]

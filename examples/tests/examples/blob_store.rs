@@ -117,7 +117,7 @@ impl Clients {
                 if let Ok((id, offset)) = router::send(&routes, bucket, partition, request).await {
                     acknowledged.lock().push((id, offset, blob));
                 }
-                sleep(Duration::from_millis(20)).await;
+                sleep(Duration::from_millis(50)).await;
             }
         });
     }
