@@ -79,7 +79,7 @@ pub(super) struct PendingRequests {
     budget: ResponseBudget,
     /// How fast each voter has received its last large response.
     voter_speeds: BTreeMap<NodeId, Speed>,
-    /// The connections on which fetches may be pipelined, with the end of their last large response.
+    /// The connections that may pipeline fetches, with the end of their last large response.
     window_connections: BTreeMap<ConnId, Offset>,
 }
 

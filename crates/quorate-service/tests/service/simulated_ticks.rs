@@ -154,7 +154,9 @@ fn slow_a_tick_that_breaks_an_invariant_is_found() {
 #[test]
 fn a_tick_that_misses_its_work_is_found() {
     let idle = simulation(Bug::NeverExpires).invariant(a_tick_leaves_no_expired_session);
-    let (failure, step) = first_run_fails(idle);
+
+    // Without the wait, a short run could end before any session is due.
+    let (failure, step) = first_run_fails(all_sessions_expire(idle));
     assert!(step.contains("a tick at offset") && step.contains("unchanged"), "{failure}");
 }
 

@@ -5,6 +5,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_protocol::codec::UnknownTags;
+use quorate_protocol::extensions::{Extension, FetchWindow};
 use quorate_protocol::messages::{ApiKey, ApiRequest, Request, Response};
 use quorate_types::Uuid;
 
@@ -49,6 +51,7 @@ pub fn normalize_request(frame: &Bytes) -> Bytes {
             reduce_epoch_to_sign(&mut request.current_leader_epoch)
         }
         Request::Fetch(request) => {
+            remove_fetch_window(&mut request.unknown_tags);
             request.max_bytes = 0;
             for partition in request.topics.iter_mut().flat_map(|t| &mut t.partitions) {
                 reduce_epoch_to_sign(&mut partition.current_leader_epoch);
@@ -100,6 +103,7 @@ pub fn normalize_response(request: &Bytes, response: &Bytes) -> Bytes {
             reduce_epoch_to_sign(&mut response.current_leader.leader_epoch)
         }
         Response::Fetch(response) => {
+            remove_fetch_window(&mut response.unknown_tags);
             for partition in response.responses.iter_mut().flat_map(|t| &mut t.partitions) {
                 reduce_epoch_to_sign(&mut partition.current_leader.leader_epoch);
                 reduce_epoch_to_sign(&mut partition.snapshot_id.epoch);
@@ -133,6 +137,11 @@ pub fn normalize_response(request: &Bytes, response: &Bytes) -> Bytes {
 
 fn reduce_epoch_to_sign(number: &mut i32) {
     *number = number.signum();
+}
+
+/// Our voters negotiate their window with this tag, which Kafka's nodes ignore.
+fn remove_fetch_window(tags: &mut UnknownTags) {
+    *tags = tags.as_slice().iter().filter(|field| field.tag != FetchWindow::TAG).cloned().collect();
 }
 
 fn reduce_offset_to_sign(number: &mut i64) {
