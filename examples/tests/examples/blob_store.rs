@@ -224,7 +224,7 @@ async fn replace_a_node(processes: &mut Processes, clients: &Clients) {
     wait_until("the new node has its share", || clients.replica_count(14) == 6).await;
 
     processes.run("brokers drain 11 --no-wait --bootstrap-controller @");
-    processes.run("rebalance --execute --bootstrap-controller @");
+    processes.run("rebalance --remove-brokers 11 --execute --bootstrap-controller @");
     wait_until("the drained node is empty", || clients.replica_count(11) == 0).await;
     processes.stop(11);
 
