@@ -155,6 +155,9 @@ fn check_old_nodes_stop(first: History, second: History, survivor_led: bool) {
         let files_now = cluster.disk(id).files();
         let changed = files.iter().find(|file| !files_now.contains(file));
         assert_eq!(changed.map(|(path, _)| path), None, "{case}");
+
+        // Otherwise the next wait would report this expected failure.
+        cluster.kill(id);
     }
 
     // The old nodes have not disturbed the second history.
