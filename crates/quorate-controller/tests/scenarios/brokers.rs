@@ -48,6 +48,7 @@ fn a_new_process_starts_fenced_with_the_first_offset_of_its_batch_as_epoch() {
 fn invalid_registrations_are_rejected_with_the_first_error() {
     let mut cluster = TestController::with_brokers(1);
     let cluster = &mut cluster;
+
     let cases: Vec<RejectedCase<BrokerRegistrationRequest>> = vec![
         (ErrorCode::InconsistentClusterId, |r| r.cluster_id = "another".into()),
         (ErrorCode::InconsistentClusterId, |r| {
@@ -79,9 +80,11 @@ fn invalid_registrations_are_rejected_with_the_first_error() {
                 .min_supported_version = 1;
         }),
     ];
+
     for (at, (expected, change)) in cases.into_iter().enumerate() {
         assert_eq!(register_with(cluster, change), expected, "case {at}");
     }
+
     // Ranges may start at 0, and unknown features are accepted.
     let code = register_with(cluster, |request| {
         request.features[0].min_supported_version = 0;

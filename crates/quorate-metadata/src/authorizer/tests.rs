@@ -77,6 +77,7 @@ fn authorize_naively(acls: &[Acl], action: Action<'_>) -> AuthorizationResult {
             _ => [action.resource_name, "*"].contains(&&*acl.resource_name),
         })
         .collect();
+
     let ours = |acl: &&&Acl| {
         [action.principal, "User:*"].contains(&&*acl.principal)
             && (["*", action.host].contains(&&*acl.host)
@@ -103,6 +104,7 @@ fn authorize_naively(acls: &[Acl], action: Action<'_>) -> AuthorizationResult {
         };
         acl.permission == AclPermission::ALLOW && is(acl, enough)
     };
+
     let counting: Vec<&Acl> = on_it.iter().filter(ours).copied().collect();
     if counting.iter().any(denies) {
         AuthorizationResult::Denied

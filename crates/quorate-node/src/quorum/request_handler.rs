@@ -129,7 +129,10 @@ impl RequestHandler<'_> {
         // A pipelined fetch may have left before the last large response arrived, and then says
         // nothing about the duration of that transfer.
         let large_end = self.requests.window_connections.get(&conn);
-        let is_early = matches!(body, rpc::Request::Fetch(fetch) if fetch.window > 1 && Some(&fetch.offset) < large_end);
+        let is_early = match (body, large_end) {
+            (rpc::Request::Fetch(fetch), Some(end)) => fetch.window > 1 && fetch.offset < *end,
+            _ => false,
+        };
 
         let reader = (!max_wait.is_zero()).then_some(conn);
         let name = (replica.map(|replica| replica.id), directory);
@@ -295,12 +298,12 @@ impl RequestHandler<'_> {
 
             // No records follow a large response until the voter has acknowledged it. Several large
             // responses would clog a narrow link, and an election would discard all of them.
-            if let Some(last) = records.last()
-                && bytes <= SMALL_BYTES_MAX
-            {
-                self.outbox.send_to_raft(RaftInput::RecordsSent { to, end: last.end });
-            } else if let (Some(last), Some(conn)) = (records.last(), request.reader) {
-                self.requests.window_connections.entry(conn).and_modify(|end| *end = last.end);
+            if let Some(&EncodedBatch { end, .. }) = records.last() {
+                if bytes <= SMALL_BYTES_MAX {
+                    self.outbox.send_to_raft(RaftInput::RecordsSent { to, end });
+                } else if let Some(conn) = request.reader {
+                    self.requests.window_connections.entry(conn).and_modify(|large| *large = end);
+                }
             }
         }
         self.queue_response(to.0, Response::Fetch(message));

@@ -126,6 +126,7 @@ impl MessageGenerator {
                 successors: (0..self.rng.below(3)).map(|_| self.key()).collect(),
                 endpoints: Vec::new(),
             }),
+
             5 | 6 => rpc::Request::Fetch(rpc::FetchRequest {
                 replica: (!self.rng.one_in(8)).then_some(key),
                 epoch: self.epoch(),
@@ -142,6 +143,7 @@ impl MessageGenerator {
                 position: self.number(),
                 max_bytes: self.number() as i32,
             }),
+
             8 => rpc::Request::UpdateVoter(rpc::UpdateVoterRequest {
                 epoch: self.epoch(),
                 voter: key,
@@ -171,12 +173,14 @@ impl MessageGenerator {
         let error = self.error();
         let leadership = self.leadership();
         let reply = rpc::QuorumEpochResponse { error, leadership: leadership.clone() };
+
         match request {
             _ if self.rng.one_in(20) => rpc::PeerResponse::EndQuorumEpoch(reply),
             rpc::Request::Vote(_) => {
                 let granted = self.rng.one_in(2);
                 rpc::PeerResponse::Vote(rpc::VoteResponse { error, leadership, granted })
             }
+
             rpc::Request::Fetch(_) => rpc::PeerResponse::Fetch(rpc::PeerFetchResponse {
                 error,
                 leadership,
@@ -201,6 +205,7 @@ impl MessageGenerator {
                     payload: Payload::Nothing,
                 })
             }
+
             rpc::Request::BeginQuorumEpoch(_) => rpc::PeerResponse::BeginQuorumEpoch(reply),
             rpc::Request::UpdateVoter(_) => rpc::PeerResponse::UpdateVoter(reply),
             rpc::Request::ApiVersions => rpc::PeerResponse::ApiVersions(rpc::ApiVersionsResponse {
@@ -271,13 +276,16 @@ fn send_random_messages(seed: u64) {
         MonoTime(0),
     )
     .expect("an empty disk");
+
     let mut driver =
         Driver { raft, now: MonoTime(0), pending_requests: Vec::new(), high_watermark: None };
     let mut generator = MessageGenerator { rng, end: 0, epoch: 0 };
     driver.step(Input::Tick);
+
     for request in 0..300 {
         generator.end = driver.raft.log_end().0;
         generator.epoch = driver.raft.epoch().0;
+
         let input = match generator.rng.below(10) {
             0..=3 => {
                 let from = RequestId(request);

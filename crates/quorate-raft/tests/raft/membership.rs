@@ -22,6 +22,7 @@ fn voter_changes_wait_for_the_high_watermark_and_for_earlier_changes() {
     let leader = cluster.leader().unwrap();
     let voter = replica_key(followers(&cluster, leader)[0].0);
     let remove = || rpc::Request::RemoveVoter(rpc::RemoveVoterRequest { voter, replacement: None });
+
     let too_early = cluster.send_request(leader, remove());
     cluster.run(ms(2));
     let too_early = cluster.responses.remove(&too_early);
@@ -32,6 +33,7 @@ fn voter_changes_wait_for_the_high_watermark_and_for_earlier_changes() {
     let no_high_watermark = "Request timed out waiting for leader to establish HWM and fence \
                              previous voter changes";
     assert_eq!(too_early, Some(refused(no_high_watermark)));
+
     cluster.wait_for_leader();
     let others = followers(&cluster, leader);
     let first = cluster.send_request(leader, remove());
@@ -42,6 +44,7 @@ fn voter_changes_wait_for_the_high_watermark_and_for_earlier_changes() {
     let appended = "The new voter set was appended, but is not known to be committed. It may still \
                     take effect.";
     assert_eq!(timeout_error, Some(refused(appended)));
+
     let voter = replica_key(others[1].0);
     let second = cluster.send_and_expect_response(
         leader,

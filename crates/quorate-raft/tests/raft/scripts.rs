@@ -107,6 +107,7 @@ fn run_command(
                 return Ok(format!("refused: {error}\n"));
             }
         }
+
         "crash" => cluster.crash(NodeId(parse_positional(args)?), false),
         "start" => cluster.start(NodeId(parse_positional(args)?)),
         "add" => {
@@ -123,6 +124,7 @@ fn run_command(
             node.config.endpoints[0].port += 1;
             cluster.start(id);
         }
+
         "isolate" => cluster.isolate(NodeId(parse_positional(args)?)),
         "cut" => {
             let pair = (NodeId(parse_positional(args)?), NodeId(parse_positional(args)?));
@@ -152,6 +154,7 @@ fn run_command(
             });
             node.disk.current = node.disk.durable.clone();
         }
+
         "resign" => {
             let id = NodeId(parse_positional(args)?);
             let epoch = cluster.raft(id).epoch();
@@ -163,6 +166,7 @@ fn run_command(
         }
         "compact" => cluster.compact(NodeId(parse_positional(args)?)),
         "status" => return describe_nodes(cluster),
+
         "upgrade" => {
             let at = NodeId(parse_required(args, "at")?);
             if let Err(error) = cluster.upgrade_kraft_version(at) {
@@ -229,6 +233,7 @@ fn parse_request(
             last: parse_log_end(args)?,
             pre_vote: parse_optional(args, "pre")?.unwrap_or(false),
         }),
+
         "begin" => rpc::Request::BeginQuorumEpoch(rpc::BeginQuorumEpochRequest {
             voter: None,
             leader: from.id,
@@ -241,6 +246,7 @@ fn parse_request(
             successors: Vec::new(),
             endpoints: Vec::new(),
         }),
+
         _ => {
             let last = parse_log_end(args)?;
             rpc::Request::Fetch(rpc::FetchRequest {
