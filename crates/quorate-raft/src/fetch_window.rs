@@ -60,6 +60,7 @@ pub(crate) struct LeaderWindow {
     /// The newest fetch, whose values replace those of the older fetches.
     latest: FetchRequest,
     cursor: Cursor,
+    max_wait: Duration,
     expires_at: MonoTime,
     /// Whether a fetch has expired since the newest fetch arrived.
     has_expired: bool,
@@ -79,6 +80,7 @@ impl LeaderWindow {
             waiting: VecDeque::new(),
             latest: fetch.clone(),
             cursor: Cursor::At(fetch.offset),
+            max_wait: Duration::ZERO,
             expires_at: now,
             has_expired: false,
         }
@@ -88,14 +90,15 @@ impl LeaderWindow {
         self.waiting.len() >= usize::from(self.latest.window)
     }
 
-    fn max_wait(&self) -> Duration {
-        Duration::from_millis(self.latest.max_wait_ms.unsigned_abs().into())
-    }
-
-    fn add(&mut self, now: MonoTime, from: RequestId, fetch: &FetchRequest) {
+    fn add(&mut self, now: MonoTime, from: RequestId, fetch: &FetchRequest, wait_limit: Duration) {
         self.waiting.push_back(from);
         self.latest = fetch.clone();
-        self.expires_at = now + self.max_wait();
+
+        // The wait applies to the whole window. Without a limit, a client that fetches in a voter's
+        // name could make that voter's own fetches time out.
+        let requested = Duration::from_millis(fetch.max_wait_ms.unsigned_abs().into());
+        self.max_wait = requested.min(wait_limit);
+        self.expires_at = now + self.max_wait;
         self.has_expired = false;
 
         // Rule 6.
@@ -125,7 +128,7 @@ impl LeaderWindow {
             _ if self.expires_at <= now => {
                 if !self.has_expired {
                     self.has_expired = true;
-                    self.expires_at = now + self.max_wait() / 2;
+                    self.expires_at = now + self.max_wait / 2;
                 }
                 FetchResult::Nothing
             }
@@ -176,7 +179,7 @@ impl<P> Raft<P> {
             return false;
         }
 
-        window.add(self.now, from, fetch);
+        window.add(self.now, from, fetch, self.config.fetch_max_wait);
         self.serve_windows();
         true
     }

@@ -20,10 +20,10 @@ fn node() -> TestNode {
     TestNode::with_state(config_with_window(), empty_disk(three_voters()))
 }
 
-/// Sends a fetch of a replica that knows the high watermark 1, and leaves its response in the node.
-fn fetch(leader: &mut TestNode, id: u64, replica: i32, offset: i64, window: u8) {
+/// A fetch of a replica that knows the high watermark 1.
+fn fetch_request(leader: &TestNode, replica: i32, offset: i64, window: u8) -> rpc::FetchRequest {
     let epoch = leader.raft.epoch();
-    let body = rpc::Request::Fetch(rpc::FetchRequest {
+    rpc::FetchRequest {
         replica: Some(replica_key(replica)),
         epoch,
         offset: Offset(offset),
@@ -31,7 +31,12 @@ fn fetch(leader: &mut TestNode, id: u64, replica: i32, offset: i64, window: u8) 
         max_wait_ms: 500,
         high_watermark: Offset(1),
         window,
-    });
+    }
+}
+
+/// Sends a fetch, and leaves its response in the node.
+fn fetch(leader: &mut TestNode, id: u64, replica: i32, offset: i64, window: u8) {
+    let body = rpc::Request::Fetch(fetch_request(leader, replica, offset, window));
     leader.handle_input(Input::Request { from: RequestId(id), body });
 }
 
@@ -121,6 +126,33 @@ fn a_single_fetch_ends_the_window_and_an_observer_gets_none() {
     for (replica, offered) in [(3, 3), (9, 1)] {
         assert_eq!(leader.receive_fetch(replica, 0, 0).unwrap().max_window, offered);
     }
+}
+
+#[test]
+fn a_voter_update_ends_the_window_because_its_response_would_wait_behind_the_fetches() {
+    let mut leader = leader();
+    let body = rpc::Request::UpdateVoter(rpc::UpdateVoterRequest {
+        epoch: leader.raft.epoch(),
+        voter: replica_key(2),
+        endpoints: config().endpoints,
+        kraft_versions: config().kraft_versions,
+    });
+    leader.handle_input(Input::Request { from: RequestId(4), body });
+
+    assert_eq!(responses(&mut leader), [1, 2, 3, 4].map(|id| (id, 0..0)));
+}
+
+#[test]
+fn a_fetch_with_a_long_wait_does_not_delay_the_other_fetches_of_its_window() {
+    let mut leader = node();
+    leader.become_leader();
+    fetch(&mut leader, 1, 2, 1, 3);
+
+    let forged = rpc::FetchRequest { max_wait_ms: i32::MAX, ..fetch_request(&leader, 2, 1, 3) };
+    leader.handle_input(Input::Request { from: RequestId(2), body: rpc::Request::Fetch(forged) });
+    leader.advance_time(Duration::from_millis(500));
+
+    assert_eq!(responses(&mut leader), [(1, 0..0)]);
 }
 
 fn respond(follower: &mut TestNode, call: OutboundId, body: FetchResult<Vec<Batch>>) {
