@@ -1,23 +1,24 @@
 //! The file system interface of this crate.
 //!
-//! The trait is small and synchronous, so the same code can run on a simulated disk, [`MemVfs`],
+//! The trait is small and synchronous, so the same code can run on a simulated disk, `MemVfs`,
 //! which loses unsynced data. Only what POSIX guarantees is assumed: data is durable after
 //! [`VfsFile::sync`], and names after [`Vfs::sync_dir`]. After a failed sync, the state of all data
 //! written since the last successful sync is unknown.
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
+#[cfg(feature = "write")]
 mod mem;
 mod os;
+#[cfg(feature = "write")]
 mod simulated_disk;
 
-use std::fmt;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
-
+#[cfg(feature = "write")]
 pub use mem::{Crash, MemVfs};
 pub use os::OsVfs;
 
