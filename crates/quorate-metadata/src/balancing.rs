@@ -244,6 +244,18 @@ impl MetadataImage {
         }
     }
 
+    /// The address by which an operator recognizes a registered broker or worker: its
+    /// [advertised address](Self::advertised_address), or else that of its first listener.
+    pub fn display_address(&self, id: NodeId) -> Option<String> {
+        let broker = self.broker(id)?;
+        if let Some(address) = self.advertised_address(id).filter(|address| !address.is_empty()) {
+            return Some(address.to_owned());
+        }
+
+        let listener = broker.endpoints.first()?;
+        Some(Address::new(listener.host.clone(), listener.port).to_string())
+    }
+
     /// Whether an operator has set labels, a weight or a mark for this id, which need not be
     /// registered.
     pub fn has_operator_settings(&self, id: NodeId) -> bool {

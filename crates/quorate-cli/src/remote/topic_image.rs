@@ -10,7 +10,6 @@ use quorate::protocol::messages::describe_topic_partitions::{
 use quorate::types::{DirectoryId, NodeId};
 use serde::Serialize;
 
-use super::brokers::broker_address;
 use super::format_table;
 
 /// A topic with replicas, as a broker describes it.
@@ -75,7 +74,7 @@ impl ShardedTopic {
             let worker = phase.owner().and_then(|owner| image.broker(owner));
             let failure = image.shard_failure(PartitionId::new(topic.id(), index));
             Shard {
-                address: worker.and_then(|worker| broker_address(image, worker)),
+                address: worker.and_then(|worker| image.display_address(worker.id)),
                 epoch: shard.leader_epoch.0,
                 failure: failure.map(|failure| failure.to_string()),
                 owner: phase.owner().map(|id| id.0),

@@ -11,7 +11,6 @@ use quorate::kafka::Plugins;
 use quorate::metadata::balancing::BrokerMark;
 use quorate::metadata::{BrokerRegistration, MetadataImage};
 use quorate::types::NodeId;
-use quorate_node::io::Address;
 use serde::Serialize;
 
 use self::mark::Mark;
@@ -164,7 +163,7 @@ impl ListedBroker {
         let settings = image.broker_settings(broker.id);
         let counts = image.topics().broker_counts(broker.id);
         ListedBroker {
-            address: broker_address(image, broker),
+            address: image.display_address(broker.id),
             id: broker.id.0,
             labels: settings.labels,
             leads: counts.leaders,
@@ -179,14 +178,6 @@ impl ListedBroker {
             },
         }
     }
-}
-
-/// The address for a node's own protocol, or else that of the first listener.
-pub fn broker_address(image: &MetadataImage, broker: &BrokerRegistration) -> Option<String> {
-    let address =
-        image.advertised_address(broker.id).filter(|text| !text.is_empty()).map(str::to_owned);
-    let listener = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
-    address.or(listener.map(|it| it.to_string()))
 }
 
 /// The state of a registration in words.

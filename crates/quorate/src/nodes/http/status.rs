@@ -10,7 +10,6 @@ use quorate_kafka_node::health::{
 };
 use quorate_metadata::{BrokerRegistration, MetadataImage};
 use quorate_node::certificates::CertificateStatus;
-use quorate_node::io::Address;
 use quorate_node::metrics::{QuorumMetrics, Readiness, StorageMetrics, VoterMetrics};
 use quorate_types::{NodeId, WallTime};
 use serde_json::{Value, json};
@@ -180,11 +179,8 @@ impl Status<'_> {
             (false, false) if self.image.worker_ejection(broker.id).is_some() => "ejected",
             (false, false) => "active",
         };
-        let listener = broker.endpoints.first().map(|it| Address::new(it.host.clone(), it.port));
         let worker = broker.worker.as_deref();
-        let address = self.image.advertised_address(broker.id);
-        let address = address.filter(|address| !address.is_empty()).map(str::to_owned);
-        let address = address.or(listener.map(|it| it.to_string()));
+        let address = self.image.display_address(broker.id);
 
         let labels = self.image.broker_settings(broker.id).labels;
         let labels = (!labels.is_empty()).then(|| {
