@@ -52,7 +52,7 @@ pub struct ConfigKey {
     pub(crate) validator: Validator,
     /// Whether the key is described only if it is set.
     pub is_internal: bool,
-    /// The node settings that are its defaults, in order of precedence.
+    /// The node settings that provide the default of this key, in order of precedence.
     pub synonyms: &'static [ConfigSynonym],
     /// How a key of nodes can be changed while they run. It has no meaning in other scopes.
     pub(crate) update_mode: UpdateMode,
@@ -60,10 +60,10 @@ pub struct ConfigKey {
     pub(crate) is_checked_if_dynamic: bool,
 }
 
-/// How a key of nodes can be changed while they run.
+/// How a node setting can be changed at run time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UpdateMode {
-    /// Not at all: the value is read from the properties file at the start.
+    /// The setting cannot be changed: the node reads it from the properties file at startup.
     ReadOnly,
     /// For one node, or for the whole cluster.
     ClusterWide,
@@ -111,7 +111,7 @@ impl ConfigKey {
         ConfigKey { validator, ..self }
     }
 
-    /// Whether this key of nodes can be changed while they run.
+    /// Whether this node setting can be changed at run time.
     pub fn is_dynamic(&self) -> bool {
         self.update_mode != UpdateMode::ReadOnly
     }

@@ -74,8 +74,8 @@ pub enum DynamicScope {
     ClusterWide,
 }
 
-/// Whether a dynamic value takes effect on nodes. Other values are stored as well, because only the
-/// broker that forwards a change checks it.
+/// Whether a dynamic value takes effect on nodes. The controller also stores values without an
+/// effect, because only the broker that forwards a change validates them.
 pub fn dynamic_config_takes_effect(name: &str, value: &str, scope: DynamicScope) -> bool {
     let is_valid = |key: &ConfigKey| !key.is_dynamic() || is_valid_dynamic_value(key, value);
     if let Some(config) = node_key(name) {
@@ -94,7 +94,7 @@ pub fn dynamic_config_takes_effect(name: &str, value: &str, scope: DynamicScope)
     is_allowed && node_key(base).is_none_or(is_valid)
 }
 
-/// A value that a node uses, as the node describes it.
+/// Formats a node's value as the node reports it in DescribeConfigs.
 pub fn described_value(key: &ConfigKey, value: &str) -> String {
     // A dynamic value can take effect although the validator rejects it.
     let by_type = || key.config_type.parse(key.name, value, &Validator::Any);

@@ -28,7 +28,7 @@ pub enum ConfigType {
     Password = 9,
 }
 
-/// The values of its type that a configuration accepts.
+/// Restricts the values that a configuration accepts, beyond their type.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub enum Validator {
@@ -38,7 +38,7 @@ pub enum Validator {
     AtLeast(i64),
     /// Numbers between these two, both included.
     Between(i64, i64),
-    /// Numbers between the first two, or the third.
+    /// Numbers between the first two values, or equal to the third value.
     BetweenOr(i64, i64, i64),
     /// Floating-point numbers between these two, both included.
     BetweenDoubles(f64, f64),
@@ -46,12 +46,13 @@ pub enum Validator {
     OneOf(&'static [&'static str]),
     /// One of these texts, in upper or lower case.
     OneOfIgnoringCase(&'static [&'static str]),
-    /// A list of these texts, or of any texts if there are none here. The list may be empty.
-    /// Duplicates are dropped.
+    /// A list whose members are among the given texts. If no texts are given, any member is
+    /// accepted. The list may be empty, and duplicates are dropped.
     Members(&'static [&'static str]),
     /// A text or a list that is not empty. Duplicates in a list are dropped.
     NonEmpty,
-    /// `*`, or a list of `partition:broker`. Kafka's brokers load fewer lists than this accepts.
+    /// `*`, or a list of `partition:broker`. This validator accepts some lists that Kafka's brokers
+    /// fail to load.
     ThrottledReplicas,
     /// `earliest`, `latest` or `by_duration:` with a non-negative duration.
     OffsetReset,

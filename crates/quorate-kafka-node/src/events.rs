@@ -58,7 +58,8 @@ pub enum KafkaEvent {
         /// Why.
         cause: EjectionCause,
     },
-    /// A shard gets no worker for now, because it kills its owners.
+    /// A shard is quarantined because it crashes its owners. No worker receives the shard until the
+    /// quarantine ends.
     ShardQuarantined {
         /// The shard's topic.
         topic: String,
@@ -109,7 +110,7 @@ pub enum KafkaEvent {
         /// The number of partitions.
         partitions: usize,
     },
-    /// The balancer of this controller has started moves, or cannot.
+    /// The balancer of this controller has started moves, or is unable to start moves.
     Balancer(BalancerEvent),
     /// This controller has handled an administrative request, or this controller or broker has
     /// denied a request.
@@ -125,7 +126,8 @@ pub enum KafkaEvent {
         /// The reason.
         reason: String,
     },
-    /// New metadata was published. The events of its changes came before.
+    /// New metadata was published. This event follows the events that describe the individual
+    /// changes.
     Published(Box<PublishedMetadata>),
 }
 

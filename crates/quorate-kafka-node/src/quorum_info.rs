@@ -51,7 +51,8 @@ impl QuorumInfo {
         self.partition.error_code == ErrorCode::None
     }
 
-    /// The leader, as far as that controller knows. Kafka's controllers name none but themselves.
+    /// The leader, as far as the responding controller knows. A controller of Kafka reports a
+    /// leader only if it is the leader itself.
     pub fn leader_id(&self) -> Option<NodeId> {
         NodeId::from_wire(self.partition.leader_id)
     }

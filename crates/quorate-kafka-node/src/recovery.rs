@@ -126,19 +126,19 @@ pub fn raise_program_level(image: &mut MetadataImage, level: i16) -> Result<(), 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct RecoveryConflicts {
-    /// The names of topics that both have created. The topic of the replaced recovery stays. A
-    /// running broker of Kafka's deletes its replicas of the other topic.
+    /// The topic names that were created in both logs. The topic of the replaced recovery is kept,
+    /// and a running Kafka broker deletes its replicas of the other topic.
     pub topics: Vec<String>,
     /// The names of topics that the replaced recovery began with, and that the chosen source lacks
     /// but may never have deleted. They are not recovered, so Kafka's brokers delete their
     /// replicas.
     pub dropped_topics: Vec<String>,
-    /// The partitions, as `topic-0`, of which no replica is known to have the records of both logs.
-    /// Replicas discard the records that the recovered leader lacks.
+    /// The partitions, formatted as `topic-0`, in which no replica is known to hold the records of
+    /// both logs. Replicas discard the records that the recovered leader lacks.
     pub partitions: Vec<String>,
 }
 
-/// The conflicts that [`recovered_snapshot`] decides at the cost of records.
+/// Finds the conflicts that [`recovered_snapshot`] can resolve only by losing records.
 pub fn find_conflicts(
     plan: &RecoveryPlan,
     image: &MetadataImage,

@@ -135,8 +135,8 @@ fn apply_bootstrap_records(bootstrap: &[VersionedRecord]) -> Result<(), InvalidR
     Ok(())
 }
 
-/// The broker epoch in the clean shutdown files of these directories, if all have the same. A file
-/// that cannot be read counts as missing.
+/// The broker epoch in the clean shutdown files of these directories, or `None` unless all files
+/// agree. A file that cannot be read counts as missing.
 pub fn read_previous_broker_epoch(vfs: &dyn Vfs, log_dirs: &[PathBuf]) -> Option<BrokerEpoch> {
     let read = |log_dir: &PathBuf| {
         vfs.read_all(&log_dir.join(clean_shutdown::FILE_NAME), CLEAN_SHUTDOWN_BYTES_MAX).ok()
@@ -145,8 +145,8 @@ pub fn read_previous_broker_epoch(vfs: &dyn Vfs, log_dirs: &[PathBuf]) -> Option
     clean_shutdown::read_broker_epoch(files.iter().map(Option::as_deref))
 }
 
-/// Reads the broker epoch from the clean shutdown file and deletes the file, because it is only
-/// about the last run.
+/// Reads the broker epoch from the clean shutdown file, and deletes the file so that a later crash
+/// is not mistaken for a clean shutdown.
 ///
 /// # Errors
 /// If the file cannot be deleted. A file that cannot be read counts as missing.

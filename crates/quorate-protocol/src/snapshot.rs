@@ -44,12 +44,11 @@ pub struct SnapshotHeader {
     /// The `kraft.version` and the voters at the end of the snapshot; `None` at version 0, whose
     /// log contains neither. The set is empty if no voters are recorded.
     pub quorum: Option<(KRaftVersion, VoterSet)>,
-    /// The starts of the latest epochs in the snapshot, ascending. They identify the history of a
-    /// log whose records are deleted. Kafka skips this tagged field, and its own snapshots have
-    /// none.
+    /// The starts of the latest epochs in the snapshot, in ascending order. The starts identify the
+    /// history of a log whose records are deleted. Kafka neither reads nor writes this tagged
+    /// field.
     pub epochs: Vec<EpochStart>,
-    /// The recoveries of the log after the loss of its quorum, the oldest first. Kafka skips them
-    /// too.
+    /// The disaster recoveries of the log, oldest first. Kafka ignores this tagged field too.
     pub recoveries: Vec<RecoveryPoint>,
 }
 
@@ -78,7 +77,7 @@ pub enum SnapshotError {
     Write(#[from] BatchError),
 }
 
-/// Encodes the batches of a snapshot in order. Each is to be appended to the file.
+/// Encodes the batches of a snapshot in order. Append each returned batch to the file.
 #[derive(Debug, Clone)]
 pub struct SnapshotWriter {
     snapshot_epoch: Epoch,

@@ -75,9 +75,9 @@ pub struct BootstrapDirectory<'a> {
 }
 
 impl BootstrapDirectory<'_> {
-    /// Opens and locks the directory, and formats it if necessary. Returns its files, and the
-    /// discovery of its cluster, which has ended if the directory already belongs to a cluster.
-    /// `new_cluster_id` names a cluster that this node bootstraps.
+    /// Opens and locks the directory, and formats it if necessary. Returns the directory's files
+    /// and the state of the cluster discovery. If the directory already belongs to a cluster, the
+    /// discovery is complete. `new_cluster_id` is used only if this node bootstraps a new cluster.
     ///
     /// # Errors
     /// If the directory cannot be used, or its content does not fit the mode and the peers.

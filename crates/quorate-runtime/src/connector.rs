@@ -33,7 +33,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A probe tries at most this many IP addresses of a host.
 const PROBED_ADDRESSES_MAX: usize = 4;
 
-/// How connections to other nodes are encrypted and authenticated. By default they are neither.
+/// How connections to other nodes are encrypted and authenticated. The default is plaintext without
+/// a login.
 #[derive(Debug, Clone, Default)]
 pub struct ClientSecurity {
     tls: Option<ClientTls>,
@@ -41,9 +42,9 @@ pub struct ClientSecurity {
 }
 
 impl ClientSecurity {
-    /// TLS with servers whose certificates `authority` has signed for their host names. `key` has
-    /// the client's private key and its certificates, if the servers require them. Both are PEM
-    /// texts.
+    /// Configures TLS from PEM texts. A server's certificate must be signed by `authority` and be
+    /// valid for the server's host name. If the servers require a client certificate, pass the
+    /// client's private key and certificates as `key`.
     ///
     /// # Errors
     /// If a text is invalid, or the key does not match its certificate.

@@ -115,8 +115,8 @@ impl FramedStream {
         })
     }
 
-    /// Sets whether the peer may fetch as a follower. Then its fetches do not wait for the
-    /// [memory](StreamMemory) of consumers.
+    /// Sets whether the peer may fetch as a follower. A follower's fetches have their own share of
+    /// the [memory](StreamMemory), so consumers cannot delay them.
     pub fn set_can_replicate(&mut self, can_replicate: bool) {
         self.can_replicate = can_replicate;
     }

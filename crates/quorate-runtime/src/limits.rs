@@ -50,9 +50,9 @@ pub struct Limits {
     pub tls_failure_delay: Duration,
     /// The quotas of accepted connections.
     pub quotas: ConnectionQuotaConfig,
-    /// How many file descriptors of the process accepted connections may use, regardless of the
-    /// quotas. Each connection uses one descriptor, and the node needs further descriptors for its
-    /// files and its outbound connections.
+    /// The number of file descriptors that accepted connections may use, regardless of the quotas.
+    /// Each connection uses one descriptor. Leave enough descriptors for the node's files and
+    /// outbound connections.
     pub max_accepted_connections: usize,
 }
 

@@ -64,7 +64,8 @@ pub struct ListenerSocket {
     pub socket: TcpListener,
     /// The TLS configuration, if the listener uses TLS.
     pub tls: Option<ServerTls>,
-    /// Whether clients have to authenticate with SASL. Before, only small frames are accepted.
+    /// Whether clients must authenticate with SASL. Until a client has authenticated, only small
+    /// frames are accepted.
     pub requires_sasl: bool,
 }
 
@@ -335,7 +336,8 @@ impl<M> NodeHandle<M> {
         self.socket_server.context.quotas.set_quotas(quotas);
     }
 
-    /// A function that does the same, for a task that does not own the node.
+    /// Returns a function that works like [`set_quotas`](Self::set_quotas), for a task that does
+    /// not own the node.
     pub fn quota_setter(&self) -> impl Fn(ConnectionQuotaConfig) + Send + use<M> {
         let connections = self.socket_server.context.quotas.clone();
         move |quotas| connections.set_quotas(quotas)

@@ -82,7 +82,7 @@ pub enum StartError {
     /// A socket or thread cannot be used.
     #[error("cannot start: {0}")]
     Io(#[from] io::Error),
-    /// The node cannot start for a reason of its own.
+    /// The node cannot start for a reason that no other variant describes.
     #[error(transparent)]
     Other(Box<dyn Error + Send + Sync>),
 }

@@ -44,7 +44,7 @@ impl ScramHash {
         }
     }
 
-    /// HMAC(key, parts), the parts joined
+    /// Computes the HMAC of the concatenated `parts`.
     pub fn hmac(self, key: &[u8], parts: &[&[u8]]) -> Vec<u8> {
         match self {
             ScramHash::Sha256 => compute_hmac::<Hmac<Sha256>>(key, parts),
@@ -52,7 +52,7 @@ impl ScramHash {
         }
     }
 
-    /// Hi(password, salt, iterations), the salted password
+    /// Computes the salted password, `Hi(password, salt, iterations)` in RFC 5802.
     pub fn pbkdf2(self, password: &[u8], salt: &[u8], iterations: i32) -> Vec<u8> {
         let rounds = u32::try_from(iterations).unwrap_or(1);
         match self {

@@ -57,8 +57,9 @@ impl BatchReader {
         }
     }
 
-    /// After the last batch: the number of remaining bytes, and why they are not a batch. Without
-    /// an error they are the start of a batch, which a running node may still be writing.
+    /// The number of bytes after the last batch, and the reason why these bytes are not a batch. If
+    /// there is no error, the bytes are the start of a batch that a running node may still be
+    /// writing.
     pub fn trailing_bytes(self) -> Result<(u64, Option<BatchError>), StorageError> {
         let size = self.file.len().context("read", &self.path)?;
         Ok((size.saturating_sub(self.position), self.error))

@@ -79,8 +79,8 @@ pub enum VoteLoss {
     Missing,
     /// The file cannot be parsed.
     Invalid(ParseError),
-    /// The file's epoch is lower than the log's. Since an epoch is written to the file first, the
-    /// file is an old copy, or the log's epoch is corrupt.
+    /// The file's epoch is lower than the log's epoch. A node writes each epoch to the file before
+    /// the log, so either the file is an old copy, or the log's epoch is corrupt.
     Outdated {
         /// The file's epoch.
         epoch: Epoch,

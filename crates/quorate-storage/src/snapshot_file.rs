@@ -89,8 +89,8 @@ impl PartialSnapshot {
         self.reader.is_complete()
     }
 
-    /// Makes the appended bytes durable. Publishing does the same, and is faster if this was called
-    /// before.
+    /// Makes the appended bytes durable. Publishing a snapshot also syncs the file, and is faster
+    /// after an earlier sync.
     pub fn sync(&mut self) -> Result<(), StorageError> {
         if self.unsynced_bytes() > 0 {
             self.file.sync().context("sync", &self.path)?;

@@ -1,6 +1,6 @@
-//! The details of an entry. A client chooses their names and their number, so it could pad a
-//! request to push a change out of a line. Each name is therefore cut by itself, and the parts of a
-//! change continue on further lines.
+//! The details of an audit entry. A client chooses the names in a request, so the client could pad
+//! a request until a change no longer fits into the log line. Each name is therefore truncated
+//! separately, and a long change continues on further lines.
 
 use std::sync::Arc;
 

@@ -50,8 +50,8 @@ use crate::controller::authorization::error_response;
 /// of its request.
 const NAME_BYTES_MAX: usize = 512;
 
-/// How many entries of denials a large request keeps, and how many of failures. Further denials and
-/// failures are [counted](AuditEvent::omitted_denials).
+/// The most denials, and the most failures, for which the event of a large request keeps entries.
+/// Further denials and failures are only [counted](AuditEvent::omitted_denials).
 pub const MAX_KEPT_REJECTIONS: usize = 100;
 
 /// A larger request is kept only if it can have many changes.
@@ -374,8 +374,8 @@ impl AuditEvent {
         }
     }
 
-    /// If the request has both changes and rejections, moves the rejections to an event of their
-    /// own. A queue can then limit them apart from the changes.
+    /// If the request has both changes and rejections, moves the rejections to a separate event. A
+    /// queue can then limit the rejections without dropping changes.
     pub fn split_off_rejections(&mut self) -> Option<AuditEvent> {
         if self.counts.changes() == 0 || self.counts.rejections() == 0 {
             return None;
@@ -533,8 +533,8 @@ impl fmt::Display for AuditEvent {
 pub struct AuditEntry<'a> {
     /// The request.
     pub event: &'a AuditEvent,
-    /// The type and the name of the resource, such as `Topic:orders`; `Cluster` if there is no
-    /// other.
+    /// The type and the name of the resource, such as `Topic:orders`; `Cluster` if the request
+    /// names no resource.
     pub resource: String,
     /// The requested change, such as `set retention.ms`. It may be empty.
     pub details: Arc<str>,

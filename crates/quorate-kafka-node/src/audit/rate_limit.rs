@@ -20,13 +20,14 @@ const REPEATED_LINES_MAX: u32 = 5;
 /// How many limits there are in an interval. Further lines share one.
 const LIMITS_MAX: usize = 50;
 
-/// The lines of one limit that were not logged in an interval. It is displayed as one line.
+/// The audit lines that one rate limit has suppressed in an interval, displayed as a one-line
+/// summary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuppressedLines {
-    /// Whether they are denials; otherwise they are failures.
+    /// Whether the suppressed lines were denials, as opposed to failures.
     pub is_denial: bool,
-    /// The principal, cut after 500 characters, and the API. `None` for all that had no limit of
-    /// their own.
+    /// The principal, truncated to 500 characters, and the API. `None` stands for all principals
+    /// and APIs that had no separate limit.
     pub source: Option<(String, ApiKey)>,
     /// The number of lines.
     pub count: u32,

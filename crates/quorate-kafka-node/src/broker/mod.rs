@@ -190,8 +190,8 @@ impl BrokerNode {
         self.broker.on_storage_job_done(now.mono, result);
     }
 
-    /// The next call of a worker's owner. Take all of them after [`drive`](Node::drive), and run
-    /// them concurrently.
+    /// The next call to make on the worker's shard owner. After [`drive`](Node::drive), poll until
+    /// no call is left, and run the calls concurrently.
     pub fn poll_shard_call(&mut self, now: Now) -> Option<ShardCall> {
         self.broker.poll_shard_call(now.mono)
     }

@@ -77,10 +77,10 @@ impl BrokerNode {
         &self.clients.router
     }
 
-    /// Sends a request to the active controller, until there is a response or a minute has passed.
-    /// An Envelope whose request must not run twice is written only once, and times out early. The
-    /// result comes from [`poll_controller_response`](BrokerNode::poll_controller_response), with
-    /// this `id`.
+    /// Sends a request to the active controller, and retries for up to a minute. An Envelope whose
+    /// request must not run twice is sent only once, and times out early.
+    /// [`poll_controller_response`](BrokerNode::poll_controller_response) returns the result
+    /// together with `id`.
     pub fn send_to_controller(&mut self, now: Now, id: u64, request: Request) {
         self.forward(now, request, RequestOrigin::Driver(id), FORWARD_TIMEOUT);
     }

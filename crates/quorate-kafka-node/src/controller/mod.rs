@@ -121,7 +121,7 @@ impl ControllerNode {
         ControllerNode::after_discovery(config, recovered, rng, Handover::default(), now)
     }
 
-    /// Creates a controller that takes the place of the node that has found its cluster.
+    /// Creates a controller that continues from a completed cluster discovery.
     ///
     /// # Errors
     /// As [`new`](ControllerNode::new).

@@ -7,8 +7,8 @@ use quorate_types::NodeId;
 
 use super::{MAX_EXAMPLES, Problem, ProblemKind, format_count};
 
-/// The problem of a balancer whose last plan has failed. The reason can name topics, so it is there
-/// only with `shows_names`.
+/// The problem of a balancer whose last plan has failed. The reason can name topics, so the problem
+/// includes the reason only with `shows_names`.
 pub fn balancer_problem(status: &BalancerStatus, shows_names: bool) -> Option<Problem> {
     let reason = status.failure.as_ref()?;
     let summary = "The last plan of the balancer has failed";
@@ -18,8 +18,8 @@ pub fn balancer_problem(status: &BalancerStatus, shows_names: bool) -> Option<Pr
     })
 }
 
-/// Sentences about the balancer and the marked brokers; none if there is nothing to say. Only the
-/// active controller has a `status`. Without `shows_names` they name no topics.
+/// Sentences that describe the balancer and the marked brokers. Only the active controller has a
+/// `status`. The sentences name topics only with `shows_names`.
 pub fn balancer_notes(
     image: &MetadataImage,
     status: Option<&BalancerStatus>,

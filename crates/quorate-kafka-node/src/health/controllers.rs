@@ -58,9 +58,9 @@ pub(crate) fn split_brain_problem<'a>(
     })
 }
 
-/// Adds what the controllers of one cluster say about themselves, and where they disagree, to the
-/// problems of the quorum. A cause replaces its symptoms. A controller may have sent several of the
-/// reports.
+/// Extends the problems of the quorum with the problems that its controllers report, and with
+/// disagreements between their reports. If a report reveals the cause of a problem, the cause
+/// replaces the symptom. Several reports may come from the same controller.
 pub fn add_controller_problems(problems: &mut Vec<Problem>, reports: &[&HealthReport]) {
     let by_process: BTreeMap<_, _> =
         reports.iter().map(|it| ((it.node_id, it.incarnation_id, it.epoch), *it)).collect();

@@ -77,13 +77,13 @@ problem_kinds! {
     UnownedShards = "unownedShards",
     /// Shards have failed to open. The controller keeps trying.
     FailingShards = "failingShards",
-    /// Shards get no worker for now, because they kill their owners.
+    /// Shards are quarantined because they crash their owners.
     QuarantinedShards = "quarantinedShards",
     /// Shards are not served for another reason: a call takes long, or their owner has no lease.
     UnservedShards = "unservedShards",
     /// The controller keeps shards away from a worker that fails.
     EjectedWorker = "ejectedWorker",
-    /// Shards are served, and have been preparing on another worker for long.
+    /// Shards are served, but their preparation on another worker is taking too long.
     StuckShards = "stuckShards",
     /// The deletion of a single-owner topic does not finish.
     StuckDeletion = "stuckDeletion",

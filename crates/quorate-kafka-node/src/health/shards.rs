@@ -140,11 +140,11 @@ pub struct ShardHealth {
     pub unowned: PartitionList,
     /// Shards whose last attempt has failed. The controller keeps trying.
     pub failing: PartitionList,
-    /// Shards that get no worker for now, because they kill their owners.
+    /// Shards that are quarantined because they crash their owners.
     pub quarantined: PartitionList,
     /// Shards that are not served for another reason: a call takes long, or the owner has no lease.
     pub unserved: PartitionList,
-    /// Shards that are served, and have been preparing on another worker for long.
+    /// Shards that are served, but whose preparation on another worker is taking too long.
     pub stuck: PartitionList,
     /// Shards that hold up the deletion of their topic.
     pub undeleted: PartitionList,

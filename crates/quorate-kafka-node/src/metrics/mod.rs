@@ -209,7 +209,7 @@ impl BrokerRegistrationState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ControllerCounts {
-    /// Leaders of the quorum, including itself.
+    /// The number of quorum leaders that this controller has seen, including itself.
     pub new_active_controllers: u64,
     /// Commands, tasks and records that failed because of a bug.
     pub metadata_errors: u64,

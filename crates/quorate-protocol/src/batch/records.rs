@@ -138,8 +138,8 @@ impl Iterator for RawRecords {
 pub struct RecordValues(pub(super) RawRecords);
 
 impl RecordValues {
-    /// The next value like [`next`](Iterator::next), but borrowed. That saves the two atomic
-    /// operations of sharing the batch.
+    /// Like [`next`](Iterator::next), but borrows the value, which saves two atomic operations on
+    /// the batch's reference count.
     pub fn next_borrowed(&mut self) -> Option<Result<&[u8], BatchError>> {
         let RawRecords { bytes, cursor } = &mut self.0;
         Some(cursor.next(bytes)?.map(|(_, value)| value))

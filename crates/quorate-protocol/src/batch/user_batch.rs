@@ -323,7 +323,7 @@ impl UserBatch {
         &self.bytes[BATCH_HEADER_BYTES..]
     }
 
-    /// Iterates over the records, and ends after the first error. For a compressed batch, that is
+    /// Iterates over the records, and ends after the first error. A compressed batch yields only
     /// [`BatchError::Compressed`].
     pub fn records(&self) -> impl Iterator<Item = Result<UserRecord, BatchError>> + '_ {
         let codec = self.header.codec();

@@ -64,16 +64,16 @@ impl<'a> Reader<'a> {
         Reader { shared: Some(frame), ..Reader::new(frame) }
     }
 
-    /// Lets short byte strings share the frame too. That suits values which are dropped soon,
-    /// because each keeps the whole frame in memory.
+    /// Makes short byte strings share the frame's memory too, instead of copying them. Use this
+    /// only for short-lived values, because each shared value keeps the whole frame in memory.
     #[must_use]
     pub fn share_all_bytes(self) -> Reader<'a> {
         Reader { min_shared_length: 1, ..self }
     }
 
-    /// Limits the entries of the frame: the strings and structs in its arrays, and its unknown
-    /// tagged fields. The time and the memory that a request costs follow from their number rather
-    /// than from its size.
+    /// Limits the number of entries in the frame. The entries are the strings and structs in
+    /// arrays, and the unknown tagged fields. The time and memory needed to handle a request depend
+    /// more on the number of entries than on the size of the frame.
     #[must_use]
     pub fn with_max_entries(self, max_entries: usize) -> Reader<'a> {
         Reader { max_entries, ..self }

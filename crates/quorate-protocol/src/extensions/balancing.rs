@@ -6,11 +6,12 @@ use super::Extension;
 use crate::codec::{Fields, Message, UnknownTags};
 
 /// The loads of some of a worker's shards, in the request BrokerHeartbeat. Consecutive heartbeats
-/// go round all of them.
+/// cycle through all shards of the worker.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct ShardLoads {
-    /// The number of shards in a whole round, so that a new controller knows when it has all loads.
+    /// The number of shards in a whole cycle, so that a new controller knows when it has received
+    /// all loads.
     pub shard_count: i32,
     /// At most [`MAX_LOADS`](Self::MAX_LOADS) loads.
     pub loads: Vec<ShardLoad>,
@@ -19,8 +20,8 @@ pub struct ShardLoads {
 }
 
 impl ShardLoads {
-    /// The maximum number of loads in one heartbeat. The controller handles them in one step, while
-    /// other heartbeats wait.
+    /// The maximum number of loads in one heartbeat. Other heartbeats wait while the controller
+    /// handles these loads, so the number must stay small.
     pub const MAX_LOADS: usize = 1024;
 }
 
@@ -47,12 +48,12 @@ pub struct ShardLoad {
 }
 
 impl ShardLoad {
-    /// The [`load`](Self::load) for measurements of 1. Many shards have less than one request a
-    /// second.
+    /// The value of [`load`](Self::load) that represents a measured load of 1. Fractions are needed
+    /// because many shards receive less than one request a second.
     pub const SCALE: u64 = 1000;
 
-    /// The average is exponential: a measurement has the weight 1/60, or 1/n if it is the nth and n
-    /// is less than 60.
+    /// The length of the exponential moving average. The nth measurement has the weight 1/n until n
+    /// reaches 60, and each later measurement has the weight 1/60.
     pub const WINDOW: i16 = 60;
 
     /// With this many measurements, the measurements of earlier owners no longer count.

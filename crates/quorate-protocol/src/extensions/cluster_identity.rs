@@ -4,16 +4,17 @@ use super::Extension;
 use crate::codec::{Message, UnknownTags};
 
 /// A cluster id in the request and the response of ApiVersions. Most other requests name no
-/// cluster, so a server that has got the address of another would handle them.
+/// cluster. Without this check, a server that has taken over an address from another cluster would
+/// handle that cluster's requests.
 ///
 /// A server that does not belong to the cluster in the request responds with
 /// INCONSISTENT_CLUSTER_ID.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct ClusterIdentity {
-    /// In the request, the cluster that the client expects; null if it does not know. In the
-    /// response, the cluster of the server; null if it has none yet, or if the client has yet to
-    /// log in.
+    /// In the request, the cluster that the client expects, or null if the client does not know its
+    /// cluster. In the response, the server's cluster, or null if the server has no cluster yet or
+    /// the client has not logged in.
     pub cluster_id: Option<String>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

@@ -17,12 +17,12 @@ pub struct HealthRequest {
     pub certificate_warning_ms: i64,
     /// Whether to check brokers and partitions too.
     pub checks_metadata: bool,
-    /// The node without which the partitions are checked; -1 to check them as they are.
+    /// Checks the partitions as if this node had stopped. -1 checks their current state.
     #[field(default = -1)]
     pub without_id: i32,
-    /// Whether that check leaves out the partitions that need all their replicas.
+    /// Whether the check for `without_id` skips the partitions that need all their replicas.
     pub ignores_non_redundant: bool,
-    /// How long that check waits for a heartbeat of each broker, in milliseconds.
+    /// How long the check for `without_id` waits for a heartbeat of each broker, in milliseconds.
     pub max_wait_ms: i32,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
@@ -54,8 +54,8 @@ pub struct HealthReport {
     pub is_unauthorized: bool,
     /// The voters in its log.
     pub voters: Vec<VoterAddress>,
-    /// The `host:port` of its bootstrap servers and of the registered controllers. Some may be gone
-    /// for good.
+    /// The `host:port` of the bootstrap servers and of the registered controllers. The list can
+    /// include controllers that were permanently removed.
     pub known_controllers: Vec<String>,
     /// The problems of the controller's storage, and a split brain that it has noticed.
     pub own_problems: Vec<ProblemData>,
@@ -99,8 +99,9 @@ pub struct MetadataReport {
     pub is_broker: bool,
     /// Whether that node is a registered controller.
     pub is_controller: bool,
-    /// Whether the check without that node is current: this controller was the active one after the
-    /// request arrived, and it has counted only brokers that have sent a heartbeat since.
+    /// Whether the check for [`HealthRequest::without_id`] used current data: this controller was
+    /// still active after the request arrived, and counted only the brokers that have sent a
+    /// heartbeat since then.
     pub is_current: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

@@ -87,7 +87,8 @@ pub trait Extension: Message {
         }
     }
 
-    /// The message, if there is a valid one. A field of another form is not ours, and is ignored.
+    /// Finds and decodes this extension. A field that has this tag but cannot be decoded may belong
+    /// to other software, and is ignored.
     fn find_in(tags: &UnknownTags) -> Option<Self> {
         let field = tags.as_slice().iter().find(|field| field.tag == Self::TAG)?;
         if field.data.len() > Self::MAX_BYTES {

@@ -11,7 +11,8 @@ use crate::control::VoterEndpoint;
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct BootstrapStatusRequest {
-    /// Whether the sender bootstraps a cluster if all responses are as in its previous round.
+    /// Whether this is the sender's confirmation round: the sender bootstraps a cluster if all
+    /// peers repeat their responses of the previous round.
     pub is_confirmation: bool,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
@@ -101,7 +102,7 @@ impl Extension for VoterReplacement {
     const MAX_BYTES: usize = 16 * 1024;
 }
 
-/// The last disaster recovery of the log of a node that responds with an error.
+/// The last disaster recovery of the sender's log. A node adds this field to its error responses.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct LastRecoveryData {
@@ -121,7 +122,8 @@ impl Extension for LastRecoveryData {
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct FetchWindow {
-    /// In a request, how many fetches the voter keeps pending. In a response, how many it may.
+    /// In a request, the number of fetches that the voter keeps pending. In a response, the largest
+    /// number that the leader allows.
     pub size: i16,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

@@ -12,7 +12,7 @@ use crate::codec::{Message, UnknownTags};
 pub struct ServiceRequestData {
     /// One of the constants of this type.
     pub kind: i8,
-    /// The id of a submitted request. All attempts have the same.
+    /// The id of a submitted request. Retries use the same id.
     pub request_id: Uuid,
     /// Whether an earlier attempt may have taken effect, or may still arrive.
     pub is_retry: bool,
@@ -59,7 +59,7 @@ impl Extension for AttemptTimeout {
     const MAX_BYTES: usize = 1024;
 }
 
-/// Tells a client that the response has passed a node which does not lead.
+/// Tells a client that a node other than the leader has forwarded the request.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct ForwardedResponse {

@@ -16,10 +16,10 @@ pub struct WorkerRegistration {
     pub session_timeout_ms: i64,
     /// Whether the worker relies on a lease.
     pub has_lease: bool,
-    /// Whether no later process has this id, so that the registration is removed when the worker is
-    /// gone.
+    /// Whether the worker's id is used by this process only. The controller removes such a
+    /// registration when the worker is gone.
     pub is_ephemeral: bool,
-    /// Where clients reach the worker, in any form; empty for nowhere.
+    /// The address at which clients reach the worker, in any format; empty if there is no address.
     pub address: String,
     /// The worker's labels.
     pub labels: Vec<WorkerLabel>,
@@ -66,12 +66,14 @@ pub struct ShardReports {
     pub reports: Vec<ShardReport>,
     /// Whether the worker has no valid lease, or its lease has expired during the last renewal.
     pub lacks_lease: bool,
-    /// Whether the worker leaves, and has no more time to wait for the trial of a new worker.
+    /// Whether the worker is leaving, and can no longer wait for new workers to pass their trials
+    /// before they take its shards.
     pub skips_trials: bool,
-    /// Whether no controller has told the worker yet that it has passed its trial.
+    /// Whether the worker is still waiting for [`LeaseRenewal::has_passed_trial`].
     #[field(tag = 0)]
     pub awaits_trial: bool,
-    /// Whether the worker hears from the leader, so that any records that it lacks will arrive.
+    /// Whether the worker receives responses from the quorum's leader, so that its missing records
+    /// are going to arrive.
     #[field(tag = 1)]
     pub is_catching_up: bool,
     /// Unknown tagged fields.
@@ -79,8 +81,8 @@ pub struct ShardReports {
 }
 
 impl ShardReports {
-    /// The maximum number of reports in one heartbeat. The controller handles them in one step,
-    /// while other heartbeats wait.
+    /// The maximum number of reports in one heartbeat. Other heartbeats wait while the controller
+    /// handles these reports, so the number must stay small.
     pub const MAX_REPORTS: usize = 256;
 }
 
@@ -120,8 +122,8 @@ impl ShardReport {
     pub const PREPARED: i8 = 4;
     /// The target of a move could not prepare for the shard.
     pub const PREPARE_FAILED: i8 = 5;
-    /// The owner is about to open a shard that may have killed earlier owners. The owner begins
-    /// when this report is acknowledged.
+    /// The owner is about to open a shard that may have crashed earlier owners. The owner waits
+    /// until the controller has acknowledged this report.
     pub const OPENING: i8 = 6;
 
     /// The longest reason, in bytes.
@@ -138,10 +140,11 @@ impl ShardReport {
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct LeaseRenewal {
-    /// An offset after all records that take something from the worker, committed or not. The
-    /// renewal counts when the worker has applied the log up to there.
+    /// An offset after all records, committed or not, that revoke anything from the worker. The
+    /// renewal takes effect only when the worker has applied the log up to this offset.
     pub log_end: i64,
-    /// Whether the worker has shown that it can serve, or there is no shard to show it with.
+    /// Whether the worker has passed its trial by showing that it can serve a shard. Also true if
+    /// no shard is available for a trial.
     #[field(tag = 0)]
     pub has_passed_trial: bool,
     /// Unknown tagged fields.
@@ -202,7 +205,8 @@ pub struct ShardFailureData {
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]
 pub struct WorkerEjectionData {
-    /// The broker epoch of the worker. The entry says nothing about another registration.
+    /// The broker epoch of the ejected worker. The entry does not apply to other registrations of
+    /// the same id.
     pub worker_epoch: i64,
     /// 0 for failed shards, 1 for a crash loop, 2 for a missing lease.
     pub cause: i8,

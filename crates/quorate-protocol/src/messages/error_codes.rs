@@ -5,8 +5,8 @@ use quorate_types::ErrorCode;
 use super::Response;
 
 impl Response {
-    /// Calls `visit` with the error code of each item of the response, or with that of the whole
-    /// response. It allocates nothing.
+    /// Calls `visit` with the error code of each item in the response, or with the error code of
+    /// the whole response. This method does not allocate.
     ///
     /// Returns `false` and visits nothing for Raft's replication, the APIs of brokers, and most
     /// reads.

@@ -17,8 +17,8 @@ pub struct TransferLeaderRequest {
     pub unknown_tags: UnknownTags,
 }
 
-/// The response to [`TransferLeaderRequest`]. Without an error the leader has resigned, unless it
-/// is the target. The election follows, and any voter can win it.
+/// The response to [`TransferLeaderRequest`]. Success means that the leader has resigned, or is
+/// itself the target. Any voter can win the election that follows a resignation.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(key = 10001, versions = 0, flexible = 0)]
 pub struct TransferLeaderResponse {

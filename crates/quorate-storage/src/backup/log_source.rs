@@ -19,9 +19,9 @@ use crate::vfs::Vfs;
 /// opening.
 const ATTEMPTS_MAX: usize = 3;
 
-/// A verified log, in a log directory or a backup. Nothing is locked or changed, so a node may be
-/// running on the directory. Its log is then read up to the last whole batch, and its later changes
-/// stay invisible.
+/// A verified log in a log directory or a backup. Reading locks and changes nothing, so a node may
+/// be running on the directory. The source then ends at the last whole batch, and does not see the
+/// node's later changes.
 ///
 /// ```
 /// use std::path::Path;
@@ -109,7 +109,8 @@ impl LogSource {
         self.backup.as_ref()
     }
 
-    /// The state of the log. Its notes say what the view leaves out.
+    /// The state of the log. The [notes](RecoveredState::notes) list the damaged parts that
+    /// [`vfs`](Self::vfs) leaves out.
     pub fn state(&self) -> &RecoveredState {
         &self.state
     }
@@ -128,8 +129,8 @@ impl LogSource {
         }
     }
 
-    /// An offset at which `other` contradicts this log. A tail that was never committed is no
-    /// contradiction.
+    /// An offset at which `other` contradicts this log. A tail that was never committed does not
+    /// count as a conflict.
     pub fn find_conflict(&self, other: &LogSource) -> Option<Offset> {
         let own = &self.state().history;
         let theirs = &other.state().history;

@@ -81,8 +81,8 @@ pub trait Vfs: fmt::Debug + Send + Sync + 'static {
     /// Whether a file exists.
     fn exists(&self, path: &Path) -> bool;
 
-    /// The space for new files in a directory, if it is known. It is an error if the directory is
-    /// read-only.
+    /// The space for new files in a directory, or `None` if the space is unknown. Returns an error
+    /// if the directory is read-only.
     fn space(&self, dir: &Path) -> io::Result<Option<DiskSpace>> {
         let _ = dir;
         Ok(None)

@@ -144,7 +144,8 @@ impl ClientSession {
         ClientSession { client: Arc::new(client), is_authenticated: login.is_none(), login, rng }
     }
 
-    /// Whether the client has logged in, or need not. Before, accept only small frames.
+    /// Whether the client has logged in, or its listener requires no login. Accept only small
+    /// frames until this is true.
     pub fn is_authenticated(&self) -> bool {
         self.is_authenticated
     }
@@ -159,7 +160,7 @@ impl ClientSession {
         &self.client.host
     }
 
-    /// Whether the client may fetch as a follower. This reports no denial.
+    /// Whether the client may fetch as a follower. A denial is not written to the audit trail.
     pub fn can_replicate(&self, router: &RequestRouter) -> bool {
         router.authorizer_for(&self.client).allows_cluster(AclOperation::CLUSTER_ACTION)
     }
