@@ -454,6 +454,12 @@ impl<P> Raft<P> {
             };
             return self.wants_to_join() && self.has_address_to_itself() && is_log_recent;
         }
+
+        // Every leader refuses an update without a directory id. The retries would interrupt the
+        // fetches forever, and the window would never open.
+        if self.config.local.directory.is_none() {
+            return false;
+        }
         if self.kraft_version() > KRaftVersion::STATIC {
             return self.own_voter_if_changed().is_some();
         }

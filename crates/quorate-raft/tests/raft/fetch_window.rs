@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_raft::rpc::{self, FetchResult};
 use quorate_raft::{Config, OutboundId, RequestId, RpcError};
-use quorate_types::{ErrorCode, Offset, OffsetAndEpoch};
+use quorate_types::{ErrorCode, Offset, OffsetAndEpoch, VoterSet};
 
 use crate::node::{Batch, Input, batch, replica_key};
 use crate::test_node::{TestNode, config, empty_disk, three_voters};
@@ -185,6 +185,18 @@ fn follower() -> (TestNode, Vec<OutboundId>) {
     let calls = Vec::from_iter(follower.take_requests().into_iter().map(|(call, _)| call));
     assert_eq!(calls.len(), 3);
     (follower, calls)
+}
+
+#[test]
+fn a_voter_without_a_directory_id_opens_its_window_without_a_voter_update() {
+    let mut config = config_with_window();
+    config.local.directory = None;
+    let mut follower = TestNode::with_state(config, empty_disk(VoterSet::of_ids([1, 2, 3])));
+    follower.announce_leader(1, 2);
+
+    let (call, _) = follower.take_fetch();
+    respond(&mut follower, call, record(0));
+    assert_eq!(follower.take_fetch().1.window, 3);
 }
 
 #[test]
