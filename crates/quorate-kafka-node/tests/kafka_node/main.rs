@@ -12,6 +12,7 @@ mod disk_faults;
 mod diverged_logs;
 mod events;
 mod extreme_values;
+mod fetch_window;
 mod fixtures;
 mod foreign_controllers;
 mod health;

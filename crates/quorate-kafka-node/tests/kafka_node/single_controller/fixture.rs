@@ -12,7 +12,7 @@ use quorate_kafka_node::controller::{
     SecurityConfig,
 };
 use quorate_node::disk::{DiskJob, DiskWorker};
-use quorate_node::io::{AcceptedPeer, ConnId, Node, NodeInput, NodeOutput, Now};
+use quorate_node::io::{AcceptedPeer, Address, ConnId, Node, NodeInput, NodeOutput, Now};
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
 use quorate_protocol::messages::controller_registration::Listener;
@@ -98,7 +98,7 @@ pub fn node_config(session: Option<Duration>) -> ControllerNodeConfig {
     }
 }
 
-/// The only voter of a quorum, and its disk.
+/// A controller and its disk, without a network.
 pub struct SingleController {
     pub node: ControllerNode,
     pub now: MonoTime,
@@ -108,6 +108,8 @@ pub struct SingleController {
     last_conn_id: u64,
     /// The sent frames that the test has not received, in order.
     pub sent: Vec<(ConnId, Bytes)>,
+    /// The connections that the controller has asked to open.
+    pub connecting: Vec<(ConnId, Address)>,
     closed: Vec<ConnId>,
     /// The connections that were reported as authenticated.
     pub authenticated_conns: Vec<ConnId>,
@@ -121,30 +123,35 @@ impl SingleController {
     }
 
     pub fn with_config(config: ControllerNodeConfig) -> SingleController {
+        let mut controller = SingleController::start(config, VoterSet::of_ids([1]));
+        for _ in 0..100 {
+            controller.advance(Duration::from_millis(100));
+        }
+        assert!(controller.node.is_active());
+        controller
+    }
+
+    pub fn start(config: ControllerNodeConfig, voters: VoterSet) -> SingleController {
         let disk = Arc::new(MemVfs::new());
         let opened = MetadataLog::open(disk, Path::new("/d"), LogConfig::default());
         let (log, recovered) = opened.expect("cannot open an empty log");
-        let voters = Some(VoterSet::of_ids([1]));
-        let state =
-            initial_raft_state(&recovered, voters, true).expect("cannot start from an empty log");
+        let state = initial_raft_state(&recovered, Some(voters), true)
+            .expect("cannot start from an empty log");
         let now = MonoTime::ZERO;
-        let node = ControllerNode::new(config, state, Rng::new(1), now_at(now));
-        let mut controller = SingleController {
+        let rng = Rng::new(config.quorum.raft.local.id.0 as u64);
+        let node = ControllerNode::new(config, state, rng, now_at(now));
+        SingleController {
             node: node.expect("cannot create the node"),
             now,
             worker: DiskWorker::new(log),
             jobs: Vec::new(),
             last_conn_id: 0,
             sent: Vec::new(),
+            connecting: Vec::new(),
             closed: Vec::new(),
             authenticated_conns: Vec::new(),
             events: Vec::new(),
-        };
-        for _ in 0..100 {
-            controller.advance(Duration::from_millis(100));
         }
-        assert!(controller.node.is_active());
-        controller
     }
 
     pub fn connect(&mut self, listener: usize) -> ConnId {
@@ -236,6 +243,7 @@ impl SingleController {
             match output {
                 NodeOutput::Disk(job) => self.jobs.push(job),
                 NodeOutput::Send { conn, frame } => self.sent.push((conn, frame)),
+                NodeOutput::Connect { conn, to } => self.connecting.push((conn, to)),
                 NodeOutput::Close { conn } => self.closed.push(conn),
                 NodeOutput::Authenticated { conn } => self.authenticated_conns.push(conn),
                 NodeOutput::Stopped { fault } => panic!("the node stopped: {fault:?}"),

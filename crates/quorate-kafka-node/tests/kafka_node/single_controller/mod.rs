@@ -1,7 +1,7 @@
 //! Tests of a single controller without a network: the order of its outputs, large responses to
 //! many observers, its registration, and SASL on its listeners and on outbound connections.
 
-mod fixture;
+pub mod fixture;
 mod large_responses;
 mod output_order;
 mod registration;
