@@ -11,8 +11,8 @@ use crate::file_names::{self, LogFileKind};
 use crate::snapshot_file::SnapshotFile;
 use crate::vfs::Vfs;
 
-/// The segments and snapshots of a metadata log. Reading these files locks, repairs and changes
-/// nothing, so a node may be running on the directory.
+/// The segments and snapshots of a metadata log. No file is locked, repaired or changed, so a node
+/// may be running on the directory.
 #[derive(Debug)]
 pub struct LogFiles<'a> {
     vfs: &'a dyn Vfs,

@@ -19,8 +19,8 @@ use crate::vfs::Vfs;
 /// opening.
 const ATTEMPTS_MAX: usize = 3;
 
-/// A verified log in a log directory or a backup. Reading locks and changes nothing, so a node may
-/// be running on the directory. The source then ends at the last whole batch, and does not see the
+/// A verified log in a log directory or a backup. No file is locked or changed, so a node may be
+/// running on the directory. The source then ends at the last whole batch, and does not see the
 /// node's later changes.
 ///
 /// ```

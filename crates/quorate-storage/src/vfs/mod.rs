@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
+
 #[cfg(feature = "write")]
 pub use mem::{Crash, MemVfs};
 pub use os::OsVfs;

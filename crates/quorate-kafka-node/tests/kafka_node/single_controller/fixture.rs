@@ -66,12 +66,15 @@ pub fn node_config(session: Option<Duration>) -> ControllerNodeConfig {
         port,
         ..Default::default()
     };
+
     let mut settings = ControllerConfig::new(NodeId(1), CLUSTER);
     settings.delegation_tokens = Some(DelegationTokenConfig::new("a key"));
+
     let mut raft = Config::new(ReplicaKey::new(NodeId(1), None));
     // Raft knows only the first listener.
     raft.endpoints =
         vec![Endpoint { name: LISTENER_NAMES[PLAINTEXT].into(), host: "here".into(), port: 9093 }];
+
     ControllerNodeConfig {
         quorum: QuorumConfig {
             raft,
@@ -137,6 +140,7 @@ impl SingleController {
         let (log, recovered) = opened.expect("cannot open an empty log");
         let state = initial_raft_state(&recovered, Some(voters), true)
             .expect("cannot start from an empty log");
+
         let now = MonoTime::ZERO;
         let rng = Rng::new(config.quorum.raft.local.id.0 as u64);
         let node = ControllerNode::new(config, state, rng, now_at(now));
