@@ -36,7 +36,7 @@ fn start_controller(directory: &Path, port: u16) -> ChildGuard {
     };
     let format = "format --config c.properties --cluster-id mTGiFOYvQA-l7MVmesF4UQ --standalone";
     assert!(command(format).status().unwrap().success());
-    ChildGuard(command("start c.properties").spawn().unwrap())
+    ChildGuard::spawn(&mut command("start c.properties"))
 }
 
 fn wait_for<T>(attempt: impl Fn() -> Option<T>) -> T {

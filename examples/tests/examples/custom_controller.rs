@@ -41,7 +41,7 @@ fn start_controller(directory: &Path, port: u16) -> ChildGuard {
     };
     let format = ["format", "--config", "c.properties", "--cluster-id", CLUSTER_ID, "--standalone"];
     assert!(command(&format).status().unwrap().success());
-    ChildGuard(command(&["start", "c.properties"]).spawn().unwrap())
+    ChildGuard::spawn(&mut command(&["start", "c.properties"]))
 }
 
 /// Starts a broker and returns its address.

@@ -410,7 +410,8 @@ fn one_controller_is_bootstrapped_only_on_request_and_grows_to_three() {
         let child = alone(&["controller", "1", "c1"]).args(options).stderr(log).spawn().unwrap();
         let _controller = Process { child, stdout };
         let name = if options.is_empty() { "orders" } else { "users" };
-        assert!(alone(&["create", name, "1"]).status().unwrap().success());
+        let created = alone(&["create", name, "1"]).output().unwrap();
+        assert!(created.status.success(), "{created:?}");
     }
 
     let _controllers = site.start_controllers("c", &[]);

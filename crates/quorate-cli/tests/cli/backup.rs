@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, chown, symlink};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use quorate::ObserverSpec;
@@ -60,9 +60,9 @@ fn streams_and_links_get_the_backup_and_stay_what_they_are() {
 
     let fifo = directory.join("fifo");
     assert_success(&Command::new("mkfifo").arg(&fifo).output().unwrap());
-    let mut writer = backup("fifo").spawn().unwrap();
+    let writer = backup("fifo").stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     fs::write(directory.join("from-fifo"), fs::read(&fifo).unwrap()).unwrap();
-    assert!(writer.wait().unwrap().success());
+    assert_success(&writer.wait_with_output().unwrap());
     assert!(fs::metadata(&fifo).unwrap().file_type().is_fifo());
 
     // A killed process has left a file beside the target.

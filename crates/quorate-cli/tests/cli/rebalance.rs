@@ -278,6 +278,7 @@ fn a_continuous_run_retries_with_a_growing_pause_until_a_signal() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(["rebalance", "--continuous", "--interval", "1", "--timeout", "1"]);
     command.args(["--bootstrap-server", &format!("localhost:{}", free_port())]);
+    command.stdout(std::process::Stdio::null());
     let mut run = Process::spawn_with_log(&mut command, directory.path().join("log"));
     assert!(run.wait_for_log("trying again in 2 s"), "{}", run.log());
     assert!(run.terminate().success());

@@ -146,7 +146,10 @@ impl ShardController {
     async fn start_worker(&self, name: &'static str, fault: Fault) -> RunningWorker<Recorder> {
         let spec = WorkerSpec::new(&self.controller.address).unwrap().with_address(name);
         let owner = Recorder { name, calls: self.calls.clone(), fault };
-        spec.with_call_timeout(Duration::from_secs(2)).start(owner).await.unwrap()
+        let hangs =
+            matches!(fault, Fault::OpenHangs(_) | Fault::CloseHangs(_) | Fault::PrepareHangs);
+        let call_timeout = if hangs { Duration::from_secs(2) } else { PATIENCE };
+        spec.with_call_timeout(call_timeout).start(owner).await.unwrap()
     }
 
     /// A worker whose calls time out only after its leave timeout.
@@ -196,7 +199,7 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_that_leaves_closes_each_shard_between_its_prepare_and_its_open() {
-    let cluster = ShardController::start().await;
+    let cluster = ShardController::start_with(|spec| spec).await;
     let a = cluster.start_worker("a", Fault::None).await;
     cluster.open_topic(600).await;
     let b = cluster.start_worker("b", Fault::None).await;

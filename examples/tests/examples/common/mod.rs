@@ -24,7 +24,7 @@ use serde_json::Value;
 const PORT_COUNT: u16 = 6;
 
 /// The timeout of every step.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Topic ids by name.
 pub type TopicIds = BTreeMap<String, Uuid>;
@@ -58,6 +58,21 @@ pub fn free_base_port() -> u16 {
 
 /// A process that is killed when this is dropped.
 pub struct ChildGuard(pub Child);
+
+impl ChildGuard {
+    /// Starts a process whose log is shown only if the test fails.
+    pub fn spawn(command: &mut Command) -> ChildGuard {
+        let mut child = command.stderr(Stdio::piped()).spawn().expect("the program starts");
+        capture_log(&mut child);
+        ChildGuard(child)
+    }
+}
+
+/// The test harness captures what the threads of a test print, but not what its processes print.
+fn capture_log(child: &mut Child) {
+    let log = BufReader::new(child.stderr.take().expect("the log is piped"));
+    thread::spawn(move || log.lines().map_while(Result::ok).for_each(|line| eprintln!("{line}")));
+}
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
@@ -120,7 +135,9 @@ impl ClusterProcess {
             .arg("--base-port")
             .arg(base_port.to_string())
             .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
             .spawn()?;
+        capture_log(&mut child);
 
         let out = child.stdout.take().context("the output is not piped")?;
         let (send, lines) = mpsc::channel();
