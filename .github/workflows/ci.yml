@@ -47,9 +47,6 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.group }}
-          workspaces: |
-            .
-            examples/tenant_service
           save-if: ${{ github.ref == 'refs/heads/main' }}
       # The cache keeps only what cargo has built, so the tools that were installed here are incomplete.
       - run: rm -rf target/ci/venv
