@@ -29,13 +29,13 @@ const SSD_BROKERS: [i32; 3] = [11, 12, 13];
 
 #[test]
 fn the_cluster_survives_random_faults() -> anyhow::Result<()> {
-    run_seeds(0..5)
+    run_seeds(0..1)
 }
 
 #[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_the_cluster_survives_random_faults_with_more_seeds() -> anyhow::Result<()> {
-    run_seeds(5..18)
+    run_seeds(1..18)
 }
 
 fn run_seeds(seeds: Range<u64>) -> anyhow::Result<()> {

@@ -79,10 +79,9 @@ fn slow_acknowledged_topics_survive_twenty_kills() {
     );
 }
 
-#[test]
-fn the_cluster_starts_after_an_interrupted_first_start() {
+fn interrupt_first_starts(rounds: usize) {
     let mut rng = os_seeded_rng();
-    for round in 0..6 {
+    for round in 0..rounds {
         let data = tempfile::tempdir().unwrap();
         let port = free_base_port();
         for _ in 0..3 {
@@ -96,6 +95,17 @@ fn the_cluster_starts_after_an_interrupted_first_start() {
         let topics = TopicIds::from([("orders".to_owned(), id)]);
         cluster.wait_for_topics(round % 3, &topics).unwrap();
     }
+}
+
+#[test]
+fn the_cluster_starts_after_an_interrupted_first_start() {
+    interrupt_first_starts(1);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_the_cluster_starts_after_an_interrupted_first_start_in_more_rounds() {
+    interrupt_first_starts(6);
 }
 
 /// Creates topics at a broker until a request fails. Returns the acknowledged ones.

@@ -22,12 +22,11 @@ fn run(seed: u64) -> RunReport<DataStats> {
     data::run::<SimulatedReplicas>(seed, options)
 }
 
-#[test]
-fn histories_with_data_violate_no_invariant() {
+fn check_histories(last_seed: u64) {
     let mut acknowledged = 0;
     let mut consumed = 0;
     let mut leader_changes = 0;
-    for seed in 1..=16 {
+    for seed in 1..=last_seed {
         let report = run(seed);
         assert!(report.violation.is_none(), "{report}");
         acknowledged += report.stats.acknowledged;
@@ -36,17 +35,29 @@ fn histories_with_data_violate_no_invariant() {
     }
 
     // Runs without any activity would prove nothing.
-    assert!(acknowledged > 500 && consumed > 500 && leader_changes > 16);
+    assert!(
+        acknowledged > 32 * last_seed && consumed > 32 * last_seed && leader_changes > last_seed
+    );
+}
+
+#[test]
+fn histories_with_data_violate_no_invariant() {
+    check_histories(2);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_histories_with_data_violate_no_invariant_with_more_seeds() {
+    check_histories(16);
 }
 
 /// The seeds are among those whose controllers fence crashed brokers. They run until both live and
 /// dead brokers were fenced.
-#[test]
-fn no_record_is_lost_when_live_brokers_are_fenced_as_crashed() {
+fn check_crash_fencings(min_seeds: usize) {
     let mut fencings = 0;
     let mut wrong_fencings = 0;
     for (count, seed) in (19..).step_by(3).take(40).enumerate() {
-        if count >= 6 && 0 < wrong_fencings && wrong_fencings < fencings {
+        if count >= min_seeds && 0 < wrong_fencings && wrong_fencings < fencings {
             break;
         }
 
@@ -56,6 +67,17 @@ fn no_record_is_lost_when_live_brokers_are_fenced_as_crashed() {
         wrong_fencings += report.counts.wrong_crash_fencings;
     }
     assert!(0 < wrong_fencings && wrong_fencings < fencings, "{wrong_fencings} of {fencings}");
+}
+
+#[test]
+fn no_record_is_lost_when_live_brokers_are_fenced_as_crashed() {
+    check_crash_fencings(1);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_no_record_is_lost_when_live_brokers_are_fenced_as_crashed_with_more_seeds() {
+    check_crash_fencings(6);
 }
 
 #[test]
@@ -71,7 +93,10 @@ fn no_record_is_lost_in_a_disaster() {
 
 #[test]
 fn a_seed_repeats_its_history() {
-    assert_eq!(run(1).history_hash, run(1).history_hash);
+    let mut options = RunOptions::default();
+    options.steps = 3;
+    let hash = || data::run::<SimulatedReplicas>(1, options).history_hash;
+    assert_eq!(hash(), hash());
 }
 
 const SCHEMAS: Table<String, String> = Table::new("schemas");
@@ -119,19 +144,29 @@ impl data::ManagerWorkload for Toggling {
     }
 }
 
-#[test]
-fn a_manager_runs_beside_the_records() {
+fn check_manager(last_seed: u64) {
     let run = |seed, schemas_max| {
         let options = RunOptions::default();
         data::run_with_manager::<SimulatedReplicas>(seed, options, Toggling { schemas_max })
     };
-    for seed in 1..=3 {
+    for seed in 1..=last_seed {
         let report = run(seed, 3);
         assert!(report.violation.is_none(), "{report}");
     }
 
     // The requests take effect, and the workload's invariant is checked.
     assert_eq!(run(1, 0).violation.unwrap().detail, "1 topics and 1 schemas");
+}
+
+#[test]
+fn a_manager_runs_beside_the_records() {
+    check_manager(1);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_a_manager_runs_beside_the_records_with_more_seeds() {
+    check_manager(3);
 }
 
 #[test]

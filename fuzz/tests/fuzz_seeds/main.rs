@@ -60,19 +60,29 @@ fn the_seeds_of_controller_settings_are_valid() {
     }
 }
 
-#[test]
-fn the_seeds_of_key_stores_are_valid_and_no_damage_causes_a_panic() {
+fn damage_key_stores(step: usize) {
     for format in ["jks", "pkcs12"] {
         let check = if format == "jks" { key_stores::check_jks } else { key_stores::check_pkcs12 };
         for (_, data) in seeds(format) {
             key_stores::read("keystore", format, &data).unwrap();
-            for position in (0..data.len()).step_by(41) {
+            for position in (0..data.len()).step_by(step) {
                 let mut damaged = data.clone();
                 damaged[position] ^= 0x80;
                 check(&damaged);
             }
         }
     }
+}
+
+#[test]
+fn the_seeds_of_key_stores_are_valid_and_no_damage_causes_a_panic() {
+    damage_key_stores(401);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_the_seeds_of_key_stores_are_valid_and_no_damage_causes_a_panic_at_more_positions() {
+    damage_key_stores(41);
 }
 
 #[test]

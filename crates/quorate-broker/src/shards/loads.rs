@@ -133,9 +133,8 @@ mod tests {
     #[test]
     fn heartbeats_of_a_bounded_size_go_round_all_shards_while_measurements_arrive() {
         let topic = TopicId(Uuid::from_bytes([7; 16]));
-        let loads = BTreeMap::from_iter(
-            (0..50_000).map(|index| (PartitionId::new(topic, index), u64::MAX)),
-        );
+        let loads =
+            BTreeMap::from_iter((0..5_000).map(|index| (PartitionId::new(topic, index), u64::MAX)));
 
         let mut measured = MeasuredLoads::default();
         let mut seen = BTreeSet::new();

@@ -48,8 +48,7 @@ pub fn audited_cluster() -> (TestCluster, NodeId) {
             settings
         });
     }
-    cluster.start_all();
-    let active = cluster.wait_until_ready();
+    let active = cluster.start_until_ready();
     cluster.run_for(Duration::from_secs(2));
     cluster.take_events(active);
     (cluster, active)

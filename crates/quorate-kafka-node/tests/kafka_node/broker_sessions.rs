@@ -19,8 +19,7 @@ fn assert_no_broker_is_fenced(cluster: &mut TestCluster) {
 fn a_broker_shortens_its_heartbeat_interval_from_the_start() {
     let mut cluster = TestCluster::formatted(1, 2);
     cluster.config(controller(1)).session_timeout = SHORT_SESSION;
-    cluster.start_all();
-    cluster.wait_until_ready();
+    cluster.start_until_ready();
     assert_no_broker_is_fenced(&mut cluster);
 }
 

@@ -75,8 +75,7 @@ fn formatted_cluster() -> TestCluster {
 
 fn running_cluster() -> (TestCluster, NodeId) {
     let mut cluster = formatted_cluster();
-    cluster.start_all();
-    let active = cluster.wait_until_ready();
+    let active = cluster.start_until_ready();
     (cluster, active)
 }
 
@@ -138,8 +137,7 @@ fn entries_reach_all_nodes_with_their_topic_and_outlive_leaders() {
 fn load_reports_append_nothing_and_need_no_commit() {
     let mut cluster = formatted_cluster();
     cluster.ids().into_iter().for_each(|id| cluster.config(id).noop_interval = None);
-    cluster.start_all();
-    let active = cluster.wait_until_ready();
+    let active = cluster.start_until_ready();
     call(&mut cluster, "create", "a").unwrap();
     cluster.run_for(SESSION_TIMEOUT);
 
@@ -216,8 +214,7 @@ fn brokers_register_their_labels_and_racks_for_the_placer() {
     let mut cluster = formatted_cluster();
     cluster.config(broker(2)).rack = Some("east".into());
     cluster.config(broker(2)).labels.insert("disk".into(), "ssd".into());
-    cluster.start_all();
-    let active = cluster.wait_until_ready();
+    let active = cluster.start_until_ready();
     call(&mut cluster, "create on SSDs", "a").unwrap();
 
     let image = cluster.image(active).unwrap();
@@ -229,8 +226,7 @@ fn brokers_register_their_labels_and_racks_for_the_placer() {
 fn a_rolling_restart_waits_for_no_session_and_no_heartbeat_interval() {
     let mut cluster = TestCluster::formatted(3, 3);
     cluster.set_plugins(Plugins::default().with_manager(Search));
-    cluster.start_all();
-    cluster.wait_until_ready();
+    cluster.start_until_ready();
     call(&mut cluster, "create", "a").unwrap();
 
     for id in (1..=3).map(broker) {
@@ -280,8 +276,7 @@ fn storages_follow_elections_after_a_partition_and_a_shutdown() {
     let (sender, reports) = channel();
     let mut cluster = formatted_cluster();
     cluster.set_storage(move |id, _| Box::new(ReportingStorage(id, sender.clone())));
-    cluster.start_all();
-    cluster.wait_until_ready();
+    cluster.start_until_ready();
     let run = |cluster: &mut TestCluster| {
         cluster.run_for(SESSION_TIMEOUT + Duration::from_secs(1));
         reports.try_iter().collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()

@@ -128,8 +128,7 @@ fn a_controller_without_a_majority_names_no_active_controller() {
 fn a_lost_heartbeat_is_sent_again_within_the_session() {
     let mut cluster = TestCluster::formatted(1, 1);
     cluster.set_session_timeout(Duration::from_secs(2));
-    cluster.start_all();
-    let active = cluster.wait_until_ready();
+    let active = cluster.start_until_ready();
     cluster.run_for(Duration::from_secs(1));
 
     cluster.drop_requests(Some(ApiKey::BrokerHeartbeat));

@@ -135,8 +135,7 @@ fn a_voter_that_was_formatted_as_a_quorum_of_its_own_is_noticed() {
     assert_ne!(kinds(&mut cluster, &ids), []);
 }
 
-#[test]
-fn other_names_of_the_voters_and_failovers_are_no_split_brain() {
+fn fail_over_with_other_names(pauses: impl IntoIterator<Item = u64>) {
     let mut cluster = TestCluster::formatted(3, 0);
     let ids = cluster.ids();
     let alias = |id: &NodeId| Address::new(format!("alias-{id}"), 1);
@@ -146,7 +145,7 @@ fn other_names_of_the_voters_and_failovers_are_no_split_brain() {
     }
     cluster.start_all();
 
-    for pause in 1..12 {
+    for pause in pauses {
         let leader = cluster.wait_until_ready();
         cluster.run_for(DETECTION_TIME);
         cluster.cut_off(leader);
@@ -155,4 +154,15 @@ fn other_names_of_the_voters_and_failovers_are_no_split_brain() {
         cluster.run_for(Duration::from_secs(5));
     }
     assert!(ids.iter().all(|id| warnings(&cluster, *id, "Split brain").is_empty()));
+}
+
+#[test]
+fn other_names_of_the_voters_and_failovers_are_no_split_brain() {
+    fail_over_with_other_names([1, 11]);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_other_names_of_the_voters_and_failovers_are_no_split_brain_after_any_pause() {
+    fail_over_with_other_names(1..12);
 }

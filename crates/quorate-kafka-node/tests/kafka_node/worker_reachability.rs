@@ -32,8 +32,7 @@ impl Manager for Idle {
 fn cluster_with_registered_worker() -> (TestCluster, NodeId, i64) {
     let mut cluster = TestCluster::formatted(3, 0);
     cluster.set_plugins(Plugins::default().with_manager(Idle));
-    cluster.start_all();
-    let leader = cluster.wait_until_ready();
+    let leader = cluster.start_until_ready();
     let has_tables = |it: &TestCluster| it.image(leader).unwrap().features().has_tables();
     assert!(cluster.run_until(Duration::from_secs(30), has_tables));
 

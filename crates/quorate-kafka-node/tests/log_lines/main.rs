@@ -32,8 +32,7 @@ fn running_cluster() -> TestCluster {
     cluster.set_plugins(Plugins::default().with_manager(Topics));
     cluster.start(controller(1));
     cluster.run_for(Duration::from_secs(5));
-    cluster.start_all();
-    cluster.wait_until_ready();
+    cluster.start_until_ready();
     cluster
 }
 

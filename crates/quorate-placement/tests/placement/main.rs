@@ -6,4 +6,5 @@ mod invalid_placements;
 mod placers;
 mod rebalance;
 mod rebalance_rules;
+mod strategies;
 mod striped;

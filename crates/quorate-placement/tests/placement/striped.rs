@@ -135,11 +135,21 @@ fn all_brokers_are_used_if_necessary() {
     }
 }
 
-#[test]
-fn it_conforms_for_many_seeds() {
-    for seed in 0..10 {
+fn check_conformance(seeds: u64) {
+    for seed in 0..seeds {
         PlacerSuite::new().seed(seed).check(&StripedPlacer).unwrap();
     }
+}
+
+#[test]
+fn it_passes_the_suite() {
+    check_conformance(1);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_it_passes_the_suite_with_more_seeds() {
+    check_conformance(10);
 }
 
 mod properties {

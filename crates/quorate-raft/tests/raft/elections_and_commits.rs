@@ -180,14 +180,24 @@ fn nodes_in_different_epochs_elect_the_longest_log() {
     }
 }
 
-#[test]
-fn a_leader_is_elected_within_a_few_election_timeouts() {
-    for seed in 0..60 {
+fn check_election_times(seeds: u64) {
+    for seed in 0..seeds {
         let (cluster, leader) = cluster_with_leader(seed, 5);
         let epoch = cluster.raft(leader).epoch();
         assert!(epoch <= Epoch(6), "seed {seed}: {epoch} elections");
         assert!(cluster.now.since(MonoTime(0)) < SECOND * 12, "seed {seed}: took {}", cluster.now);
     }
+}
+
+#[test]
+fn a_leader_is_elected_within_a_few_election_timeouts() {
+    check_election_times(6);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_a_leader_is_elected_within_a_few_election_timeouts_with_more_seeds() {
+    check_election_times(60);
 }
 
 /// As in Kafka.

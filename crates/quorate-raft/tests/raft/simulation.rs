@@ -7,7 +7,7 @@
 //! driver also makes false reports about its disk.
 //!
 //! A failure prints its seed.
-//! `QUORATE_SEED=n cargo test -p quorate-raft replay -- --ignored --nocapture` repeats it and
+//! `QUORATE_SEED=n cargo test-crate quorate-raft replay -- --ignored --nocapture` repeats it and
 //! prints all events. To run n seeds, use
 //! `QUORATE_SEEDS=n cargo test --workspace --test raft slow_no_committed -- --ignored`.
 

@@ -194,26 +194,34 @@ impl ServiceNodes<'_> {
     }
 }
 
+fn check_backlog_of_hanging_disks(is_own_disk: bool) {
+    with_cluster(|mut cluster| {
+        let (leader, followers) = cluster.roles();
+        let hanging = if is_own_disk { vec![leader] } else { followers };
+        for id in &hanging {
+            cluster.world.simulation.set_disk_health(*id, DiskHealth::Hanging);
+        }
+        cluster.send_many(leader, Work::Append(MIB), 0);
+        cluster.run_for(SECOND / 2);
+        assert_eq!(cluster.handled_count(), 16, "disks {hanging:?}");
+
+        for id in hanging {
+            cluster.world.simulation.set_disk_health(id, DiskHealth::Good);
+        }
+        cluster.run_for(2 * SECOND);
+        assert_eq!(cluster.take_responses(), [ErrorCode::None; 40]);
+    });
+}
+
 #[test]
 fn a_leader_takes_16_mib_of_records_while_disks_hang_and_the_rest_afterwards() {
-    for is_own_disk in [false, true] {
-        with_cluster(|mut cluster| {
-            let (leader, followers) = cluster.roles();
-            let hanging = if is_own_disk { vec![leader] } else { followers };
-            for id in &hanging {
-                cluster.world.simulation.set_disk_health(*id, DiskHealth::Hanging);
-            }
-            cluster.send_many(leader, Work::Append(MIB), 0);
-            cluster.run_for(SECOND / 2);
-            assert_eq!(cluster.handled_count(), 16, "disks {hanging:?}");
+    check_backlog_of_hanging_disks(false);
+}
 
-            for id in hanging {
-                cluster.world.simulation.set_disk_health(id, DiskHealth::Good);
-            }
-            cluster.run_for(2 * SECOND);
-            assert_eq!(cluster.take_responses(), [ErrorCode::None; 40]);
-        });
-    }
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_a_leader_takes_16_mib_of_records_while_its_own_disk_hangs() {
+    check_backlog_of_hanging_disks(true);
 }
 
 #[test]

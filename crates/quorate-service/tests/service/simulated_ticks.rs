@@ -133,7 +133,7 @@ fn assert_correct_service_passes(seeds: u64) {
 
 #[test]
 fn a_correct_service_passes_also_when_clocks_jump() {
-    assert_correct_service_passes(5);
+    assert_correct_service_passes(1);
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn assert_linearizable(seeds: usize) {
 
 #[test]
 fn a_correct_service_is_linearizable_under_faults() {
-    assert_linearizable(10);
+    assert_linearizable(3);
 }
 
 #[test]

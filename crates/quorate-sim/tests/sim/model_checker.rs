@@ -15,7 +15,20 @@ fn check(scope: &str) -> Coverage {
 }
 
 #[test]
-fn elections_timeouts_and_crashes_violate_no_invariant() {
+fn the_smallest_scopes_violate_no_invariant() {
+    assert!(check("voters=2 slow-disks epochs=2 timeouts=1 crashes=1").elections > 0);
+    assert!(
+        check("voters=2 window=2 slow-disks slow-reads settled epochs=1 appends=1").commits > 0
+    );
+    assert!(
+        check("voters=1 observers=1 dynamic paced settled epochs=1 voter-changes=1").voter_changes
+            > 0
+    );
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_elections_timeouts_and_crashes_violate_no_invariant() {
     for scope in [
         "voters=2 settled epochs=2 timeouts=1 appends=1",
         "voters=2 epochs=2 timeouts=1 crashes=1 appends=1",
@@ -42,7 +55,8 @@ fn slow_voter_changes_and_snapshots_violate_no_invariant() {
 }
 
 #[test]
-fn windows_of_fetches_violate_no_invariant() {
+#[ignore = "slow, so CI runs it"]
+fn slow_windows_of_fetches_violate_no_invariant() {
     for scope in [
         "voters=2 window=3 slow-disks slow-reads cut-responses settled epochs=1 appends=2",
         "voters=2 window=2 slow-reads settled epochs=1 appends=2 losses=1 duplicates=1 late-messages=1",
@@ -53,7 +67,8 @@ fn windows_of_fetches_violate_no_invariant() {
 }
 
 #[test]
-fn paced_observers_violate_no_invariant() {
+#[ignore = "slow, so CI runs it"]
+fn slow_paced_observers_violate_no_invariant() {
     for scope in [
         "voters=1 observers=1 dynamic paced settled epochs=2 timeouts=1 voter-changes=2",
         "voters=2 observers=1 dynamic paced settled epochs=1 appends=1 voter-changes=1",

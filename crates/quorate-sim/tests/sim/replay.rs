@@ -3,14 +3,24 @@
 use quorate_sim::kafka::{RunOptions, run};
 use quorate_sim::{Interruption, InterruptionKind};
 
-#[test]
-fn the_same_seed_gives_the_same_history() {
-    for seed in 900..904 {
+fn check_same_history(last_seed: u64) {
+    for seed in 900..=last_seed {
         let one = run(seed, RunOptions::default());
         let other = run(seed, RunOptions::default());
         assert_eq!(one.history_hash, other.history_hash, "seed {seed}");
         assert_eq!(one.counts, other.counts, "seed {seed}");
     }
+}
+
+#[test]
+fn the_same_seed_gives_the_same_history() {
+    check_same_history(900);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_the_same_seed_gives_the_same_history_with_more_seeds() {
+    check_same_history(903);
 }
 
 #[test]

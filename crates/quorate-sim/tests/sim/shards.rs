@@ -18,14 +18,12 @@ fn few_faults() -> RunOptions {
     options
 }
 
-#[test]
-fn workers_under_faults_violate_no_invariant() {
-    let mut options = RunOptions::default();
+fn check_workers_under_faults(mut options: RunOptions, first_seed: u64) {
     options.reuses_topic_names = true;
 
     let mut planned_closes = 0;
     let mut requests = 0;
-    for seed in 1..=3 {
+    for seed in first_seed..=3 {
         options.has_operator_errors = seed == 3;
         let report = run(seed, options, Counters::default());
         assert!(report.violation.is_none(), "{report}");
@@ -35,6 +33,17 @@ fn workers_under_faults_violate_no_invariant() {
 
     // Runs without any activity would prove nothing.
     assert!(planned_closes > 10 && requests > 100, "{planned_closes} {requests}");
+}
+
+#[test]
+fn workers_under_faults_violate_no_invariant() {
+    check_workers_under_faults(few_faults(), 3);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_workers_under_faults_violate_no_invariant_with_more_seeds() {
+    check_workers_under_faults(RunOptions::default(), 1);
 }
 
 #[test]

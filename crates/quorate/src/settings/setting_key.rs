@@ -132,6 +132,8 @@ pub fn matches_known_key_pattern(name: &str) -> bool {
 pub fn suggest_setting(name: &str) -> Option<&'static str> {
     file_keys()
         .map(|key| key.name)
+        // The distance is at least the difference of the lengths, which is much cheaper to compute.
+        .filter(|known| known.len().abs_diff(name.chars().count()) <= known.len() / 5)
         .map(|known| (strsim::levenshtein(name, known), known))
         .filter(|(distance, known)| *distance <= known.len() / 5)
         .min()

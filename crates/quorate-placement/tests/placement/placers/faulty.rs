@@ -328,6 +328,15 @@ const FAULTY_PLACERS: [(&str, FnPlacer, PlacerProperty); 21] = [
 #[test]
 fn each_faulty_placer_violates_the_expected_property() {
     for (fault, placer, property) in FAULTY_PLACERS {
+        let violation = PlacerSuite::new().check(&placer).expect_err(fault);
+        assert_eq!(violation.property, property, "a placer that {fault}: {violation}");
+    }
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_each_faulty_placer_is_found_by_both_routes_and_with_labels() {
+    for (fault, placer, property) in FAULTY_PLACERS {
         println!("A placer that {fault}:");
         assert_finds(property, placer.0);
     }

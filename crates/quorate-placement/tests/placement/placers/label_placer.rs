@@ -205,11 +205,21 @@ fn suites() -> [PlacerSuite; 4] {
     ]
 }
 
-#[test]
-fn it_conforms_with_weights_pools_spreads_and_leaders() {
-    for suite in suites() {
+fn check_suites(suites: &[PlacerSuite]) {
+    for suite in suites {
         suite.check(&LabelPlacer).unwrap();
     }
+}
+
+#[test]
+fn it_conforms_with_weights_pools_spreads_and_leaders() {
+    check_suites(&suites()[1..3]);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_it_conforms_with_weights_pools_spreads_and_leaders_in_more_combinations() {
+    check_suites(&suites());
 }
 
 #[test]

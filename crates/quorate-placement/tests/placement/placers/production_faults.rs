@@ -98,7 +98,8 @@ fn scanning_all_brokers_for_the_rack_of_each_candidate() {
 }
 
 #[test]
-fn recounting_the_leaders_for_each_partition() {
+#[ignore = "slow, so CI runs it"]
+fn slow_recounting_the_leaders_for_each_partition() {
     assert_finds(PlacerProperty::LinearCost, |rng, spec, brokers| {
         let mut placed: Vec<Vec<NodeId>> = Vec::new();
         for mut replicas in place_striped(rng, spec, brokers)? {
@@ -121,7 +122,8 @@ fn using_only_64_racks() {
 }
 
 #[test]
-fn using_only_256_brokers() {
+#[ignore = "slow, so CI runs it"]
+fn slow_using_only_256_brokers() {
     assert_finds(PlacerProperty::ReplicaBalance, |rng, spec, brokers| {
         place_preferring(rng, spec, brokers, sorted_ids(brokers).into_iter().take(256))
     });
@@ -182,7 +184,8 @@ fn skipping_one_of_the_most_loaded_brokers_for_a_whole_topic() {
 }
 
 #[test]
-fn starting_small_topics_on_the_first_32_brokers() {
+#[ignore = "slow, so CI runs it"]
+fn slow_starting_small_topics_on_the_first_32_brokers() {
     assert_finds(PlacerProperty::TopicBalance, |rng, spec, brokers| {
         let reachable = 31 + spec.partitions.max(1) as usize;
         place_preferring(rng, spec, brokers, sorted_ids(brokers).into_iter().take(reachable))

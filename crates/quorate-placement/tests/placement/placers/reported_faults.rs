@@ -167,7 +167,8 @@ fn no_randomness_with_two_brokers() {
 
 /// openresty/lua-resty-balancer#47: a weighted round robin always began with the heaviest node.
 #[test]
-fn always_starting_with_the_heaviest_brokers() {
+#[ignore = "slow, so CI runs it"]
+fn slow_always_starting_with_the_heaviest_brokers() {
     let placer = FnPlacer(|rng, spec, brokers| {
         let mut placed = LabelPlacer.place(rng, &TopicDescription::default(), spec, brokers)?;
         if let Some(first) = placed.first_mut() {

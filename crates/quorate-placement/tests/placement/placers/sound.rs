@@ -190,7 +190,13 @@ fn for_each_sound_placer(check: impl Fn(&str, PlacerSuite, &dyn ReplicaPlacer)) 
 }
 
 #[test]
-fn sound_placers_pass() {
+fn a_placer_that_is_balanced_only_on_average_passes() {
+    assert_eq!(PlacerSuite::new().check(&Design::Random), Ok(()));
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_sound_placers_pass() {
     for_each_sound_placer(|name, suite, placer| assert_eq!(suite.check(placer), Ok(()), "{name}"));
 }
 

@@ -190,9 +190,28 @@ impl TestCluster {
     /// A [new](Self::new) cluster that is [ready](Self::wait_until_ready), and its active
     /// controller.
     pub fn running(controller_count: i32, broker_count: i32) -> (TestCluster, NodeId) {
-        let mut cluster = TestCluster::new(controller_count, broker_count);
-        let active = cluster.wait_until_ready();
+        let mut cluster = TestCluster::formatted(controller_count, broker_count);
+        let active = cluster.start_until_ready();
         (cluster, active)
+    }
+
+    /// Starts all machines that are not running, and [waits](Self::wait_until_ready) until the
+    /// cluster is ready. Returns the active controller.
+    ///
+    /// In a new quorum, one controller starts an election timeout before the other nodes. They
+    /// would otherwise poll each other for that long, which is most of the work of a short test.
+    ///
+    /// # Panics
+    /// If the cluster does not become ready.
+    pub fn start_until_ready(&mut self) -> NodeId {
+        let is_new = self.simulation.now == MonoTime::ZERO && !self.is_running(controller(1));
+        if is_new && self.ids().starts_with(&[controller(1), controller(2)]) {
+            self.start(controller(1));
+            self.run_for(Duration::from_secs(2));
+        }
+
+        self.start_all();
+        self.wait_until_ready()
     }
 
     /// Adds a machine with that disk, without starting it. The new machine replaces a machine with
