@@ -1,6 +1,8 @@
 //! The tests have one layout, every test is compiled, and every slow test is run by CI.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::tree;
 
@@ -79,4 +81,27 @@ fn every_file_in_the_directory_of_a_test_program_is_compiled() {
             assert!(is_declared, "no module includes {}", tree::relative_path(&file));
         }
     }
+}
+
+/// The packages that the tests of a selection need, each with its enabled features.
+fn packages_with_features(selection: &str) -> BTreeSet<String> {
+    let arguments =
+        ["tree", "--locked", "--color=never", "--prefix=none", "--format={p} {f}", selection];
+    let output = Command::new(env!("CARGO")).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    let tree = String::from_utf8(output.stdout).unwrap();
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn the_tests_of_one_crate_reuse_the_build_of_the_workspace() {
+    let of_workspace = packages_with_features("--workspace");
+    let of_one_crate = packages_with_features("--package=quorate-test-features");
+
+    let different = Vec::from_iter(of_one_crate.difference(&of_workspace));
+    assert!(
+        different.is_empty(),
+        "test-support/features/Cargo.toml must enable more features of {different:#?}"
+    );
 }

@@ -48,7 +48,8 @@ pub fn paths(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in list_directory(directory) {
         let name = file_name(&path);
-        let is_hidden = name.starts_with('.') && !matches!(name.as_str(), ".ci" | ".github");
+        let is_hidden =
+            name.starts_with('.') && !matches!(name.as_str(), ".cargo" | ".ci" | ".github");
         if path.is_dir() {
             if is_hidden || GENERATED_DIRECTORIES.contains(&name.as_str()) {
                 continue;
