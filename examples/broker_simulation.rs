@@ -96,6 +96,9 @@ struct Args {
     /// Let every third fault be an operator error.
     #[arg(long)]
     operator_errors: bool,
+    /// Let the seed choose settings that can lose writes, such as a minimum ISR of 1.
+    #[arg(long)]
+    unsafe_settings: bool,
     /// Print the trace of each seed.
     #[arg(long)]
     trace: bool,
@@ -115,11 +118,13 @@ fn main() -> ExitCode {
     options.steps = args.steps;
     options.trace = args.trace;
     options.has_operator_errors = args.operator_errors;
+    options.has_unsafe_settings = args.unsafe_settings;
 
     let mut histories = 0;
     let mut violations = 0;
     let mut unclean = 0;
     let mut acknowledged = 0;
+    let mut lost = data::LostWrites::default();
     for seed in args.seed..args.seed.saturating_add(args.seeds) {
         let report = if args.disasters {
             run_with_disaster(seed, options)
@@ -130,6 +135,7 @@ fn main() -> ExitCode {
         violations += u64::from(report.violation.is_some());
         unclean += u64::from(report.stats.unclean_elections > 0);
         acknowledged += report.stats.acknowledged;
+        lost = lost + report.stats.lost;
 
         for line in &report.lines {
             println!("{line}");
@@ -151,12 +157,13 @@ fn main() -> ExitCode {
             "violations": violations,
             "with_unclean_election": unclean,
             "acknowledged": acknowledged,
+            "lost": lost,
         });
         println!("{summary}");
     } else {
         println!(
             "{histories} histories, {violations} violations, {unclean} with an unclean election, \
-             {acknowledged} acknowledged batches"
+             {acknowledged} acknowledged batches, {lost}"
         );
     }
     ExitCode::from(u8::from(violations > 0))

@@ -352,3 +352,18 @@ tests:
           - exp_labels: {job: w, method: open, instance: a, severity: warning}
             exp_annotations: {summary: A tenth of the shards take more than 10 s to open on the worker at a.}
       - {eval_time: 12m, alertname: QuorateWorkerCallsSlow, exp_alerts: []}
+
+  - name: under-replicated partitions alert only after a rolling restart has ended
+    interval: 1m
+    input_series:
+      - {series: 'quorate_ready{job="quorate", instance="a"}', values: 1x50}
+      - {series: 'quorate_partitions_under_replicated{job="quorate", instance="a"}', values: 9x50}
+      - {series: 'kafka_controller_kafkacontroller_fencedbrokercount{job="quorate", instance="a"}', values: 1 0x9 1 0x9 1 0x27}
+    alert_rule_test:
+      - eval_time: 32m
+        alertname: QuoratePartitionsUnderReplicated
+      - eval_time: 40m
+        alertname: QuoratePartitionsUnderReplicated
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations: {summary: "Partitions that lack an in-sync replica although all brokers run: 9."}

@@ -139,6 +139,20 @@ groups:
         annotations:
           summary: "Partitions below their minimum ISR, which refuse writes with acks=all: {{ $value }}."
 
+      # Each step of a rolling restart leaves partitions under-replicated, so the wait begins when all brokers are back.
+      - alert: QuoratePartitionsUnderReplicated
+        expr: |
+          max by (job) (
+            quorate_partitions_under_replicated{job="quorate"} > 0
+              and on (job, instance) quorate_ready == 1
+              unless on (job, instance) kafka_controller_kafkacontroller_fencedbrokercount > 0
+          )
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Partitions that lack an in-sync replica although all brokers run: {{ $value }}."
+
       - alert: QuorateShardsUnserved
         expr: |
           max by (job) (

@@ -37,7 +37,7 @@ impl ReplicaLog for Log {
     fn append(&mut self, entry: LogEntry) -> io::Result<()> {
         self.file.write_at(self.file.len()?, encode(&entry).as_bytes())?;
         self.entries.push(entry);
-        Ok(())
+        self.sync()
     }
 
     fn truncate(&mut self, end: Offset) -> io::Result<()> {
@@ -74,8 +74,11 @@ impl Storage {
                 return Err(io::Error::other(format!("{} is damaged", path.display())));
             }
             log.truncate(log.end())?;
-            log.sync()?;
         }
+
+        // A new file is durable only with its directory, and a killed process may not have synced.
+        log.sync()?;
+        self.files.sync_dir(dir.path())?;
 
         let replica = Arc::new(Mutex::new(PartitionReplica::new(id, dir, log)));
         (self.on_open)(Arc::downgrade(&replica));

@@ -6,10 +6,13 @@ use std::time::Duration;
 use quorate::broker::replicas::PartitionReplica;
 use quorate::manager::ManagerHarness;
 use quorate::metadata::PartitionId;
+use quorate::protocol::messages::CreateTopicsRequest;
+use quorate::protocol::messages::create_topics::CreatableTopic;
 use quorate::storage::vfs::Vfs;
 use quorate::types::{NodeId, WallTime};
 use quorate_sim::kafka::RunOptions;
 use quorate_sim::kafka::data::{self, Replication};
+use quorate_sim::kafka::test_cluster::{TestCluster, broker};
 
 use super::control::{BUCKETS, BucketRequest, Buckets, plugins};
 use super::storage::{Log, Storage};
@@ -41,6 +44,8 @@ impl Replication for Simulated {
     type Storage = Storage;
     type Log = Log;
 
+    const SYNCS_APPENDS: bool = true;
+
     fn new_storage(files: Arc<dyn Vfs>) -> Storage {
         Storage { files, replicas: Arc::default(), on_open: |_| {} }
     }
@@ -54,12 +59,65 @@ impl Replication for Simulated {
     }
 }
 
+fn check_histories(seeds: std::ops::Range<u64>) {
+    for seed in seeds {
+        let report = data::run::<Simulated>(seed, RunOptions::default());
+        assert!(report.violation.is_none(), "{report}");
+        assert_eq!(report.stats.lost.total(), 0, "{report}");
+    }
+}
+
 #[test]
 fn no_fault_loses_an_acknowledged_blob() {
-    let mut options = RunOptions::default();
-    options.steps = 10;
-    for seed in 1..=10 {
-        let report = data::run::<Simulated>(seed, options);
+    check_histories(1..3);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_no_fault_loses_an_acknowledged_blob_with_more_seeds() {
+    check_histories(3..14);
+}
+
+#[test]
+#[ignore = "takes minutes, even with --profile simulation"]
+fn only_ambiguous_blobs_are_lost_in_2000_histories() {
+    let mut lost = data::LostWrites::default();
+    let mut elections = 0;
+    for seed in 1..=2000 {
+        let report = data::run::<Simulated>(seed, RunOptions::default());
         assert!(report.violation.is_none(), "{report}");
+
+        lost = lost + report.stats.lost;
+        elections += report.stats.unclean_elections;
+        if seed % 100 == 0 {
+            println!("{seed} histories, {elections} unclean elections, {lost}");
+        }
     }
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_5000_partitions_have_leaders_soon_after_a_power_failure() {
+    let mut cluster = TestCluster::formatted(1, 3);
+    cluster.set_storage(|_, files| Box::new(Simulated::new_storage(files)));
+    let active = cluster.start_until_ready();
+    let topic = CreatableTopic {
+        name: "t".to_owned(),
+        num_partitions: 5000,
+        replication_factor: 3,
+        ..Default::default()
+    };
+    cluster
+        .call(active, &CreateTopicsRequest { topics: vec![topic], ..Default::default() }.into())
+        .unwrap();
+
+    (1..=3).for_each(|number| cluster.lose_power(broker(number)));
+    cluster.run_for(Duration::from_secs(15));
+    let offline =
+        |cluster: &TestCluster| cluster.image(active).unwrap().topics().leaderless_count();
+    assert_eq!(offline(&cluster), 5000);
+
+    // The reports fill several heartbeats, which must not wait for the interval of two seconds.
+    cluster.start_all();
+    assert!(cluster.run_until(Duration::from_secs(2), |cluster| offline(cluster) == 0));
 }

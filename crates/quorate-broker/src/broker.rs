@@ -25,6 +25,7 @@ use quorate_protocol::messages::{Request, Response};
 use quorate_types::{BrokerEpoch, DirectoryId, MonoTime, Offset};
 
 use crate::cache::{MetadataCache, MetadataCacheConfig};
+use crate::clean_shutdown::ClosedReplicas;
 use crate::directory_assignments::{self, AssignmentsManager};
 use crate::isr::{self, AlterPartitionManager};
 use crate::lifecycle::{
@@ -118,6 +119,7 @@ pub struct Broker {
     shards: Option<LocalShards>,
     has_shard_results: bool,
     is_recovered: bool,
+    has_requested_unfencing: bool,
     /// Whether any broker's controlled shutdown waits until the others have applied the new
     /// leaders. Meanwhile, this broker reports each applied image with an immediate heartbeat.
     has_pending_shutdown: bool,
@@ -143,7 +145,7 @@ impl Broker {
     }
 
     fn create(
-        lifecycle: LifecycleConfig,
+        mut lifecycle: LifecycleConfig,
         cache: MetadataCacheConfig,
         mut storage: ReplicaStorageConfig,
     ) -> Broker {
@@ -159,13 +161,15 @@ impl Broker {
                 broker,
                 storage,
                 lifecycle.previous_broker_epoch.is_some(),
-            ),
+            )
+            .with_closed_replicas(std::mem::take(&mut lifecycle.closed_replicas)),
             alter_partition_manager: AlterPartitionManager::new(broker),
             assignments_manager: AssignmentsManager::new(broker),
             lifecycle: BrokerLifecycleManager::new(lifecycle),
             shards: None,
             has_shard_results: false,
             is_recovered: false,
+            has_requested_unfencing: false,
             has_pending_shutdown: false,
             closing: None,
             outputs: VecDeque::new(),
@@ -251,6 +255,9 @@ impl Broker {
     /// afterwards.
     pub fn on_storage_job_done(&mut self, now: MonoTime, result: StorageJobResult) {
         self.replicas.on_job_done(result);
+        if self.replicas.log_reporter.has_unsent_reports() {
+            self.lifecycle.schedule_request_immediately(now);
+        }
         self.drive(now);
     }
 
@@ -301,6 +308,12 @@ impl Broker {
         epoch.filter(|_| {
             !self.is_worker() && self.replicas.is_repaired() && self.is_storage_closed()
         })
+    }
+
+    /// The replicas as the stop has left them. Store them together with the
+    /// [epoch](Self::clean_shutdown_epoch) of a clean shutdown.
+    pub fn closed_replicas(&self) -> &ClosedReplicas {
+        self.replicas.closed_replicas()
     }
 
     /// The metadata cache, which handles requests of clients.
@@ -356,6 +369,11 @@ impl Broker {
                 if let Some((shards, response)) = self.shards.as_mut().zip(response.as_ref()) {
                     shards.on_response(id, response);
                 }
+                if let Some(Response::BrokerHeartbeat(response)) = &response
+                    && self.replicas.log_reporter.on_response(id, response)
+                {
+                    self.lifecycle.schedule_request_immediately(now);
+                }
                 self.lifecycle.handle(now, LifecycleInput::Response { id, response })
             }
             BrokerRequestId::Isr(id) => {
@@ -386,6 +404,7 @@ impl Broker {
         loop {
             let mut any = self.process_lifecycle_outputs(now);
             any |= self.process_replicas_outputs(now);
+            any |= self.request_unfencing_if_ready(now);
             any |= !self.is_stopped() && self.process_isr_outputs(now);
             if !any {
                 break;
@@ -405,10 +424,11 @@ impl Broker {
             any = true;
             match output {
                 LifecycleOutput::Send { id, mut request } => {
-                    if let (Some(shards), Request::BrokerHeartbeat(heartbeat)) =
-                        (&mut self.shards, &mut request)
-                    {
-                        shards.add_to_heartbeat(id, heartbeat);
+                    if let Request::BrokerHeartbeat(heartbeat) = &mut request {
+                        match &mut self.shards {
+                            Some(shards) => shards.add_to_heartbeat(id, heartbeat),
+                            None => self.replicas.log_reporter.add_to_heartbeat(id, heartbeat),
+                        }
                     }
                     self.send(BrokerRequestId::Lifecycle(id), request);
                 }
@@ -485,10 +505,7 @@ impl Broker {
                     if self.has_pending_shutdown && is_recovered {
                         self.lifecycle.schedule_request_immediately(now);
                     }
-                    if is_recovered && !self.is_recovered && !self.has_lost_all_directories() {
-                        self.is_recovered = true;
-                        self.lifecycle.handle(now, LifecycleInput::ReadyToUnfence);
-                    }
+                    self.is_recovered |= is_recovered && !self.has_lost_all_directories();
                 }
                 ReplicasOutput::ProposeIsr(partition, change) => {
                     // A partition has one proposal at a time, and the previous proposal was
@@ -511,7 +528,7 @@ impl Broker {
                     );
                     self.outputs.push_back(BrokerOutput::Warning(text));
                 }
-                ReplicasOutput::ReplicaOffline(text) => {
+                ReplicasOutput::ReplicaOffline(text) | ReplicasOutput::EntriesLost(text) => {
                     self.outputs.push_back(BrokerOutput::Warning(text));
                 }
                 ReplicasOutput::UnknownReplicas(replicas) => {
@@ -530,6 +547,23 @@ impl Broker {
             }
         }
         any
+    }
+
+    /// Returns whether the broker has become ready just now.
+    ///
+    /// The reports of the logs are sent first. Otherwise the traffic of the first elected
+    /// partitions would delay the reports for which the other partitions wait.
+    fn request_unfencing_if_ready(&mut self, now: MonoTime) -> bool {
+        if self.has_requested_unfencing
+            || !self.is_recovered
+            || self.replicas.log_reporter.has_unsent_reports()
+        {
+            return false;
+        }
+
+        self.has_requested_unfencing = true;
+        self.lifecycle.handle(now, LifecycleInput::ReadyToUnfence);
+        true
     }
 
     fn on_directory_failed(&mut self, now: MonoTime, directory: DirectoryId) {

@@ -1,5 +1,7 @@
 //! The trait through which the managers see the controller that contains them.
 
+use std::time::Duration;
+
 use quorate_config::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, java};
 use quorate_engine::{CommandHandler, EarlyReturn, Proposal};
 use quorate_metadata::{BrokerRegistration, MetadataImage};
@@ -10,6 +12,7 @@ use quorate_types::{BrokerEpoch, ErrorCode, NodeId};
 
 use crate::error::ApiError;
 use crate::manager_state::ManagerState;
+use crate::replication::DEFAULT_RECOVERY_TIMEOUT;
 
 /// A controller that contains the managers. Its state contains a [`MetadataImage`], its records
 /// include Kafka's, and its soft state contains a [`ManagerState`].
@@ -56,6 +59,13 @@ pub trait ControllerContext: CommandHandler {
     ///   [`clear_elr`](crate::replication::ReplicationControlManager::clear_elr).
     fn topic_rules(&self, state: &Self::State, topic: &str) -> TopicRules {
         TopicRules::from_image(Self::image(state), topic)
+    }
+
+    /// How long an election that compares the logs of a partition waits for replicas that are down.
+    /// The default is one minute. The election waits without a limit if the last leader has lost
+    /// its log.
+    fn unclean_recovery_timeout(&self) -> Duration {
+        DEFAULT_RECOVERY_TIMEOUT
     }
 
     /// The one placer of this controller. It chooses the replicas of new partitions and the owners

@@ -10,6 +10,8 @@ use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
 use crate::partitions::isr_removals::IsrRemovals;
 use crate::rejection_log::RejectionLog;
+use crate::replication::ReportedLogs;
+use crate::replication::election_reasons::UncleanElectionLog;
 use crate::shards::{ReportedLoads, ShardLeaderState, WorkerRank, is_revocation};
 
 /// The state of the managers that only the active controller has. The state is lost when the
@@ -23,6 +25,9 @@ pub struct ManagerState {
     pub(crate) isr_removals: IsrRemovals,
     /// The reasons why requests of nodes were rejected.
     pub rejections: RejectionLog,
+    /// The logs of the partitions that have no leader.
+    pub(crate) reported_logs: ReportedLogs,
+    pub(crate) unclean_elections: UncleanElectionLog,
     /// The loads of shards.
     pub(crate) loads: ReportedLoads,
     pub(crate) shards: ShardLeaderState,
@@ -35,6 +40,8 @@ impl ManagerState {
             sessions: BrokerHeartbeatManager::from_image(image, config, now),
             isr_removals: IsrRemovals::default(),
             rejections: RejectionLog::default(),
+            reported_logs: ReportedLogs::new(now, config.timeout),
+            unclean_elections: UncleanElectionLog::default(),
             loads: ReportedLoads::default(),
             shards: ShardLeaderState::new(image, now),
         }
@@ -65,6 +72,8 @@ impl ManagerState {
     /// Kafka's records. The managers cannot do so when they push the record, because a proposal can
     /// still be dropped then.
     pub fn on_record_appended(&mut self, record: &VersionedRecord, now: MonoTime) {
+        self.reported_logs.on_record_appended(&record.data, now);
+
         match &record.data {
             MetadataRecord::RegisterBroker(record) => {
                 let id = NodeId(record.broker_id);

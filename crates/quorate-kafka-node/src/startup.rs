@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_broker::clean_shutdown;
+use quorate_broker::clean_shutdown::{self, ClosedReplicas};
 use quorate_controller::__private::bootstrap_feature_level;
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{
@@ -16,6 +16,9 @@ use quorate_types::{BrokerEpoch, ControlRecord, Offset, OffsetAndEpoch};
 
 /// The maximum size of a clean shutdown file in bytes; a real one is far smaller.
 const CLEAN_SHUTDOWN_BYTES_MAX: u64 = 4096;
+
+/// The maximum size of the list of closed replicas in bytes, which suffices for ten million.
+const MAX_CLOSED_REPLICAS_BYTES: u64 = 1 << 30;
 
 /// The reason why a node cannot start although its log can be read.
 #[derive(Debug, thiserror::Error)]
@@ -135,9 +138,25 @@ fn apply_bootstrap_records(bootstrap: &[VersionedRecord]) -> Result<(), InvalidR
     Ok(())
 }
 
+/// The broker epoch and the replicas of the previous process, if that process shut down cleanly.
+///
+/// Without the list of replicas the shutdown counts as unclean, because whatever has removed the
+/// list may also have removed a replica's files.
+pub fn read_clean_shutdown(
+    vfs: &dyn Vfs,
+    log_dirs: &[PathBuf],
+) -> Option<(BrokerEpoch, ClosedReplicas)> {
+    let epoch = read_previous_broker_epoch(vfs, log_dirs)?;
+    log_dirs.iter().find_map(|log_dir| {
+        let path = log_dir.join(ClosedReplicas::FILE_NAME);
+        let file = vfs.read_all(&path, MAX_CLOSED_REPLICAS_BYTES).ok()?;
+        Some((epoch, ClosedReplicas::decode(&file, epoch)?))
+    })
+}
+
 /// The broker epoch in the clean shutdown files of these directories, or `None` unless all files
 /// agree. A file that cannot be read counts as missing.
-pub fn read_previous_broker_epoch(vfs: &dyn Vfs, log_dirs: &[PathBuf]) -> Option<BrokerEpoch> {
+fn read_previous_broker_epoch(vfs: &dyn Vfs, log_dirs: &[PathBuf]) -> Option<BrokerEpoch> {
     let read = |log_dir: &PathBuf| {
         vfs.read_all(&log_dir.join(clean_shutdown::FILE_NAME), CLEAN_SHUTDOWN_BYTES_MAX).ok()
     };

@@ -111,6 +111,31 @@ impl DirectoryId {
     pub const UNASSIGNED: DirectoryId = DirectoryId(Uuid::reserved(1));
     /// The directory has failed or no longer exists.
     pub const LOST: DirectoryId = DirectoryId(Uuid::reserved(2));
+    /// The [placeholder](Self::placeholder) of a replica that has lost entries, although its
+    /// directory still exists.
+    pub const INCOMPLETE: DirectoryId = DirectoryId::LOST.placeholder();
+
+    /// The first half of each placeholder. No random UUID of version 4 begins with these bytes.
+    const PLACEHOLDER_PREFIX: u64 = u64::from_be_bytes(*b"replaced");
+
+    /// The id that the metadata names for a replica that has left its data behind in this
+    /// directory, for as long as the partition has no leader.
+    ///
+    /// No broker registers a placeholder, so Kafka treats the replica as offline. The id is derived
+    /// from this id, which lets the controller recognize the directory if it returns.
+    #[must_use]
+    pub const fn placeholder(self) -> DirectoryId {
+        let bits = u128::from_be_bytes(*self.0.as_bytes());
+        let digest = (bits >> 64) as u64 ^ bits as u64;
+        let placeholder = (Self::PLACEHOLDER_PREFIX as u128) << 64 | digest as u128;
+        DirectoryId(Uuid::from_bytes(placeholder.to_be_bytes()))
+    }
+
+    /// Whether this id is the [placeholder](Self::placeholder) of a directory.
+    #[inline]
+    pub fn is_placeholder(self) -> bool {
+        self.0.as_bytes().starts_with(&Self::PLACEHOLDER_PREFIX.to_be_bytes())
+    }
 
     /// Whether this is one of the first hundred ids, which are reserved (KIP-858).
     pub fn is_reserved(self) -> bool {

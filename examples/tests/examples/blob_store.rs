@@ -260,3 +260,92 @@ async fn no_acknowledged_blob_is_lost_in_faults_and_maintenance() {
     }
     println!("{} blobs were acknowledged", clients.acknowledged.lock().len());
 }
+
+/// Three data nodes with the topic `t`, whose first partition has 20 blobs.
+async fn start_with_blobs(partitions: usize, min_isr: usize) -> (Processes, Clients) {
+    let mut processes = Processes::new();
+    [1, 2, 3, 11, 12, 13].into_iter().for_each(|id| processes.start(id));
+    let routes = timeout(TIMEOUT, Routes::follow(&processes.controllers)).await.unwrap().unwrap();
+    let clients = Clients { routes, acknowledged: Arc::default(), writers: JoinSet::new() };
+    wait_until("the nodes run", || (11..=13).all(|id| clients.is_active(id))).await;
+
+    processes.run(&format!(
+        "topics create t --partitions {partitions} --replication-factor 3 \
+         --config min.insync.replicas={min_isr} --bootstrap-controller @"
+    ));
+    wait_until("the topic exists", || !clients.partitions().is_empty()).await;
+    for _ in 0..20 {
+        let put = router::send::<Offset>(&clients.routes, "t", 0, Request::Put("blob".into()));
+        timeout(TIMEOUT, put).await.unwrap().unwrap();
+    }
+    (processes, clients)
+}
+
+/// Node 13 stops last, so it is the last leader.
+async fn stop_in_turn(processes: &mut Processes, clients: &Clients, signal: &str) {
+    wait_until("the ISR is full", || clients.routes.image().topics().are_all_in_sync()).await;
+    for node in 11..=13 {
+        processes.signal(node, signal);
+        processes.running.remove(&node).unwrap().0.wait().unwrap();
+        wait_until("the node is fenced", || !clients.is_active(node)).await;
+    }
+}
+
+async fn check_loss_of_the_last_leaders_files(
+    min_isr: usize,
+    signal: &str,
+    has_new_disk: bool,
+    order: [i32; 3],
+) {
+    let (mut processes, clients) = start_with_blobs(1, min_isr).await;
+    stop_in_turn(&mut processes, &clients, signal).await;
+    let (id, _) = clients.partitions().pop_first().unwrap();
+    let blobs = processes.read_log(NodeId(13), id);
+    assert!(blobs.lines().count() >= 20);
+
+    if has_new_disk {
+        fs::remove_dir_all(processes.path(13)).unwrap();
+    } else {
+        fs::remove_file(processes.path(13).join(format!("{id}.blobs"))).unwrap();
+    }
+    for node in order {
+        processes.start(node);
+        wait_until("the node runs", || clients.is_active(node)).await;
+    }
+
+    wait_until("the ISR is full", || clients.partitions()[&id].isr.len() == 3).await;
+    for node in order {
+        assert_eq!(processes.read_log(NodeId(node), id), blobs, "on node {node}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_leader_that_returns_first_with_a_new_disk_erases_nothing() {
+    check_loss_of_the_last_leaders_files(2, "KILL", true, [13, 11, 12]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_leader_that_returns_last_with_a_new_disk_erases_nothing() {
+    check_loss_of_the_last_leaders_files(2, "KILL", true, [11, 12, 13]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_disk_erases_nothing_with_a_minimum_isr_of_one() {
+    check_loss_of_the_last_leaders_files(1, "TERM", true, [13, 11, 12]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_that_are_deleted_after_a_clean_stop_are_copied_again() {
+    for min_isr in [2, 1] {
+        check_loss_of_the_last_leaders_files(min_isr, "TERM", false, [13, 11, 12]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_serves_committed_blobs_after_a_clean_restart_below_the_minimum_isr() {
+    let (mut processes, clients) = start_with_blobs(1, 2).await;
+    stop_in_turn(&mut processes, &clients, "TERM").await;
+
+    processes.start(13);
+    assert_eq!(processes.run("--controllers @ get t 0 10"), "blob\n");
+}

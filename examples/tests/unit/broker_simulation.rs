@@ -19,6 +19,7 @@ fn run(seed: u64) -> RunReport<DataStats> {
     let mut options = RunOptions::default();
     options.steps = STEPS;
     options.has_operator_errors = seed.is_multiple_of(5);
+    options.has_unsafe_settings = seed % 4 >= 2;
     data::run::<SimulatedReplicas>(seed, options)
 }
 

@@ -131,7 +131,7 @@ impl Broker {
             let timeout = (session_timeout / 3).max(HEARTBEAT_TIMEOUT_MIN);
             self.lifecycle.set_heartbeat_timing(interval, timeout);
 
-            if !std::mem::replace(&mut self.is_recovered, true) {
+            if !std::mem::replace(&mut self.has_requested_unfencing, true) {
                 self.lifecycle.handle(now, LifecycleInput::ReadyToUnfence);
             }
         }

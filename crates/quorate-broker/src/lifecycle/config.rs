@@ -53,6 +53,9 @@ pub struct LifecycleConfig {
     /// The epoch of the previous process after a clean shutdown. See
     /// [`clean_shutdown`](crate::clean_shutdown).
     pub previous_broker_epoch: Option<BrokerEpoch>,
+    /// The replicas as that clean shutdown has left them. Without this list, a
+    /// [`Broker`](crate::Broker) cannot notice that a replica has lost entries since.
+    pub closed_replicas: crate::clean_shutdown::ClosedReplicas,
     /// `broker.heartbeat.interval.ms`: the time between heartbeats, and the delay after a failure.
     /// The broker [shortens](super::BrokerLifecycleManager::heartbeat_interval) this interval to
     /// fit its session timeout.
@@ -91,6 +94,7 @@ impl LifecycleConfig {
             weight: None,
             directories: vec![default_directory(broker)],
             previous_broker_epoch: None,
+            closed_replicas: Default::default(),
             heartbeat_interval: Duration::from_millis(2000),
             registration_timeout: Duration::from_secs(60),
             directory_failure_timeout: Duration::from_secs(30),

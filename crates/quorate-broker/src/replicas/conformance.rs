@@ -237,6 +237,8 @@ impl Model {
         };
 
         AssignedReplica {
+            closed: None,
+            last_epochs: None,
             partition: id,
             topic_name: Arc::from("topic"),
             directory,

@@ -23,6 +23,7 @@ use quorate_types::{
 
 use super::found_replicas::choose_directories;
 use super::isr_shrink_log::IsrShrinkLog;
+use super::log_reporter::LogReporter;
 use super::notifications::{Notification, Notifications};
 use super::removals::RemovalContext;
 use super::replica_directory::ReplicaDirectories;
@@ -31,6 +32,7 @@ use super::{
     AssignedReplica, FollowedLeader, PartitionIsr, RemovalReason, ReplicaDirectory, ReplicaRole,
     ReplicaStorageConfig, SharedIsr, StorageJob, StorageJobResult,
 };
+use crate::clean_shutdown::ClosedReplicas;
 use crate::isr::{CommittedIsr, IsrChange};
 
 /// What the other parts of the broker have to do.
@@ -63,6 +65,8 @@ pub(crate) enum ReplicasOutput {
     },
     /// Log why a replica is offline.
     ReplicaOffline(String),
+    /// Log that a replica has less than the last clean stop has left.
+    EntriesLost(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,6 +98,7 @@ struct Replica {
     role: ReplicaRole,
     /// Whether the storage has recovered this replica, or has received it in an Assign job.
     is_in_storage: bool,
+    is_leaderless: bool,
 }
 
 /// The replicas of a [`Broker`](crate::Broker). See the [module](super).
@@ -116,6 +121,12 @@ pub struct LocalReplicas {
     /// The replicas that are [lost](DirectoryId::LOST) according to either this broker or the
     /// metadata, but not both.
     misreported: BTreeSet<PartitionId>,
+    /// What the last clean stop has left. A replica stays here until its log has proved complete,
+    /// or the controller knows of the loss, so that another clean stop cannot hide the loss.
+    closed: ClosedReplicas,
+    /// The replicas that have lost entries, while the controller still trusts them.
+    incomplete: BTreeSet<PartitionId>,
+    pub(crate) log_reporter: LogReporter,
     /// The changes for the next Assign.
     to_remove: Vec<Removal>,
     to_assign: BTreeSet<PartitionId>,
@@ -151,6 +162,9 @@ impl LocalReplicas {
             replicas: BTreeMap::new(),
             under_replicated: BTreeSet::new(),
             misreported: BTreeSet::new(),
+            closed: ClosedReplicas::default(),
+            incomplete: BTreeSet::new(),
+            log_reporter: LogReporter::default(),
             to_remove: Vec::new(),
             to_assign: BTreeSet::new(),
             removals: RemovalContext::default(),
@@ -161,6 +175,15 @@ impl LocalReplicas {
             notifications,
             config,
         }
+    }
+
+    pub(crate) fn with_closed_replicas(mut self, closed: ClosedReplicas) -> LocalReplicas {
+        self.closed = closed;
+        self
+    }
+
+    pub(crate) fn closed_replicas(&self) -> &ClosedReplicas {
+        &self.closed
     }
 
     /// Whether the partition has a replica on this broker.
@@ -186,6 +209,7 @@ impl LocalReplicas {
 
     pub(crate) fn on_registered(&mut self, epoch: BrokerEpoch) {
         if self.epoch.replace(epoch) != Some(epoch) {
+            self.log_reporter.on_registered();
             self.on_registration_changed();
         }
     }
@@ -236,6 +260,10 @@ impl LocalReplicas {
             }
         }
 
+        self.handle_notifications();
+    }
+
+    fn handle_notifications(&mut self) {
         for notification in self.notifications.take_all() {
             match notification {
                 Notification::IsrProposed(partition) => {
@@ -249,6 +277,17 @@ impl LocalReplicas {
                     let output = ReplicasOutput::DirectoryFailed { directory, path, reason };
                     self.outputs.push_back(output);
                     self.update_all_replicas();
+                }
+                Notification::ReplicaClosed { partition, directory, closed } => {
+                    // A storage also closes the replicas that it removes, and ignored copies.
+                    if matches!(self.running_job, Some(RunningJob::Close))
+                        && self
+                            .replicas
+                            .get(&partition)
+                            .is_some_and(|replica| replica.directory == directory)
+                    {
+                        self.closed.0.entry(partition).or_insert(closed);
+                    }
                 }
                 Notification::ReplicaFailed { partition, directory, reason } => {
                     self.on_replica_failed(partition, directory, &reason);
@@ -328,6 +367,12 @@ impl LocalReplicas {
     }
 
     pub(crate) fn on_job_done(&mut self, result: StorageJobResult) {
+        // A replica that has failed during the job must not count as a log that cannot report.
+        self.handle_notifications();
+        for replica in &result.described {
+            self.on_log_described(replica);
+        }
+
         // A storage may open and repair its logs as late as in `assign`.
         self.is_repaired |= matches!(self.running_job, Some(RunningJob::Assign(_)));
         match self.running_job.take() {
@@ -335,11 +380,71 @@ impl LocalReplicas {
                 self.on_recovered(result.found);
                 self.is_repaired |= !self.has_changes();
             }
-            Some(RunningJob::Assign(applied)) => self.outputs.push_back(applied),
+            Some(RunningJob::Assign(mut applied)) => {
+                if let ReplicasOutput::Applied { is_recovered, .. } = &mut applied {
+                    *is_recovered &= self.incomplete.is_empty();
+                }
+                self.outputs.push_back(applied);
+            }
             Some(RunningJob::Close) => self.phase = Phase::Closed,
             Some(RunningJob::Recover) | None => {}
         }
         self.report_if_applied();
+    }
+
+    /// Reports the log of a leaderless partition, and compares a log with the last clean stop.
+    fn on_log_described(&mut self, assigned: &AssignedReplica) {
+        let id = assigned.partition;
+        let Some(replica) = self.replicas.get(&id) else {
+            return;
+        };
+        if !self.directories.is_replica_online(id, replica.directory) {
+            return;
+        }
+
+        // The storage may still be appending in an older epoch, so only this epoch's job counts.
+        let epochs = assigned.last_epochs.as_ref().and_then(|epochs| epochs.get());
+        if replica.is_leaderless && replica.leader_epoch == assigned.leader_epoch {
+            self.log_reporter.insert(id, replica.leader_epoch, epochs.map(Vec::as_slice));
+        }
+
+        if assigned.closed.is_some() {
+            let end = epochs.map(|epochs| epochs.first().map_or(Offset::ZERO, |last| last.end));
+            self.compare_with_clean_stop(id, end);
+        }
+    }
+
+    /// `end` is the end of the replica's log, or `None` if the storage cannot tell.
+    fn compare_with_clean_stop(&mut self, id: PartitionId, end: Option<Offset>) {
+        let ends = end.zip(self.closed.0.get(&id).map(|closed| closed.end));
+        let Some((end, closed_at)) = ends.filter(|(end, closed_at)| end < closed_at) else {
+            self.closed.0.remove(&id);
+            return;
+        };
+
+        self.outputs.push_back(ReplicasOutput::EntriesLost(format!(
+            "the replica of {} ends at offset {end}, but ended at {closed_at} when the broker stopped; it \
+             copies the lost entries if another replica has them; find out what has removed or damaged its files",
+            self.partition_name(id)
+        )));
+
+        self.incomplete.insert(id);
+        if self.phase == Phase::Running {
+            self.replicas.entry(id).and_modify(|replica| replica.directory_in_metadata = None);
+            self.update_replica(id);
+        }
+    }
+
+    /// Whether the controller may prefer this broker's replica to a better copy, and can be told
+    /// not to.
+    fn is_trusted(&self, partition: &Partition) -> bool {
+        let is_electable = partition.is_in_isr(self.broker)
+            || partition.is_in_elr(self.broker)
+            || (partition.leader.is_none() && partition.last_known_elr.contains(&self.broker));
+        is_electable
+            && !partition.is_presumed_empty(self.broker)
+            && partition.replicas.len() > 1
+            && self.image.features().metadata_version().has_directories()
     }
 
     /// Ends all leaderships and closes the storage.
@@ -416,6 +521,25 @@ impl LocalReplicas {
                 _ => ReplicasOutput::CopyIgnored { partition, path, used },
             });
         }
+
+        // The storage may not open these logs before they lead, which would be too late.
+        let assigned = self.assigned();
+        self.closed.0.retain(|id, _| assigned.contains(id));
+        for id in assigned.into_iter().filter(|id| !chosen.contains_key(id)) {
+            self.compare_with_clean_stop(id, Some(Offset::ZERO));
+
+            // A disk is often replaced after its replicas have failed. The metadata has lost their
+            // old directory by then, so only this broker can tell that they start empty.
+            let named = self
+                .image
+                .topics()
+                .partition(id)
+                .and_then(|partition| partition.directory(self.broker));
+            if named == Some(DirectoryId::LOST) {
+                self.incomplete.insert(id);
+            }
+        }
+
         for (id, directory) in chosen {
             self.add_replica(id, directory, found.contains(&(id, directory)));
         }
@@ -529,7 +653,11 @@ impl LocalReplicas {
         } else if has_new_role || (is_online && is_new) {
             self.to_assign.insert(id);
         }
+        if replica.leader_epoch != partition.leader_epoch {
+            self.log_reporter.remove(id);
+        }
         replica.role = role;
+        replica.is_leaderless = partition.leader.is_none();
         replica.leader_epoch = partition.leader_epoch;
 
         if replica.isr().is_some() && partition.isr.len() < partition.replicas.len() {
@@ -538,20 +666,43 @@ impl LocalReplicas {
             self.under_replicated.remove(&id);
         }
 
-        // The controller needs the directory to know which replicas a failure affects.
+        if self.incomplete.contains(&id) && !self.is_trusted(&partition) {
+            self.incomplete.remove(&id);
+            self.closed.0.remove(&id);
+        }
+        self.report_directory(id, named);
+    }
+
+    /// Reports the replica's directory if the metadata has `named` another one. The controller
+    /// needs the directory to know which replicas a failure affects.
+    fn report_directory(&mut self, id: PartitionId, named: Option<DirectoryId>) {
+        let Some(replica) = self.replicas.get_mut(&id) else {
+            return;
+        };
         if !self.image.features().metadata_version().has_directories()
             || replica.directory == DirectoryId::UNASSIGNED
         {
             return;
         }
-        let actual = self.directories.reported(id, replica.directory);
+
+        let actual = if self.incomplete.contains(&id) {
+            DirectoryId::INCOMPLETE
+        } else if replica.directory.is_placeholder() {
+            // The replica was not opened, because it may be in an offline directory.
+            DirectoryId::LOST
+        } else {
+            self.directories.reported(id, replica.directory)
+        };
         if std::mem::replace(&mut replica.directory_in_metadata, named) != named
             && named != Some(actual)
         {
             self.outputs.push_back(ReplicasOutput::ReportDirectory(id, actual));
         }
 
-        if (named == Some(DirectoryId::LOST)) == (actual == DirectoryId::LOST) {
+        // The controller keeps a placeholder until the partition has a leader.
+        if (named == Some(DirectoryId::LOST)) == (actual == DirectoryId::LOST)
+            || named.is_some_and(DirectoryId::is_placeholder)
+        {
             self.misreported.remove(&id);
         } else {
             self.misreported.insert(id);
@@ -627,6 +778,7 @@ impl LocalReplicas {
             leader_epoch: LeaderEpoch(i32::MIN),
             role: ReplicaRole::Idle,
             is_in_storage,
+            is_leaderless: false,
         };
         self.replicas.insert(id, replica);
     }
@@ -638,6 +790,9 @@ impl LocalReplicas {
         self.under_replicated.remove(&id);
         self.misreported.remove(&id);
         self.to_assign.remove(&id);
+        self.closed.0.remove(&id);
+        self.incomplete.remove(&id);
+        self.log_reporter.remove(id);
 
         if let Some(isr) = replica.isr() {
             isr.update(PartitionIsr::resign);
@@ -683,12 +838,15 @@ impl LocalReplicas {
         let configs = self.image.configs().entries(&topic);
 
         replica.is_in_storage = true;
+        let closed = self.closed.0.get(&id).copied().filter(|_| !self.incomplete.contains(&id));
         Some(AssignedReplica {
             partition: id,
             topic_name,
             directory,
             leader_epoch: replica.leader_epoch,
             role: replica.role.clone(),
+            closed,
+            last_epochs: (replica.is_leaderless || closed.is_some()).then(Default::default),
             configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
         })
     }
@@ -699,7 +857,9 @@ impl LocalReplicas {
             registered_epoch: self.registered_epoch(),
             // The controller elects leaders when it unfences the broker, and not when a lost
             // replica returns.
-            is_recovered: self.phase == Phase::Running && self.misreported.is_empty(),
+            is_recovered: self.phase == Phase::Running
+                && self.misreported.is_empty()
+                && self.incomplete.is_empty(),
         }
     }
 

@@ -14,7 +14,7 @@
 //! | Close | the broker stops | [`close`](ReplicaStorage::close) for each directory |
 //!
 //! - Changes that arrive during a job are merged into the next job.
-//! - The broker requests unfencing after Recover and the first Assign.
+//! - The broker requests unfencing after Recover, the first Assign, and its reports of the logs.
 //! - A heartbeat reports an offset of the metadata only when the jobs up to that offset are done.
 //!   The controller grants a shutdown when all brokers report the offset that has moved the
 //!   leaderships.
@@ -44,6 +44,15 @@
 //!    requests unfencing when the metadata shows that directory, because a report causes no
 //!    election.
 //!
+//! # Lost entries
+//! A [`PartitionReplica`] describes its log to the broker, which protects the other copies in two
+//! ways:
+//! - While a partition has no leader, heartbeats report the log. If no replica is known to be
+//!   complete, the controller elects the most complete log.
+//! - A clean stop records the end of the log. If the next process finds less, it assigns the
+//!   replica to [`INCOMPLETE`](quorate_types::DirectoryId::INCOMPLETE), which removes the replica
+//!   from the ELR. Only then does the broker request unfencing.
+//!
 //! # Removals
 //! The storage learns a [`RemovalReason`] for each replica that leaves, also for replicas that
 //! Recover finds without an assignment. The broker logs the replicas whose reason is unknown.
@@ -66,6 +75,7 @@ pub mod conformance;
 mod found_replicas;
 mod isr_shrink_log;
 mod local_replicas;
+mod log_reporter;
 mod notifications;
 mod partition_isr;
 mod partition_replica;

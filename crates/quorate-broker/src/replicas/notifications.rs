@@ -1,7 +1,7 @@
 //! Messages from the threads of a storage to the broker.
 //!
-//! Only rare events take this lock, which all partitions share: a proposed ISR, and a failed
-//! directory or replica.
+//! Only rare events take this lock, which all partitions share: a proposed ISR, a failed
+//! directory, and a failed or closed replica.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -10,11 +10,14 @@ use parking_lot::Mutex;
 use quorate_metadata::PartitionId;
 use quorate_types::DirectoryId;
 
+use crate::clean_shutdown::ClosedReplica;
+
 /// An event that the broker has to handle.
 #[derive(Debug)]
 pub(super) enum Notification {
     IsrProposed(PartitionId),
     DirectoryFailed { directory: DirectoryId, reason: String },
+    ReplicaClosed { partition: PartitionId, directory: DirectoryId, closed: ClosedReplica },
     ReplicaFailed { partition: PartitionId, directory: DirectoryId, reason: String },
 }
 

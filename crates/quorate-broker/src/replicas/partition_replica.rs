@@ -4,11 +4,13 @@ use std::io;
 
 use bytes::Bytes;
 use quorate_metadata::PartitionId;
+use quorate_protocol::extensions::LogReport;
 use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, catch_panic};
 
 use super::{
     AssignedReplica, FollowedLeader, LogEntry, ReplicaDirectory, ReplicaLog, ReplicaRole, SharedIsr,
 };
+use crate::clean_shutdown::ClosedReplica;
 
 /// A follower's request for the entries after its log. The request also acknowledges that log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -179,11 +181,23 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         }
     }
 
-    /// Takes the role that the broker has assigned.
+    /// Takes the role that the broker has assigned. Call this method for every role, before
+    /// [`ReplicaStorage::assign`](super::ReplicaStorage::assign) returns. Otherwise the broker
+    /// cannot report the log, and an election cannot compare it with the other logs.
     pub fn assign(&mut self, assigned: &AssignedReplica) {
         self.name = format!("{}-{}", assigned.topic_name, assigned.partition.index);
         self.leader_epoch = assigned.leader_epoch;
         self.set_role(assigned.role.clone());
+
+        // A leader below the minimum ISR cannot learn from its followers what is committed.
+        if let Some(closed) = assigned.closed
+            && closed.end == self.log.end()
+        {
+            self.high_watermark = self.high_watermark.max(closed.high_watermark);
+        }
+        if let Some(last_epochs) = &assigned.last_epochs {
+            last_epochs.get_or_init(|| self.last_epochs());
+        }
 
         if let ReplicaRole::Leader(isr) = &self.role {
             isr.start(self.log.end(), self.high_watermark);
@@ -196,7 +210,11 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// The error of [`ReplicaLog::sync`].
     pub fn close(&mut self) -> io::Result<()> {
         self.set_role(ReplicaRole::Idle);
-        self.log.sync()
+        self.log.sync()?;
+
+        let closed = ClosedReplica { end: self.log.end(), high_watermark: self.high_watermark };
+        self.directory.on_replica_closed(self.partition, closed);
+        Ok(())
     }
 
     /// The log. Its entries from the [high watermark](Self::high_watermark) on may still be lost.
@@ -215,8 +233,8 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         &self.directory
     }
 
-    /// The end of the entries that this replica knows to be committed. The value is not stored, so
-    /// after a restart it is 0 until the in-sync replicas have fetched.
+    /// The end of the entries that this replica knows to be committed. The value survives a clean
+    /// stop. After a crash it is 0 until the in-sync replicas have fetched.
     pub fn high_watermark(&self) -> Offset {
         match &self.role {
             ReplicaRole::Leader(isr) => isr.high_watermark(),
@@ -255,6 +273,19 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             _ => self.directory.fail(format_args!("{}: {error}", self.name)),
         }
         ErrorCode::KafkaStorageError
+    }
+
+    /// The last epochs that have entries, newest first.
+    fn last_epochs(&self) -> Vec<EpochEnd> {
+        let mut epochs = Vec::new();
+        let mut end = self.log.end();
+        while epochs.len() < LogReport::MAX_EPOCHS
+            && let Some(epoch) = self.epoch_before(end)
+        {
+            epochs.push(EpochEnd { epoch, end });
+            end = self.end_of_epoch(LeaderEpoch(epoch.0.saturating_sub(1))).end;
+        }
+        epochs
     }
 
     fn set_role(&mut self, role: ReplicaRole) {

@@ -11,6 +11,7 @@ use quorate_metadata::{BrokerRegistration, PartitionId};
 use quorate_types::DirectoryId;
 
 use super::notifications::{Notification, Notifications};
+use crate::clean_shutdown::ClosedReplica;
 
 /// One of `log.dirs`. Clones refer to the same directory, and can be used on any thread.
 #[derive(Clone)]
@@ -93,6 +94,11 @@ impl ReplicaDirectory {
         let reason = reason.to_string();
         self.0.first_failure.get_or_init(|| format!("{partition}: {reason}"));
         self.0.notifications.push(Notification::ReplicaFailed { partition, directory, reason });
+    }
+
+    pub(super) fn on_replica_closed(&self, partition: PartitionId, closed: ClosedReplica) {
+        let directory = self.id();
+        self.0.notifications.push(Notification::ReplicaClosed { partition, directory, closed });
     }
 
     /// Whether neither the directory nor one of its replicas has ever failed.

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quorate_metadata::PartitionId;
 use quorate_types::{BrokerEpoch, LeaderEpoch, NodeId};
 
-use super::{ReplicaDirectory, SharedIsr};
+use super::{EpochEnd, ReplicaDirectory, SharedIsr};
+use crate::clean_shutdown::ClosedReplica;
 
 /// Stores a broker's replicas, and starts and stops their fetchers.
 ///
@@ -108,6 +109,10 @@ pub struct AssignedReplica {
     pub role: ReplicaRole,
     /// The configurations that are set for the topic, without defaults.
     pub configs: BTreeMap<String, String>,
+    /// What the last clean stop has left, until the broker has compared the log with it.
+    pub(super) closed: Option<ClosedReplica>,
+    /// If the broker needs the last epochs of the log, a `PartitionReplica` stores them here.
+    pub(super) last_epochs: Option<Arc<OnceLock<Vec<EpochEnd>>>>,
 }
 
 /// What a replica does.

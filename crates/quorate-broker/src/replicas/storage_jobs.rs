@@ -30,6 +30,8 @@ pub(super) type Removal = (PartitionId, ReplicaDirectory, RemovalReason);
 pub struct StorageJobResult {
     /// The replicas that Recover has found, and where.
     pub(super) found: Vec<(PartitionId, DirectoryId)>,
+    /// The replicas that Assign has asked to describe their logs.
+    pub(super) described: Vec<AssignedReplica>,
 }
 
 impl StorageJob {
@@ -40,6 +42,7 @@ impl StorageJob {
     /// [fails its directory](ReplicaDirectory::fail). The remaining calls are still made.
     pub fn run(self, storage: &mut dyn ReplicaStorage) -> StorageJobResult {
         let mut found = Vec::new();
+        let mut described = Vec::new();
         match self.0 {
             Job::Recover { directories, assigned } => {
                 for directory in &directories {
@@ -55,8 +58,11 @@ impl StorageJob {
                     let remove = || storage.remove(*partition, directory, *reason);
                     call(directory, format_args!("remove {partition}"), remove);
                 }
-                for replica in &assigned {
-                    assign(storage, replica);
+                for replica in assigned {
+                    assign(storage, &replica);
+                    if replica.last_epochs.is_some() {
+                        described.push(replica);
+                    }
                 }
             }
             Job::Close { directories } => {
@@ -65,7 +71,7 @@ impl StorageJob {
                 }
             }
         }
-        StorageJobResult { found }
+        StorageJobResult { found, described }
     }
 }
 

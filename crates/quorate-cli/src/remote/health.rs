@@ -143,6 +143,8 @@ struct PartitionJson<'a> {
     replicas: Vec<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shard_state: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offline_reason: Option<&'a str>,
     topic: &'a str,
 }
 
@@ -156,6 +158,7 @@ impl<'a> From<&'a Problem> for ProblemJson<'a> {
             partition: it.index,
             replicas: ids(&it.replicas),
             shard_state: it.shard_state.as_deref(),
+            offline_reason: it.offline_reason.as_deref(),
             topic: &it.topic,
         };
         ProblemJson {

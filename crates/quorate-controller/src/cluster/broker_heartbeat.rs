@@ -1,6 +1,7 @@
 //! BrokerHeartbeat extends the broker's session and moves the broker to its next state.
 //!
-//! 1. The heartbeat is recorded, and the next state is determined. This happens once.
+//! 1. The heartbeat and its reports of logs are recorded, and the next state is determined. This
+//!    happens once.
 //! 2. The broker's partitions are updated for that state, in steps.
 //! 3. Replicas in failed directories leave their ISRs, in steps.
 //! 4. A change of the cordoned directories is written.
@@ -16,7 +17,9 @@ use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::__private::SelectionPosition;
 use quorate_metadata::MetadataImage;
 use quorate_protocol::codec::UnknownTags;
-use quorate_protocol::extensions::{BrokerSession, Extension, ShardReports};
+use quorate_protocol::extensions::{
+    BrokerSession, Extension, LogReports, LogReportsResponse, ShardReports,
+};
 use quorate_protocol::messages::{ApiKey, BrokerHeartbeatRequest, BrokerHeartbeatResponse};
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
@@ -114,11 +117,12 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         let was_fenced = broker.fenced;
         let is_caught_up = has_applied_registration(broker, request);
         let session_timeout = proposal.managers().sessions.config().timeout;
+        let controller_epoch = proposal.epoch().0;
         let response = |is_fenced, should_shut_down| BrokerHeartbeatResponse {
             is_caught_up,
             is_fenced,
             should_shut_down,
-            unknown_tags: response_tags(request, session_timeout),
+            unknown_tags: response_tags(request, session_timeout, controller_epoch),
             ..Default::default()
         };
 
@@ -129,6 +133,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             None => {
                 let applied = Offset::from_wire(request.current_metadata_offset);
                 proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
+                self.replication.handle_log_reports(proposal, request, was_fenced)?;
                 start_state_change(proposal, request, was_fenced)?
             }
             // A newer heartbeat may request another state, so it takes precedence.
@@ -194,12 +199,19 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     }
 }
 
-/// Reports the session timeout only on request, so that a stock broker receives Kafka's bytes.
-fn response_tags(request: &BrokerHeartbeatRequest, session_timeout: Duration) -> UnknownTags {
+/// Adds each field only on request, so that a stock broker receives Kafka's bytes.
+fn response_tags(
+    request: &BrokerHeartbeatRequest,
+    session_timeout: Duration,
+    controller_epoch: i32,
+) -> UnknownTags {
     let mut tags = UnknownTags::default();
     if BrokerSession::find_in(&request.unknown_tags).is_some() {
         let timeout_ms = session_timeout.as_millis().try_into().unwrap_or(i64::MAX);
         BrokerSession { timeout_ms, ..Default::default() }.add_to(&mut tags);
+    }
+    if request.unknown_tags.as_slice().iter().any(|field| field.tag == LogReports::TAG) {
+        LogReportsResponse { controller_epoch, ..Default::default() }.add_to(&mut tags);
     }
     tags
 }

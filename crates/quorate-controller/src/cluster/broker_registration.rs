@@ -9,7 +9,9 @@ use quorate_metadata::shards::WorkerInfo;
 use quorate_metadata::{BrokerRegistration, Features, MetadataImage, MetadataVersion};
 use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::messages::{ApiKey, BrokerRegistrationRequest, BrokerRegistrationResponse};
-use quorate_types::{Address, BrokerEpoch, ErrorCode, IncarnationId, KRaftVersion, NodeId};
+use quorate_types::{
+    Address, BrokerEpoch, DirectoryId, ErrorCode, IncarnationId, KRaftVersion, NodeId,
+};
 
 use super::ClusterControlManager;
 use super::broker_settings::{push_registered_settings, registered_configs};
@@ -252,7 +254,7 @@ fn check_log_dirs(
 
     let mut seen = BTreeSet::new();
     for directory in &request.log_dirs {
-        if directory.is_reserved() {
+        if directory.is_reserved() || DirectoryId(*directory).is_placeholder() {
             return reject(format!("directory id {directory} is reserved"));
         }
         if !seen.insert(directory) {

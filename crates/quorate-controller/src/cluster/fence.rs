@@ -14,6 +14,9 @@ use crate::records::fence_broker_record;
 use crate::replication::{IsrRemovalCursor, IsrRemovalReason};
 use crate::shards::find_overdue_workers;
 
+/// The pause between two parts of a check of many leaderless partitions.
+const ELECTION_CHECK_PAUSE: Duration = Duration::from_millis(20);
+
 /// The progress of fencing a broker whose session has expired.
 #[derive(Debug, Clone, Copy)]
 struct FencingProgress {
@@ -50,6 +53,8 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
     /// one after the other, in steps. A heartbeat before the last step cancels the fencing. Returns
     /// the delay of the next run. The first run is due after
     /// [`check_interval`](crate::heartbeat::BrokerSessionConfig::check_interval).
+    ///
+    /// The task also holds the elections that have waited long enough for a broker that is down.
     pub fn run_session_expiry(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -83,7 +88,9 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             }
         }
 
-        Ok(proposal.managers().sessions.next_check_delay(now))
+        let delay = proposal.managers().sessions.next_check_delay(now);
+        let is_complete = self.replication.check_waiting_elections(proposal)?;
+        Ok(if is_complete { delay } else { delay.min(ELECTION_CHECK_PAUSE) })
     }
 
     /// Handles UnregisterBroker: removes the registration in steps, whether the broker is alive or

@@ -4,9 +4,9 @@ use std::cell::Cell;
 
 use quorate_engine::Proposal;
 use quorate_metadata::{BrokerRegistration, MetadataImage, Partition};
-use quorate_types::{DirectoryId, NodeId};
+use quorate_types::{DirectoryId, MonoTime, NodeId};
 
-use super::isr_removals::IsrRemovals;
+use crate::ManagerState;
 use crate::context::{ControllerContext, ManagerProposal};
 
 /// The brokers that are active: registered, unfenced, not shutting down and not leaving
@@ -14,7 +14,8 @@ use crate::context::{ControllerContext, ManagerProposal};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ActiveBrokers<'a> {
     pub image: &'a MetadataImage,
-    pub isr_removals: &'a IsrRemovals,
+    pub managers: &'a ManagerState,
+    pub now: MonoTime,
     cache: Option<&'a BrokerCache>,
 }
 
@@ -31,13 +32,17 @@ pub(crate) struct BrokerCache {
 }
 
 impl<'a> ActiveBrokers<'a> {
+    pub fn new(
+        image: &'a MetadataImage,
+        managers: &'a ManagerState,
+        now: MonoTime,
+    ) -> ActiveBrokers<'a> {
+        ActiveBrokers { image, managers, now, cache: None }
+    }
+
     /// The active brokers in the state of the proposal.
     pub fn from_proposal<C: ControllerContext>(proposal: &'a Proposal<'_, C>) -> ActiveBrokers<'a> {
-        ActiveBrokers {
-            image: proposal.image(),
-            isr_removals: &proposal.managers().isr_removals,
-            cache: None,
-        }
+        ActiveBrokers::new(proposal.image(), proposal.managers(), proposal.now())
     }
 
     /// The same brokers, with fewer lookups.
@@ -48,7 +53,8 @@ impl<'a> ActiveBrokers<'a> {
     /// The broker's registration, if the broker is active.
     pub fn get(self, broker: NodeId) -> Option<&'a BrokerRegistration> {
         let registered = self.image.broker(broker)?;
-        (registered.is_active() && !self.isr_removals.is_leaving_isrs(broker)).then_some(registered)
+        (registered.is_active() && !self.managers.isr_removals.is_leaving_isrs(broker))
+            .then_some(registered)
     }
 
     /// Whether the replica on `broker` can lead: the broker is active and the directory is online.
@@ -91,7 +97,7 @@ impl<'a> ActiveBrokers<'a> {
 
     fn is_online(self, broker: NodeId, directory: DirectoryId) -> bool {
         self.get(broker).is_some_and(|registered| registered.has_online_dir(directory))
-            && !self.isr_removals.has_failed_directory(directory)
+            && !self.managers.isr_removals.has_failed_directory(directory)
     }
 }
 

@@ -10,6 +10,7 @@ use quorate_protocol::records::VersionedRecord;
 use quorate_types::{NodeId, Secret, VersionRange};
 
 use crate::heartbeat::BrokerSessionConfig;
+use crate::replication::DEFAULT_RECOVERY_TIMEOUT;
 use crate::{ApiError, Loggers, NodeSetting, Plugins, ProtectedTopics, features};
 
 /// The settings of one controller. They do not change while it runs.
@@ -56,6 +57,9 @@ pub struct ControllerConfig {
     pub leader_imbalance_check_interval: Option<Duration>,
     /// `unclean.leader.election.interval.ms`
     pub unclean_election_interval: Duration,
+    /// `quorate.unclean.recovery.timeout.ms`: how long an election that compares the logs of a
+    /// partition waits for replicas that are down.
+    pub unclean_recovery_timeout: Duration,
     /// `controller.quota.window.num` × `controller.quota.window.size.seconds`: the time for which
     /// an unused `controller_mutation_rate` accumulates.
     pub mutation_quota_window: Duration,
@@ -101,6 +105,7 @@ impl ControllerConfig {
             max_idle_interval: Some(Duration::from_millis(500)),
             leader_imbalance_check_interval: Some(Duration::from_secs(300)),
             unclean_election_interval: Duration::from_secs(300),
+            unclean_recovery_timeout: DEFAULT_RECOVERY_TIMEOUT,
             mutation_quota_window: Duration::from_secs(11),
             authorizer: None,
             delegation_tokens: None,

@@ -249,6 +249,10 @@ impl ControllerContext for QuorumController {
         }
     }
 
+    fn unclean_recovery_timeout(&self) -> Duration {
+        self.config.unclean_recovery_timeout
+    }
+
     fn placer(&self) -> &dyn ReplicaPlacer {
         &self.placer
     }

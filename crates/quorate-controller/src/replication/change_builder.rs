@@ -14,12 +14,14 @@
 //! 5. ELR and ISR are written if they differ. Without ELR an ISR never becomes empty.
 //! 6. Before metadata.version 12 a smaller ISR increases the leader epoch.
 //! 7. With ELR on, a partition that loses its leader records that replica as the last known leader.
-//! 8. Directories, replicas and recovery state are written if they differ.
+//! 8. Directories, replicas and recovery state are written if they differ. Once there is a leader
+//!    to copy from, no replica is presumed empty any more.
 //!
 //! The image increases the partition epoch with every record, and the leader epoch with every
 //! record that names a leader.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use quorate_metadata::{
     DirectoryList, LeaderRecovery, MetadataVersion, NodeList, Partition, PartitionId,
@@ -27,7 +29,10 @@ use quorate_metadata::{
 use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{DirectoryId, NodeId, Uuid};
 
-use super::election::{Election, LeaderCandidates, elect_leader};
+use super::election::{
+    Election, ElectionResult, LeaderCandidates, choose_unclean_leader, elect_leader,
+};
+use super::unclean_recovery::UncleanRecovery;
 use crate::partitions::active_brokers::{ActiveBrokers, default_directory};
 
 /// The leader field of a record that does not change the leader.
@@ -45,6 +50,8 @@ pub(super) struct PartitionChangeRules {
     pub min_isr: usize,
     /// How a leader is elected.
     pub election: Election,
+    /// How long an unclean recovery waits for replicas that are down.
+    pub recovery_timeout: Duration,
 }
 
 impl PartitionChangeRules {
@@ -83,6 +90,11 @@ impl<'a> PartitionChangeBuilder<'a> {
             target_recovery_state: partition.leader_recovery,
             unclean_shutdown_replica: None,
         }
+    }
+
+    /// The partition before the change.
+    pub fn partition(&self) -> &'a Partition {
+        self.partition
     }
 
     /// Sets the ISR.
@@ -131,15 +143,12 @@ impl<'a> PartitionChangeBuilder<'a> {
         active: ActiveBrokers<'_>,
         rules: &PartitionChangeRules,
     ) -> Option<PartitionChangeRecord> {
-        let partition = self.partition;
         let mut record = unchanged_record(self.id);
 
         self.complete_reassignment();
         self.populate_target_elr(rules);
 
-        let can_lead = |node| active.can_lead(partition, node);
-        let unclean =
-            self.elect_leader(rules, can_lead, |node| active.is_marked(node), &mut record);
+        let unclean = self.elect_leader(rules, active, &mut record);
         if !unclean {
             // If the ISR is now a single leader from the ELR, that leader may be the only target of
             // a reassignment, which then completes.
@@ -183,6 +192,12 @@ impl<'a> PartitionChangeBuilder<'a> {
             return;
         }
 
+        // Without ELR, the last leader stays in the ISR although it has lost its disk. The removed
+        // replicas may then hold the only copies.
+        if isr.iter().all(|node| self.partition.is_presumed_empty(*node)) {
+            return;
+        }
+
         // A replica that stays and is down does not hold up the move of another replica, as in
         // Kafka 4.4. But if more replicas are removed than added, the ISR would lose members
         // without a replacement.
@@ -223,8 +238,7 @@ impl<'a> PartitionChangeBuilder<'a> {
     fn elect_leader(
         &mut self,
         rules: &PartitionChangeRules,
-        acceptable: impl Fn(NodeId) -> bool,
-        is_marked: impl Fn(NodeId) -> bool,
+        active: ActiveBrokers<'_>,
         record: &mut PartitionChangeRecord,
     ) -> bool {
         let last_known = match self.partition.last_known_elr.as_slice() {
@@ -239,7 +253,22 @@ impl<'a> PartitionChangeBuilder<'a> {
             last_known_leader: last_known,
         };
 
-        let elected = elect_leader(rules.election, candidates, &acceptable, is_marked);
+        let partition = self.partition;
+        let acceptable = |node| active.can_lead(partition, node);
+        let recovery =
+            UncleanRecovery { active, id: self.id, partition, timeout: rules.recovery_timeout };
+
+        let mut elected =
+            elect_leader(rules.election, candidates, acceptable, |node| active.is_marked(node));
+        if elected.unclean || elected.leader.is_none() {
+            let leader = choose_unclean_leader(
+                rules.election,
+                candidates.replicas,
+                elected.leader,
+                recovery,
+            );
+            elected = ElectionResult { leader, unclean: leader.is_some() };
+        }
         if elected.leader == self.partition.leader {
             return false;
         }
@@ -248,9 +277,12 @@ impl<'a> PartitionChangeBuilder<'a> {
         let Some(leader) = elected.leader else {
             return false;
         };
-        debug_assert!(acceptable(leader), "the unavailable replica {leader} is elected");
+        debug_assert!(recovery.is_available(leader), "the unavailable replica {leader} is elected");
         debug_assert!(
-            !elected.unclean || rules.election == Election::Unclean || last_known == Some(leader),
+            !elected.unclean
+                || rules.election == Election::Unclean
+                || last_known == Some(leader)
+                || recovery.complete_replicas().next().is_none(),
             "replica {leader} is elected uncleanly without permission"
         );
 
@@ -326,12 +358,10 @@ impl<'a> PartitionChangeBuilder<'a> {
         rules: &PartitionChangeRules,
         record: &mut PartitionChangeRecord,
     ) {
-        if !rules.elr_enabled {
-            return;
-        }
-
+        // An outdated value would make an election trust the wrong log. So the value is also
+        // cleared while ELR is off, and is overwritten if Kafka's controller has left one behind.
         let known = &self.partition.last_known_elr;
-        if record.leader == -1 && known.is_empty() {
+        if rules.elr_enabled && record.leader == -1 && self.partition.leader.is_some() {
             record.last_known_elr = Some(node_ids_to_wire(self.partition.leader.as_slice()));
         } else if !known.is_empty()
             && (record.leader >= 0 || known.iter().any(|node| !self.target_replicas.contains(node)))
@@ -351,14 +381,21 @@ impl<'a> PartitionChangeBuilder<'a> {
     ) {
         if *self.target_replicas != self.partition.replicas {
             record.replicas = Some(node_ids_to_wire(&self.target_replicas));
-            if rules.metadata_version.has_directories() {
-                let known = |node| self.partition.directory(node);
-                let all = self.target_replicas.iter().copied();
-                let directories: DirectoryList =
-                    all.map(|node| known(node).unwrap_or_else(|| directory(node))).collect();
-                if directories != self.partition.directories {
-                    record.directories = Some(directory_ids_to_wire(&directories));
-                }
+        }
+
+        // A placeholder is replaced as if the replica were new. Its broker sees that change, and
+        // assigns the real directory if that is another one.
+        let has_leader = record.leader >= 0 || self.partition.leader.is_some();
+        let is_obsolete = |known: &DirectoryId| has_leader && known.is_placeholder();
+        if rules.metadata_version.has_directories()
+            && (record.replicas.is_some() || self.partition.directories.iter().any(is_obsolete))
+        {
+            let known = |node| self.partition.directory(node).filter(|known| !is_obsolete(known));
+            let all = self.target_replicas.iter().copied();
+            let directories: DirectoryList =
+                all.map(|node| known(node).unwrap_or_else(|| directory(node))).collect();
+            if directories != self.partition.directories {
+                record.directories = Some(directory_ids_to_wire(&directories));
             }
         }
 
@@ -374,8 +411,8 @@ impl<'a> PartitionChangeBuilder<'a> {
 /// The record that assigns the replica on `node` to `directory`; `None` if it is there already, or
 /// if `node` has no replica.
 ///
-/// Only directories change, with one exception: if the replica is empty because its previous
-/// directory is gone (`is_empty`), it leaves the ELR.
+/// Only directories change, with one exception: if the replica may have lost its records
+/// (`is_empty`), it leaves the ELR.
 pub(super) fn assign_directory_record(
     id: PartitionId,
     partition: &Partition,

@@ -16,7 +16,9 @@ use quorate_types::{ErrorCode, TopicId};
 use super::ReplicationControlManager;
 use super::change_builder::PartitionChangeBuilder;
 use super::election::Election;
+use super::election_reasons::name_brokers;
 use super::multi_step_requests::handle_each_in_steps;
+use super::unclean_recovery::{FORCED_ELECTION_TIMEOUT, RecoveryDecision};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError, error_code_and_message};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -198,8 +200,23 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             .with_election(mode);
         let active = ActiveBrokers::from_proposal(proposal);
         let record = PartitionChangeBuilder::new(id, &partition).build(active, &rules);
-        if push_partition_change(proposal, record)? {
+        if let Some(record) = record {
+            self.log_if_unclean(proposal, &partition, &record);
+            push_partition_change(proposal, Some(record))?;
             return Ok(());
+        }
+
+        if mode == Election::Unclean
+            && let RecoveryDecision::WaitFor(nodes) =
+                self.unclean_recovery(proposal, id, &partition).decide(true)
+            && !nodes.is_empty()
+        {
+            let message = format!(
+                "The election waits for {}, to compare the logs. Try again in {} seconds.",
+                name_brokers(&nodes, "and"),
+                FORCED_ELECTION_TIMEOUT.as_secs()
+            );
+            return Err(ApiError::new(ErrorCode::EligibleLeadersNotAvailable, message).into());
         }
 
         let code = match mode {

@@ -13,10 +13,15 @@
 //! The last known leader is a candidate only if ISR and ELR are both empty. It may lack
 //! acknowledged records, so its election counts as unclean.
 //!
+//! These are Kafka's rules. [`choose_unclean_leader`] replaces their unclean choices where the
+//! controller knows more about the logs.
+//!
 //! A replica on a marked broker never counts as preferred. Among the valid or acceptable replicas,
 //! it is chosen only if all of them are marked.
 
 use quorate_types::NodeId;
+
+use super::unclean_recovery::{RecoveryDecision, UncleanRecovery};
 
 /// How a leader is elected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +91,42 @@ pub(super) fn elect_leader(
     };
     let leader = last_known.or_else(any);
     ElectionResult { leader, unclean: leader.is_some() }
+}
+
+/// Chooses among `replicas`, of which none is valid. `kafka_choice` is the result of
+/// [`elect_leader`], which never accepts a replica that is presumed empty.
+pub(super) fn choose_unclean_leader(
+    mode: Election,
+    replicas: &[NodeId],
+    kafka_choice: Option<NodeId>,
+    recovery: UncleanRecovery<'_>,
+) -> Option<NodeId> {
+    let is_forced = mode == Election::Unclean;
+    let leader = match recovery.decide(is_forced) {
+        RecoveryDecision::Elect(winner) => Some(winner),
+        RecoveryDecision::CannotCompare => {
+            kafka_choice.or_else(|| choose_presumed_empty(is_forced, recovery))
+        }
+        RecoveryDecision::WaitForCompleteReplica
+        | RecoveryDecision::WaitFor(_)
+        | RecoveryDecision::Diverged => None,
+    };
+    leader.filter(|leader| replicas.contains(leader))
+}
+
+fn choose_presumed_empty(is_forced: bool, recovery: UncleanRecovery<'_>) -> Option<NodeId> {
+    // The other replicas would truncate their logs to nothing.
+    if !is_forced && !recovery.replicas().all(|node| recovery.partition.is_presumed_empty(node)) {
+        return None;
+    }
+
+    // The operator may have copied the files to the new disks, so the last leader is still the best
+    // choice.
+    match recovery.last_leader() {
+        Some(leader) if recovery.is_available(leader) => Some(leader),
+        _ if !is_forced => None,
+        _ => recovery.replicas().find(|node| recovery.is_available(*node)),
+    }
 }
 
 /// The first replica that can lead and has no mark, or else the first that can lead.

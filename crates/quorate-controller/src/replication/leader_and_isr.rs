@@ -2,12 +2,15 @@
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::__private::SelectionPosition;
-use quorate_metadata::{PartitionId, Selection};
+use quorate_metadata::{Partition, PartitionId, Selection};
+use quorate_protocol::extensions::{Extension, LogReports};
+use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_types::{NodeId, TopicId};
 
 use super::ReplicationControlManager;
 use super::change_builder::{PartitionChangeBuilder, PartitionChangeRules};
 use super::election::Election;
+use super::unclean_recovery::{UncleanRecovery, is_current_report, reported_partition};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::{ActiveBrokers, BrokerCache};
 use crate::partitions::for_each_selected;
@@ -79,6 +82,65 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let mut change = PartitionChangeBuilder::new(id, partition);
             self.push_change(proposal, &mut cache, id.topic, &mut change)
         })
+    }
+
+    /// Stores the reports of logs in a heartbeat, and holds the elections that have waited for
+    /// them. The size of the field limits this work to one step.
+    pub(crate) fn handle_log_reports(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        request: &BrokerHeartbeatRequest,
+        is_fenced: bool,
+    ) -> Result<(), EarlyReturn> {
+        let broker = NodeId(request.broker_id);
+        let mut field = LogReports::find_in(&request.unknown_tags);
+        if let Some(field) = &mut field {
+            field.reports.retain(|report| is_current_report(proposal.image(), broker, report));
+        }
+
+        let now = proposal.now();
+        proposal.managers_mut().reported_logs.on_heartbeat(now, request, field.as_ref(), is_fenced);
+
+        let mut cache = PartitionChangeCache::default();
+        for report in field.iter().flat_map(|field| &field.reports) {
+            self.elect_if_leaderless(proposal, &mut cache, reported_partition(report))?;
+        }
+        Ok(())
+    }
+
+    /// Holds the elections whose wait for a replica has ended, as many as this step allows. Returns
+    /// whether all leaderless partitions are checked. Otherwise the next call continues the check.
+    pub(crate) fn check_waiting_elections(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+    ) -> Result<bool, EarlyReturn> {
+        let now = proposal.now();
+        proposal.managers_mut().unclean_elections.tick(now);
+
+        let logs = &proposal.managers().reported_logs;
+        if logs.next_check.is_none() && !logs.has_reports() {
+            return Ok(true);
+        }
+
+        let from = logs.next_check.unwrap_or_default();
+        let next = self.elect_missing_leaders(proposal, from)?;
+        proposal.managers_mut().reported_logs.next_check = next;
+        Ok(next.is_none())
+    }
+
+    pub(super) fn unclean_recovery<'a>(
+        &self,
+        proposal: &'a Proposal<'_, C>,
+        id: PartitionId,
+        partition: &'a Partition,
+    ) -> UncleanRecovery<'a> {
+        let active = ActiveBrokers::from_proposal(proposal);
+        UncleanRecovery {
+            active,
+            id,
+            partition,
+            timeout: self.controller.unclean_recovery_timeout(),
+        }
     }
 
     /// Elects a leader by the rules of its topic, if the partition has none. A replica that has
@@ -207,6 +269,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         if let Some((_, rules)) = &cache.rules
             && let Some(record) = change.build(active, rules)
         {
+            self.log_if_unclean(proposal, change.partition(), &record);
             proposal.push_metadata(rules.metadata_version.versioned(record))?;
         }
         Ok(())
@@ -229,6 +292,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             metadata_version: image.features().metadata_version(),
             elr_enabled: image.features().is_elr_enabled(),
             min_isr: rules.min_isr.min(replicas),
+            recovery_timeout: self.controller.unclean_recovery_timeout(),
             election: if rules.allows_unclean_election {
                 Election::Unclean
             } else {

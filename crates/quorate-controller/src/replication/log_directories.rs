@@ -1,8 +1,20 @@
 //! Log directories of brokers: assignment of replicas, and failures (KIP-858).
+//!
+//! # Replaced disks
+//!
+//! A replica is *presumed empty* when its broker assigns it away from a directory that the broker
+//! no longer registers. While the partition has a leader, that replica simply catches up. Without
+//! a leader, Kafka would elect the replica if it has led last, and erase the other copies.
+//!
+//! The controller therefore records a [placeholder](DirectoryId::placeholder) instead of the new
+//! directory, until the partition has a leader again. The directory is the only field of Kafka's
+//! records that survives a failover and a `ClearElrRecord`, with or without ELR. Keeping the old id
+//! would not suffice: a new controller could not tell a replaced disk from an offline disk, and a
+//! broker repeats its assignment only after a change of the directories.
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::__private::SelectionPosition;
-use quorate_metadata::{MetadataImage, PartitionId, Selection};
+use quorate_metadata::{MetadataImage, Partition, PartitionId, Selection};
 use quorate_protocol::messages::ApiKey;
 use quorate_protocol::messages::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, RequestTopicData,
@@ -97,8 +109,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let registered = image.broker(broker);
         let is_online = |known| registered.is_some_and(|broker| broker.has_online_dir(known));
-        let is_empty = !before.directory(broker).is_some_and(is_online);
+        let is_empty =
+            !before.directory(broker).is_some_and(is_online) || directory.is_placeholder();
         let is_offline = !is_online(directory);
+        let directory = directory_to_record(&before, broker, directory, is_online);
         let record = assign_directory_record(id, &before, broker, directory, is_empty);
         push_partition_change(proposal, record)?;
 
@@ -156,6 +170,29 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         }
         Ok(None)
     }
+}
+
+/// The directory that the broker has `assigned`, or a placeholder if the replica is presumed empty.
+fn directory_to_record(
+    partition: &Partition,
+    broker: NodeId,
+    assigned: DirectoryId,
+    is_online: impl Fn(DirectoryId) -> bool,
+) -> DirectoryId {
+    if partition.leader.is_some() || partition.replicas.len() == 1 {
+        return assigned;
+    }
+
+    let previous = partition.directory(broker).unwrap_or(DirectoryId::UNASSIGNED);
+    if previous.is_placeholder() {
+        // The old disk can return, for example if it was only not mounted.
+        let has_returned = is_online(assigned) && assigned.placeholder() == previous;
+        return if has_returned { assigned } else { previous };
+    }
+
+    // A replica that was LOST or moves to an offline directory may still have all its records.
+    let is_replaced = !previous.is_reserved() && !is_online(previous) && is_online(assigned);
+    if is_replaced { previous.placeholder() } else { assigned }
 }
 
 fn check_assignment_request(

@@ -20,7 +20,7 @@
 //! | in the ISR, in the ELR | its broker registers after an unclean shutdown, or is unregistered | out of sync |
 //! | in the ELR | the ISR reaches the minimum, or the minimum changes | out of sync |
 //! | in the ELR | the ISR is empty, and it is elected | the leader, alone in the ISR |
-//! | out of sync | an unclean election, or it led last and ISR and ELR are empty | the leader, alone in the ISR, and recovering |
+//! | out of sync | it wins a forced election, or an election with an empty ISR and ELR | the leader, alone in the ISR, and recovering |
 //! | any | a reassignment that removes it completes | none |
 //!
 //! If the feature ELR is off, the last member of an ISR stays in it instead.
@@ -29,6 +29,10 @@
 //!
 //! - **A leader comes from the ISR or, if that is empty, from the ELR.** Only these replicas have
 //!   all committed records. Any other election is unclean, and is marked so.
+//! - **An unclean election takes the most complete log,** if all replicas can report their logs.
+//!   The followers truncate whatever the winner lacks.
+//! - **A replica on a replaced disk is presumed empty.** Without reports, it does not lead while
+//!   another replica may have data, unless an election is forced and no other replica is available.
 //! - **A broker that is leaving the ISRs is not elected,** although it is fenced only in the last
 //!   step. Otherwise it could get back partitions that the earlier steps have taken from it.
 //! - **A change of the ISR must name the current leader epoch and partition epoch.** A leader that
@@ -48,6 +52,7 @@ mod change_builder;
 mod create_partitions;
 mod elect_leaders;
 mod election;
+pub(crate) mod election_reasons;
 mod elr;
 mod leader_and_isr;
 mod log_directories;
@@ -57,6 +62,7 @@ pub(crate) mod replica_assignment;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod unclean_recovery;
 
 pub(crate) use create_partitions::count_new_partitions;
 pub(crate) use elect_leaders::elect_leaders_error_response;
@@ -64,6 +70,7 @@ pub(crate) use leader_and_isr::{IsrRemovalCursor, IsrRemovalReason};
 pub(crate) use log_directories::FailedDirectoriesCursor;
 pub use reassign::list_reassignments;
 pub(crate) use topics::{TopicPlan, check_new_topic_name, new_topic_configs};
+pub(crate) use unclean_recovery::{DEFAULT_RECOVERY_TIMEOUT, ReportedLogs};
 
 use crate::context::ControllerContext;
 use crate::shards::ShardControlManager;

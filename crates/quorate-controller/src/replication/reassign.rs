@@ -129,6 +129,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         };
 
         let id = PartitionId::new(TopicId(record.topic_id), record.partition_id);
+        if let Some(before) = proposal.image().topics().partition(id) {
+            self.log_if_unclean(proposal, &before, &record);
+        }
         push_partition_change(proposal, Some(record))?;
         self.elect_if_leaderless(proposal, &mut PartitionChangeCache::default(), id)?;
         Ok(true)
@@ -194,6 +197,11 @@ fn cancel_reassignment<'a>(
     let stays = |node: &&NodeId| !before.adding.contains(node);
     let replicas: NodeList = before.replicas.iter().filter(stays).copied().collect();
     let mut isr: NodeList = before.isr.iter().filter(stays).copied().collect();
+
+    // Without ELR, the last leader stays in the ISR although it has lost its records.
+    if rules.election != Election::Unclean {
+        isr.retain(|node| !before.is_presumed_empty(*node));
+    }
 
     // If only added replicas are in sync, removing them loses records.
     if isr.is_empty() {

@@ -123,7 +123,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         };
         let active = ActiveBrokers::from_proposal(proposal);
         let OfferedBrokers { mut brokers, demoted, cordoned, draining } =
-            OfferedBrokers::new(active.image, |id| active.isr_removals.is_leaving_isrs(id));
+            OfferedBrokers::new(active.image, |id| {
+                active.managers.isr_removals.is_leaving_isrs(id)
+            });
 
         let (rng, state) = proposal.rng_and_state();
         let described = TopicToPlace::new(self.controller, state, topic, new_configs);

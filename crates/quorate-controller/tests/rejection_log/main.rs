@@ -1,4 +1,4 @@
-//! The log lines about rejected requests, and their limits.
+//! The log lines about rejected requests and unclean elections, and their limits.
 //!
 //! This is a program of its own, because `tracing` remembers for the whole process that a line is
 //! disabled if a test without a subscriber reaches it first.
@@ -173,4 +173,41 @@ fn a_request_cannot_forge_a_line() {
         log.record(MonoTime::ZERO, ApiKey::BrokerRegistration, NodeId(1), invalid("a\nERROR b"));
     });
     assert_lines_contain(&lines, &["a ERROR b"]);
+}
+
+#[test]
+fn unclean_elections_are_logged_with_their_reason_at_a_limited_rate() {
+    let start_broker = |node: &mut SingleNode<QuorumController>, process| {
+        let incarnation_id = Rng::new(process).uuid();
+        send(node, BrokerRegistrationRequest { incarnation_id, ..registration(1) });
+        let heartbeat = BrokerHeartbeatRequest {
+            broker_id: 1,
+            broker_epoch: node.state().broker(NodeId(1)).unwrap().epoch.0,
+            current_metadata_offset: node.end().0 - 1,
+            ..Default::default()
+        };
+        send(node, heartbeat);
+    };
+
+    let lines = log_lines(|| {
+        let mut node = SingleNode::new(QuorumController::new("test"), 1);
+        start_broker(&mut node, 1);
+        let topic = CreatableTopic {
+            name: "a".into(),
+            num_partitions: 25,
+            replication_factor: 1,
+            ..Default::default()
+        };
+        send(&mut node, CreateTopicsRequest { topics: vec![topic], ..Default::default() });
+
+        node.advance_time(Duration::from_secs(15));
+        start_broker(&mut node, 2);
+        node.advance_time(Duration::from_secs(15));
+    });
+
+    let mut expected =
+        vec!["broker 1 leads, because it was the last leader (replica 1 may have data)"; 20];
+    expected[0] = "unclean election of a-0";
+    expected.push("5 more unclean elections were not logged");
+    assert_lines_contain(&lines, &expected);
 }

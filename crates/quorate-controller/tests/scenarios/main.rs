@@ -39,3 +39,4 @@ mod shutdown;
 mod stored_values;
 mod tokens;
 mod topics;
+mod unclean_recovery;

@@ -18,6 +18,7 @@ use std::task::Waker;
 use quorate_broker::__private::{
     FIRST_WORKER_HEARTBEAT_INTERVAL, LeaseClock, ShardCall, ShardCallResult, WorkerConfig,
 };
+use quorate_broker::clean_shutdown::ClosedReplicas;
 use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput, ShutdownReason};
 use quorate_broker::replicas::{ReplicaStorageConfig, StorageJob, StorageJobResult};
 use quorate_broker::{
@@ -297,11 +298,13 @@ impl BrokerNode {
                 // As in Kafka, a stop is clean if the records are durable, also if no controller
                 // has granted it.
                 if let Some(epoch) = self.broker.clean_shutdown_epoch() {
-                    let job = DiskJob::WriteOnClose {
-                        name: clean_shutdown::FILE_NAME,
-                        content: clean_shutdown::encode_broker_epoch(epoch).into(),
-                    };
-                    self.outputs.push_back(NodeOutput::Disk(job));
+                    for (name, content) in [
+                        (ClosedReplicas::FILE_NAME, self.broker.closed_replicas().encode(epoch)),
+                        (clean_shutdown::FILE_NAME, clean_shutdown::encode_broker_epoch(epoch)),
+                    ] {
+                        let job = DiskJob::WriteOnClose { name, content: content.into() };
+                        self.outputs.push_back(NodeOutput::Disk(job));
+                    }
                 }
 
                 if !self.is_stopping {

@@ -14,9 +14,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_controller::__private::{OwnerCandidates, SuccessorSearch, WorkerRank, worker_rank};
+use quorate_controller::__private::{
+    OwnerCandidates, SuccessorSearch, WorkerRank, explain_missing_leader, worker_rank,
+};
 use quorate_controller::RequestContext;
-use quorate_metadata::{AclOperation, MetadataImage};
+use quorate_metadata::{AclOperation, MetadataImage, PartitionId};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::certificates::CertificateStatus;
 use quorate_node::io::{Address, ConnId, Now};
@@ -33,10 +35,10 @@ use super::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
 use crate::health::{
     HealthReport, HealthRequest, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
-    PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problem,
-    broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
-    quorum_problems, slow_controller_problems, split_brain_problem, storage_problems,
-    version_notes, wrong_address_problem,
+    PartitionList, PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes,
+    balancer_problem, broker_problems, certificate_problems, default_min_isr, format_count,
+    lookup_problem, quorum_problems, slow_controller_problems, split_brain_problem,
+    storage_problems, version_notes, wrong_address_problem,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -47,6 +49,17 @@ const CHECKS_MAX: usize = 16;
 
 /// One client must not use up the checks of all others.
 const MAX_CHECKS_PER_CONNECTION: usize = 4;
+
+/// The remedy for partitions whose logs the controller cannot rank.
+const MANUAL_ELECTION_NOTES: [&str; 4] = [
+    "If a partition needs an operator, choose its leader as follows. The other replicas lose whatever that leader lacks, so copy their files first.",
+    "1. Compare the logs. On each stock broker, run `kafka-dump-log --files` on the partition's last .log file that is not empty. \
+     Prefer the highest partitionLeaderEpoch, and then the highest lastOffset. If the last leader has \
+     its latest files, consider only the logs that contain its last batch.",
+    "2. Make the best replica the first one with `kafka-reassign-partitions`, and keep all replicas in the list. \
+     If that replica is presumed empty, if a broker is down, draining or demoted, or if the logs have diverged, stop the brokers of the other replicas instead.",
+    "3. While the best replica's broker runs, use `kafka-leader-election --election-type unclean --topic TOPIC --partition N`.",
+];
 
 type CertificateSource = Box<dyn Fn() -> CertificateStatus + Send>;
 
@@ -197,7 +210,7 @@ impl HealthChecks {
         {
             let report = HealthReport {
                 metadata_end: scan.end.0,
-                metadata: node.finish_scan(*scan, &request, &context),
+                metadata: node.finish_scan(now, *scan, &request, &context),
                 ..node.health_report(now, &request, &context, self.certificate_status())
             };
             node.send_health_report(now, &to, &report);
@@ -299,13 +312,41 @@ impl CheckedNode<'_> {
         probing.take(MAX_EXAMPLES).map(|it| note(it.id)).collect()
     }
 
+    /// Adds to each example what the partition waits for, if this controller is active. Returns
+    /// whether one of the examples needs an operator.
+    fn explain_offline_partitions(&self, now: Now, offline: &mut PartitionList) -> bool {
+        let Some(soft_state) = self.replica.engine.soft_state() else {
+            return false;
+        };
+        let image = &self.published.image;
+        let timeout = self.view().config().unclean_recovery_timeout;
+
+        let mut needs_operator = false;
+        for example in &mut offline.examples {
+            if let Some(topic) = image.topics().by_name(&example.topic)
+                && let id = PartitionId::new(topic.id(), example.index)
+                && let Some(missing) =
+                    explain_missing_leader(image, &soft_state.managers, now.mono, timeout, id)
+            {
+                needs_operator |= missing.needs_operator;
+                example.offline_reason = Some(missing.reason);
+            }
+        }
+        needs_operator
+    }
+
     fn finish_scan(
         &self,
+        now: Now,
         scan: Scan,
         request: &HealthRequest,
         context: &RequestContext,
     ) -> MetadataReport {
-        let Scan { partitions, mut report, .. } = scan;
+        let Scan { mut partitions, mut report, .. } = scan;
+        if self.explain_offline_partitions(now, &mut partitions.health.offline) {
+            report.notes.extend(MANUAL_ELECTION_NOTES.map(str::to_owned));
+        }
+
         let mut problems = match request.without() {
             Some(node) => partitions.health.problems_without(node),
             None => partitions.health.problems(),

@@ -16,6 +16,7 @@ impl From<Problem> for ProblemData {
             isr: ids(&it.isr),
             min_isr: i32::try_from(it.min_isr).unwrap_or(i32::MAX),
             shard_state: it.shard_state.clone().unwrap_or_default(),
+            offline_reason: it.offline_reason.clone().unwrap_or_default(),
             ..Default::default()
         });
         ProblemData {
@@ -41,6 +42,7 @@ impl From<&ProblemData> for Problem {
             isr: nodes(&it.isr),
             min_isr: usize::try_from(it.min_isr).unwrap_or(0),
             shard_state: Some(it.shard_state.clone()).filter(|state| !state.is_empty()),
+            offline_reason: Some(it.offline_reason.clone()).filter(|reason| !reason.is_empty()),
         });
         Problem {
             kind: ProblemKind::from_name(&data.kind),

@@ -46,6 +46,8 @@ pub struct PartitionExample {
     /// For a shard of a single-owner topic: its phase, its worker and its last failure, in words.
     /// The failure is text from the worker, so it has to be escaped.
     pub shard_state: Option<String>,
+    /// What an offline partition waits for, in words. Only the active controller knows that.
+    pub offline_reason: Option<String>,
 }
 
 impl PartitionExample {
@@ -63,6 +65,7 @@ impl PartitionExample {
             isr: partition.isr.to_vec(),
             min_isr,
             shard_state: None,
+            offline_reason: None,
         }
     }
 }
@@ -73,8 +76,8 @@ impl fmt::Display for PartitionExample {
             [] => "none".to_owned(),
             ids => ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","),
         };
-        let PartitionExample { topic, index, leader, replicas, isr, min_isr, shard_state } = self;
-        if let Some(state) = shard_state {
+        let PartitionExample { topic, index, leader, replicas, isr, min_isr, .. } = self;
+        if let Some(state) = &self.shard_state {
             return write!(f, "{topic}-{index}: {state}");
         }
 
@@ -82,7 +85,8 @@ impl fmt::Display for PartitionExample {
         let replicas = list(replicas);
         let isr = list(isr);
         write!(f, "{topic}-{index}: leader {leader}, replicas {replicas}, ")?;
-        write!(f, "ISR {isr}, minimum ISR {min_isr}")
+        write!(f, "ISR {isr}, minimum ISR {min_isr}")?;
+        self.offline_reason.iter().try_for_each(|reason| write!(f, "; {reason}"))
     }
 }
 
@@ -111,8 +115,8 @@ pub struct PartitionHealth {
     pub offline: PartitionList,
     /// Partitions with a leader that refuses writes with `acks=all`.
     pub below_min_isr: PartitionList,
-    /// Partitions that have their minimum ISR, but a replica outside the ISR. They do not count as
-    /// a problem.
+    /// Partitions that have their minimum ISR, but fewer in-sync replicas than their replication
+    /// factor. As in Kafka, the replicas that a reassignment adds do not raise that factor.
     pub under_replicated: PartitionList,
     /// Partitions of single-owner topics, which are in none of the other lists.
     pub shards: ShardHealth,
@@ -134,7 +138,8 @@ impl PartitionHealth {
         scan.health
     }
 
-    /// The offline partitions, those below their minimum ISR, and the shards that need attention.
+    /// The offline partitions, those that lack in-sync replicas, and the shards that need
+    /// attention.
     pub fn problems(&self) -> Vec<Problem> {
         let count =
             |list: &PartitionList| format_count(list.count, "partition is", "partitions are");
@@ -145,6 +150,14 @@ impl PartitionHealth {
                 count(&self.below_min_isr)
             ),
         );
+
+        if self.under_replicated.count > 0 {
+            let summary = format!("{} under-replicated", count(&self.under_replicated));
+            problems.push(Problem {
+                partitions: self.under_replicated.clone(),
+                ..Problem::new(ProblemKind::UnderReplicatedPartitions, None, summary)
+            });
+        }
         problems.extend(self.shards.problems());
         problems
     }
@@ -318,8 +331,10 @@ impl PartitionScan {
             &mut self.health.offline
         } else if in_sync < min_isr {
             &mut self.health.below_min_isr
-        } else {
+        } else if in_sync + partition.adding.len() < replicas {
             &mut self.health.under_replicated
+        } else {
+            return;
         };
         list.add(|| PartitionExample::new(topic, index, partition, min_isr));
     }

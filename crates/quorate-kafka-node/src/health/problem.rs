@@ -73,6 +73,8 @@ problem_kinds! {
     OfflinePartitions = "offlinePartitions",
     /// Partitions have a leader, and fewer in-sync replicas than their minimum.
     PartitionsBelowMinIsr = "partitionsBelowMinIsr",
+    /// Partitions accept writes, but have fewer in-sync replicas than their replication factor.
+    UnderReplicatedPartitions = "underReplicatedPartitions",
     /// Shards have no owner, and no worker may own them.
     UnownedShards = "unownedShards",
     /// Shards have failed to open. The controller keeps trying.

@@ -82,6 +82,7 @@ impl Image {
 }
 
 const OFFLINE: Option<ProblemKind> = Some(ProblemKind::OfflinePartitions);
+const UNDER: Option<ProblemKind> = Some(ProblemKind::UnderReplicatedPartitions);
 const BELOW: Option<ProblemKind> = Some(ProblemKind::PartitionsBelowMinIsr);
 
 #[test]
@@ -90,10 +91,10 @@ fn partitions_are_judged_as_they_are_and_without_a_broker() {
     // ones are ignored.
     let table: [(&[i32], &[i32], usize, _); 12] = [
         (&[1, 2, 3], &[1, 2, 3], 2, [None, None, None]),
-        (&[1, 2, 3], &[1, 2], 2, [None, BELOW, BELOW]),
-        (&[1, 2, 3], &[2, 3], 2, [None, None, None]),
+        (&[1, 2, 3], &[1, 2], 2, [UNDER, BELOW, BELOW]),
+        (&[1, 2, 3], &[2, 3], 2, [UNDER, None, None]),
         (&[1, 2, 3], &[2], 2, [BELOW, BELOW, BELOW]),
-        (&[1, 2, 3], &[1], 1, [None, OFFLINE, OFFLINE]),
+        (&[1, 2, 3], &[1], 1, [UNDER, OFFLINE, OFFLINE]),
         (&[1, 2, 3], &[], 1, [OFFLINE, OFFLINE, OFFLINE]),
         (&[1, 2, 3], &[1, 2, 3], 3, [None, BELOW, None]),
         (&[1, 2], &[1], 2, [BELOW, OFFLINE, OFFLINE]),

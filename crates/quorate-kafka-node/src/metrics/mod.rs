@@ -92,6 +92,8 @@ pub struct ControllerMetrics {
     /// ISR. Counting them takes a pass over all partitions, so a node leaves this field `None`; the
     /// HTTP listener fills it in.
     pub under_min_isr_partition_count: Option<usize>,
+    /// The partitions that have a leader and lack an in-sync replica, from the same scan.
+    pub under_replicated_partition_count: Option<usize>,
     /// The number of shards that are not served, apart from short handovers. The HTTP listener
     /// fills in this field too.
     pub unserved_shard_count: Option<usize>,

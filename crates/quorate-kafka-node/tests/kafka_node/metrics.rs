@@ -218,6 +218,7 @@ fn every_metric_of_a_leader_is_written_once_with_its_header() {
     };
     let controller = metrics.controller.as_mut().unwrap();
     controller.under_min_isr_partition_count = Some(0);
+    controller.under_replicated_partition_count = Some(0);
     controller.unserved_shard_count = Some(0);
     controller.quarantined_shard_count = Some(0);
     controller.stuck_shard_count = Some(0);

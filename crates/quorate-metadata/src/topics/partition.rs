@@ -137,6 +137,12 @@ impl Partition {
         self.elr.contains(&broker)
     }
 
+    /// Whether the broker's replica has a new disk or has lost entries, and has had no leader to
+    /// copy from since. Its directory is a [placeholder](DirectoryId::placeholder) meanwhile.
+    pub fn is_presumed_empty(&self, broker: NodeId) -> bool {
+        self.directory(broker).is_some_and(DirectoryId::is_placeholder)
+    }
+
     /// The directory of the broker's replica.
     pub fn directory(&self, broker: NodeId) -> Option<DirectoryId> {
         let position = self.replicas.iter().position(|replica| *replica == broker)?;

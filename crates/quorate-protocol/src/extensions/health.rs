@@ -144,6 +144,9 @@ pub struct PartitionExampleData {
     /// The state of a shard in words; empty for a partition with replicas.
     #[field(tag = 0)]
     pub shard_state: String,
+    /// What an offline partition waits for, in words; empty if that is not known.
+    #[field(tag = 1)]
+    pub offline_reason: String,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -22,6 +22,7 @@
 //! | 10014 | the request Fetch | [`SearchingWorkers`] |
 //! | 10015 | BrokerHeartbeat | [`BrokerSession`] |
 //! | 10016 | Fetch between voters | [`FetchWindow`] |
+//! | 10017 | BrokerHeartbeat | [`LogReports`], [`LogReportsResponse`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -42,6 +43,7 @@ mod balancing;
 mod broker_session;
 mod cluster_identity;
 mod health;
+mod log_reports;
 mod quorum;
 mod service;
 mod shards;
@@ -53,6 +55,7 @@ pub use cluster_identity::ClusterIdentity;
 pub use health::{
     HealthReport, HealthRequest, MetadataReport, PartitionExampleData, ProblemData, VoterAddress,
 };
+pub use log_reports::{EpochEndData, LogReport, LogReports, LogReportsResponse};
 pub use quorum::{
     BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse, FetchWindow, LastRecoveryData,
     VoterReplacement,

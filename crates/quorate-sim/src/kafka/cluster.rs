@@ -13,7 +13,7 @@ use quorate_kafka_node::broker::BrokerNodeConfig;
 use quorate_kafka_node::controller::{ControllerNode, ControllerNodeConfig};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::startup::BootstrapError;
-use quorate_metadata::MetadataVersion;
+use quorate_metadata::{Features, MetadataVersion};
 use quorate_node::io::{Address, ConnId, Now};
 use quorate_node::quorum::QuorumConfig;
 use quorate_node::startup::initial_raft_state;
@@ -121,7 +121,9 @@ impl Simulation<KafkaCluster> {
         directory: DirectoryId,
         initial_voters: Option<VoterSet>,
     ) -> FormatSpec {
-        let levels = default_feature_levels(MetadataVersion::DEFAULT).into_iter();
+        let levels = default_feature_levels(MetadataVersion::DEFAULT)
+            .into_iter()
+            .filter(|(name, _)| self.cluster.spec.has_elr || *name != Features::ELR);
         let mut spec = FormatSpec::new(
             self.cluster.spec.cluster_id.clone(),
             node,
@@ -271,6 +273,7 @@ fn controller_config(
     let mut settings = node_configs::controller_config(&quorum, vfs)?;
     let own_timeout = spec.other_session_timeouts.get(&quorum.raft.local.id);
     settings.broker_session_timeout = own_timeout.copied().unwrap_or(spec.session_timeout);
+    settings.unclean_recovery_timeout = spec.unclean_recovery_timeout;
     settings.shards_enable = spec.has_shards;
     settings.fence_crashed_brokers = spec.fences_crashed_brokers;
     settings.max_idle_interval = settings.max_idle_interval.filter(|_| spec.has_idle_records);

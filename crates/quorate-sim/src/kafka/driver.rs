@@ -36,6 +36,11 @@ pub struct RunOptions {
     /// With metadata: the number of brokers. `None` lets the seed decide.
     pub broker_count: Option<usize>,
 
+    /// With data: whether the seed chooses among settings and faults that can lose writes; off by
+    /// default. These are a minimum ISR of 1, no ELR, forced elections, a short timeout of unclean
+    /// recoveries, and several lost disks.
+    pub has_unsafe_settings: bool,
+
     /// With shards: whether the run ends with the liveness phase, in which faults last and no
     /// operator helps; off by default. The phase takes about two and a half minutes of virtual
     /// time.
@@ -68,6 +73,7 @@ impl Default for RunOptions {
             interruption: None,
             has_operator_errors: false,
             broker_count: None,
+            has_unsafe_settings: false,
             has_liveness_phase: false,
             has_common_cause_phase: false,
             has_slowness_phase: false,

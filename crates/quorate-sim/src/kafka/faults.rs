@@ -72,6 +72,10 @@ const FAULTS: &[(Fault, Target, [u64; 4])] = {
         (Broker(SlowStorage),              Main,       [ 0,  0,  2,  0]),
         (Broker(FailStorage),              Main,       [ 0,  0,  2,  0]),
         (Broker(HideIsrExpansion),         Main,       [ 0,  0,  7,  0]),
+        (Broker(LoseDisk),                 Main,       [ 0,  0,  1,  0]),
+        (Broker(PowerLossOfAll),           Main,       [ 0,  0,  3,  0]),
+        (Broker(StopAllInTurn),            Main,       [ 0,  0,  5,  0]),
+        (Broker(DivergeLogs),              Main,       [ 0,  0,  3,  0]),
         (Worker(BreakStorage),             Main,       [ 0,  0,  0, 10]),
         (Worker(CrashLoop),                Main,       [ 0,  0,  0,  2]),
         (Worker(BlockCode),                Main,       [ 0,  0,  0,  8]),
@@ -147,6 +151,16 @@ pub(super) enum BrokerFault {
     FailStorage,
     /// The next leader whose ISR grows is cut off before it learns of that.
     HideIsrExpansion,
+    /// The broker is killed. Then its disk is replaced, or its replica files are deleted.
+    LoseDisk,
+    /// Of all brokers and controllers.
+    PowerLossOfAll,
+    /// All brokers stop or are killed, the last one may lose its disk, and they return in any
+    /// order.
+    StopAllInTurn,
+    /// Two successive leaders append different entries, and the older entries are committed. Then
+    /// the power fails (Raft, figure 8).
+    DivergeLogs,
 }
 
 /// A fault of a worker. Some are sequences, because a lease fails only if several things go wrong
@@ -265,7 +279,7 @@ fn inject(workload: &mut impl Workload, fault: Fault, [id, other]: [NodeId; 2]) 
     Ok(())
 }
 
-fn cut_power(workload: &mut impl Workload, id: NodeId) {
+pub(super) fn cut_power(workload: &mut impl Workload, id: NodeId) {
     workload.nodes().crash(id, CrashKind::PowerLoss);
     workload.on_power_loss(id);
 }

@@ -10,7 +10,9 @@ use quorate_kafka_node::broker::BrokerNodeConfig;
 use quorate_kafka_node::controller::{
     ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
 };
-use quorate_kafka_node::startup::{BootstrapError, bootstrap_records, take_previous_broker_epoch};
+use quorate_kafka_node::startup::{
+    BootstrapError, bootstrap_records, read_clean_shutdown, take_previous_broker_epoch,
+};
 use quorate_metadata::{RegisteredListener, SecurityProtocol};
 use quorate_node::io::Address;
 use quorate_node::quorum::QuorumConfig;
@@ -103,7 +105,11 @@ pub(super) fn broker_node_config(
     let mut lifecycle = LifecycleConfig::new(local.id, &quorum.cluster_id, incarnation);
     lifecycle.listeners = vec![listener];
     lifecycle.directories = local.directory.into_iter().collect();
-    lifecycle.previous_broker_epoch = take_previous_broker_epoch(vfs, Path::new(DIRECTORY))?;
+    if let Some((epoch, replicas)) = read_clean_shutdown(vfs, &[DIRECTORY.into()]) {
+        lifecycle.previous_broker_epoch = Some(epoch);
+        lifecycle.closed_replicas = replicas;
+    }
+    take_previous_broker_epoch(vfs, Path::new(DIRECTORY))?;
 
     Ok(BrokerNodeConfig {
         quorum,

@@ -70,6 +70,10 @@ pub struct ClusterSpec {
     pub has_shards: bool,
     /// `quorate.fence.crashed.brokers`
     pub fences_crashed_brokers: bool,
+    /// Whether the cluster is formatted with eligible leader replicas (ELR).
+    pub has_elr: bool,
+    /// `quorate.unclean.recovery.timeout.ms`
+    pub unclean_recovery_timeout: Duration,
     /// Whether an idle controller writes NoOp records.
     pub has_idle_records: bool,
     /// `broker.heartbeat.interval.ms`
@@ -135,6 +139,8 @@ impl ClusterSpec {
             clock_rates: BTreeMap::new(),
             has_shards: false,
             fences_crashed_brokers: false,
+            has_elr: true,
+            unclean_recovery_timeout: Duration::from_secs(60),
             has_idle_records: true,
             heartbeat_interval: ms(150) * slower,
             segment_bytes: [600, 4_000, 1 << 30][rng.index(3)],

@@ -141,6 +141,8 @@ fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
     controller.leader_imbalance_check_interval = seconds
         .filter(|_| settings.boolean_value("auto.leader.rebalance.enable"))
         .map(Duration::from_secs);
+    controller.unclean_recovery_timeout =
+        settings.duration_value("quorate.unclean.recovery.timeout.ms");
     controller.unclean_election_interval =
         settings.duration_value("unclean.leader.election.interval.ms");
 

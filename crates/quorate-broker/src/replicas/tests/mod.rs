@@ -4,6 +4,7 @@ mod directories;
 mod failed_replicas;
 mod isr;
 mod jobs;
+mod lost_entries;
 mod removals;
 mod replication;
 

@@ -50,6 +50,8 @@ fn following() -> ReplicaRole {
 
 fn assign(replica: &mut PartitionReplica<impl ReplicaLog>, epoch: i32, role: ReplicaRole) {
     replica.assign(&AssignedReplica {
+        closed: None,
+        last_epochs: None,
         partition: ID,
         topic_name: "blobs".into(),
         directory: replica.directory().clone(),

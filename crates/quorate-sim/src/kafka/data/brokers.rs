@@ -17,6 +17,7 @@ use quorate_types::{IncarnationId, NodeId, Offset};
 
 use super::Replication;
 use super::clients::PendingAppend;
+use super::invariants::LogContents;
 use super::simulation::{DataEvent, DataSimulation};
 use crate::kafka::KafkaCluster;
 use crate::kafka::process::KafkaProcess;
@@ -38,8 +39,15 @@ pub(super) struct DataBroker<R: Replication> {
     pub(super) process: Option<DataProcess<R>>,
     /// The last process, if the simulator has seen it stop cleanly.
     stopped_cleanly: Option<IncarnationId>,
-    /// Where the logs ended at that clean stop, until the next process has opened them.
-    closed_logs: BTreeMap<PartitionId, Offset>,
+    /// Where the logs ended when they were last known to be durable, until the next process has
+    /// opened them.
+    closed_logs: BTreeMap<PartitionId, LogEnds>,
+}
+
+#[derive(Clone, Copy)]
+struct LogEnds {
+    end: Offset,
+    high_watermark: Offset,
 }
 
 /// The user's part of a running broker.
@@ -52,7 +60,7 @@ pub(super) struct DataProcess<R: Replication> {
     /// Whether its replicas have got their first roles, so that all of them are open.
     has_recovered: bool,
     /// Where the logs ended before the last job, which may have closed them.
-    log_ends: BTreeMap<PartitionId, Offset>,
+    log_ends: BTreeMap<PartitionId, LogEnds>,
     /// Whether the simulator has failed one of its directories or replicas, or filled its disk.
     pub(super) has_storage_fault: bool,
     is_woken: Arc<WakeFlag>,
@@ -89,6 +97,36 @@ impl<R: Replication> DataBroker<R> {
             closed_logs: BTreeMap::new(),
         }
     }
+
+    /// Deletes the files of all replicas. A replaced disk also lacks the mark of a clean stop.
+    pub(super) fn erase_files(&mut self, config: &ReplicaStorageConfig, is_replaced: bool) {
+        let stopped_cleanly = self.stopped_cleanly.filter(|_| !is_replaced);
+        *self = DataBroker { stopped_cleanly, ..DataBroker::new(config) };
+    }
+}
+
+fn check_reopened_log(name: &str, closed: LogEnds, found: LogEnds, was_clean: bool) -> CheckResult {
+    if found.end < closed.end {
+        let (invariant, method) = if was_clean {
+            ("a clean stop loses no entry", "close")
+        } else {
+            ("a log that syncs its appends loses no entry", "append")
+        };
+        let detail = format!(
+            "{name} ended at {}, and now ends at {}; `{method}` must sync the log and its directory",
+            closed.end, found.end
+        );
+        return Err(InvariantViolation::new(invariant, detail));
+    }
+
+    if was_clean && found.high_watermark < closed.high_watermark {
+        let detail = format!(
+            "{name} was committed up to {}, and now up to {}; `close` must call `PartitionReplica::close`",
+            closed.high_watermark, found.high_watermark
+        );
+        return Err(InvariantViolation::new("a clean stop keeps the high watermark", detail));
+    }
+    Ok(())
 }
 
 fn has_role(replica: &PartitionReplica<impl ReplicaLog>) -> bool {
@@ -132,7 +170,22 @@ impl<R: Replication> DataSimulation<R> {
         }
     }
 
+    /// Keeps the logs of a process that has ended, which a later election may ignore.
+    fn remember_logs(&mut self, broker: NodeId) {
+        for id in self.partitions.clone() {
+            if let Some(process) = self.process(broker)
+                && let Some(Ok(log)) = R::with_replica(&mut process.storage, id, |replica| {
+                    LogContents::read(id, broker, process.incarnation, replica)
+                })
+            {
+                self.invariants.remember_log(id, &log);
+            }
+        }
+    }
+
     fn replace_process(&mut self, id: NodeId) {
+        self.remember_logs(id);
+        let last_ends = self.log_ends(id);
         let Some(broker) = self.brokers.get_mut(&id) else {
             return;
         };
@@ -145,7 +198,13 @@ impl<R: Replication> DataSimulation<R> {
             let is_intact = process.has_recovered && !process.has_storage_fault;
             let is_clean = has_shut_down && had_time_to_close && is_intact;
             broker.stopped_cleanly = is_clean.then_some(process.incarnation);
-            broker.closed_logs = if is_clean { process.log_ends.clone() } else { BTreeMap::new() };
+            broker.closed_logs = if is_clean {
+                process.log_ends.clone()
+            } else if R::SYNCS_APPENDS && is_intact {
+                last_ends
+            } else {
+                BTreeMap::new()
+            };
         }
 
         // The power may fail right after a stop, also after one that the broker has marked as
@@ -230,6 +289,7 @@ impl<R: Replication> DataSimulation<R> {
         self.nodes.note(Some(id), || format!("storage: {text}"));
         self.check_directories()?;
         self.check_reopened_logs(id)?;
+        self.check_new_leaders(id)?;
 
         let now = self.clock(id);
         if let Some((node, _)) = broker_node(&mut self.nodes, id) {
@@ -238,10 +298,27 @@ impl<R: Replication> DataSimulation<R> {
         self.nodes.drive(id)
     }
 
-    fn log_ends(&mut self, broker: NodeId) -> BTreeMap<PartitionId, Offset> {
+    /// Judges an unclean election before any follower can truncate because of it.
+    fn check_new_leaders(&mut self, broker: NodeId) -> CheckResult {
+        for id in self.partitions.clone() {
+            if self.invariants.has_pending_election(id)
+                && let Some(process) = self.process(broker)
+                && let Some(Ok(isr)) =
+                    R::with_replica(&mut process.storage, id, |replica| replica.leader_isr(None))
+            {
+                let logs = self.read_logs(id)?;
+                self.invariants.on_leader_started(id, broker, isr.leader_epoch(), &logs)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn log_ends(&mut self, broker: NodeId) -> BTreeMap<PartitionId, LogEnds> {
         let ends = self.partitions.clone().into_iter().filter_map(|id| {
             let storage = &mut self.process(broker)?.storage;
-            R::with_replica(storage, id, |replica| (id, replica.log().end()))
+            R::with_replica(storage, id, |replica| {
+                (id, LogEnds { end: replica.log().end(), high_watermark: replica.high_watermark() })
+            })
         });
         ends.collect()
     }
@@ -251,20 +328,16 @@ impl<R: Replication> DataSimulation<R> {
     fn check_reopened_logs(&mut self, broker: NodeId) -> CheckResult {
         // After a fault the replica may start empty in the other directory. Before `assign`, the
         // storage may have opened a copy that such a fault has left behind.
-        for (id, end) in self.log_ends(broker) {
+        for (id, found) in self.log_ends(broker) {
             if let Some(state) = self.brokers.get_mut(&broker)
                 && let Some(process) = &mut state.process
                 && !process.has_storage_fault
                 && R::with_replica(&mut process.storage, id, |replica| has_role(replica))
                     == Some(true)
-                && let Some(closed_at) = state.closed_logs.remove(&id)
-                && end < closed_at
+                && let Some(closed) = state.closed_logs.remove(&id)
             {
-                let detail = format!(
-                    "partition {}: the log of {broker} ended at {closed_at}, and now ends at {end}; `close` must sync the log and its directory",
-                    id.index
-                );
-                return Err(InvariantViolation::new("a clean stop loses no entry", detail));
+                let name = format!("partition {}: the log of {broker}", id.index);
+                check_reopened_log(&name, closed, found, state.stopped_cleanly.is_some())?;
             }
         }
         Ok(())

@@ -29,11 +29,11 @@ pub(super) struct Producer {
     /// Increases when it sends and when it has all responses. Timers and responses of earlier turns
     /// are ignored.
     turn: u64,
-    /// The number of unclean elections of its partition when it got its id.
-    unclean_elections: u64,
+    /// The number of writes that its partition had lost when the producer got its id.
+    lost_writes: u64,
     /// The number of acknowledgements that it has received.
     pub(super) acknowledged: u64,
-    pub(super) is_stopped: bool,
+    pub(super) is_paused: bool,
 }
 
 /// A write that waits for its response.
@@ -54,9 +54,9 @@ impl<R: Replication> DataSimulation<R> {
                 awaited_responses: 0,
                 sent_writes: 0,
                 turn: 0,
-                unclean_elections: 0,
+                lost_writes: 0,
                 acknowledged: 0,
-                is_stopped: false,
+                is_paused: false,
             });
             self.schedule(Duration::ZERO, DataEvent::SendProduce { producer, turn: 0 });
         }
@@ -78,15 +78,19 @@ impl<R: Replication> DataSimulation<R> {
     pub(super) fn send_produce(&mut self, index: usize, turn: u64) {
         let producer_count = self.producers.len() as i64;
         let producer = &mut self.producers[index];
-        if producer.turn != turn || producer.is_stopped {
+        if producer.turn != turn {
             return;
+        }
+        if producer.is_paused {
+            return self
+                .schedule(PRODUCE_TIMEOUT, DataEvent::SendProduce { producer: index, turn });
         }
 
         // The new leader may lack the producer's last writes, and would refuse its sequence for
         // ever.
-        let unclean_elections = self.invariants.unclean_elections_of(producer.partition);
-        if producer.unclean_elections != unclean_elections {
-            producer.unclean_elections = unclean_elections;
+        let lost_writes = self.invariants.lost_writes_of(producer.partition);
+        if producer.lost_writes != lost_writes {
+            producer.lost_writes = lost_writes;
             producer.next_write.client += producer_count;
             producer.next_write.sequence = 0;
             producer.writes.clear();
@@ -168,7 +172,7 @@ impl<R: Replication> DataSimulation<R> {
                 self.nodes.note(Some(broker), || {
                     format!("acknowledges offset {offset} of partition {}", id.index)
                 });
-                self.invariants.on_acknowledged(id, isr.leader_epoch(), offset, write)?;
+                self.invariants.on_acknowledged(id, broker, isr.leader_epoch(), offset, write)?;
             }
             if !self.nodes.rng.one_in(50) {
                 self.respond_to_producer(producer, turn, write, is_committed);
@@ -219,8 +223,13 @@ impl<R: Replication> DataSimulation<R> {
         let Some(Ok((isr, entries))) = read else {
             return Ok(());
         };
-        let has_read_new_write =
-            self.invariants.on_consumed(id, isr.leader_epoch(), &entries, isr.high_watermark())?;
+        let has_read_new_write = self.invariants.on_consumed(
+            id,
+            broker,
+            isr.leader_epoch(),
+            &entries,
+            isr.high_watermark(),
+        )?;
 
         // The response's high watermark is the leader's own claim. The replicas must have the write
         // now, before their next fetch hides that it was shown too early.

@@ -1,13 +1,20 @@
 //! The faults of brokers with records.
 
+use std::time::Duration;
+
+use quorate_kafka_node::startup::take_previous_broker_epoch;
+use quorate_metadata::Partition;
+use quorate_protocol::messages::ElectLeadersRequest;
 use quorate_storage::vfs::Crash;
-use quorate_types::NodeId;
+use quorate_types::{DirectoryId, NodeId};
 
 use super::Replication;
 use super::brokers::broker_node;
 use super::simulation::DataSimulation;
-use crate::kafka::faults::BrokerFault;
-use crate::violation::CheckResult;
+use crate::kafka::driver::Workload;
+use crate::kafka::faults::{BrokerFault, cut_power};
+use crate::machine::DIRECTORY;
+use crate::violation::{CheckResult, InvariantViolation};
 
 impl<R: Replication> DataSimulation<R> {
     pub(super) fn inject(&mut self, fault: BrokerFault, broker: NodeId) -> CheckResult {
@@ -20,8 +27,155 @@ impl<R: Replication> DataSimulation<R> {
                 self.is_expansion_hidden = true;
                 self.nodes.start_all()?;
             }
+            BrokerFault::LoseDisk => self.lose_disk(broker)?,
+            BrokerFault::PowerLossOfAll => self.cut_all_power()?,
+            BrokerFault::StopAllInTurn => self.stop_all_in_turn()?,
+            BrokerFault::DivergeLogs => self.diverge_logs()?,
         }
         Ok(())
+    }
+
+    /// Sometimes requests an unclean election of all partitions, if the settings of the run allow
+    /// it.
+    pub(super) fn force_election_at_random(&mut self) -> CheckResult {
+        if !self.invariants.settings.has_forced_elections || !self.nodes.rng.one_in(3) {
+            return Ok(());
+        }
+
+        self.nodes.note(None, || "an operator requests unclean elections");
+        self.invariants.on_election_forced();
+        self.nodes.send_to_controller(ElectLeadersRequest {
+            election_type: 1,
+            topic_partitions: None,
+            ..Default::default()
+        })
+    }
+
+    fn lose_disk(&mut self, id: NodeId) -> CheckResult {
+        if self.lost_disks == self.invariants.settings.max_lost_disks {
+            return Ok(());
+        }
+        self.lost_disks += 1;
+        self.nodes.kill(id);
+        self.react_to_nodes()?;
+
+        let is_replaced = self.nodes.rng.one_in(2);
+        let config =
+            self.nodes.cluster.spec.storages.get_mut(&id).expect("each broker has a storage");
+        self.brokers.entry(id).and_modify(|broker| broker.erase_files(config, is_replaced));
+        if is_replaced {
+            for (directory, _) in &mut config.directories {
+                *directory = DirectoryId(self.nodes.rng.uuid());
+            }
+
+            // The simulator keeps the clean-shutdown file beside the metadata log.
+            self.nodes.repair_disk(id);
+            take_previous_broker_epoch(self.nodes.machines[&id].disk.vfs(), DIRECTORY.as_ref())
+                .expect("a repaired disk has no faults");
+        }
+
+        self.invariants.on_disk_lost(id, is_replaced);
+        self.nodes.note(Some(id), || {
+            if is_replaced { "gets a new disk" } else { "loses its replica files" }
+        });
+        Ok(())
+    }
+
+    fn cut_all_power(&mut self) -> CheckResult {
+        for id in self.nodes.replicas() {
+            cut_power(self, id);
+        }
+        for id in self.nodes.controllers() {
+            self.nodes.start_if_stopped(id)?;
+        }
+        self.start_all_in_turn()
+    }
+
+    fn stop_all_in_turn(&mut self) -> CheckResult {
+        self.heal()?;
+        self.react_to_nodes()?;
+
+        let session_timeout = self.nodes.cluster.spec.session_timeout;
+        let is_clean = self.nodes.rng.one_in(2);
+        let order = self.shuffled_brokers();
+
+        for &id in &order {
+            if is_clean {
+                self.nodes.shut_down(id)?;
+            } else {
+                self.nodes.kill(id);
+            }
+            self.run_for(session_timeout * 5 / 4)?;
+        }
+
+        self.lose_disk(order[order.len() - 1])?;
+        self.start_all_in_turn()
+    }
+
+    fn start_all_in_turn(&mut self) -> CheckResult {
+        for id in self.shuffled_brokers() {
+            self.nodes.start_if_stopped(id)?;
+            let time = self.fault_time();
+            self.run_for(time)?;
+            self.force_election_at_random()?;
+        }
+        Ok(())
+    }
+
+    /// Only the first partition is steered. An earlier fault can make a step miss its aim.
+    fn diverge_logs(&mut self) -> CheckResult {
+        self.heal()?;
+        let partition = self.run_until_partition(|partition| partition.isr.len() == 3)?;
+        let Some(first) = partition.leader else {
+            return Ok(());
+        };
+        let followers =
+            Vec::from_iter(partition.replicas.iter().copied().filter(|id| *id != first));
+        let second = followers[0];
+        let third = followers[1];
+
+        // The second leader misses the last entries of the first, and shares none of its own.
+        self.nodes.note(Some(second), || "is cut off from the other brokers");
+        self.nodes.net.block(second, first);
+        self.nodes.net.block(second, third);
+        for leader in [first, second] {
+            self.run_for(self.pause_max * 2)?;
+            self.nodes.shut_down(leader)?;
+            self.run_until_partition(|partition| partition.leader != Some(leader))?;
+        }
+
+        // Below the minimum ISR, the third leader appends nothing. It commits the old entries when
+        // the first leader is back.
+        self.producers.iter_mut().for_each(|producer| producer.is_paused = true);
+        self.run_for(self.nodes.cluster.spec.session_timeout)?;
+        self.nodes.start_if_stopped(first)?;
+        self.run_until_partition(|partition| partition.is_in_isr(first))?;
+        self.run_for(self.pause_max * 4)?;
+
+        self.producers.iter_mut().for_each(|producer| producer.is_paused = false);
+        self.nodes.heal_network();
+        self.cut_all_power()
+    }
+
+    /// Runs until the first partition reaches a state, but for at most two sessions.
+    fn run_until_partition(
+        &mut self,
+        is_reached: impl Fn(&Partition) -> bool,
+    ) -> Result<Partition, InvariantViolation> {
+        let until = self.nodes.now + self.nodes.cluster.spec.session_timeout * 2;
+        loop {
+            let partition = self.image().topics().partition(self.partitions[0]).unwrap_or_default();
+            if is_reached(&partition) || self.nodes.now >= until {
+                return Ok(partition);
+            }
+            self.run_for(Duration::from_millis(10))?;
+        }
+    }
+
+    fn shuffled_brokers(&mut self) -> Vec<NodeId> {
+        let mut brokers = self.brokers();
+        self.nodes.rng.shuffle(&mut brokers);
+        brokers
     }
 
     /// Ends these faults. A broker with a failed directory or replica is restarted, as its log

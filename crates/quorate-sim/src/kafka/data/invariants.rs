@@ -7,13 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_broker::replicas::{LogEntry, PartitionReplica, ReplicaLog};
 use quorate_metadata::{LeaderRecovery, MetadataImage, Partition, PartitionId};
-use quorate_types::{IncarnationId, LeaderEpoch, NodeId, Offset};
+use quorate_types::{IncarnationId, LeaderEpoch, MonoTime, NodeId, Offset};
 
 use super::ClientWrite;
+use super::losses::{LoggedWrite, Losses, LostWrites, UnsafeElection};
 use super::run::TOPIC;
+use super::settings::DurabilitySettings;
 use crate::violation::{CheckResult, InvariantViolation};
 
 const NOT_LOST: &str = "an acknowledged record is never lost";
+const BEST_COPY_WINS: &str = "no election erases a better copy";
 const ELECTABLE_HAS_ALL: &str = "a replica that can be elected has all acknowledged records";
 const IN_SEQUENCE: &str = "no record is doubled, skipped or reordered";
 const CLEAN_STOPS_MARKED: &str = "a clean stop is marked as clean";
@@ -70,6 +73,7 @@ pub(super) struct WriteFormat {
 
 pub(super) struct DataInvariants {
     format: WriteFormat,
+    pub(super) settings: DurabilitySettings,
     clean_starts: BTreeMap<IncarnationId, CleanStart>,
     registrations: BTreeMap<NodeId, IncarnationId>,
     partitions: BTreeMap<PartitionId, PartitionHistory>,
@@ -91,15 +95,25 @@ struct PartitionHistory {
     /// The replicas that have registered after an unclean stop since the ISR was last full.
     unclean_stops: BTreeSet<NodeId>,
     unclean_elections: u64,
-    /// The epoch of the last unclean election. The promises of earlier leaders are void.
-    first_binding_epoch: LeaderEpoch,
-    /// The writes that were acknowledged or consumed, by their offsets.
-    committed: BTreeMap<Offset, ClientWrite>,
+    /// The replicas that have ever lost their files.
+    erased: BTreeSet<NodeId>,
+    /// The replicas whose directory in the metadata shows that their disk is new, until they are in
+    /// sync again.
+    replaced: BTreeSet<NodeId>,
+    /// The replicas on inactive brokers or in offline directories.
+    unavailable: BTreeSet<NodeId>,
+    leaderless_since: Option<MonoTime>,
+    /// Whether an operator has requested an unclean election since the ISR last became full.
+    is_election_forced: bool,
+    /// The writes that were acknowledged or consumed and are not lost, by their offsets.
+    committed: BTreeMap<Offset, LoggedWrite>,
+    losses: Losses,
 }
 
 impl DataInvariants {
-    pub(super) fn new(format: WriteFormat) -> DataInvariants {
+    pub(super) fn new(settings: DurabilitySettings, format: WriteFormat) -> DataInvariants {
         DataInvariants {
+            settings,
             format,
             clean_starts: BTreeMap::new(),
             registrations: BTreeMap::new(),
@@ -114,8 +128,57 @@ impl DataInvariants {
         self.partitions.values().map(|history| history.unclean_elections).sum()
     }
 
-    pub(super) fn unclean_elections_of(&self, id: PartitionId) -> u64 {
-        self.partitions.get(&id).map_or(0, |history| history.unclean_elections)
+    pub(super) fn lost_writes(&self) -> LostWrites {
+        self.partitions
+            .values()
+            .fold(LostWrites::default(), |sum, history| sum + history.losses.counts)
+    }
+
+    pub(super) fn lost_writes_of(&self, id: PartitionId) -> u64 {
+        self.partitions.get(&id).map_or(0, |history| history.losses.counts.total())
+    }
+
+    /// Whether the partition has had an unclean election, and no leader has served since.
+    pub(super) fn has_pending_election(&self, id: PartitionId) -> bool {
+        self.partitions.get(&id).is_some_and(|history| !history.losses.pending.is_empty())
+    }
+
+    pub(super) fn on_election_forced(&mut self) {
+        self.partitions.values_mut().for_each(|history| history.is_election_forced = true);
+    }
+
+    pub(super) fn on_disk_lost(&mut self, broker: NodeId, is_replaced: bool) {
+        for history in self.partitions.values_mut() {
+            history.losses.logs.remove(&broker);
+            history.erased.insert(broker);
+            if is_replaced && has_real_directory(&history.state, broker) {
+                history.replaced.insert(broker);
+            }
+        }
+    }
+
+    /// Notes what a replica's disk holds at most.
+    pub(super) fn remember_log(&mut self, id: PartitionId, log: &LogContents) {
+        let writes = log.entries.iter().filter_map(|entry| {
+            let write = (self.format.decode)(&entry.data)?;
+            Some(LoggedWrite { offset: entry.offset, write, epoch: entry.epoch })
+        });
+        self.partitions.entry(id).or_default().losses.logs.insert(log.broker, writes.collect());
+    }
+
+    /// A leader begins to serve. `logs` are the open logs of all replicas.
+    pub(super) fn on_leader_started(
+        &mut self,
+        id: PartitionId,
+        leader: NodeId,
+        epoch: LeaderEpoch,
+        logs: &[LogContents],
+    ) -> CheckResult {
+        logs.iter().for_each(|log| self.remember_log(id, log));
+
+        let history = self.partitions.entry(id).or_default();
+        let result = history.losses.on_leader_started(leader, epoch, &mut history.committed);
+        result.map_err(|detail| violation(BEST_COPY_WINS, id, detail))
     }
 
     /// The offset of the last write that was acknowledged or consumed.
@@ -139,6 +202,7 @@ impl DataInvariants {
     /// New metadata is committed.
     pub(super) fn on_metadata(
         &mut self,
+        now: MonoTime,
         image: &MetadataImage,
     ) -> Result<Vec<ChangedPartition>, InvariantViolation> {
         // A stop counts from the next registration. Until then the ISR may be full with the dead
@@ -168,6 +232,7 @@ impl DataInvariants {
             for (index, partition) in topic.partitions() {
                 let id = PartitionId::new(topic.id(), index);
                 let history = self.partitions.entry(id).or_default();
+                history.unavailable = unavailable_replicas(image, &partition);
                 if history.state == partition {
                     continue;
                 }
@@ -176,7 +241,10 @@ impl DataInvariants {
                 self.leader_changes += u64::from(!is_same_epoch);
                 let is_new = |member: &NodeId| is_same_epoch && !history.state.is_in_isr(*member);
                 let new_member = partition.isr.iter().copied().find(is_new);
-                history.apply_state(id, &partition)?;
+                if !is_same_epoch {
+                    history.check_election(now, self.settings, id, &partition)?;
+                }
+                history.apply_state(now, &partition);
                 changes.push(ChangedPartition { id, partition, new_member });
             }
         }
@@ -187,12 +255,17 @@ impl DataInvariants {
     pub(super) fn on_acknowledged(
         &mut self,
         id: PartitionId,
+        leader: NodeId,
         leader_epoch: LeaderEpoch,
         offset: Offset,
         write: ClientWrite,
     ) -> CheckResult {
         self.acknowledged += 1;
-        self.partitions.entry(id).or_default().add_committed(id, leader_epoch, offset, write)
+        self.partitions.entry(id).or_default().add_committed(
+            id,
+            leader,
+            LoggedWrite { offset, write, epoch: leader_epoch },
+        )
     }
 
     /// A leader has responded to a consumer. Returns whether a write was not known as committed
@@ -200,6 +273,7 @@ impl DataInvariants {
     pub(super) fn on_consumed(
         &mut self,
         id: PartitionId,
+        leader: NodeId,
         leader_epoch: LeaderEpoch,
         entries: &[LogEntry],
         high_watermark: Offset,
@@ -218,7 +292,11 @@ impl DataInvariants {
             // The high watermark itself may be wrong. So the caller looks for a new write in the
             // logs.
             self.consumed += 1;
-            history.add_committed(id, leader_epoch, entry.offset, write)?;
+            history.add_committed(
+                id,
+                leader,
+                LoggedWrite { offset: entry.offset, write, epoch: leader_epoch },
+            )?;
         }
         Ok(history.committed.len() > known)
     }
@@ -242,14 +320,14 @@ impl DataInvariants {
             // A process after a crash is in the ISR only until the controller learns of it.
             let registered = self.registrations.get(&log.broker).copied();
             let is_electable = registered == Some(log.incarnation)
-                && (history.state.is_in_isr(log.broker) || history.state.is_in_elr(log.broker));
+                && history.must_be_complete(log.broker, self.settings);
             if is_electable {
                 history.check_has_committed(id, log.broker, &writes)?;
             }
 
             // After an unclean election the others have a part of the old history until they
             // truncate.
-            if is_electable || history.unclean_elections == 0 {
+            if is_electable || (history.unclean_elections == 0 && self.settings.has_elr) {
                 let count = log.entries.partition_point(|entry| entry.end <= log.high_watermark);
                 committed_prefixes.push((log.broker, &log.entries[..count]));
             }
@@ -267,40 +345,115 @@ impl DataInvariants {
 }
 
 impl PartitionHistory {
-    fn apply_state(&mut self, id: PartitionId, partition: &Partition) -> CheckResult {
+    /// Whether the controller may elect the replica without looking at its log.
+    fn must_be_complete(&self, broker: NodeId, settings: DurabilitySettings) -> bool {
+        // A broker finds out that files are missing after it has registered.
+        let is_checking_files = self.erased.contains(&broker) && self.unavailable.contains(&broker);
+
+        // These replicas are judged when they begin to lead.
+        let is_judged_later = !self.losses.pending.is_empty()
+            || (!settings.has_elr && self.state.leader.is_none() && self.may_be_damaged(broker));
+
+        (self.state.is_in_isr(broker) || self.state.is_in_elr(broker))
+            && !is_checking_files
+            && !is_judged_later
+    }
+
+    fn may_be_damaged(&self, broker: NodeId) -> bool {
+        self.unclean_stops.contains(&broker) || self.erased.contains(&broker)
+    }
+
+    /// Notes the circumstances of an election whose winner may lack committed writes.
+    fn check_election(
+        &mut self,
+        now: MonoTime,
+        settings: DurabilitySettings,
+        id: PartitionId,
+        partition: &Partition,
+    ) -> CheckResult {
+        // One commit can contain both an election and the end of that leadership.
+        let has_had_leader = partition.leader.is_some() || self.state.leader.is_none();
+        let Some(leader) = last_leader(partition).filter(|_| has_had_leader) else {
+            return Ok(());
+        };
+
         // The controller reports an unclean election with this state of the new leader (KIP-704).
-        let is_unclean = partition.leader_recovery == LeaderRecovery::Recovering
-            && partition.leader.is_some()
-            && partition.leader_epoch != self.state.leader_epoch;
-        if is_unclean {
-            if self.unclean_stops.len() <= 1 {
-                let detail =
-                    format!("{partition:?} after unclean stops of {:?}", self.unclean_stops);
-                return Err(violation(CLEAN_ELECTIONS, id, detail));
-            }
-            self.unclean_elections += 1;
-            self.first_binding_epoch = partition.leader_epoch;
-            self.committed.clear();
+        let is_unclean = partition.leader_recovery == LeaderRecovery::Recovering;
+        let trusts_crashed_leader = !settings.has_elr
+            && *self.state.isr == [leader]
+            && self.unclean_stops.contains(&leader)
+            && !self.replaced.contains(&leader);
+        if !is_unclean && !trusts_crashed_leader {
+            return Ok(());
         }
 
+        if settings == DurabilitySettings::SAFE
+            && self.unclean_stops.union(&self.erased).count() <= 1
+        {
+            let detail = format!("{partition:?} after unclean stops of {:?}", self.unclean_stops);
+            return Err(violation(CLEAN_ELECTIONS, id, detail));
+        }
+
+        let may_skip = settings.allows_unclean_election
+            || self.is_election_forced
+            || self.has_timed_out(now, settings);
+        self.unclean_elections += u64::from(is_unclean);
+        self.replaced.remove(&leader);
+        self.losses.pending.push(UnsafeElection {
+            epoch: partition.leader_epoch,
+            last_leader: last_leader(&self.state),
+            skipped: if may_skip { self.unavailable.clone() } else { BTreeSet::new() },
+            trusts_crashed_leader,
+        });
+        Ok(())
+    }
+
+    /// Whether the timeout of a recovery allows an election without the unavailable replicas.
+    fn has_timed_out(&self, now: MonoTime, settings: DurabilitySettings) -> bool {
+        let Some((leader, since)) = last_leader(&self.state).zip(self.leaderless_since) else {
+            return false;
+        };
+        let is_empty = self.losses.logs.get(&leader).is_none_or(Vec::is_empty);
+        let is_alone = self
+            .state
+            .replicas
+            .iter()
+            .all(|node| *node == leader || self.unavailable.contains(node));
+        let has_lost_log = self.replaced.contains(&leader)
+            || self.state.is_presumed_empty(leader)
+            || (is_empty && is_alone);
+
+        // The controller's clock may be fast.
+        !has_lost_log && now.since(since) >= settings.recovery_timeout * 9 / 10
+    }
+
+    fn apply_state(&mut self, now: MonoTime, partition: &Partition) {
         if partition.isr.len() == partition.replicas.len() {
             self.unclean_stops.clear();
+            self.is_election_forced = false;
         }
+        self.replaced.retain(|node| {
+            let has_joined_isr = partition.is_in_isr(*node) && !self.state.is_in_isr(*node);
+            !has_joined_isr && has_real_directory(partition, *node)
+        });
+
+        self.leaderless_since =
+            partition.leader.is_none().then(|| self.leaderless_since.unwrap_or(now));
         self.state = partition.clone();
-        Ok(())
     }
 
     fn add_committed(
         &mut self,
         id: PartitionId,
-        leader_epoch: LeaderEpoch,
-        offset: Offset,
-        write: ClientWrite,
+        leader: NodeId,
+        write: LoggedWrite,
     ) -> CheckResult {
-        if leader_epoch < self.first_binding_epoch {
+        if self.losses.is_lost_at_commit(leader, write) {
             return Ok(());
         }
-        if *self.committed.entry(offset).or_insert(write) != write {
+
+        let offset = write.offset;
+        if self.committed.entry(offset).or_insert(write).write != write.write {
             return Err(violation(NOT_LOST, id, format!("another one has got offset {offset}")));
         }
         Ok(())
@@ -314,7 +467,7 @@ impl PartitionHistory {
     ) -> CheckResult {
         let mut writes = writes.iter();
         for (offset, write) in &self.committed {
-            if writes.find(|(found, _)| found >= offset) != Some(&(*offset, *write)) {
+            if writes.find(|(found, _)| found >= offset) != Some(&(*offset, write.write)) {
                 let is_leader = self.state.leader == Some(broker);
                 let detail = format!("{broker} lacks offset {offset} in {:?}", self.state);
                 return Err(violation(
@@ -326,6 +479,25 @@ impl PartitionHistory {
         }
         Ok(())
     }
+}
+
+/// The leader, or else the replica that has led last. Without ELR, that replica stays in the ISR.
+fn last_leader(partition: &Partition) -> Option<NodeId> {
+    partition.leader.or(partition.last_known_elr.first().or(partition.isr.first()).copied())
+}
+
+fn has_real_directory(partition: &Partition, broker: NodeId) -> bool {
+    partition.directory(broker).is_some_and(|directory| !directory.is_reserved())
+}
+
+fn unavailable_replicas(image: &MetadataImage, partition: &Partition) -> BTreeSet<NodeId> {
+    let is_available = |node: &NodeId| {
+        let replica = image.broker(*node).zip(partition.directory(*node));
+        replica.is_some_and(|(broker, directory)| {
+            broker.is_active() && broker.has_online_dir(directory)
+        })
+    };
+    partition.replicas.iter().copied().filter(|node| !is_available(node)).collect()
 }
 
 /// The writes in a log, with their offsets.
@@ -397,7 +569,10 @@ mod tests {
     fn invariants() -> DataInvariants {
         let registrations = [1, 2, 3].map(|id| (NodeId(id), PROCESS)).into();
         let format = WriteFormat { decode: |data| Some(write(data[0])), is_idempotent: true };
-        let mut invariants = DataInvariants { registrations, ..DataInvariants::new(format) };
+        let mut invariants = DataInvariants {
+            registrations,
+            ..DataInvariants::new(DurabilitySettings::SAFE, format)
+        };
         invariants.partitions.entry(ID).or_default().state = Partition {
             replicas: [1, 2, 3].map(NodeId).into_iter().collect(),
             isr: [NodeId(1)].into_iter().collect(),
@@ -405,7 +580,7 @@ mod tests {
             leader: Some(NodeId(1)),
             ..Partition::default()
         };
-        invariants.on_acknowledged(ID, LeaderEpoch(0), Offset(0), write(0)).unwrap();
+        invariants.on_acknowledged(ID, NodeId(1), LeaderEpoch(0), Offset(0), write(0)).unwrap();
         invariants
     }
 
@@ -429,7 +604,7 @@ mod tests {
     #[test]
     fn wrong_responses_to_consumers_are_found() {
         let consume = |entry, end| {
-            violated(invariants().on_consumed(ID, LeaderEpoch(0), &[entry], Offset(end)))
+            violated(invariants().on_consumed(ID, NodeId(1), LeaderEpoch(0), &[entry], Offset(end)))
         };
         assert_eq!(consume(entry(0, 0), 1), None);
         assert_eq!(consume(entry(1, 1), 1), Some(BELOW_HIGH_WATERMARK));
@@ -446,7 +621,9 @@ mod tests {
                 leader_recovery: LeaderRecovery::Recovering,
                 ..history.state.clone()
             };
-            assert_eq!(violated(history.apply_state(ID, &elected)), expected);
+            let result =
+                history.check_election(MonoTime::ZERO, DurabilitySettings::SAFE, ID, &elected);
+            assert_eq!(violated(result), expected);
         }
     }
 }

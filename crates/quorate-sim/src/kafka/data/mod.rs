@@ -3,15 +3,18 @@
 //! The controllers and the brokers' nodes are those of [`kafka`](super). Each of three brokers also
 //! runs your storage through [`Replication`], with two log directories on a simulated disk. The
 //! topic has three replicas and a minimum ISR of 2. ELR is on, and unclean elections are off.
+//! The faults include a power failure of all nodes, and one disk that is replaced or emptied.
+//! [`RunOptions::has_unsafe_settings`](super::RunOptions::has_unsafe_settings) varies all of this.
 //! Producers retry each write until it is committed, and consumers read.
 //!
 //! | Invariant | Checked |
 //! |---|---|
-//! | A record that was acknowledged or consumed is never lost or moved, unless the controller has reported an unclean election. Every replica that can be elected has it. | at acknowledgements, changes of the metadata, faults and intervals |
+//! | A record that was acknowledged or consumed is never lost or moved, except for one of the causes that [`LostWrites`] counts. Every replica that can be elected has it. | at acknowledgements, changes of the metadata, faults and intervals |
+//! | A log that [syncs its appends](Replication::SYNCS_APPENDS) loses no entry in a crash. With the default settings, its only losses are [ambiguous](LostWrites::ambiguous). | when the next process opens the log, and at the end |
 //! | No record is doubled, skipped or reordered, if [the storage detects retries](Replication::IS_IDEMPOTENT). | the same |
-//! | No election is unclean while at most one replica has stopped uncleanly since the ISR was last full. | at changes of the metadata |
+//! | With the default settings, no election is unclean while at most one replica has lost its disk, or has stopped uncleanly since the ISR was last full. | at changes of the metadata |
 //! | A shutdown without a fault of the storage is marked as clean. | at the next registration |
-//! | A clean stop loses no entry, even if the power fails right after it. | when the next process opens the log |
+//! | A clean stop loses no entry and keeps the high watermark, even if the power fails right after it. | when the next process opens the log |
 //! | A directory or a replica fails only after a fault. | after each step |
 //! | Consumers see nothing above the high watermark, and nothing that a replica that can be elected lacks. | at their fetches |
 //! | Replicas agree below the lower of their high watermarks. | at changes of the metadata, faults and intervals |
@@ -32,12 +35,15 @@ mod clients;
 mod disasters;
 mod faults;
 mod invariants;
+mod losses;
 mod manager_workload;
 mod replication;
 mod run;
+mod settings;
 mod simulation;
 
 pub use self::disasters::Disaster;
+pub use self::losses::LostWrites;
 pub use self::manager_workload::ManagerWorkload;
 pub use self::replication::{ClientWrite, Replication};
 pub use self::run::{DataStats, run, run_with_disaster, run_with_manager};

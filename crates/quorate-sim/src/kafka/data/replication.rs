@@ -35,6 +35,10 @@ pub trait Replication {
     /// that a log has each client's writes once, and in order.
     const IS_IDEMPOTENT: bool = false;
 
+    /// Whether [`ReplicaLog::append`] makes each entry durable. The simulator then also checks that
+    /// no power failure shortens a log.
+    const SYNCS_APPENDS: bool = false;
+
     /// Creates the storage of a process that has just started. `files` has the log directories. A
     /// power failure loses a random part of what is not synced there.
     fn new_storage(files: Arc<dyn Vfs>) -> Self::Storage;

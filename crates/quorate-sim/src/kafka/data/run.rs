@@ -12,8 +12,9 @@ use quorate_types::{DirectoryId, MonoTime, NodeId, Rng};
 use serde::Serialize;
 
 use super::manager_workload::{AnyWorkload, ManagerWorkload};
+use super::settings::DurabilitySettings;
 use super::simulation::{DataEvent, DataSimulation};
-use super::{Disaster, Replication};
+use super::{Disaster, LostWrites, Replication};
 use crate::kafka::driver::{Run, Workload};
 use crate::kafka::faults::{BrokerFault, FaultMix};
 use crate::kafka::spec::ClusterSpec;
@@ -37,15 +38,17 @@ pub struct DataStats {
     pub consumed: u64,
     /// The number of new leader epochs.
     pub leader_changes: u64,
-    /// The number of unclean elections. Each may have cost acknowledged records.
+    /// The number of unclean elections.
     pub unclean_elections: u64,
+    /// The acknowledged writes that no election could have kept.
+    pub lost: LostWrites,
 }
 
 impl fmt::Display for DataStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let DataStats { acknowledged, leader_changes, unclean_elections, .. } = self;
         write!(f, "{acknowledged} acknowledged, {leader_changes} leader changes, ")?;
-        write!(f, "{unclean_elections} unclean elections")
+        write!(f, "{unclean_elections} unclean elections, {}", self.lost)
     }
 }
 
@@ -87,7 +90,15 @@ fn run_seed<R: Replication>(
     let mut spec = ClusterSpec { plugins, ..random_spec(&mut rng) };
     spec.has_forged_requests &= run.has_all_faults();
 
-    let mut simulation = DataSimulation::<R>::new(run.new_nodes(spec, rng));
+    let settings = if options.has_unsafe_settings {
+        DurabilitySettings::random(&mut rng, spec.session_timeout)
+    } else {
+        DurabilitySettings::SAFE
+    };
+    spec.has_elr = settings.has_elr;
+    spec.unclean_recovery_timeout = settings.recovery_timeout;
+
+    let mut simulation = DataSimulation::<R>::new(run.new_nodes(spec, rng), settings);
     simulation.workload = workload;
     simulation.disaster = disaster;
     run.drive(simulation)
@@ -110,18 +121,20 @@ fn random_spec(rng: &mut Rng) -> ClusterSpec {
     spec
 }
 
-/// A topic with the replicas and the minimum ISR that the invariants assume.
-pub(super) fn create_topic_request(name: &str, num_partitions: i32) -> CreateTopicsRequest {
-    let min_isr = CreatableTopicConfig {
-        name: "min.insync.replicas".to_owned(),
-        value: Some("2".to_owned()),
+fn topic_config(name: &str, value: impl ToString) -> CreatableTopicConfig {
+    CreatableTopicConfig {
+        name: name.to_owned(),
+        value: Some(value.to_string()),
         ..Default::default()
-    };
+    }
+}
+
+/// A topic with a replica on each broker.
+pub(super) fn create_topic_request(name: &str, num_partitions: i32) -> CreateTopicsRequest {
     let topic = CreatableTopic {
         name: name.to_owned(),
         num_partitions,
         replication_factor: 3,
-        configs: vec![min_isr],
         ..Default::default()
     };
     CreateTopicsRequest { topics: vec![topic], timeout_ms: 1000, ..Default::default() }
@@ -152,9 +165,18 @@ impl<R: Replication> Workload for DataSimulation<R> {
             self.wait_until_writable()?;
         }
 
-        self.producers.iter_mut().for_each(|producer| producer.is_stopped = true);
+        self.producers.iter_mut().for_each(|producer| producer.is_paused = true);
         self.wait_until("all replicas are in sync after the faults", Self::is_in_sync)?;
-        self.check_all_logs()
+        self.check_all_logs()?;
+
+        let lost = self.invariants.lost_writes();
+        if R::SYNCS_APPENDS && !run.options.has_unsafe_settings && lost.total() > lost.ambiguous {
+            return Err(InvariantViolation::new(
+                "synced writes survive the loss of one disk",
+                lost.to_string(),
+            ));
+        }
+        Ok(())
     }
 
     fn into_stats(self) -> (Simulation<KafkaCluster>, DataStats) {
@@ -163,6 +185,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
             consumed: self.invariants.consumed,
             leader_changes: self.invariants.leader_changes,
             unclean_elections: self.invariants.unclean_elections(),
+            lost: self.invariants.lost_writes(),
         };
         (self.nodes, stats)
     }
@@ -204,7 +227,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
     fn before_fault(&mut self) -> CheckResult {
         self.check_all_logs()?;
         self.inject_manager_fault();
-        Ok(())
+        self.force_election_at_random()
     }
 
     fn after_fault(&mut self, target: NodeId) -> CheckResult {
@@ -261,7 +284,13 @@ impl<R: Replication> DataSimulation<R> {
     }
 
     fn create_topic(&mut self) -> CheckResult {
-        let request = create_topic_request(TOPIC, 1 + self.nodes.rng.index(3) as i32);
+        let settings = self.invariants.settings;
+        self.nodes.note(None, || format!("{settings:?}"));
+        let mut request = create_topic_request(TOPIC, 1 + self.nodes.rng.index(3) as i32);
+        request.topics[0].configs = vec![
+            topic_config("min.insync.replicas", settings.min_isr),
+            topic_config("unclean.leader.election.enable", settings.allows_unclean_election),
+        ];
 
         self.wait_until("a topic can be created", |this| {
             if this.image().brokers().filter(|broker| broker.is_active()).count() == 3 {
@@ -274,7 +303,7 @@ impl<R: Replication> DataSimulation<R> {
             this.partitions = ids.collect();
             Ok(!this.partitions.is_empty())
         })?;
-        assert!(self.image().features().is_elr_enabled(), "the invariants need the ELR");
+        assert_eq!(self.image().features().is_elr_enabled(), settings.has_elr);
         Ok(())
     }
 

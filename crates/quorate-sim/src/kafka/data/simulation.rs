@@ -16,6 +16,7 @@ use super::brokers::{DataBroker, Fetcher};
 use super::clients::Producer;
 use super::invariants::{DataInvariants, LogContents, WriteFormat};
 use super::manager_workload::AnyWorkload;
+use super::settings::DurabilitySettings;
 use super::{ClientWrite, Disaster, Replication};
 use crate::kafka::KafkaCluster;
 use crate::simulation::Simulation;
@@ -73,6 +74,7 @@ pub(super) struct DataSimulation<R: Replication> {
     pub(super) repair_one_in: u64,
     /// Whether the next leader whose ISR grows is cut off before it learns of that.
     pub(super) is_expansion_hidden: bool,
+    pub(super) lost_disks: u32,
     /// The end of the metadata that the invariants know.
     checked_end: Offset,
     pub(super) queue: BTreeMap<(MonoTime, u64), DataEvent>,
@@ -80,7 +82,10 @@ pub(super) struct DataSimulation<R: Replication> {
 }
 
 impl<R: Replication> DataSimulation<R> {
-    pub(super) fn new(mut nodes: Simulation<KafkaCluster>) -> DataSimulation<R> {
+    pub(super) fn new(
+        mut nodes: Simulation<KafkaCluster>,
+        settings: DurabilitySettings,
+    ) -> DataSimulation<R> {
         let storages = nodes.cluster.spec.storages.iter();
         let brokers = storages.map(|(id, config)| (*id, DataBroker::new(config))).collect();
         DataSimulation {
@@ -88,14 +93,15 @@ impl<R: Replication> DataSimulation<R> {
             partitions: Vec::new(),
             producers: Vec::new(),
             pause_max: Duration::from_millis([25, 50, 80][nodes.rng.index(3)]),
-            invariants: DataInvariants::new(WriteFormat {
-                decode: R::decode,
-                is_idempotent: R::IS_IDEMPOTENT,
-            }),
+            invariants: DataInvariants::new(
+                settings,
+                WriteFormat { decode: R::decode, is_idempotent: R::IS_IDEMPOTENT },
+            ),
             workload: None,
             disaster: None,
             repair_one_in: [2, 3, 0][nodes.rng.index(3)],
             is_expansion_hidden: false,
+            lost_disks: 0,
             checked_end: Offset::ZERO,
             queue: BTreeMap::new(),
             event_count: 0,
@@ -147,7 +153,7 @@ impl<R: Replication> DataSimulation<R> {
             workload.check_image(&image)?;
         }
 
-        for change in self.invariants.on_metadata(&image)? {
+        for change in self.invariants.on_metadata(self.nodes.now, &image)? {
             let id = change.id;
             let partition = &change.partition;
             self.nodes.note(None, || format!("partition {}: {partition:?}", id.index));

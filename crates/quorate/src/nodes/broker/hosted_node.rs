@@ -204,8 +204,8 @@ impl Node for HostedNode {
             match self.node.poll()? {
                 // The clean-shutdown file belongs in the directories of the replicas, not in that
                 // of the metadata log.
-                NodeOutput::Disk(DiskJob::WriteOnClose { content, .. }) => {
-                    self.send_to_storage(StorageCommand::MarkClean(content));
+                NodeOutput::Disk(DiskJob::WriteOnClose { name, content }) => {
+                    self.send_to_storage(StorageCommand::MarkClean { name, content });
                 }
                 output @ NodeOutput::Stopped { fault: None } => {
                     self.record_failure();

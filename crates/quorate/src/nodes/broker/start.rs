@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_broker::LifecycleConfig;
 use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
-use quorate_kafka_node::startup::read_previous_broker_epoch;
+use quorate_kafka_node::startup::read_clean_shutdown;
 use quorate_metadata::RegisteredListener;
 use quorate_node::disk::DiskWorker;
 use quorate_node::io::Address;
@@ -202,14 +202,15 @@ impl BrokerSpec {
         let paths: Vec<PathBuf> = directories.iter().map(|(_, path)| path.clone()).collect();
 
         let min_insync_replicas = self.min_insync_replicas()?;
-        let previous_epoch = read_previous_broker_epoch(&OsVfs, &self.log_dirs);
+        let (previous_epoch, closed_replicas) = read_clean_shutdown(&OsVfs, &self.log_dirs).unzip();
         let mut storage_config = ReplicaStorageConfig::new(directories);
         storage_config.max_replica_lag_time = self.max_replica_lag_time;
         storage_config.min_insync_replicas = min_insync_replicas;
         storage_config.has_offline_directory = !offline.is_empty();
         let mut rng = os_seeded_rng();
         let now = self.clock.now();
-        let config = self.node_config(opened.local, previous_epoch, &mut rng);
+        let mut config = self.node_config(opened.local, previous_epoch, &mut rng);
+        config.lifecycle.closed_replicas = closed_replicas.unwrap_or_default();
         let node = BrokerNode::with_storage(config, storage_config, opened.state, rng, now)
             .map_err(|error| StartError::from_raft_error(&self.metadata_log_dir, error))?;
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
-use quorate_broker::clean_shutdown;
 use quorate_broker::replicas::{ReplicaStorage, StorageJob};
 use quorate_kafka_node::startup::take_previous_broker_epoch;
 use quorate_runtime::MessageSender;
@@ -22,9 +21,11 @@ use crate::nodes::log_directories::DirectoryLock;
 /// Work for the thread. It ends when the sender is dropped.
 pub(crate) enum StorageCommand {
     Run(StorageJob),
-    /// Write the clean-shutdown file with this content into every directory. The storage has
-    /// closed.
-    MarkClean(Bytes),
+    /// Write one of the clean-shutdown files into every directory. The storage has closed.
+    MarkClean {
+        name: &'static str,
+        content: Bytes,
+    },
 }
 
 /// The end of the thread.
@@ -60,8 +61,8 @@ impl StorageThread {
                     StorageCommand::Run(job) => {
                         node.send(BrokerMessage::JobDone(job.run(&mut *storage)));
                     }
-                    StorageCommand::MarkClean(content) => {
-                        result = mark_clean(&directories, &content)
+                    StorageCommand::MarkClean { name, content } => {
+                        result = result.and_then(|()| mark_clean(&directories, name, &content))
                     }
                 }
             }
@@ -91,9 +92,9 @@ fn remove_clean_marks(directories: &[PathBuf]) {
     }
 }
 
-fn mark_clean(directories: &[PathBuf], content: &[u8]) -> Result<(), StorageError> {
+fn mark_clean(directories: &[PathBuf], name: &str, content: &[u8]) -> Result<(), StorageError> {
     for directory in directories {
-        let path = directory.join(clean_shutdown::FILE_NAME);
+        let path = directory.join(name);
         if let Err(error) = replace_file(&OsVfs, &path, content) {
             return Err(StorageError::Io { operation: "write", path, error });
         }

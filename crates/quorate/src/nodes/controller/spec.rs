@@ -357,6 +357,13 @@ impl ControllerSpec {
         self
     }
 
+    /// `quorate.unclean.recovery.timeout.ms`: how long an election that compares the logs of a
+    /// partition waits for replicas that are down; one minute by default.
+    pub fn with_unclean_recovery_timeout(mut self, timeout: Duration) -> ControllerSpec {
+        self.settings.unclean_recovery_timeout = timeout;
+        self
+    }
+
     /// `metadata.max.idle.interval.ms`: how often the active controller writes a NoOp record; every
     /// 500 ms by default, and never with `None`.
     pub fn with_max_idle_interval(mut self, interval: Option<Duration>) -> ControllerSpec {

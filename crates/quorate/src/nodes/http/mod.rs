@@ -154,6 +154,8 @@ impl NodeReport for ControllerReport {
         if let (Some(controller), Some(image)) = (&mut metrics.controller, self.image()) {
             let partitions = self.page.partitions.get(&image, controller.overdue_shards.clone());
             controller.under_min_isr_partition_count = Some(partitions.below_min_isr.count);
+            controller.under_replicated_partition_count =
+                Some(partitions.below_min_isr.count + partitions.under_replicated.count);
 
             let shards = &partitions.shards;
             controller.unserved_shard_count = Some(shards.unserved_count());

@@ -1,0 +1,174 @@
+//! Tells an operator why a partition has no leader, and why an election was unclean.
+
+use std::time::Duration;
+
+use quorate_engine::Proposal;
+use quorate_metadata::{LeaderRecovery, MetadataImage, Partition, PartitionId};
+use quorate_protocol::records::PartitionChangeRecord;
+use quorate_types::{MonoTime, NodeId};
+
+use super::ReplicationControlManager;
+use super::unclean_recovery::{RecoveryDecision, UncleanRecovery};
+use crate::ManagerState;
+use crate::context::{ControllerContext, ManagerProposal};
+use crate::partitions::active_brokers::ActiveBrokers;
+use crate::shards::is_single_owner;
+
+/// A power failure can cause an unclean election in every partition, so at most this many elections
+/// are logged in each [`LOG_INTERVAL`].
+const MAX_LINES: u64 = 20;
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Why a partition has no leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MissingLeader {
+    /// What the partition waits for, and the state of each replica.
+    pub reason: String,
+    /// Whether the partition stays offline even if all its brokers run.
+    pub needs_operator: bool,
+}
+
+/// Explains what a partition waits for. Returns `None` if the partition has a leader, or is about
+/// to get one. `timeout` is the [timeout of a
+/// recovery](ControllerContext::unclean_recovery_timeout).
+pub fn explain_missing_leader(
+    image: &MetadataImage,
+    managers: &ManagerState,
+    now: MonoTime,
+    timeout: Duration,
+    id: PartitionId,
+) -> Option<MissingLeader> {
+    let partition = &image.topics().partition(id).filter(|partition| partition.leader.is_none())?;
+    let active = ActiveBrokers::new(image, managers, now);
+    let recovery = UncleanRecovery { active, id, partition, timeout };
+    let complete = Vec::from_iter(recovery.complete_replicas());
+    let are_all_empty = recovery.replicas().all(|node| partition.is_presumed_empty(node));
+
+    let wait = |what: String| (format!("waits for {what}"), false);
+    let refer = |why: &str| (format!("needs an operator, because {why}"), true);
+    let (reason, needs_operator) = match (recovery.decide(false), recovery.last_leader()) {
+        (RecoveryDecision::Elect(_), _) => return None,
+        _ if !complete.is_empty() => {
+            wait(format!("a complete log on {}", name_brokers(&complete, "or")))
+        }
+        (RecoveryDecision::WaitFor(nodes), _) if nodes.is_empty() => wait("any replica".to_owned()),
+        (RecoveryDecision::WaitFor(nodes), _) => {
+            wait(format!("{}, to compare the logs", name_brokers(&nodes, "and")))
+        }
+        (RecoveryDecision::Diverged, _) => refer("the logs have diverged"),
+        (_, None) => refer("its last leader is unknown"),
+        (_, Some(leader)) if partition.is_presumed_empty(leader) && !are_all_empty => {
+            refer(&format!("its last leader, broker {leader}, has a new disk or has lost files"))
+        }
+        (_, Some(leader)) => wait(format!("its last leader, broker {leader}")),
+    };
+
+    let reason = format!("{reason} ({})", describe_replicas(recovery));
+    Some(MissingLeader { reason, needs_operator })
+}
+
+pub(super) fn name_brokers(nodes: &[NodeId], conjunction: &str) -> String {
+    let names = Vec::from_iter(nodes.iter().map(|node| format!("broker {node}")));
+    names.join(&format!(" {conjunction} "))
+}
+
+fn describe_replicas(recovery: UncleanRecovery<'_>) -> String {
+    let describe = |node| match recovery.candidate_log(node) {
+        Some(log) => format!("{node} {log}"),
+        None if recovery.active.get(node).is_none() => format!("{node} is not active"),
+        None if recovery.partition.is_presumed_empty(node) => format!("{node} is presumed empty"),
+        None if recovery.is_available(node) => format!("{node} may have data"),
+        None => format!("{node} is in an offline directory"),
+    };
+    format!("replica {}", Vec::from_iter(recovery.replicas().map(describe)).join(", "))
+}
+
+/// Limits the rate of the warnings about unclean elections.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct UncleanElectionLog {
+    /// The start of the current interval, and its number of elections.
+    interval: Option<(MonoTime, u64)>,
+}
+
+impl UncleanElectionLog {
+    /// Ends an interval that has passed, and reports the elections that were not logged in it.
+    pub(super) fn tick(&mut self, now: MonoTime) {
+        if let Some((_, count)) =
+            self.interval.take_if(|(start, _)| now.since(*start) >= LOG_INTERVAL)
+            && count > MAX_LINES
+        {
+            let omitted = count - MAX_LINES;
+            tracing::warn!(target: "quorate.brokers", "{omitted} more unclean elections were not logged");
+        }
+    }
+
+    fn admit_line(&mut self, now: MonoTime) -> bool {
+        let (_, count) = self.interval.get_or_insert((now, 0));
+        *count += 1;
+        *count <= MAX_LINES
+    }
+}
+
+impl<C: ControllerContext> ReplicationControlManager<'_, C> {
+    /// Logs a warning if `record` elects a leader of `partition` uncleanly. Call this method before
+    /// pushing the record.
+    #[inline]
+    pub(super) fn log_if_unclean(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        partition: &Partition,
+        record: &PartitionChangeRecord,
+    ) {
+        let leader = NodeId(record.leader);
+        let is_unclean = record.leader_recovery_state == LeaderRecovery::Recovering.to_wire()
+            || (partition.leader_recovery == LeaderRecovery::Recovering
+                && !partition.is_in_isr(leader)
+                && !partition.is_in_elr(leader));
+        if record.leader >= 0 && is_unclean {
+            let id = PartitionId::new(record.topic_id.into(), record.partition_id);
+            self.log_unclean_election(proposal, id, partition, leader);
+        }
+    }
+
+    #[cold]
+    fn log_unclean_election(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        id: PartitionId,
+        partition: &Partition,
+        leader: NodeId,
+    ) {
+        let now = proposal.now();
+        if is_single_owner(proposal.image(), id.topic)
+            || !proposal.managers_mut().unclean_elections.admit_line(now)
+        {
+            return;
+        }
+
+        let recovery = self.unclean_recovery(proposal, id, partition);
+        let reason = match recovery.decide(false) {
+            RecoveryDecision::Elect(_) => "it has the most complete of the reported logs",
+            _ if recovery.replicas().all(|node| partition.is_presumed_empty(node)) => {
+                "all replicas are presumed empty"
+            }
+            RecoveryDecision::CannotCompare
+                if recovery.last_leader() == Some(leader)
+                    && !partition.is_presumed_empty(leader) =>
+            {
+                "it was the last leader"
+            }
+            _ => "an operator or unclean.leader.election.enable has forced an election",
+        };
+
+        let topic = proposal.image().topics().by_id(id.topic).map_or("", |topic| topic.name());
+        tracing::warn!(
+            target: "quorate.brokers",
+            event = "unclean_election",
+            broker = leader.0,
+            "unclean election of {topic}-{}: broker {leader} leads, because {reason} ({}); \
+             acknowledged records that it lacks are lost",
+            id.index,
+            describe_replicas(recovery)
+        );
+    }
+}

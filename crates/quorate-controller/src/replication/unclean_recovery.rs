@@ -1,0 +1,445 @@
+//! Chooses the most complete log when no replica is known to have all committed records (unclean
+//! recovery, the second part of KIP-966).
+//!
+//! Followers truncate whatever their leader lacks. Kafka elects the last leader in this situation,
+//! even if that replica has lost its log, and so erases the intact copies. Our brokers instead
+//! report the log of each replica whose partition has no leader, and the controller compares the
+//! reports.
+//!
+//! # Rules
+//!
+//! 1. **Only logs that contain the last leader's last entry can win.** Among these logs, the
+//!    highest last epoch wins, and then the highest end. The highest of all logs can be wrong: A
+//!    and B hold x from epoch 1, C appends y in epoch 2, and B commits x in epoch 3. C has the
+//!    highest epoch, but lacks x (Raft, figure 8).
+//! 2. **The controller waits for all registered replicas,** because any of them may hold the only
+//!    copy of a committed record.
+//! 3. **After a timeout, replicas that are down are skipped,** if the last leader has reported and
+//!    nothing suggests that it has lost its log.
+//! 4. **An operator chooses between diverged logs if rule 1 has no reliable basis:** the last
+//!    leader is unknown, or its log may have been restored from an outdated copy.
+//! 5. **A forced election waits only briefly, and only for running replicas.** An operator or the
+//!    topic has put availability first.
+//! 6. **If a replica cannot report, no logs are compared.** The [election](super::election) then
+//!    follows Kafka's rules, except for replicas that are presumed empty.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use quorate_metadata::__private::SelectionPosition;
+use quorate_metadata::{MetadataImage, NodeList, Partition, PartitionId};
+use quorate_protocol::extensions::{
+    EpochEndData, Extension, LogReport, LogReports, WorkerRegistration,
+};
+use quorate_protocol::messages::BrokerHeartbeatRequest;
+use quorate_protocol::records::MetadataRecord;
+use quorate_types::{BrokerEpoch, LeaderEpoch, MonoTime, NodeId, Offset, TopicId};
+
+use super::change_builder::LEADER_UNCHANGED;
+use crate::partitions::active_brokers::ActiveBrokers;
+
+/// The default timeout of rule 3.
+pub(crate) const DEFAULT_RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a forced election waits for the report of a running replica.
+pub(super) const FORCED_ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a silent broker stays in [`ReportedLogs`] at least.
+const BROKER_RETENTION: Duration = Duration::from_secs(24 * 3600);
+
+/// The reports that the active controller has received, and the brokers that can send more.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ReportedLogs {
+    active_since: MonoTime,
+    /// A broker that is silent for longer counts as down.
+    session_timeout: Duration,
+    brokers: BTreeMap<NodeId, ReportingBroker>,
+    /// The reports of each leaderless partition, in its current leader epoch.
+    partitions: BTreeMap<PartitionId, Vec<ReceivedReport>>,
+    /// Where the next periodic check of the leaderless partitions continues, if a check is due.
+    pub(super) next_check: Option<SelectionPosition>,
+}
+
+/// The latest process of a broker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ReportingBroker {
+    epoch: BrokerEpoch,
+    /// Assumed until the first heartbeat.
+    can_report: bool,
+    is_stopped: bool,
+    first_contact: MonoTime,
+    last_contact: MonoTime,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct ReceivedReport {
+    broker: NodeId,
+    broker_epoch: BrokerEpoch,
+    leader_epoch: LeaderEpoch,
+    received_at: MonoTime,
+    /// `None` if the broker's storage cannot describe the log.
+    log: Option<LogEpochs>,
+}
+
+/// The last epochs of a log with their ends, newest first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct LogEpochs(Vec<(LeaderEpoch, Offset)>);
+
+impl LogEpochs {
+    fn from_wire(epochs: &[EpochEndData]) -> LogEpochs {
+        let newest = epochs.iter().take(LogReport::MAX_EPOCHS);
+        LogEpochs(newest.map(|data| (LeaderEpoch(data.epoch), Offset(data.end))).collect())
+    }
+
+    fn last_entry(&self) -> Option<(LeaderEpoch, Offset)> {
+        self.0.first().copied()
+    }
+
+    /// Whether this log has the last entry of `other`, and therefore all its entries (KIP-101).
+    fn contains(&self, other: &LogEpochs) -> bool {
+        let Some((epoch, end)) = other.last_entry() else {
+            return true;
+        };
+
+        match self.0.iter().find(|(own_epoch, _)| *own_epoch <= epoch) {
+            Some(&(own_epoch, own_end)) => own_epoch == epoch && own_end >= end,
+            // The report does not reach back that far. A log that so many later leaders have
+            // extended is no abandoned branch.
+            None => self.0.len() == LogReport::MAX_EPOCHS,
+        }
+    }
+}
+
+impl fmt::Display for LogEpochs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.last_entry() {
+            Some((epoch, end)) => write!(f, "ends at offset {end} in epoch {epoch}"),
+            None => f.write_str("is empty"),
+        }
+    }
+}
+
+impl ReportedLogs {
+    pub(crate) fn new(now: MonoTime, session_timeout: Duration) -> ReportedLogs {
+        ReportedLogs {
+            active_since: now,
+            session_timeout,
+            brokers: BTreeMap::new(),
+            partitions: BTreeMap::new(),
+            next_check: None,
+        }
+    }
+
+    pub(super) fn has_reports(&self) -> bool {
+        !self.partitions.is_empty()
+    }
+
+    /// Stores the `reports` of a valid heartbeat, or notes that its sender cannot report.
+    pub(super) fn on_heartbeat(
+        &mut self,
+        now: MonoTime,
+        request: &BrokerHeartbeatRequest,
+        reports: Option<&LogReports>,
+        is_fenced: bool,
+    ) {
+        let broker = NodeId(request.broker_id);
+        let broker_epoch = BrokerEpoch(request.broker_epoch);
+        let sender = self.record_contact(now, broker, broker_epoch);
+        sender.is_stopped = request.want_shut_down;
+
+        // After a failover, elections may have waited for this broker's reports in vain.
+        let was_awaited = std::mem::replace(&mut sender.can_report, reports.is_some());
+        if was_awaited && reports.is_none() && !is_fenced {
+            self.next_check = Some(SelectionPosition::default());
+        }
+
+        for report in reports.iter().flat_map(|reports| &reports.reports) {
+            let received = self.partitions.entry(reported_partition(report)).or_default();
+            received.retain(|earlier| earlier.broker != broker);
+            received.push(ReceivedReport {
+                broker,
+                broker_epoch,
+                leader_epoch: LeaderEpoch(report.leader_epoch),
+                received_at: now,
+                log: report.epochs.as_deref().map(LogEpochs::from_wire),
+            });
+        }
+    }
+
+    pub(crate) fn on_record_appended(&mut self, record: &MetadataRecord, now: MonoTime) {
+        match record {
+            MetadataRecord::PartitionChange(record) if record.leader != LEADER_UNCHANGED => {
+                let id = PartitionId::new(TopicId(record.topic_id), record.partition_id);
+                self.partitions.remove(&id);
+            }
+            MetadataRecord::RemoveTopic(record) => {
+                let [first, last] =
+                    [0, i32::MAX].map(|index| PartitionId::new(TopicId(record.topic_id), index));
+                while let Some((&id, _)) = self.partitions.range(first..=last).next() {
+                    self.partitions.remove(&id);
+                }
+            }
+            MetadataRecord::RegisterBroker(record)
+                if WorkerRegistration::find_in(&record.unknown_tags).is_none() =>
+            {
+                self.record_contact(
+                    now,
+                    NodeId(record.broker_id),
+                    BrokerEpoch(record.broker_epoch),
+                );
+            }
+            MetadataRecord::BrokerRegistrationChange(record) if record.fenced > 0 => {
+                self.brokers
+                    .entry(NodeId(record.broker_id))
+                    .and_modify(|broker| broker.is_stopped = true);
+            }
+            // The broker may register again, so it is remembered for a while.
+            MetadataRecord::UnregisterBroker(record) => {
+                self.brokers.retain(|_, broker| now.since(broker.last_contact) < BROKER_RETENTION);
+                self.brokers
+                    .entry(NodeId(record.broker_id))
+                    .and_modify(|broker| broker.last_contact = now);
+            }
+            _ => {}
+        }
+    }
+
+    fn record_contact(
+        &mut self,
+        now: MonoTime,
+        id: NodeId,
+        epoch: BrokerEpoch,
+    ) -> &mut ReportingBroker {
+        let new = ReportingBroker {
+            epoch,
+            can_report: true,
+            is_stopped: false,
+            first_contact: now,
+            last_contact: now,
+        };
+        let broker = self.brokers.entry(id).or_insert(new);
+        if broker.epoch != epoch {
+            *broker = new;
+        }
+
+        broker.last_contact = now;
+        broker
+    }
+}
+
+pub(super) fn reported_partition(report: &LogReport) -> PartitionId {
+    PartitionId::new(TopicId(report.topic_id), report.index)
+}
+
+/// Whether a report describes a replica of `broker` in a partition that has no leader now.
+pub(super) fn is_current_report(image: &MetadataImage, broker: NodeId, report: &LogReport) -> bool {
+    image.topics().partition(reported_partition(report)).is_some_and(|partition| {
+        partition.leader.is_none()
+            && partition.leader_epoch.0 == report.leader_epoch
+            && partition.has_replica(broker)
+    })
+}
+
+/// What the reports of a partition allow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum RecoveryDecision {
+    /// This replica has the most complete log.
+    Elect(NodeId),
+    /// A replica that has all committed records is expected to return.
+    WaitForCompleteReplica,
+    /// These replicas must report and be able to lead first.
+    WaitFor(NodeList),
+    /// Rule 4.
+    Diverged,
+    /// Rule 6, or the partition has only one replica.
+    CannotCompare,
+}
+
+/// Applies the rules to one partition.
+#[derive(Clone, Copy)]
+pub(super) struct UncleanRecovery<'a> {
+    pub active: ActiveBrokers<'a>,
+    pub id: PartitionId,
+    pub partition: &'a Partition,
+    /// The timeout of rule 3.
+    pub timeout: Duration,
+}
+
+impl<'a> UncleanRecovery<'a> {
+    /// Decides an election in which no complete replica is available.
+    pub fn decide(self, is_forced: bool) -> RecoveryDecision {
+        if self.partition.replicas.len() == 1 || !self.replicas().all(|node| self.can_report(node))
+        {
+            return RecoveryDecision::CannotCompare;
+        }
+        if !is_forced && self.complete_replicas().next().is_some() {
+            return RecoveryDecision::WaitForCompleteReplica;
+        }
+
+        let is_awaited = |node: &NodeId| {
+            if is_forced { self.delays_forced_election(*node) } else { !self.can_skip(*node) }
+        };
+        let missing = self.replicas().filter(|node| self.candidate_log(*node).is_none());
+        let awaited: NodeList = missing.filter(is_awaited).collect();
+        match self.most_complete_log() {
+            Some((winner, log)) if awaited.is_empty() => {
+                if !is_forced && self.needs_operator(log) {
+                    return RecoveryDecision::Diverged;
+                }
+                RecoveryDecision::Elect(winner)
+            }
+            _ => RecoveryDecision::WaitFor(awaited),
+        }
+    }
+
+    /// The replicas that are known to have all committed records.
+    pub fn complete_replicas(self) -> impl Iterator<Item = NodeId> {
+        let members = self.partition.isr.iter().chain(&self.partition.elr).copied();
+        members.filter(move |node| !self.partition.is_presumed_empty(*node))
+    }
+
+    /// The replica that has led last. Without ELR, that replica stays in the ISR.
+    pub fn last_leader(self) -> Option<NodeId> {
+        match (self.partition.isr.as_slice(), self.partition.last_known_elr.as_slice()) {
+            (_, [leader]) | ([leader], _) => Some(*leader),
+            _ => None,
+        }
+    }
+
+    /// The reported log of a replica that can lead now.
+    pub fn candidate_log(self, node: NodeId) -> Option<&'a LogEpochs> {
+        self.report(node)?.log.as_ref().filter(|_| self.is_available(node))
+    }
+
+    /// Whether the replica could lead, regardless of what its log contains.
+    pub fn is_available(self, node: NodeId) -> bool {
+        if self.partition.is_presumed_empty(node) {
+            return self.active.get(node).is_some();
+        }
+        self.active.can_lead(self.partition, node)
+    }
+
+    pub fn replicas(self) -> impl DoubleEndedIterator<Item = NodeId> {
+        self.partition.replicas.iter().copied()
+    }
+
+    /// Rule 1. Among equal logs, the first replica on an unmarked broker wins.
+    fn most_complete_log(self) -> Option<(NodeId, &'a LogEpochs)> {
+        let of_last_leader =
+            self.last_leader().and_then(|leader| self.report(leader)?.log.as_ref());
+
+        self.candidates().rev().max_by_key(|(node, log)| {
+            let extends_last_leader = of_last_leader.is_none_or(|last| log.contains(last));
+            (extends_last_leader, log.last_entry(), !self.active.is_marked(*node))
+        })
+    }
+
+    /// Rules 2 and 3.
+    fn can_skip(self, node: NodeId) -> bool {
+        if self.active.image.broker(node).is_none() {
+            // A running broker registers again if an operator has unregistered it by mistake. The
+            // last leader gets time for that, because it can hold records that nobody else has.
+            if self.last_leader() != Some(node) {
+                return !self.is_running(node);
+            }
+        } else {
+            // A placeholder hides that a replica is offline, and will therefore never report.
+            let will_report = self.is_running(node) && !self.partition.is_presumed_empty(node);
+            if will_report || !self.is_last_leader_intact() {
+                return false;
+            }
+        }
+
+        // The timeout restarts with each replica that returns, because the others may be following
+        // it. The heartbeats of an active broker do not count: its replica is offline.
+        let broker = self.logs().brokers.get(&node).filter(|_| self.active.get(node).is_none());
+        let contact = broker.map(|broker| broker.last_contact);
+        let since = self.report_times().chain(contact).max();
+        since.is_some_and(|since| self.active.now.since(since) >= self.timeout)
+    }
+
+    /// Whether the last leader has reported a log that lacks at most its unsynced end, as far as
+    /// the controller can tell.
+    fn is_last_leader_intact(self) -> bool {
+        let Some(leader) = self.last_leader() else {
+            return false;
+        };
+        if self.candidate_log(leader).is_none() {
+            return false;
+        }
+
+        // A second empty log suggests that the partition is empty, unless that log is new.
+        let is_new =
+            |node| self.partition.is_presumed_empty(node) || self.partition.adding.contains(&node);
+        let is_empty_and_alone = self
+            .candidates()
+            .all(|(node, log)| log.last_entry().is_none() && (node == leader || is_new(node)));
+        !self.partition.is_presumed_empty(leader) && !is_empty_and_alone
+    }
+
+    /// Rule 4.
+    fn needs_operator(self, winner: &LogEpochs) -> bool {
+        match self.last_leader() {
+            None => self.candidates().any(|(_, log)| !winner.contains(log)),
+            Some(leader) => {
+                self.partition.is_presumed_empty(leader)
+                    && self.candidates().any(|(_, log)| log.last_entry() > winner.last_entry())
+            }
+        }
+    }
+
+    /// Rule 5.
+    fn delays_forced_election(self, node: NodeId) -> bool {
+        if !self.is_running(node) {
+            return false;
+        }
+        let Some(first_report) = self.report_times().min() else {
+            return true;
+        };
+
+        let broker = self.logs().brokers.get(&node);
+        let started_at = broker.map_or(self.logs().active_since, |broker| broker.first_contact);
+        self.active.now.since(first_report.max(started_at)) < FORCED_ELECTION_TIMEOUT
+    }
+
+    /// Whether the replica is online on an active broker, or its broker is starting.
+    fn is_running(self, node: NodeId) -> bool {
+        if self.active.get(node).is_some() {
+            return self.is_available(node);
+        }
+
+        let session_timeout = self.logs().session_timeout;
+        self.logs().brokers.get(&node).is_some_and(|broker| {
+            !broker.is_stopped && self.active.now.since(broker.last_contact) <= session_timeout
+        })
+    }
+
+    fn can_report(self, node: NodeId) -> bool {
+        self.logs().brokers.get(&node).is_none_or(|broker| broker.can_report)
+            && self.report(node).is_none_or(|report| report.log.is_some())
+    }
+
+    fn candidates(self) -> impl DoubleEndedIterator<Item = (NodeId, &'a LogEpochs)> {
+        self.replicas().filter_map(move |node| Some((node, self.candidate_log(node)?)))
+    }
+
+    fn report_times(self) -> impl Iterator<Item = MonoTime> {
+        self.replicas().filter_map(move |node| Some(self.report(node)?.received_at))
+    }
+
+    /// Only the registered process counts, because a restart can cost the reported entries.
+    fn report(self, node: NodeId) -> Option<&'a ReceivedReport> {
+        let reports = self.logs().partitions.get(&self.id)?;
+        let registered = self.active.image.broker(node)?;
+        reports.iter().find(|report| {
+            report.broker == node
+                && report.broker_epoch == registered.epoch
+                && report.leader_epoch == self.partition.leader_epoch
+        })
+    }
+
+    fn logs(self) -> &'a ReportedLogs {
+        &self.active.managers.reported_logs
+    }
+}

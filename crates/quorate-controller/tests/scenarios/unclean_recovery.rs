@@ -1,0 +1,440 @@
+//! Elections when no replica is known to be complete: replaced disks, and the comparison of logs.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_controller::__private::explain_missing_leader;
+use quorate_metadata::{Features, PartitionId};
+use quorate_protocol::extensions::{EpochEndData, Extension, LogReport, LogReports};
+use quorate_protocol::messages::update_features::FeatureUpdateKey;
+use quorate_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
+use quorate_types::{DirectoryId, ErrorCode, TopicId, Uuid};
+
+use self::Process::{Recovering, Reports, Stock, WithoutLog};
+use crate::alter_partition::assign_directory;
+use crate::cluster::{TestController, broker_directory, fixed_uuid};
+use crate::reassignment::reassign_partition;
+
+const ORDERS: [[i32; 3]; 6] = [[1, 2, 3], [1, 3, 2], [2, 1, 3], [2, 3, 1], [3, 1, 2], [3, 2, 1]];
+
+const EMPTY: Process = Reports(&[]);
+const SHORT: Process = Reports(&[(0, 10)]);
+const LONG: Process = Reports(&[(0, 20)]);
+
+/// What the heartbeats of a broker say about its log.
+#[derive(Debug, Clone, Copy)]
+enum Process {
+    Stock,
+    /// It has not reported yet.
+    Recovering,
+    /// Its storage does not use `PartitionReplica`.
+    WithoutLog,
+    /// The epochs and their ends, newest first.
+    Reports(&'static [(i32, i64)]),
+}
+
+/// A partition on the brokers 1, 2 and 3, which have all crashed. Broker 1 has led last.
+struct Outage {
+    cluster: TestController,
+    topic: TopicId,
+    running: BTreeMap<i32, Process>,
+}
+
+fn new_directory(broker: i32) -> Uuid {
+    fixed_uuid(0x77, broker as u64)
+}
+
+impl Outage {
+    fn new() -> Outage {
+        Outage::with(true, "1")
+    }
+
+    fn with(has_elr: bool, min_isr: &str) -> Outage {
+        let mut cluster =
+            if has_elr { TestController::with_brokers(4) } else { TestController::without_elr(4) };
+        let topic = cluster.create_topic_with_configs(
+            "t",
+            &[&[1, 2, 3]],
+            &[("min.insync.replicas", min_isr)],
+        );
+        [4, 3, 2, 1].into_iter().for_each(|broker| cluster.fence_broker(broker));
+
+        // The next controller has seen no heartbeat, so each test decides which brokers report.
+        cluster.node.fail_over();
+        cluster.advance_time(10_000);
+        Outage { cluster, topic, running: BTreeMap::new() }
+    }
+
+    fn start(&mut self, broker: i32, process: Process) {
+        self.start_in(broker, process, broker_directory(broker));
+    }
+
+    fn start_with_new_disk(&mut self, broker: i32, process: Process) {
+        self.start_in(broker, process, new_directory(broker));
+    }
+
+    fn start_in(&mut self, broker: i32, process: Process, directory: Uuid) {
+        let mut registration = self.cluster.registration_request(broker);
+        registration.log_dirs = vec![directory];
+        assert_eq!(self.cluster.send_registration(&registration).error_code, ErrorCode::None);
+        self.running.insert(broker, process);
+        self.run(1);
+
+        // A broker repeats its assignment when the metadata names yet another directory.
+        for _ in 0..2 {
+            self.assign(broker, directory);
+        }
+    }
+
+    fn assign(&mut self, broker: i32, directory: Uuid) {
+        assert_eq!(
+            assign_directory(&mut self.cluster, broker, directory, self.topic, 0),
+            ErrorCode::None
+        );
+    }
+
+    fn kill(&mut self, broker: i32) {
+        self.running.remove(&broker);
+        self.run(11);
+    }
+
+    /// The running brokers report in their first heartbeats.
+    fn run(&mut self, seconds: u32) {
+        for second in 0..seconds {
+            for (broker, process) in self.running.clone() {
+                let has_reported = second > 0 && !matches!(process, Stock);
+                self.send_heartbeat(broker, if has_reported { Recovering } else { process });
+            }
+            self.cluster.advance_time(1000);
+        }
+    }
+
+    fn send_heartbeat(&mut self, broker: i32, process: Process) {
+        let leader_epoch = self.cluster.partition("t", 0).leader_epoch.0;
+        let report = |epochs| LogReport {
+            topic_id: self.topic.0,
+            leader_epoch,
+            epochs,
+            ..Default::default()
+        };
+        let to_wire =
+            |&(epoch, end): &(i32, i64)| EpochEndData { epoch, end, ..Default::default() };
+        let reports = match process {
+            Stock => None,
+            Recovering => Some(vec![]),
+            WithoutLog => Some(vec![report(None)]),
+            Reports(epochs) => Some(vec![report(Some(epochs.iter().map(to_wire).collect()))]),
+        };
+
+        let mut request = self.cluster.heartbeat_request(broker);
+        if let Some(reports) = reports {
+            LogReports { reports, ..Default::default() }.add_to(&mut request.unknown_tags);
+        }
+        assert_eq!(self.cluster.send_heartbeat(request).error_code, ErrorCode::None);
+    }
+
+    fn force(&mut self) -> Option<i32> {
+        let error = self.cluster.elect_leaders(1, Some(("t", 0)))[0].2;
+        assert_eq!(error.is_none(), self.leader().is_some(), "{error}");
+        self.leader()
+    }
+
+    fn leader(&self) -> Option<i32> {
+        self.cluster.partition("t", 0).leader.map(|leader| leader.0)
+    }
+
+    #[track_caller]
+    fn assert_offline(&self, reason: &str) {
+        let node = &self.cluster.node;
+        let managers = &node.soft_state().managers;
+        let id = PartitionId::new(self.topic, 0);
+        let missing =
+            explain_missing_leader(node.state(), managers, node.now(), Duration::from_secs(60), id);
+
+        assert_eq!(self.leader(), None);
+        assert!(missing.as_ref().unwrap().reason.contains(reason), "{missing:?}");
+    }
+}
+
+#[test]
+fn a_stock_leader_with_a_new_disk_does_not_lead_again() {
+    for (has_elr, min_isr) in [(true, "1"), (true, "2"), (false, "2")] {
+        for order in ORDERS {
+            let mut outage = Outage::with(has_elr, min_isr);
+            for broker in order {
+                outage.start_in(
+                    broker,
+                    Stock,
+                    if broker == 1 { new_directory(1) } else { broker_directory(broker) },
+                );
+            }
+            outage.assert_offline(
+                "needs an operator, because its last leader, broker 1, has a new disk",
+            );
+
+            outage.cluster.set_topic_config("t", "min.insync.replicas", "3");
+            outage.cluster.node.fail_over();
+            outage.run(3);
+            outage.assert_offline("replica 1 is presumed empty, 2 may have data, 3 may have data");
+
+            assert_eq!(outage.force(), Some(2));
+            assert_eq!(outage.cluster.partition("t", 0).directories[0].0, new_directory(1));
+        }
+    }
+}
+
+#[test]
+fn a_partition_resumes_when_all_its_disks_are_new() {
+    for (has_elr, process) in [(true, Stock), (false, Stock), (true, EMPTY), (false, EMPTY)] {
+        for order in ORDERS {
+            let mut outage = Outage::with(has_elr, "2");
+            for broker in order {
+                assert_eq!(outage.leader(), None);
+                outage.cluster.node.fail_over();
+                outage.start_with_new_disk(broker, process);
+            }
+            assert_eq!(outage.leader(), Some(1), "{process:?} in the order {order:?}");
+        }
+    }
+}
+
+#[test]
+fn the_only_replica_resumes_with_a_new_disk() {
+    let mut outage = Outage::new();
+    outage.start(1, Stock);
+    reassign_partition(&mut outage.cluster, "t", Some(&[1]));
+    outage.kill(1);
+
+    outage.start_with_new_disk(1, Stock);
+    assert_eq!(outage.leader(), Some(1));
+}
+
+#[test]
+fn only_the_old_disk_ends_the_presumption() {
+    let mut outage = Outage::new();
+    outage.start_with_new_disk(1, Stock);
+    outage.assign(1, DirectoryId::LOST.0);
+    outage.kill(1);
+    outage.start_in(1, Stock, new_directory(9));
+    outage.assert_offline("1 is presumed empty");
+
+    outage.kill(1);
+    outage.start(1, Stock);
+    assert_eq!(outage.leader(), Some(1));
+}
+
+#[test]
+fn a_replica_that_was_lost_is_not_presumed_empty() {
+    let mut outage = Outage::new();
+    outage.assign(1, DirectoryId::LOST.0);
+    outage.start(1, Stock);
+    assert_eq!(outage.leader(), Some(1));
+}
+
+#[test]
+fn a_reassignment_keeps_the_copies_and_lets_an_operator_choose() {
+    for has_elr in [true, false] {
+        let mut outage = Outage::with(has_elr, "1");
+        outage.start_with_new_disk(1, Stock);
+        outage.start(2, Stock);
+        outage.start(3, Stock);
+
+        for target in [&[1][..], &[1, 4], &[3, 2, 1]] {
+            reassign_partition(&mut outage.cluster, "t", Some(target));
+            outage.assert_offline("2 may have data");
+        }
+        assert_eq!(outage.force(), Some(3));
+    }
+}
+
+#[test]
+fn the_most_complete_log_that_extends_the_last_leaders_log_wins() {
+    let table = [
+        ([SHORT, SHORT, SHORT], 1),
+        ([SHORT, SHORT, LONG], 3),
+        ([EMPTY, LONG, SHORT], 2),
+        ([EMPTY, LONG, Reports(&[(1, 11), (0, 10)])], 3),
+        ([SHORT, LONG, Reports(&[(1, 11), (0, 10)])], 3),
+        // Figure 8 of the Raft paper.
+        ([LONG, LONG, Reports(&[(1, 30), (0, 10)])], 1),
+        ([SHORT, LONG, Reports(&[(1, 30)])], 2),
+    ];
+    for (logs, winner) in table {
+        for order in ORDERS {
+            let mut outage = Outage::new();
+            for broker in order {
+                assert_eq!(outage.leader(), None);
+                outage.start(broker, logs[broker as usize - 1]);
+            }
+            assert_eq!(outage.leader(), Some(winner), "{logs:?} in the order {order:?}");
+        }
+    }
+}
+
+#[test]
+fn files_that_were_copied_to_a_new_disk_win_unless_they_may_be_outdated() {
+    for (other, winner) in [(SHORT, Some(1)), (Reports(&[(1, 99), (0, 10)]), None)] {
+        let mut outage = Outage::new();
+        outage.start_with_new_disk(1, LONG);
+        outage.start(2, other);
+        outage.start(3, other);
+        assert_eq!(outage.leader(), winner);
+
+        if winner.is_none() {
+            outage.assert_offline("the logs have diverged");
+            outage.kill(1);
+            assert_eq!(outage.force(), Some(2));
+        }
+    }
+}
+
+#[test]
+fn without_a_last_leader_only_a_log_that_contains_all_others_wins() {
+    for (third, winner) in [(EMPTY, Some(2)), (Reports(&[(1, 11), (0, 10)]), None)] {
+        let mut outage = Outage::new();
+        outage.cluster.set_topic_config("t", "min.insync.replicas", "2");
+        outage.start(1, SHORT);
+        outage.start(2, LONG);
+        outage.start(3, third);
+        assert_eq!(outage.leader(), winner);
+    }
+}
+
+#[test]
+fn a_broker_that_is_down_is_skipped_after_a_minute() {
+    let mut outage = Outage::new();
+    outage.start(1, SHORT);
+    outage.start(2, LONG);
+    outage.run(58);
+    outage.assert_offline("waits for broker 3, to compare the logs");
+
+    outage.run(63);
+    assert_eq!(outage.leader(), Some(2));
+}
+
+#[test]
+fn the_timeout_needs_an_intact_last_leader_and_skips_no_running_broker() {
+    let cases: [fn(&mut Outage); 6] = [
+        |outage| {
+            outage.start(1, EMPTY);
+            outage.start_with_new_disk(2, EMPTY);
+        },
+        |outage| outage.start(1, EMPTY),
+        |outage| outage.start_with_new_disk(1, SHORT),
+        |outage| {
+            outage.assign(1, DirectoryId::INCOMPLETE.0);
+            outage.start(1, SHORT);
+        },
+        |outage| {
+            outage.start(1, SHORT);
+            outage.start(3, Recovering);
+        },
+        |outage| {
+            outage.start(1, LONG);
+            outage.kill(1);
+            outage.start(2, SHORT);
+        },
+    ];
+    for prepare in cases {
+        let mut outage = Outage::new();
+        prepare(&mut outage);
+        outage.run(130);
+        outage.assert_offline("broker 3, to compare the logs");
+    }
+}
+
+#[test]
+fn an_unregistered_broker_is_not_awaited() {
+    let mut outage = Outage::new();
+    outage.start_with_new_disk(1, EMPTY);
+    outage.start(2, SHORT);
+    outage.cluster.unregister_broker(3);
+    outage.cluster.advance_time(2000);
+    assert_eq!(outage.leader(), Some(2));
+}
+
+#[test]
+fn an_unregistered_last_leader_and_an_offline_replica_are_awaited_for_a_minute() {
+    let cases: [fn(&mut Outage); 2] = [
+        |outage| {
+            outage.start(3, SHORT);
+            outage.cluster.unregister_broker(1);
+        },
+        |outage| {
+            outage.start(1, SHORT);
+            outage.start_with_new_disk(3, Recovering);
+        },
+    ];
+    for prepare in cases {
+        let mut outage = Outage::new();
+        outage.start(2, LONG);
+        prepare(&mut outage);
+        outage.run(50);
+        assert_eq!(outage.leader(), None);
+
+        outage.run(63);
+        assert_eq!(outage.leader(), Some(2));
+    }
+}
+
+#[test]
+fn a_cancellation_does_not_remove_what_may_be_the_last_copy() {
+    let mut outage = Outage::with(false, "1");
+    reassign_partition(&mut outage.cluster, "t", Some(&[1, 2, 3, 4]));
+    outage.start_with_new_disk(1, Stock);
+
+    reassign_partition(&mut outage.cluster, "t", None);
+    assert_eq!(outage.cluster.partition("t", 0).replicas.len(), 4);
+}
+
+#[test]
+fn the_report_of_an_earlier_process_does_not_count() {
+    let mut outage = Outage::new();
+    outage.start(2, LONG);
+    outage.kill(2);
+    outage.start(2, Recovering);
+    outage.start(1, EMPTY);
+    outage.start(3, SHORT);
+    outage.assert_offline("waits for broker 2,");
+}
+
+#[test]
+fn a_forced_election_waits_a_few_seconds_for_running_replicas() {
+    for (third, winner) in [(LONG, 3), (Recovering, 2)] {
+        let mut outage = Outage::new();
+        outage.start(2, SHORT);
+        outage.start(3, Recovering);
+        assert_eq!(outage.force(), None);
+
+        outage.running.insert(3, third);
+        outage.run(5);
+        outage.assert_offline("waits for a complete log on broker 1");
+        assert_eq!(outage.force(), Some(winner));
+    }
+}
+
+#[test]
+fn a_replica_that_cannot_report_leaves_the_choice_to_kafkas_rule() {
+    for other in [Stock, WithoutLog] {
+        let mut outage = Outage::new();
+        outage.start(1, SHORT);
+        outage.start(2, other);
+        assert_eq!(outage.leader(), Some(1));
+    }
+}
+
+#[test]
+fn an_election_without_elr_leaves_no_outdated_last_leader_behind() {
+    let mut outage = Outage::with(true, "2");
+    let downgrade = FeatureUpdateKey {
+        feature: Features::ELR.to_owned(),
+        upgrade_type: 2,
+        ..Default::default()
+    };
+    let request = UpdateFeaturesRequest { feature_updates: vec![downgrade], ..Default::default() };
+    let response: UpdateFeaturesResponse = outage.cluster.send_request(request);
+    assert_eq!(response.error_code, ErrorCode::None);
+
+    outage.cluster.unfence_broker(2);
+    assert_eq!(outage.cluster.partition_state("t"), "2 [2]");
+}

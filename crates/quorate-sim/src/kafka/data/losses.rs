@@ -1,0 +1,247 @@
+//! Decides whether an election was allowed to lose an acknowledged write.
+//!
+//! A loss becomes final when a leader without the write begins to serve, because its followers then
+//! truncate. At that moment each missing write needs one of the causes in [`LostWrites`]. The check
+//! uses the contents of the replicas' logs, and none of the reports that the controller has seen.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use quorate_types::{LeaderEpoch, NodeId, Offset};
+use serde::Serialize;
+
+use super::ClientWrite;
+
+/// The numbers of acknowledged or consumed writes that were lost, by their causes. A loss with any
+/// other cause is a violation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct LostWrites {
+    /// No replica's disk had the write at the election.
+    pub on_no_disk: u64,
+    /// An operator, the topic's setting or the timeout of the recovery forced the election without
+    /// the replica that had the write.
+    pub forced: u64,
+    /// ELR is off, and the last leader lost its tail or its files.
+    pub without_elr: u64,
+    /// The write was first committed under a later leader, the last leader has lost it, and the
+    /// winner's last epoch is higher than that of every log with the write. The remaining logs do
+    /// not show that such a write was committed.
+    pub ambiguous: u64,
+}
+
+impl LostWrites {
+    /// The number of all lost writes.
+    pub fn total(&self) -> u64 {
+        self.on_no_disk + self.forced + self.without_elr + self.ambiguous
+    }
+}
+
+impl std::ops::Add for LostWrites {
+    type Output = LostWrites;
+
+    fn add(self, other: LostWrites) -> LostWrites {
+        LostWrites {
+            on_no_disk: self.on_no_disk + other.on_no_disk,
+            forced: self.forced + other.forced,
+            without_elr: self.without_elr + other.without_elr,
+            ambiguous: self.ambiguous + other.ambiguous,
+        }
+    }
+}
+
+impl fmt::Display for LostWrites {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LostWrites { on_no_disk, forced, without_elr, ambiguous } = self;
+        write!(f, "lost writes: {on_no_disk} on no disk, {forced} in forced elections, ")?;
+        write!(f, "{without_elr} without ELR, {ambiguous} ambiguous")
+    }
+}
+
+/// A write at its place in a log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LoggedWrite {
+    pub(super) offset: Offset,
+    pub(super) write: ClientWrite,
+    /// In a log, the epoch of the append. For a committed write, the epoch of the first commit.
+    pub(super) epoch: LeaderEpoch,
+}
+
+impl LoggedWrite {
+    pub(super) fn find_in(self, log: &[LoggedWrite]) -> Option<LoggedWrite> {
+        let index = log.binary_search_by_key(&self.offset, |entry| entry.offset).ok()?;
+        Some(log[index]).filter(|entry| entry.write == self.write)
+    }
+}
+
+/// An election whose winner may lack committed writes.
+#[derive(Debug, Clone, Default)]
+pub(super) struct UnsafeElection {
+    pub(super) epoch: LeaderEpoch,
+    pub(super) last_leader: Option<NodeId>,
+    /// The unavailable replicas, if the election was allowed to go ahead without them.
+    pub(super) skipped: BTreeSet<NodeId>,
+    /// Whether the last leader stayed in the ISR after a crash, because ELR is off.
+    pub(super) trusts_crashed_leader: bool,
+}
+
+/// The losses of one partition.
+#[derive(Default)]
+pub(super) struct Losses {
+    pub(super) counts: LostWrites,
+    /// The log of each replica when it was last open. A power failure may have shortened it since.
+    pub(super) logs: BTreeMap<NodeId, Vec<LoggedWrite>>,
+    /// The elections after which no leader has served yet.
+    pub(super) pending: Vec<UnsafeElection>,
+    /// The earlier elections, each with the log from which the partition has continued.
+    completed: Vec<(UnsafeElection, Vec<LoggedWrite>)>,
+    lost: Vec<(Offset, ClientWrite)>,
+}
+
+impl Losses {
+    /// `leader` begins to serve in `epoch`. Removes the writes that it lacks from `committed`.
+    ///
+    /// # Errors
+    /// A description of a loss that the election could have avoided.
+    pub(super) fn on_leader_started(
+        &mut self,
+        leader: NodeId,
+        epoch: LeaderEpoch,
+        committed: &mut BTreeMap<Offset, LoggedWrite>,
+    ) -> Result<(), String> {
+        let elections =
+            Vec::from_iter(self.pending.extract_if(.., |election| election.epoch <= epoch));
+        if elections.is_empty() {
+            return Ok(());
+        }
+
+        let log = self.logs[&leader].clone();
+        let missing = Vec::from_iter(
+            committed.values().copied().filter(|write| write.find_in(&log).is_none()),
+        );
+        for write in missing {
+            self.count_loss(write, leader, &elections)?;
+            self.lost.push((write.offset, write.write));
+            committed.remove(&write.offset);
+        }
+
+        self.completed.extend(elections.into_iter().map(|election| (election, log.clone())));
+        Ok(())
+    }
+
+    /// Whether a write that `leader` has just acknowledged or served is lost already. Until a
+    /// deposed leader learns of an election, it serves its old log. If it is alone in its ISR, it
+    /// even commits new writes.
+    pub(super) fn is_lost_at_commit(&mut self, leader: NodeId, write: LoggedWrite) -> bool {
+        let mut erased_by = self
+            .completed
+            .iter()
+            .filter(|(election, log)| election.epoch > write.epoch && write.find_in(log).is_none());
+        if erased_by.clone().next().is_some() && self.lost.contains(&(write.offset, write.write)) {
+            return true;
+        }
+
+        let is_lost = erased_by.any(|(election, _)| election.skipped.contains(&leader));
+        if is_lost {
+            self.lost.push((write.offset, write.write));
+            self.counts.forced += 1;
+        }
+        is_lost
+    }
+
+    fn count_loss(
+        &mut self,
+        write: LoggedWrite,
+        winner: NodeId,
+        elections: &[UnsafeElection],
+    ) -> Result<(), String> {
+        let copies: BTreeMap<NodeId, LoggedWrite> = self
+            .logs
+            .iter()
+            .filter_map(|(broker, log)| Some((*broker, write.find_in(log)?)))
+            .collect();
+        let last_epoch = |broker: &NodeId| self.logs[broker].last().map(|entry| entry.epoch);
+        let looks_older = |broker: &NodeId| {
+            copies[broker].epoch < write.epoch && last_epoch(broker) < last_epoch(&winner)
+        };
+
+        let is_forced = |election: &UnsafeElection| {
+            let is_skipped = |broker| election.skipped.contains(broker);
+            copies.keys().any(is_skipped)
+                && copies.keys().all(|broker| is_skipped(broker) || looks_older(broker))
+        };
+        let is_ambiguous = |election: &UnsafeElection| {
+            election.last_leader.is_some_and(|leader| !copies.contains_key(&leader))
+                && copies.keys().all(looks_older)
+        };
+
+        if copies.is_empty() {
+            self.counts.on_no_disk += 1;
+        } else if elections.iter().any(is_forced) {
+            self.counts.forced += 1;
+        } else if elections.iter().any(|election| election.trusts_crashed_leader) {
+            self.counts.without_elr += 1;
+        } else if elections.iter().any(is_ambiguous) {
+            self.counts.ambiguous += 1;
+        } else {
+            let holders = Vec::from_iter(copies.keys());
+            return Err(format!(
+                "{winner} leads without offset {}, which {holders:?} have, after {elections:?}",
+                write.offset
+            ));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first entry of a log, as the leader of `epoch` has appended it.
+    fn entry(epoch: i32) -> LoggedWrite {
+        let write = ClientWrite { client: epoch.into(), sequence: 0 };
+        LoggedWrite { offset: Offset(0), write, epoch: LeaderEpoch(epoch) }
+    }
+
+    #[test]
+    fn a_loss_needs_one_of_the_causes() {
+        let none = LostWrites::default();
+
+        // The epochs in the logs of the winner 1, of broker 2 and of the last leader 3; the epoch
+        // that has committed the entry of epoch 1; the skipped replica.
+        let table = [
+            ([Some(1), None, None], 1, None, Some(none)),
+            ([None, None, None], 1, None, Some(LostWrites { on_no_disk: 1, ..none })),
+            ([None, Some(1), None], 1, None, None),
+            ([None, Some(1), None], 1, Some(2), Some(LostWrites { forced: 1, ..none })),
+            ([None, Some(1), Some(1)], 1, Some(3), None),
+            ([Some(2), Some(1), None], 3, None, Some(LostWrites { ambiguous: 1, ..none })),
+            ([Some(2), Some(1), None], 1, None, None),
+            ([Some(2), Some(1), Some(1)], 3, None, None),
+        ];
+        for (logs, committed_in, skipped, expected) in table {
+            let mut losses = Losses::default();
+            losses
+                .logs
+                .extend((1..).map(NodeId).zip(logs.map(|epoch| Vec::from_iter(epoch.map(entry)))));
+            losses.pending.push(UnsafeElection {
+                last_leader: Some(NodeId(3)),
+                skipped: skipped.into_iter().map(NodeId).collect(),
+                ..UnsafeElection::default()
+            });
+
+            let write = LoggedWrite { epoch: LeaderEpoch(committed_in), ..entry(1) };
+            let result = losses.on_leader_started(
+                NodeId(1),
+                LeaderEpoch(5),
+                &mut [(Offset(0), write)].into(),
+            );
+            assert_eq!(
+                result.ok().map(|()| losses.counts),
+                expected,
+                "{logs:?} without {skipped:?}"
+            );
+        }
+    }
+}
