@@ -13,6 +13,7 @@ from .flood import FloodSuite
 from .kubernetes import KubernetesSuite
 from .kubernetes_tenants import KubernetesTenantsSuite
 from .linearizability import LinearizabilitySuite
+from .lost_disks import LostDisksSuite
 from .malformed import MalformedSuite
 from .mixed import MixedSuite
 from .monitoring import MonitoringSuite
@@ -35,5 +36,5 @@ SUITES = [
     ToolsSuite, OperatorsSuite, CrashesSuite, CrashedBrokersSuite, StaticSuite, SecuritySuite, ContainersSuite,
     RecordsSuite, RebalanceSuite, MonitoringSuite, StatusPageSuite, VerdictsSuite, FilesSuite, TortureSuite,
     AttackSuite, BatchesSuite, LinearizabilitySuite, UpgradesSuite, SiteFilesSuite, KubernetesSuite,
-    KubernetesTenantsSuite, TakeoverSuite,
+    KubernetesTenantsSuite, TakeoverSuite, LostDisksSuite,
 ]  # fmt: skip
