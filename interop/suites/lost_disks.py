@@ -52,7 +52,9 @@ class LostDisksSuite:
         self.start_brokers(BEHIND, COMPLETE)
         return self.recover("stopped")
 
-    @step("Kafka's controller takes over while the partition waits, and elects without the empty broker", needs=["start"])
+    @step(
+        "Kafka's controller takes over while the partition waits, and elects without the empty broker", needs=["start"]
+    )
     def return_to_kafka(self):
         if self.context.kind == "jvm":
             raise Skipped("the controller is Kafka's already")
