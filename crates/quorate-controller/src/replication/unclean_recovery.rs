@@ -173,6 +173,7 @@ impl ReportedLogs {
                 let id = PartitionId::new(TopicId(record.topic_id), record.partition_id);
                 self.partitions.remove(&id);
             }
+
             MetadataRecord::RemoveTopic(record) => {
                 let [first, last] =
                     [0, i32::MAX].map(|index| PartitionId::new(TopicId(record.topic_id), index));
@@ -180,6 +181,7 @@ impl ReportedLogs {
                     self.partitions.remove(&id);
                 }
             }
+
             MetadataRecord::RegisterBroker(record)
                 if WorkerRegistration::find_in(&record.unknown_tags).is_none() =>
             {
@@ -189,11 +191,13 @@ impl ReportedLogs {
                     BrokerEpoch(record.broker_epoch),
                 );
             }
+
             MetadataRecord::BrokerRegistrationChange(record) if record.fenced > 0 => {
                 self.brokers
                     .entry(NodeId(record.broker_id))
                     .and_modify(|broker| broker.is_stopped = true);
             }
+
             // The broker may register again, so it is remembered for a while.
             MetadataRecord::UnregisterBroker(record) => {
                 self.brokers.retain(|_, broker| now.since(broker.last_contact) < BROKER_RETENTION);
@@ -201,6 +205,7 @@ impl ReportedLogs {
                     .entry(NodeId(record.broker_id))
                     .and_modify(|broker| broker.last_contact = now);
             }
+
             _ => {}
         }
     }

@@ -216,6 +216,7 @@ fn every_metric_of_a_leader_is_written_once_with_its_header() {
         longest_drive_ms: Some(1.5),
         longest_round_ms: Some(2.5),
     };
+
     let controller = metrics.controller.as_mut().unwrap();
     controller.under_min_isr_partition_count = Some(0);
     controller.under_replicated_partition_count = Some(0);
