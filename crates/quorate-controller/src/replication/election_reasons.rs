@@ -51,6 +51,9 @@ pub fn explain_missing_leader(
         _ if !complete.is_empty() => {
             wait(format!("a complete log on {}", name_brokers(&complete, "or")))
         }
+        (_, Some(leader)) if image.broker(leader).is_none() => {
+            refer(&format!("its last leader, broker {leader}, is unregistered"))
+        }
         (RecoveryDecision::WaitFor(nodes), _) if nodes.is_empty() => wait("any replica".to_owned()),
         (RecoveryDecision::WaitFor(nodes), _) => {
             wait(format!("{}, to compare the logs", name_brokers(&nodes, "and")))

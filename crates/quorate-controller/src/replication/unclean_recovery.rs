@@ -12,8 +12,8 @@
 //!    highest last epoch wins, and then the highest end. The highest of all logs can be wrong: A
 //!    and B hold x from epoch 1, C appends y in epoch 2, and B commits x in epoch 3. C has the
 //!    highest epoch, but lacks x (Raft, figure 8).
-//! 2. **The controller waits for all registered replicas,** because any of them may hold the only
-//!    copy of a committed record.
+//! 2. **The controller waits for the last leader and for all registered replicas,** because any of
+//!    them may hold the only copy of a committed record.
 //! 3. **After a timeout, replicas that are down are skipped,** if the last leader has reported and
 //!    nothing suggests that it has lost its log.
 //! 4. **An operator chooses between diverged logs if rule 1 has no reliable basis:** the last
@@ -198,12 +198,9 @@ impl ReportedLogs {
                     .and_modify(|broker| broker.is_stopped = true);
             }
 
-            // The broker may register again, so it is remembered for a while.
-            MetadataRecord::UnregisterBroker(record) => {
+            // This broker may still run and register again, so only long silence removes an entry.
+            MetadataRecord::UnregisterBroker(_) => {
                 self.brokers.retain(|_, broker| now.since(broker.last_contact) < BROKER_RETENTION);
-                self.brokers
-                    .entry(NodeId(record.broker_id))
-                    .and_modify(|broker| broker.last_contact = now);
             }
 
             _ => {}
@@ -343,17 +340,16 @@ impl<'a> UncleanRecovery<'a> {
     /// Rules 2 and 3.
     fn can_skip(self, node: NodeId) -> bool {
         if self.active.image.broker(node).is_none() {
-            // A running broker registers again if an operator has unregistered it by mistake. The
-            // last leader gets time for that, because it can hold records that nobody else has.
-            if self.last_leader() != Some(node) {
-                return !self.is_running(node);
-            }
-        } else {
-            // A placeholder hides that a replica is offline, and will therefore never report.
-            let will_report = self.is_running(node) && !self.partition.is_presumed_empty(node);
-            if will_report || !self.is_last_leader_intact() {
-                return false;
-            }
+            // A running broker registers again if an operator has unregistered it by mistake. As in
+            // Kafka, only a forced election gives up the last leader.
+            let is_last_leader = self.last_leader() == Some(node);
+            return !is_last_leader && !self.is_running(node);
+        }
+
+        // A placeholder hides that a replica is offline, and will therefore never report.
+        let will_report = self.is_running(node) && !self.partition.is_presumed_empty(node);
+        if will_report || !self.is_last_leader_intact() {
+            return false;
         }
 
         // The timeout restarts with each replica that returns, because the others may be following

@@ -354,27 +354,35 @@ fn an_unregistered_broker_is_not_awaited() {
 }
 
 #[test]
-fn an_unregistered_last_leader_and_an_offline_replica_are_awaited_for_a_minute() {
-    let cases: [fn(&mut Outage); 2] = [
-        |outage| {
-            outage.start(3, SHORT);
-            outage.cluster.unregister_broker(1);
-        },
-        |outage| {
-            outage.start(1, SHORT);
-            outage.start_with_new_disk(3, Recovering);
-        },
-    ];
-    for prepare in cases {
+fn only_a_forced_election_gives_up_an_unregistered_last_leader() {
+    for does_return in [true, false] {
         let mut outage = Outage::new();
-        outage.start(2, LONG);
-        prepare(&mut outage);
-        outage.run(50);
-        assert_eq!(outage.leader(), None);
+        outage.start(2, SHORT);
+        outage.start(3, SHORT);
+        outage.cluster.unregister_broker(1);
+        outage.run(130);
+        outage.assert_offline("operator, because its last leader, broker 1, is unregistered");
 
-        outage.run(63);
-        assert_eq!(outage.leader(), Some(2));
+        if does_return {
+            outage.start(1, LONG);
+            assert_eq!(outage.leader(), Some(1));
+        } else {
+            assert_eq!(outage.force(), Some(2));
+        }
     }
+}
+
+#[test]
+fn an_offline_replica_is_awaited_for_a_minute() {
+    let mut outage = Outage::new();
+    outage.start(2, LONG);
+    outage.start(1, SHORT);
+    outage.start_with_new_disk(3, Recovering);
+    outage.run(50);
+    assert_eq!(outage.leader(), None);
+
+    outage.run(63);
+    assert_eq!(outage.leader(), Some(2));
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl DurabilitySettings {
     pub(super) fn random(rng: &mut Rng, session_timeout: Duration) -> DurabilitySettings {
         DurabilitySettings {
             has_elr: !rng.one_in(4),
-            min_isr: 1 + rng.index(2),
+            min_isr: 1 + rng.index(3),
             allows_unclean_election: rng.one_in(6),
             has_forced_elections: rng.one_in(4),
             recovery_timeout: session_timeout / 2,
