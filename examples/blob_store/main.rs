@@ -2,6 +2,7 @@
 //! it, and `docs/manager.md` explains its manager.
 
 mod control;
+pub(crate) mod log;
 mod node;
 pub(crate) mod protocol;
 pub(crate) mod router;
@@ -15,7 +16,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use quorate::broker::replicas::LogEntry;
 use quorate::manager::ManagerClient;
 use quorate::shards::Routes;
 use quorate::types::{NodeId, Offset, WallTime};
@@ -24,7 +24,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
 use self::control::{BUCKETS, BucketRequest, Buckets, plugins};
-use self::protocol::Request;
+use self::protocol::Peers;
+use self::router::Router;
 
 /// A replicated blob store. It also has the commands of `quorate`, such as `rebalance`.
 #[derive(Parser)]
@@ -120,6 +121,7 @@ async fn wait_for_stop(stopped: impl Future<Output = ()>) -> anyhow::Result<()> 
 async fn run_client(command: ClientCommand, controllers: &str) -> anyhow::Result<()> {
     let manager = ManagerClient::<Buckets>::new(controllers)?;
     let routes = Routes::follow(controllers).await?;
+    let router = Router { routes: routes.clone(), peers: Peers::default() };
     match command {
         ClientCommand::Create { bucket, expires_at } => {
             let expires_at = expires_at.map(WallTime);
@@ -131,16 +133,12 @@ async fn run_client(command: ClientCommand, controllers: &str) -> anyhow::Result
         }
         ClientCommand::Put { bucket, blob } => {
             let hash = blob.bytes().map(u64::from).sum();
-            let request = Request::Put(blob.into());
-            let (id, offset) = router::send::<Offset>(&routes, &bucket, hash, request).await?;
+            let (id, offset) = router.put(&bucket, hash, blob.into()).await?;
             println!("{} {offset}", id.index);
         }
         ClientCommand::Get { bucket, partition, offset } => {
-            let request = Request::Get(Offset(offset));
-            let (id, entry) =
-                router::send::<LogEntry>(&routes, &bucket, partition, request).await?;
-            anyhow::ensure!(id.index as u64 == partition, "there is no partition {partition}");
-            println!("{}", String::from_utf8_lossy(&entry.data));
+            let blob = router.get(&bucket, partition, Offset(offset)).await?;
+            println!("{}", String::from_utf8_lossy(&blob));
         }
     }
     Ok(())

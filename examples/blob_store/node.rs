@@ -1,92 +1,118 @@
 //! The data node: it serves clients and followers, and fetches from its leaders.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use quorate::broker::replicas::ReplicaLog;
 use quorate::storage::vfs::OsVfs;
-use quorate::types::ErrorCode;
+use quorate::types::{ErrorCode, MonoTime};
 use quorate::{BrokerHandle, BrokerSpec, RunningBroker};
 use tokio::net::TcpListener;
-use tokio::sync::Notify;
+use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
-use super::protocol::{Connection, MAX_BLOB_BYTES, Request, TIMEOUT};
+use super::protocol::{self, MAX_BLOB_BYTES, MAX_FETCH_WAIT, Peers, Request, Response, TIMEOUT};
 use super::storage::{Replica, Storage};
 
-const PAUSE: Duration = Duration::from_millis(100);
-static APPENDED: Notify = Notify::const_new();
+const PAUSE: Duration = Duration::from_millis(250);
+const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Few replicas catch up at once, or the commits of the others would wait behind their entries.
+static CATCHING_UP: Semaphore = Semaphore::const_new(16);
 
 pub async fn start(spec: BrokerSpec, address: &str) -> anyhow::Result<RunningBroker> {
     let listener = TcpListener::bind(address).await?;
-    let on_open = |replica| drop(tokio::spawn(follow(replica)));
-    let storage = Storage { files: Arc::new(OsVfs), replicas: Arc::default(), on_open };
+    let peers = Peers::default();
+    let spawn_fetcher = move |replica| Some(tokio::spawn(follow(replica, peers.clone())));
+    let storage = Storage::new(Arc::new(OsVfs), Arc::new(spawn_fetcher));
     let broker = spec.with_address(address).with_storage(storage.clone()).start().await?;
 
-    let handle = broker.handle();
+    tokio::spawn(accept(listener, storage.clone(), broker.handle()));
     tokio::spawn(async move {
         loop {
-            match listener.accept().await {
-                Ok((socket, _)) => {
-                    tokio::spawn(serve(Connection::new(socket), storage.clone(), handle.clone()));
-                }
-                Err(_) => sleep(PAUSE).await,
-            }
+            sleep(RETENTION_INTERVAL).await;
+            block_in_place(|| storage.expire_blobs());
         }
     });
     Ok(broker)
 }
 
-async fn serve(mut peer: Connection, storage: Storage, broker: BrokerHandle) -> anyhow::Result<()> {
+async fn accept(listener: TcpListener, storage: Storage, broker: BrokerHandle) {
+    let handler = move |id, request| handle(storage.replica(id), broker.now(), request);
     loop {
-        let (partition, request) = peer.receive().await?;
-        let replica = storage.replicas.lock().get(&partition).context("no replica")?.clone();
-        match request {
-            Request::Put(blob) if blob.len() > MAX_BLOB_BYTES => {
-                peer.send(Err::<(), _>(ErrorCode::MessageTooLarge)).await?;
-            }
-            Request::Put(blob) => {
-                let appended = block_in_place(|| replica.lock().append(blob));
-                APPENDED.notify_waiters();
-                peer.send(timeout(TIMEOUT, async { appended?.committed().await }).await?).await?;
-            }
-            Request::Get(offset) => {
-                let entries = replica.lock().read_committed(offset, 1);
-                let only = |mut entries: Vec<_>| entries.pop().ok_or(ErrorCode::OffsetNotAvailable);
-                peer.send(entries.and_then(only)).await?;
-            }
-            Request::Fetch(request) => {
-                let appended = APPENDED.notified();
-                let response = replica.lock().handle_fetch(broker.now(), request, MAX_BLOB_BYTES);
-                if response.is_empty() {
-                    let _ = timeout(PAUSE, appended).await;
-                }
-                peer.send(response).await?;
+        match listener.accept().await {
+            Ok((socket, _)) => drop(tokio::spawn(protocol::serve(socket, handler.clone()))),
+            Err(error) => {
+                tracing::warn!("cannot accept a connection: {error}");
+                sleep(PAUSE).await;
             }
         }
     }
 }
 
-/// Runs until the replica is removed.
-async fn follow(replica: Weak<Replica>) {
-    while replica.strong_count() > 0 {
-        if let Err(error) = fetch_from_leader(&replica).await {
-            tracing::debug!("a fetch has failed: {error}");
+async fn handle(
+    replica: Option<Replica>,
+    now: MonoTime,
+    request: Request,
+) -> Result<Response, ErrorCode> {
+    let replica = replica.ok_or(ErrorCode::NotLeaderOrFollower)?;
+    match request {
+        Request::Put(blob) if blob.len() > MAX_BLOB_BYTES => Err(ErrorCode::MessageTooLarge),
+        Request::Put(blob) => {
+            let appended = block_in_place(|| replica.lock().append(blob))?;
+            let committed = timeout(TIMEOUT, appended.committed()).await;
+            Ok(Response::Stored(committed.map_err(|_| ErrorCode::RequestTimedOut)??))
         }
-        sleep(PAUSE).await;
+        Request::Get(offset) => {
+            let mut replica = replica.lock();
+            let has_expired = offset < replica.log().start().offset;
+            match replica.read_committed(offset, 1) {
+                Err(ErrorCode::OffsetOutOfRange) if has_expired => Ok(Response::Expired),
+                read => Ok(Response::Blob(read?.pop().ok_or(ErrorCode::OffsetNotAvailable)?.data)),
+            }
+        }
+        Request::Fetch(request, max_wait) => {
+            // Idle fetches end together, ten times a second, which saves most system calls.
+            let max_wait = max_wait.saturating_sub(Duration::from_micros(now.0 % 100_000));
+            let fetch = replica.lock().begin_fetch(now, request);
+            let _ = timeout(max_wait.min(MAX_FETCH_WAIT), fetch.ready()).await;
+            Ok(Response::Fetched(replica.lock().complete_fetch(fetch, MAX_BLOB_BYTES)))
+        }
     }
 }
 
-async fn fetch_from_leader(replica: &Weak<Replica>) -> anyhow::Result<()> {
-    let next_fetch = || replica.upgrade()?.lock().fetch_request();
-    let Some((leader, _)) = next_fetch() else { return Ok(()) };
-    let mut connection = Connection::open(&leader.address.context("no address")?).await?;
-
-    while let Some((_, request)) = next_fetch().filter(|(next, _)| next.id == leader.id) {
-        let response = connection.call(request.partition, &Request::Fetch(request)).await?;
-        let replica = replica.upgrade().context("no replica")?;
-        block_in_place(|| replica.lock().handle_fetch_response(response))?;
+/// The storage restarts this task at each `assign`, so no fetch keeps waiting for a former leader.
+async fn follow(replica: Replica, peers: Peers) {
+    while replica.lock().fetch_request().is_some() {
+        if let Err(error) = fetch(&replica, &peers).await {
+            tracing::debug!("pausing the fetches: {error}");
+            sleep(PAUSE).await;
+        }
     }
+}
+
+async fn fetch(replica: &Replica, peers: &Peers) -> anyhow::Result<()> {
+    let (leader, request) = replica.lock().fetch_request().context("not a follower")?;
+    let address = leader.address.context("the leader has no address")?;
+
+    // A follower outside the ISR does not wait, because it joins only when a fetch arrives.
+    let max_wait = if leader.is_in_isr { MAX_FETCH_WAIT } else { Duration::ZERO };
+    let _turn = if leader.is_in_isr { None } else { Some(CATCHING_UP.acquire().await?) };
+    let sent = peers.call(&address, request.partition, Request::Fetch(request, max_wait)).await?;
+    let Response::Fetched(response) = sent else { anyhow::bail!("the response is {sent:?}") };
+
+    let uses_disk = !response.is_empty();
+    let apply = || {
+        let mut replica = replica.lock();
+        match replica.handle_fetch_response(response)? {
+            // The missing blobs have expired, so the snapshot has no bytes.
+            Some(needed) => replica.install_snapshot(needed, needed.position(), |_| Ok(())),
+            None => Ok(()),
+        }
+    };
+    if uses_disk { block_in_place(apply) } else { apply() }?;
+    anyhow::ensure!(uses_disk || leader.is_in_isr, "caught up, but not in the ISR yet");
     Ok(())
 }

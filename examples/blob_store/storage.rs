@@ -1,88 +1,73 @@
-//! The data node's files: one log for each replica, with one line of JSON for each entry.
+//! The replicas of a data node.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Weak};
+use std::path::PathBuf;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate::broker::replicas::*;
 use quorate::metadata::PartitionId;
-use quorate::storage::vfs::{OpenMode, Vfs, VfsFile};
-use quorate::types::{LeaderEpoch, Offset, TopicId};
+use quorate::storage::vfs::Vfs;
+use quorate::types::TopicId;
+use tokio::task::JoinHandle;
 
-/// Appends to a file, and reads from a copy in memory.
-pub struct Log {
-    file: Arc<dyn VfsFile>,
-    entries: Vec<LogEntry>,
+use super::log::Log;
+
+pub type Replica = Arc<Mutex<PartitionReplica<Log>>>;
+
+/// Returns `None` in the simulator, which carries the fetches itself.
+type SpawnFetcher = Arc<dyn Fn(Replica) -> Option<JoinHandle<()>> + Send + Sync>;
+
+struct HostedReplica {
+    replica: Replica,
+    retention_bytes: Option<u64>,
+    fetcher: Option<JoinHandle<()>>,
 }
 
-fn encode(entry: &LogEntry) -> String {
-    format!("{}\n", serde_json::json!(entry))
-}
-
-impl ReplicaLog for Log {
-    fn end(&self) -> Offset {
-        self.entries.end()
-    }
-
-    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.entries.epoch_at(offset)
-    }
-
-    fn read(&self, from: Offset, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
-        self.entries.read(from, max_bytes)
-    }
-
-    fn append(&mut self, entry: LogEntry) -> io::Result<()> {
-        self.file.write_at(self.file.len()?, encode(&entry).as_bytes())?;
-        self.entries.push(entry);
-        self.sync()
-    }
-
-    fn truncate(&mut self, end: Offset) -> io::Result<()> {
-        self.entries.retain(|entry| entry.end <= end);
-        self.file.truncate(self.entries.iter().map(|entry| encode(entry).len() as u64).sum())
-    }
-
-    fn sync(&mut self) -> io::Result<()> {
-        self.file.sync()
+impl Drop for HostedReplica {
+    fn drop(&mut self) {
+        if let Some(fetcher) = &self.fetcher {
+            fetcher.abort();
+        }
     }
 }
-
-pub type Replica = Mutex<PartitionReplica<Log>>;
 
 #[derive(Clone)]
 pub struct Storage {
-    pub files: Arc<dyn Vfs>,
-    pub replicas: Arc<Mutex<BTreeMap<PartitionId, Arc<Replica>>>>,
-    pub on_open: fn(Weak<Replica>),
+    files: Arc<dyn Vfs>,
+    spawn_fetcher: SpawnFetcher,
+    /// Each request needs this lock, so nothing waits for the disk while holding it.
+    replicas: Arc<Mutex<BTreeMap<PartitionId, Arc<HostedReplica>>>>,
+}
+
+fn log_path(id: PartitionId, dir: &ReplicaDirectory) -> PathBuf {
+    dir.path().join(format!("{id}.blobs"))
 }
 
 impl Storage {
-    fn open(&self, id: PartitionId, dir: &ReplicaDirectory) -> io::Result<Arc<Replica>> {
-        let path = dir.path().join(format!("{id}.blobs"));
-        let file = self.files.open(&path, OpenMode::Write)?;
-        let bytes = self.files.read_all(&path, u64::MAX)?;
-        let lines = bytes.split_inclusive(|byte| *byte == b'\n');
-        let decode = |line: &[u8]| serde_json::from_slice(line.strip_suffix(b"\n")?).ok();
-        let mut log = Log { file, entries: lines.clone().map_while(decode).collect() };
+    pub fn new(files: Arc<dyn Vfs>, spawn_fetcher: SpawnFetcher) -> Storage {
+        Storage { files, spawn_fetcher, replicas: Arc::default() }
+    }
 
-        // A crash can leave a partial line. Damage after a clean stop may cost committed blobs.
-        if log.entries.len() < lines.count() {
-            if dir.was_closed_cleanly() {
-                return Err(io::Error::other(format!("{} is damaged", path.display())));
+    pub fn replica(&self, id: PartitionId) -> Option<Replica> {
+        Some(self.replicas.lock().get(&id)?.replica.clone())
+    }
+
+    pub fn expire_blobs(&self) {
+        for hosted in self.all() {
+            let mut replica = hosted.replica.lock();
+            if let Some(bytes) = hosted.retention_bytes
+                && let Some(offset) = replica.log().first_retained(bytes)
+            {
+                // After an error the replica is offline, and the broker has logged the reason.
+                let _ = replica.trim(offset);
             }
-            log.truncate(log.end())?;
         }
+    }
 
-        // A new file is durable only with its directory, and a killed process may not have synced.
-        log.sync()?;
-        self.files.sync_dir(dir.path())?;
-
-        let replica = Arc::new(Mutex::new(PartitionReplica::new(id, dir, log)));
-        (self.on_open)(Arc::downgrade(&replica));
-        Ok(replica)
+    fn all(&self) -> Vec<Arc<HostedReplica>> {
+        self.replicas.lock().values().cloned().collect()
     }
 }
 
@@ -100,11 +85,22 @@ impl ReplicaStorage for Storage {
     }
 
     fn assign(&mut self, assigned: &AssignedReplica) -> io::Result<()> {
-        let mut replicas = self.replicas.lock();
-        if let Entry::Vacant(entry) = replicas.entry(assigned.partition) {
-            entry.insert(self.open(assigned.partition, &assigned.directory)?);
-        }
-        replicas[&assigned.partition].lock().assign(assigned);
+        let AssignedReplica { partition: id, directory: dir, configs, .. } = assigned;
+        let replica = match self.replica(*id) {
+            Some(replica) => replica,
+            None => {
+                let log = Log::open(self.files.clone(), dir, log_path(*id, dir))?;
+                Arc::new(Mutex::new(PartitionReplica::new(*id, dir, log)))
+            }
+        };
+        replica.lock().assign(assigned);
+
+        // As in Kafka, a missing or negative value keeps everything.
+        let retention_bytes = configs.get("retention.bytes").and_then(|text| text.parse().ok());
+        let fetcher = (self.spawn_fetcher)(replica.clone());
+        self.replicas
+            .lock()
+            .insert(*id, Arc::new(HostedReplica { replica, retention_bytes, fetcher }));
         Ok(())
     }
 
@@ -114,8 +110,13 @@ impl ReplicaStorage for Storage {
         dir: &ReplicaDirectory,
         reason: RemovalReason,
     ) -> io::Result<()> {
-        self.replicas.lock().remove(&id);
-        let path = dir.path().join(format!("{id}.blobs"));
+        // A task that still has the replica must not write its file again.
+        let hosted = self.replicas.lock().remove(&id);
+        if let Some(hosted) = hosted {
+            hosted.replica.lock().close()?;
+        }
+
+        let path = log_path(id, dir);
         let mut strays = (1..).map(|number| path.with_extension(format!("{number}-stray")));
         match strays.find(|stray| !self.files.exists(stray)) {
             Some(unused) if reason == RemovalReason::Unknown => self.files.rename(&path, &unused),
@@ -124,7 +125,7 @@ impl ReplicaStorage for Storage {
     }
 
     fn close(&mut self, dir: &ReplicaDirectory) -> io::Result<()> {
-        self.replicas.lock().values().try_for_each(|replica| replica.lock().close())?;
+        self.all().iter().try_for_each(|hosted| hosted.replica.lock().close())?;
         self.files.sync_dir(dir.path())
     }
 }

@@ -15,7 +15,8 @@ use quorate_sim::kafka::data::{self, Replication};
 use quorate_sim::kafka::test_cluster::{TestCluster, broker};
 
 use super::control::{BUCKETS, BucketRequest, Buckets, plugins};
-use super::storage::{Log, Storage};
+use super::log::Log;
+use super::storage::Storage;
 
 #[test]
 fn a_bucket_is_placed_on_ssds_and_expires() {
@@ -47,7 +48,7 @@ impl Replication for Simulated {
     const SYNCS_APPENDS: bool = true;
 
     fn new_storage(files: Arc<dyn Vfs>) -> Storage {
-        Storage { files, replicas: Arc::default(), on_open: |_| {} }
+        Storage::new(files, Arc::new(|_| None))
     }
 
     fn with_replica<T>(
@@ -55,7 +56,7 @@ impl Replication for Simulated {
         partition: PartitionId,
         action: impl FnOnce(&mut PartitionReplica<Log>) -> T,
     ) -> Option<T> {
-        Some(action(&mut storage.replicas.lock().get(&partition)?.lock()))
+        Some(action(&mut storage.replica(partition)?.lock()))
     }
 }
 
@@ -83,14 +84,18 @@ fn slow_no_fault_loses_an_acknowledged_blob_with_more_seeds() {
 fn only_ambiguous_blobs_are_lost_in_2000_histories() {
     let mut lost = data::LostWrites::default();
     let mut elections = 0;
+    let mut snapshots = 0;
     for seed in 1..=2000 {
         let report = data::run::<Simulated>(seed, RunOptions::default());
         assert!(report.violation.is_none(), "{report}");
 
         lost = lost + report.stats.lost;
         elections += report.stats.unclean_elections;
+        snapshots += report.stats.snapshots;
         if seed % 100 == 0 {
-            println!("{seed} histories, {elections} unclean elections, {lost}");
+            println!(
+                "{seed} histories, {elections} unclean elections, {snapshots} snapshots, {lost}"
+            );
         }
     }
 }

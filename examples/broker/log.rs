@@ -129,6 +129,11 @@ impl ReplicaLog for PartitionLog {
     fn sync(&mut self) -> io::Result<()> {
         self.file.as_ref().map_or(Ok(()), |file| file.sync())
     }
+
+    /// This broker compacts nothing, but a stock leader may have.
+    fn is_compacted(&self) -> bool {
+        true
+    }
 }
 
 impl PartitionLog {
@@ -209,15 +214,6 @@ impl PartitionLog {
                 UserBatch::first(&self.read_at(position, header.size)?).map_err(io::Error::other)
             }
             None => Ok(None),
-        }
-    }
-
-    /// Deletes the file.
-    pub fn delete(&mut self) -> io::Result<()> {
-        self.summary = Summary::default();
-        match self.file.take() {
-            Some(_) => self.files.remove(&self.path),
-            None => Ok(()),
         }
     }
 

@@ -140,7 +140,8 @@ impl KafkaReplica {
         let request = request_from_wire(id, follower, broker_epoch, wanted);
         match self.replica.handle_fetch(now, request, 0).result? {
             FetchedData::Entries { .. } => Ok(None),
-            FetchedData::Diverged(epoch_end) => Ok(Some(epoch_end)),
+            FetchedData::Diverged { epoch_end, .. } => Ok(Some(epoch_end)),
+            FetchedData::Trimmed { .. } => Err(ErrorCode::OffsetOutOfRange),
         }
     }
 
@@ -280,7 +281,8 @@ pub fn response_from_wire(data: &PartitionData) -> Result<FetchedData, ErrorCode
     let EpochEndOffset { epoch, end_offset, .. } = data.diverging_epoch;
     if end_offset >= 0 {
         let epoch_end = EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end_offset) };
-        return Ok(FetchedData::Diverged(epoch_end));
+        // This broker never trims its log, so it needs no snapshot.
+        return Ok(FetchedData::Diverged { epoch_end, snapshot: Default::default() });
     }
 
     let mut entries = Vec::new();

@@ -81,14 +81,9 @@ impl ReplicaStorage for Replicas {
     ) -> io::Result<()> {
         let opened = self.by_id.write().remove(&partition);
         if let Some(opened) = opened {
-            let replica = &mut opened.lock().replica;
-            if reason != RemovalReason::Unknown {
-                replica.log_mut().delete()?;
-            }
-            replica.close()?;
+            opened.lock().replica.close()?;
         }
 
-        // The file is left if the replica was not open, or may be the last copy of its records.
         let path = directory.path().join(file_name(partition));
         match reason {
             _ if !self.files.exists(&path) => Ok(()),

@@ -16,8 +16,9 @@ use quorate::types::{NodeId, Offset};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::store::protocol::{MAX_BLOB_BYTES, Request};
-use self::store::router;
+use self::store::log::{Record, decode};
+use self::store::protocol::{MAX_BLOB_BYTES, Peers};
+use self::store::router::Router;
 use crate::common::{ChildGuard, TIMEOUT, free_base_port, program, signal};
 
 #[allow(dead_code, reason = "only its tests and its router run here")]
@@ -86,8 +87,14 @@ impl Processes {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    fn read_log(&self, node: NodeId, id: PartitionId) -> String {
-        fs::read_to_string(self.path(node.0).join(format!("{id}.blobs"))).unwrap()
+    fn read_log(&self, node: NodeId, id: PartitionId) -> Vec<LogEntry> {
+        let bytes = fs::read(self.path(node.0).join(format!("{id}.blobs"))).unwrap();
+        let mut rest = &bytes[..];
+        let entries = std::iter::from_fn(|| decode(&mut rest)).filter_map(|record| match record {
+            Record::Entry(entry) => Some(entry),
+            Record::Start(_) => None,
+        });
+        entries.collect()
     }
 }
 
@@ -102,19 +109,31 @@ impl Drop for Processes {
 
 struct Clients {
     routes: Routes,
+    router: Router,
     acknowledged: Acknowledged,
     writers: JoinSet<()>,
 }
 
 impl Clients {
+    async fn new(processes: &Processes) -> Clients {
+        let routes =
+            timeout(TIMEOUT, Routes::follow(&processes.controllers)).await.unwrap().unwrap();
+        let router = Router { routes: routes.clone(), peers: Peers::default() };
+        Clients { routes, router, acknowledged: Arc::default(), writers: JoinSet::new() }
+    }
+
+    /// Stores a blob in the first partition of the topic `t`.
+    async fn put(&self, blob: impl Into<Bytes>) -> Offset {
+        timeout(TIMEOUT, self.router.put("t", 0, blob.into())).await.unwrap().unwrap().1
+    }
+
     fn start_writer(&mut self, bucket: &'static str, partition: u64) {
-        let routes = self.routes.clone();
+        let router = self.router.clone();
         let acknowledged = self.acknowledged.clone();
         self.writers.spawn(async move {
             for number in 0.. {
                 let blob = Bytes::from(format!("{bucket} {partition} {number}"));
-                let request = Request::Put(blob.clone());
-                if let Ok((id, offset)) = router::send(&routes, bucket, partition, request).await {
+                if let Ok((id, offset)) = router.put(bucket, partition, blob.clone()).await {
                     acknowledged.lock().push((id, offset, blob));
                 }
                 sleep(Duration::from_millis(50)).await;
@@ -169,8 +188,7 @@ async fn start_store() -> (Processes, Clients) {
     for id in [1, 2, 3, 11, 12, 13, HDD] {
         processes.start(id);
     }
-    let routes = timeout(TIMEOUT, Routes::follow(&processes.controllers)).await.unwrap().unwrap();
-    let mut clients = Clients { routes, acknowledged: Arc::default(), writers: JoinSet::new() };
+    let mut clients = Clients::new(&processes).await;
     wait_until("the nodes run", || [11, 12, 13, HDD].iter().all(|id| clients.is_active(*id))).await;
 
     for bucket in ["photos", "drafts"] {
@@ -237,8 +255,7 @@ async fn no_acknowledged_blob_is_lost_in_faults_and_maintenance() {
     let (mut processes, mut clients) = start_store().await;
     let position = processes.run("--controllers @ put photos hello");
     for (size, is_accepted) in [(MAX_BLOB_BYTES, true), (MAX_BLOB_BYTES + 1, false)] {
-        let request = Request::Put(vec![255; size].into());
-        let put = router::send::<Offset>(&clients.routes, "photos", 0, request);
+        let put = clients.router.put("photos", 0, vec![255; size].into());
         assert_eq!(timeout(TIMEOUT, put).await.unwrap().is_ok(), is_accepted);
     }
 
@@ -252,8 +269,7 @@ async fn no_acknowledged_blob_is_lost_in_faults_and_maintenance() {
         let log = |index: usize| processes.read_log(partition.replicas[index], id);
         wait_until("the replicas are equal", || log(0) == log(1) && log(1) == log(2)).await;
 
-        let entries: Vec<LogEntry> =
-            log(0).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let entries = log(0);
         for (_, offset, blob) in clients.acknowledged.lock().iter().filter(|write| write.0 == id) {
             assert_eq!(entries[offset.0 as usize].data, blob, "at offset {offset} of {id}");
         }
@@ -265,18 +281,17 @@ async fn no_acknowledged_blob_is_lost_in_faults_and_maintenance() {
 async fn start_with_blobs(partitions: usize, min_isr: usize) -> (Processes, Clients) {
     let mut processes = Processes::new();
     [1, 2, 3, 11, 12, 13].into_iter().for_each(|id| processes.start(id));
-    let routes = timeout(TIMEOUT, Routes::follow(&processes.controllers)).await.unwrap().unwrap();
-    let clients = Clients { routes, acknowledged: Arc::default(), writers: JoinSet::new() };
+    let clients = Clients::new(&processes).await;
     wait_until("the nodes run", || (11..=13).all(|id| clients.is_active(id))).await;
 
     processes.run(&format!(
         "topics create t --partitions {partitions} --replication-factor 3 \
-         --config min.insync.replicas={min_isr} --bootstrap-controller @"
+         --config min.insync.replicas={min_isr} --config retention.bytes=1500000 \
+         --bootstrap-controller @"
     ));
     wait_until("the topic exists", || !clients.partitions().is_empty()).await;
     for _ in 0..20 {
-        let put = router::send::<Offset>(&clients.routes, "t", 0, Request::Put("blob".into()));
-        timeout(TIMEOUT, put).await.unwrap().unwrap();
+        clients.put("blob").await;
     }
     (processes, clients)
 }
@@ -301,7 +316,7 @@ async fn check_loss_of_the_last_leaders_files(
     stop_in_turn(&mut processes, &clients, signal).await;
     let (id, _) = clients.partitions().pop_first().unwrap();
     let blobs = processes.read_log(NodeId(13), id);
-    assert!(blobs.lines().count() >= 20);
+    assert!(blobs.len() >= 20);
 
     if has_new_disk {
         fs::remove_dir_all(processes.path(13)).unwrap();
@@ -348,4 +363,89 @@ async fn a_leader_serves_committed_blobs_after_a_clean_restart_below_the_minimum
 
     processes.start(13);
     assert_eq!(processes.run("--controllers @ get t 0 10"), "blob\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_returning_follower_and_a_new_node_begin_at_the_start_of_a_trimmed_log() {
+    let (mut processes, clients) = start_with_blobs(1, 2).await;
+    let (id, _) = clients.partitions().pop_first().unwrap();
+    processes.stop(13);
+    let missed = clients.put("missed").await;
+
+    let mut blobs = Vec::new();
+    for number in 0..4 {
+        let blob = Bytes::from(vec![number; MAX_BLOB_BYTES]);
+        blobs.push((clients.put(blob.clone()).await, blob));
+    }
+    let is_trimmed = |node| processes.read_log(NodeId(node), id)[0].offset > missed;
+    wait_until("the running nodes have trimmed", || is_trimmed(11) && is_trimmed(12)).await;
+
+    processes.start(13);
+    processes.start(14);
+    wait_until("the ISR is full", || clients.partitions()[&id].isr.len() == 3).await;
+    wait_until("the new node runs", || clients.is_active(14)).await;
+    processes.run("brokers drain 11 --no-wait --bootstrap-controller @");
+    processes.run("rebalance --remove-brokers 11 --execute --bootstrap-controller @");
+    processes.stop(12);
+
+    // Each of the two nodes leads in turn, or one of them leads twice.
+    let (offset, blob) = blobs.pop().unwrap();
+    for node in [13, 14] {
+        assert!(processes.read_log(NodeId(node), id).last().unwrap().data == blob);
+        let get = |offset| timeout(TIMEOUT, clients.router.get("t", 0, offset));
+        assert!(get(offset).await.unwrap().unwrap() == blob);
+        assert_eq!(get(missed).await.unwrap().unwrap_err().to_string(), "the blob has expired");
+        processes.stop(node);
+    }
+}
+
+/// Two stores run side by side and take turns, so that noise affects both alike.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark, which needs --release and more than 5,000 open files"]
+async fn idle_partitions_need_no_connections_and_delay_no_put() {
+    const IDLE_TIME: Duration = Duration::from_secs(40);
+    let (_processes, few) = start_with_blobs(8, 2).await;
+    let (processes, many) = start_with_blobs(5000, 2).await;
+    println!("waiting for {:?} while the stores are idle", IDLE_TIME * 2);
+    sleep(IDLE_TIME).await;
+
+    // The user and the system time, in hundredths of a second.
+    let cpu_time = || -> u64 {
+        let of_node = |node| {
+            let pid = processes.running[&node].0.id();
+            let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
+            stat.split(' ').skip(13).take(2).map(|field| field.parse::<u64>().unwrap()).sum::<u64>()
+        };
+        (11..=13).map(of_node).sum()
+    };
+    let before = cpu_time();
+    sleep(IDLE_TIME).await;
+    let percent = (cpu_time() - before) as f64 / IDLE_TIME.as_secs_f64();
+
+    // The remote port, followed by the state "established".
+    let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
+    let to_node = |index| format!(":{:04X} 01 ", processes.first_node_port + index);
+    let connections: usize = (0..3).map(|index| sockets.matches(&to_node(index)).count()).sum();
+    println!("5,000 idle partitions: {connections} connections, {percent:.1} % of a core");
+
+    let mut times = [Vec::new(), Vec::new()];
+    for _ in 0..5000 {
+        for (clients, times) in [&few, &many].into_iter().zip(&mut times) {
+            let began = Instant::now();
+            clients.put("blob").await;
+            times.push(began.elapsed());
+        }
+    }
+    for (count, times) in [8, 5000].into_iter().zip(&mut times) {
+        times.sort();
+        println!(
+            "a put among {count} partitions: median {:.2?}, p99 {:.2?}",
+            times[2500], times[4950]
+        );
+    }
+
+    assert!(many.routes.image().topics().are_all_in_sync());
+    assert!((6..=12).contains(&connections));
+    assert!(times[1][2500] <= times[0][2500] * 2);
 }

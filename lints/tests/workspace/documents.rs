@@ -363,7 +363,8 @@ fn links_lead_to_files_and_headings() {
 
 #[test]
 fn the_guides_to_the_blob_store_have_the_code_of_the_example() {
-    let files = tree::rust_files(&tree::root().join("examples/blob_store"));
+    let mut files = tree::rust_files(&tree::root().join("examples/blob_store"));
+    files.push("examples/key_value_store.rs".into());
     assert_quotes("docs/manager.md", &files);
     assert_quotes("docs/replicated-store.md", &files);
 }

@@ -238,7 +238,7 @@ impl Model {
 
         AssignedReplica {
             closed: None,
-            last_epochs: None,
+            description: None,
             partition: id,
             topic_name: Arc::from("topic"),
             directory,

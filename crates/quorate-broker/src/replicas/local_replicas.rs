@@ -403,13 +403,13 @@ impl LocalReplicas {
         }
 
         // The storage may still be appending in an older epoch, so only this epoch's job counts.
-        let epochs = assigned.last_epochs.as_ref().and_then(|epochs| epochs.get());
+        let log = assigned.description.as_ref().and_then(|description| description.get());
         if replica.is_leaderless && replica.leader_epoch == assigned.leader_epoch {
-            self.log_reporter.insert(id, replica.leader_epoch, epochs.map(Vec::as_slice));
+            self.log_reporter.insert(id, replica.leader_epoch, log);
         }
 
         if assigned.closed.is_some() {
-            let end = epochs.map(|epochs| epochs.first().map_or(Offset::ZERO, |last| last.end));
+            let end = log.map(|log| log.last_epochs.first().map_or(Offset::ZERO, |last| last.end));
             self.compare_with_clean_stop(id, end);
         }
     }
@@ -846,7 +846,7 @@ impl LocalReplicas {
             leader_epoch: replica.leader_epoch,
             role: replica.role.clone(),
             closed,
-            last_epochs: (replica.is_leaderless || closed.is_some()).then(Default::default),
+            description: (replica.is_leaderless || closed.is_some()).then(Default::default),
             configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
         })
     }

@@ -11,13 +11,21 @@ use quorate_protocol::extensions::{
     EpochEndData, Extension, LogReport, LogReports, LogReportsResponse,
 };
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
-use quorate_types::LeaderEpoch;
+use quorate_types::{LeaderEpoch, Offset};
 
 use super::EpochEnd;
 use crate::outbound_requests::RequestNumber;
 
-/// The number of reports and epochs after which a heartbeat is full. Each is smaller than 32 bytes.
-const MAX_ITEMS: usize = LogReports::MAX_BYTES / 32;
+/// The number of reports and epochs after which a heartbeat is full. Each is smaller than 40 bytes.
+const MAX_ITEMS: usize = LogReports::MAX_BYTES / 40;
+
+/// What an election needs to know of a log.
+#[derive(Debug)]
+pub(super) struct LogDescription {
+    pub start: Offset,
+    /// Newest first.
+    pub last_epochs: Vec<EpochEnd>,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct LogReporter {
@@ -30,13 +38,13 @@ pub(crate) struct LogReporter {
 }
 
 impl LogReporter {
-    /// Queues the report of a replica that is idle in `leader_epoch`. `epochs` is `None` if the
+    /// Queues the report of a replica that is idle in `leader_epoch`. `log` is `None` if the
     /// storage cannot describe the log.
     pub(super) fn insert(
         &mut self,
         id: PartitionId,
         leader_epoch: LeaderEpoch,
-        epochs: Option<&[EpochEnd]>,
+        log: Option<&LogDescription>,
     ) {
         let to_wire = |end: &EpochEnd| EpochEndData {
             epoch: end.epoch.0,
@@ -47,7 +55,8 @@ impl LogReporter {
             topic_id: id.topic.0,
             index: id.index,
             leader_epoch: leader_epoch.0,
-            epochs: epochs.map(|epochs| epochs.iter().map(to_wire).collect()),
+            start: log.map_or(0, |log| log.start.0),
+            epochs: log.map(|log| log.last_epochs.iter().map(to_wire).collect()),
             ..Default::default()
         };
 

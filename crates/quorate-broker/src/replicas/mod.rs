@@ -69,6 +69,7 @@
 //!
 //! Kafka: `ReplicaManager.applyDelta`, `LogManager`, `Partition`, `ReplicaFetcherThread`.
 
+mod checked_log;
 mod config;
 #[cfg(feature = "conformance")]
 pub mod conformance;
@@ -81,6 +82,7 @@ mod partition_isr;
 mod partition_replica;
 mod removals;
 mod replica_directory;
+mod replica_fetch;
 mod replica_log;
 mod replica_storage;
 mod shared_isr;
@@ -92,13 +94,13 @@ pub use config::ReplicaStorageConfig;
 pub use local_replicas::LocalReplicas;
 pub(crate) use local_replicas::ReplicasOutput;
 pub use partition_isr::PartitionIsr;
-pub use partition_replica::{
-    AppendedEntry, EpochEnd, FetchedData, PartitionReplica, ReplicaFetchRequest,
-    ReplicaFetchResponse,
-};
+pub use partition_replica::{AppendedEntry, PartitionReplica, Unapplied};
 pub(crate) use removals::unknown_replica_warnings;
 pub use replica_directory::ReplicaDirectory;
-pub use replica_log::{LogEntry, ReplicaLog};
+pub use replica_fetch::{
+    FetchedData, NeededSnapshot, PendingReplicaFetch, ReplicaFetchRequest, ReplicaFetchResponse,
+};
+pub use replica_log::{EpochEnd, LogEntry, LogPosition, ReplicaLog};
 pub use replica_storage::{
     AssignedReplica, FollowedLeader, RemovalReason, ReplicaRole, ReplicaStorage,
 };

@@ -442,6 +442,10 @@ impl PartitionIsr {
         self.advance_high_watermark();
     }
 
+    pub(super) fn log_end(&self) -> Offset {
+        self.log_end
+    }
+
     pub(super) fn is_waiting_for_start(&self) -> bool {
         self.phase == Phase::WaitingForStart
     }

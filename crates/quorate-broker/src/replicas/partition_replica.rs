@@ -1,5 +1,6 @@
 //! The replication of one partition's log, as its leader and as a follower.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
@@ -7,78 +8,14 @@ use quorate_metadata::PartitionId;
 use quorate_protocol::extensions::LogReport;
 use quorate_types::{BrokerEpoch, ErrorCode, LeaderEpoch, MonoTime, NodeId, Offset, catch_panic};
 
+use super::checked_log::{CheckedLog, invalid_log};
+use super::log_reporter::LogDescription;
 use super::{
-    AssignedReplica, FollowedLeader, LogEntry, ReplicaDirectory, ReplicaLog, ReplicaRole, SharedIsr,
+    AssignedReplica, EpochEnd, FetchedData, FollowedLeader, LogEntry, LogPosition, NeededSnapshot,
+    PendingReplicaFetch, ReplicaDirectory, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaLog,
+    ReplicaRole, SharedIsr,
 };
 use crate::clean_shutdown::ClosedReplica;
-
-/// A follower's request for the entries after its log. The request also acknowledges that log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct ReplicaFetchRequest {
-    /// The partition.
-    pub partition: PartitionId,
-    /// The follower's broker.
-    pub follower: NodeId,
-    /// The epoch of that broker's registration (KIP-903).
-    pub follower_epoch: BrokerEpoch,
-    /// The leader epoch in the follower's metadata.
-    pub leader_epoch: LeaderEpoch,
-    /// The end of the follower's log.
-    pub offset: Offset,
-    /// The epoch of the follower's last entry, or `None` if its log is empty.
-    /// As in Kafka, the leader does not compare the logs then, so never omit this value.
-    pub last_epoch: Option<LeaderEpoch>,
-}
-
-/// The leader's response to a [`ReplicaFetchRequest`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct ReplicaFetchResponse {
-    /// The request. The follower recognizes a late response by this copy, so your transport may
-    /// lose, duplicate and reorder responses.
-    pub request: ReplicaFetchRequest,
-    /// What the leader has found, or why it has refused the request.
-    pub result: Result<FetchedData, ErrorCode>,
-}
-
-impl ReplicaFetchResponse {
-    /// Whether the follower has nothing to append or truncate. Delay such a response until the next
-    /// append, or for a fraction of a second, so that an idle follower does not fetch in a loop.
-    pub fn is_empty(&self) -> bool {
-        match &self.result {
-            Ok(FetchedData::Entries { entries, .. }) => entries.is_empty(),
-            Ok(FetchedData::Diverged(_)) => false,
-            Err(_) => true,
-        }
-    }
-}
-
-/// The result of a fetch that the leader has accepted.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub enum FetchedData {
-    /// The follower's log is a prefix of the leader's log.
-    Entries {
-        /// The next entries, if there are any.
-        entries: Vec<LogEntry>,
-        /// The leader's high watermark.
-        high_watermark: Offset,
-    },
-    /// The follower has entries that the leader does not have. The logs agree at most up to the end
-    /// of this epoch in the leader's log.
-    Diverged(EpochEnd),
-}
-
-/// Where the entries of a leader epoch end in a log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub struct EpochEnd {
-    /// The leader epoch.
-    pub epoch: LeaderEpoch,
-    /// The offset at which the next epoch begins, or the end of the log.
-    pub end: Offset,
-}
 
 /// An entry in the leader's log, which may still be lost.
 #[derive(Debug, Clone)]
@@ -105,6 +42,18 @@ impl AppendedEntry {
     }
 }
 
+/// What a state needs next; see [`PartitionReplica::read_unapplied`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub enum Unapplied {
+    /// Apply these committed entries in order. There are none if the state is up to date.
+    Entries(Vec<LogEntry>),
+    /// The log does not continue the state: applied entries were lost, or unapplied entries were
+    /// trimmed. Discard the state, load your checkpoint, and read again from this position. Without
+    /// checkpoints, the position is the start of the log.
+    Rebuild(LogPosition),
+}
+
 /// Replicates a [`ReplicaLog`]: decides what a follower requests, what the leader responds, and
 /// where a follower truncates. You carry the messages, with any protocol.
 ///
@@ -118,8 +67,10 @@ impl AppendedEntry {
 /// # fn fetch(leader: &mut InMemory, follower: &mut InMemory, now: quorate_types::MonoTime) {
 /// if let Some((_to, request)) = follower.fetch_request() {
 ///     let response = leader.handle_fetch(now, request, 1 << 20);
-///     if follower.handle_fetch_response(response).is_err() {
-///         // Pause before the next fetch.
+///     match follower.handle_fetch_response(response) {
+///         Ok(None) => { /* Fetch again. */ }
+///         Ok(Some(needed)) => { /* Get the leader's checkpoint, and call `install_snapshot`. */ }
+///         Err(_) => { /* Pause before the next fetch. */ }
 ///     }
 /// }
 /// # }
@@ -139,9 +90,15 @@ impl AppendedEntry {
 ///    the commits.
 /// 4. A truncation is synced before the next append. A power failure could otherwise bring removed
 ///    entries back among the new entries.
-/// 5. The follower adopts the leader's high watermark only when the logs agree (KAFKA-14704).
+/// 5. The follower adopts the leader's high watermark only when the logs agree (KAFKA-14704), and
+///    only if it is higher, because a new leader's high watermark lags.
 /// 6. The follower ignores a response unless it would send the same request now. A deposed leader's
-///    response could otherwise truncate entries that the new leader has committed.
+///    response could otherwise truncate entries that the new leader has committed. The same holds
+///    for a snapshot.
+/// 7. The leader compares a fetch with its start before it looks for a divergence, because it no
+///    longer knows the earlier epochs (KAFKA-12996).
+/// 8. The follower never truncates past its checkpoint or its start, because it could not rebuild
+///    its state. It installs a snapshot instead, and acknowledges nothing until then.
 ///
 /// [`PartitionIsr`](super::PartitionIsr) has the rules for the ISR and the high watermark.
 #[derive(Debug)]
@@ -156,29 +113,47 @@ pub struct PartitionReplica<L> {
     leader_epoch: LeaderEpoch,
     /// The high watermark while this replica does not lead.
     high_watermark: Offset,
+    /// What the last response has told each follower's process.
+    sent_high_watermarks: BTreeMap<NodeId, (BrokerEpoch, Offset)>,
     has_failed: bool,
+    is_closed: bool,
     /// The error of the last fetch, so that a lasting error is logged only once.
     fetch_error: Option<ErrorCode>,
 }
 
 impl<L: ReplicaLog> PartitionReplica<L> {
-    /// Creates an idle replica whose log is stored in `directory`.
+    /// Creates an idle replica whose log is stored in `directory`. The replica goes offline if the
+    /// log breaks [its contract](ReplicaLog#removing-old-entries).
     pub fn new(
         partition: PartitionId,
         directory: &ReplicaDirectory,
         log: L,
     ) -> PartitionReplica<L> {
-        PartitionReplica {
+        // Only committed entries are trimmed or checkpointed (KAFKA-9491).
+        let snapshot = log.snapshot_position();
+        let mut replica = PartitionReplica {
             partition,
             name: partition.to_string(),
             directory: directory.clone(),
             log,
             role: ReplicaRole::Idle,
             leader_epoch: LeaderEpoch(-1),
-            high_watermark: Offset::ZERO,
+            high_watermark: snapshot.offset,
+            sent_high_watermarks: BTreeMap::new(),
             has_failed: false,
+            is_closed: false,
             fetch_error: None,
-        }
+        };
+
+        let _ = replica.call_log_or_fail(|log| {
+            // A crash has cost unsynced entries, or has interrupted the install of a snapshot.
+            if snapshot.is_valid() && log.end() < snapshot.offset {
+                log.checked_reset(snapshot)?;
+            }
+            log.check_bounds(snapshot.offset)
+        });
+        let _ = replica.call_log(|log| log.checked_read(log.start().offset, 1));
+        replica
     }
 
     /// Takes the role that the broker has assigned. Call this method for every role, before
@@ -195,8 +170,11 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         {
             self.high_watermark = self.high_watermark.max(closed.high_watermark);
         }
-        if let Some(last_epochs) = &assigned.last_epochs {
-            last_epochs.get_or_init(|| self.last_epochs());
+        if let Some(description) = &assigned.description {
+            description.get_or_init(|| LogDescription {
+                start: self.log.start().offset,
+                last_epochs: self.log.epoch_ends().take(LogReport::MAX_EPOCHS).collect(),
+            });
         }
 
         if let ReplicaRole::Leader(isr) = &self.role {
@@ -204,12 +182,14 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         }
     }
 
-    /// Stops leading and following, and syncs the log.
+    /// Stops leading and following, and syncs the log. From now on every method that would read or
+    /// change entries returns an error, so that a late `trim` cannot bring back a removed file.
     ///
     /// # Errors
     /// The error of [`ReplicaLog::sync`].
     pub fn close(&mut self) -> io::Result<()> {
         self.set_role(ReplicaRole::Idle);
+        self.is_closed = true;
         self.log.sync()?;
 
         let closed = ClosedReplica { end: self.log.end(), high_watermark: self.high_watermark };
@@ -218,14 +198,9 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     }
 
     /// The log. Its entries from the [high watermark](Self::high_watermark) on may still be lost.
+    /// To apply entries to a state, use [`read_unapplied`](Self::read_unapplied).
     pub fn log(&self) -> &L {
         &self.log
-    }
-
-    /// The log, for maintenance such as compaction. Never append or truncate through this
-    /// reference.
-    pub fn log_mut(&mut self) -> &mut L {
-        &mut self.log
     }
 
     /// The directory of the log.
@@ -233,11 +208,13 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         &self.directory
     }
 
-    /// The end of the entries that this replica knows to be committed. The value survives a clean
-    /// stop. After a crash it is 0 until the in-sync replicas have fetched.
+    /// The end of the entries that this replica knows to be committed. The value falls only if
+    /// an unclean election has lost committed entries, and survives a clean stop. After a crash it
+    /// restarts at the checkpoint, or else at the start of the log.
     pub fn high_watermark(&self) -> Offset {
         match &self.role {
-            ReplicaRole::Leader(isr) => isr.high_watermark(),
+            // An epoch that has ended before the storage could start it has no high watermark.
+            ReplicaRole::Leader(isr) => isr.high_watermark().max(self.high_watermark),
             ReplicaRole::Follower(_) | ReplicaRole::Idle => self.high_watermark,
         }
     }
@@ -245,20 +222,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// The largest epoch up to `epoch` that has entries, and where those entries end. If the log
     /// has no such epoch, the result is `epoch` with the start of the log (KIP-279).
     pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> EpochEnd {
-        // Epochs never decrease, so a binary search finds the first offset of a later epoch.
-        let mut low = 0;
-        let mut high = self.log.end().0;
-        while low < high {
-            let middle = low + (high - low) / 2;
-            if self.log.epoch_at(Offset(middle)) <= Some(epoch) {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-
-        let end = Offset(low);
-        EpochEnd { epoch: self.epoch_before(end).unwrap_or(epoch), end }
+        self.log.end_of_epoch(epoch)
     }
 
     /// Handles an error that you have encountered while using the log directly, as if a method of
@@ -275,22 +239,10 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         ErrorCode::KafkaStorageError
     }
 
-    /// The last epochs that have entries, newest first.
-    fn last_epochs(&self) -> Vec<EpochEnd> {
-        let mut epochs = Vec::new();
-        let mut end = self.log.end();
-        while epochs.len() < LogReport::MAX_EPOCHS
-            && let Some(epoch) = self.epoch_before(end)
-        {
-            epochs.push(EpochEnd { epoch, end });
-            end = self.end_of_epoch(LeaderEpoch(epoch.0.saturating_sub(1))).end;
-        }
-        epochs
-    }
-
     fn set_role(&mut self, role: ReplicaRole) {
         self.high_watermark = self.high_watermark();
         self.role = role;
+        self.sent_high_watermarks.clear();
     }
 
     /// The broker makes a failed replica idle, but only with its next job.
@@ -298,44 +250,132 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.has_failed || self.directory.has_failed()
     }
 
-    fn epoch_before(&self, end: Offset) -> Option<LeaderEpoch> {
-        if end <= Offset::ZERO || end > self.log.end() {
-            return None;
-        }
-        self.log.epoch_at(Offset(end.0 - 1))
-    }
-
     /// Calls the log, and contains its errors and panics.
     fn call_log<T>(&mut self, call: impl FnOnce(&mut L) -> io::Result<T>) -> Result<T, ErrorCode> {
+        if self.is_offline() || self.is_closed {
+            return Err(ErrorCode::KafkaStorageError);
+        }
         catch_panic(|| call(&mut self.log))
-            .unwrap_or_else(|panic| Err(invalid_log(panic.to_string())))
+            .unwrap_or_else(|panic| invalid_log(format!("has failed: {panic}")))
             .map_err(|error| self.on_log_error(error))
     }
 
-    fn read_log(&mut self, from: Offset, max_bytes: usize) -> Result<Vec<LogEntry>, ErrorCode> {
-        if from >= self.log.end() || max_bytes == 0 {
-            return Ok(Vec::new());
-        }
-
-        self.call_log(|log| {
-            let entries = log.read(from, max_bytes)?;
-            if entries.first().is_none_or(|first| first.end <= from) {
-                return Err(invalid_log(format!("its log has not returned the entry at {from}")));
+    /// Like `call_log`, for a change in several steps, after which no error is temporary.
+    fn call_log_or_fail(
+        &mut self,
+        call: impl FnOnce(&mut L) -> io::Result<()>,
+    ) -> Result<(), ErrorCode> {
+        self.call_log(|log| match call(log) {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                invalid_log(format!("could not complete a change: {error}"))
             }
-            Ok(entries)
+            result => result,
         })
     }
 
-    fn append_to_log(&mut self, entry: LogEntry) -> Result<(), ErrorCode> {
+    fn read_to_high_watermark(
+        &mut self,
+        from: Offset,
+        max_bytes: usize,
+    ) -> Result<Vec<LogEntry>, ErrorCode> {
+        let high_watermark = self.high_watermark();
+        let max_bytes = if from < high_watermark { max_bytes.max(1) } else { 0 };
+
+        let mut entries = self.call_log(|log| log.checked_read(from, max_bytes))?;
+        entries.retain(|entry| entry.end <= high_watermark);
+        Ok(entries)
+    }
+}
+
+/// Applying and removing committed entries, in any role.
+impl<L: ReplicaLog> PartitionReplica<L> {
+    /// Reads about `max_bytes` of committed entries for a state that has applied the log up to
+    /// `applied`, or demands that you rebuild that state. Call this method until it returns no
+    /// entries, at the latest before each read of the state.
+    ///
+    /// # Errors
+    /// `KAFKA_STORAGE_ERROR` if the log has failed.
+    pub fn read_unapplied(
+        &mut self,
+        applied: LogPosition,
+        max_bytes: usize,
+    ) -> Result<Unapplied, ErrorCode> {
+        // The epoch also reveals a truncation after which the log has grown again.
+        let is_in_log = self.call_log(|log| Ok(log.has_position(applied)))?;
+        if !is_in_log || applied.offset > self.high_watermark() {
+            return Ok(Unapplied::Rebuild(self.log.snapshot_position()));
+        }
+        self.read_to_high_watermark(applied.offset, max_bytes).map(Unapplied::Entries)
+    }
+
+    /// Calls `store`, which atomically and durably makes your state at `position` the log's
+    /// [checkpoint](ReplicaLog::checkpoint). You may write a large checkpoint beforehand, without a
+    /// lock on the replica, and only rename its file in `store`.
+    ///
+    /// # Errors
+    /// `OFFSET_OUT_OF_RANGE`, without a call of `store`, if `position` is not in the committed log,
+    /// for example after a truncation, or is inside a batch. `KAFKA_STORAGE_ERROR` if the log has
+    /// failed.
+    pub fn save_checkpoint(
+        &mut self,
+        position: LogPosition,
+        store: impl FnOnce(&mut L) -> io::Result<()>,
+    ) -> Result<(), ErrorCode> {
+        let high_watermark = self.high_watermark();
+        if position.offset > high_watermark
+            || !self.log.has_position(position)
+            || self.call_log(|log| log.entry_boundary(position.offset))? != position.offset
+        {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+
         self.call_log(|log| {
-            let end = entry.end;
-            log.append(entry)?;
-            if log.end() != end {
-                let text = format!("its log ends at {} after an append up to {end}", log.end());
-                return Err(invalid_log(text));
-            }
-            Ok(())
+            log.checked_change(high_watermark, store)?;
+            check_stored(log.checkpoint().unwrap_or_default(), position)
         })
+    }
+
+    /// [Trims](ReplicaLog::trim) the entries that end at or before `offset`, but none after the
+    /// high watermark or the checkpoint. Each replica trims on its own.
+    ///
+    /// Keep entries for longer than the transfer of a snapshot takes. Otherwise a follower needs
+    /// the next snapshot as soon as it has installed one.
+    ///
+    /// # Errors
+    /// `KAFKA_STORAGE_ERROR` if the log has failed.
+    pub fn trim(&mut self, offset: Offset) -> Result<(), ErrorCode> {
+        let limit = self.removal_limit();
+        self.call_log(|log| {
+            let offset = log.entry_boundary(offset.min(limit).max(log.start().offset))?;
+            let start = LogPosition { offset, last_epoch: log.epoch_before(offset) };
+            if offset <= log.start().offset || !start.is_valid() {
+                return Ok(());
+            }
+            log.checked_change(limit, |log| log.trim(start))
+        })
+    }
+
+    /// Calls `compact` to remove entries by [the rules of compaction](ReplicaLog::is_compacted).
+    /// Only the entries before the given offset count as committed there. That offset is the
+    /// checkpoint, or else the high watermark.
+    ///
+    /// # Errors
+    /// `KAFKA_STORAGE_ERROR` if the log has failed.
+    pub fn compact(
+        &mut self,
+        compact: impl FnOnce(&mut L, Offset) -> io::Result<()>,
+    ) -> Result<(), ErrorCode> {
+        let limit = self.removal_limit();
+        self.call_log(|log| {
+            // A crash must not lose both an entry and the later entry that has replaced it.
+            log.sync()?;
+            log.checked_change(limit, |log| compact(log, limit))
+        })
+    }
+
+    /// A rebuild needs all entries after the checkpoint.
+    fn removal_limit(&self) -> Offset {
+        self.log.checkpoint().map_or(self.high_watermark(), |checkpoint| checkpoint.offset)
     }
 }
 
@@ -391,7 +431,11 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         };
 
         let epoch = self.leader_epoch;
-        self.append_to_log(LogEntry { offset, end, epoch, data: encode(offset, epoch) })?;
+        let entry = LogEntry { offset, end, epoch, data: encode(offset, epoch) };
+        self.call_log(|log| {
+            log.checked_append(entry)?;
+            log.check_bounds(isr.high_watermark())
+        })?;
         isr.on_append(end);
         Ok(AppendedEntry { offset, end, isr })
     }
@@ -410,70 +454,135 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         from: Offset,
         max_bytes: usize,
     ) -> Result<Vec<LogEntry>, ErrorCode> {
-        let high_watermark = self.leader_isr(None)?.high_watermark();
-        if from < Offset::ZERO || from > self.log.end() {
+        self.leader_isr(None)?;
+        if from < self.log.start().offset || from > self.log.end() {
             return Err(ErrorCode::OffsetOutOfRange);
         }
-
-        let mut entries = self.read_log(from, max_bytes.max(1))?;
-        entries.retain(|entry| entry.end <= high_watermark);
-        Ok(entries)
+        self.read_to_high_watermark(from, max_bytes)
     }
 
-    /// Handles a follower's request, and reads about `max_bytes` of entries for it. With a limit of
-    /// 0 nothing is read. `now` is the time of the broker's clock.
+    /// Takes a follower's request as the acknowledgement of its log. `now` is the time of the
+    /// broker's clock. Then wait until the fetch is [ready](PendingReplicaFetch::ready) or a
+    /// timeout has passed, and call [`complete_fetch`](Self::complete_fetch).
     ///
     /// Call this method once, when the request arrives, because each call counts as a sign that the
     /// follower is alive. A fetch can commit entries, so accept fetches only from other brokers.
+    /// A follower joins the ISR only at a fetch, so keep the timeout short while it is
+    /// [outside](FollowedLeader::is_in_isr).
+    pub fn begin_fetch(
+        &mut self,
+        now: MonoTime,
+        request: ReplicaFetchRequest,
+    ) -> PendingReplicaFetch {
+        PendingReplicaFetch { request, wait: self.acknowledge_fetch(now, request) }
+    }
+
+    /// Builds the response from the log as it is now, with about `max_bytes` of entries. With a
+    /// limit of 0 nothing is read.
+    pub fn complete_fetch(
+        &mut self,
+        fetch: PendingReplicaFetch,
+        max_bytes: usize,
+    ) -> ReplicaFetchResponse {
+        let PendingReplicaFetch { request, wait } = fetch;
+        ReplicaFetchResponse {
+            request,
+            result: wait.and_then(|_| self.read_fetch(request, max_bytes)),
+        }
+    }
+
+    /// [Begins](Self::begin_fetch) a fetch and [completes](Self::complete_fetch) it at once.
     pub fn handle_fetch(
         &mut self,
         now: MonoTime,
         request: ReplicaFetchRequest,
         max_bytes: usize,
     ) -> ReplicaFetchResponse {
-        ReplicaFetchResponse { request, result: self.fetch(now, request, max_bytes) }
+        let fetch = self.begin_fetch(now, request);
+        self.complete_fetch(fetch, max_bytes)
     }
 
     /// Compares this log with a log that ends at `end`, and whose last entry has `last_epoch`.
-    /// Returns `None` if that log is a prefix of this log (rule 1).
+    /// Returns `None` if that log is a prefix of this log (rule 1), or ends before its start (rule
+    /// 7).
     ///
     /// [`handle_fetch`](Self::handle_fetch) makes this comparison for followers. A consumer can use
     /// this method to detect that an unclean election has removed entries that it has read
     /// (KIP-320).
     pub fn find_divergence(&self, end: Offset, last_epoch: LeaderEpoch) -> Option<EpochEnd> {
         // Nearly all fetches end here, without a search.
-        if self.epoch_before(end) == Some(last_epoch) {
+        if self.log.epoch_before(end) == Some(last_epoch) {
             return None;
         }
 
+        let start = self.log.start();
         let own = self.end_of_epoch(last_epoch);
-        (own.epoch < last_epoch || own.end < end).then_some(own)
+        let differs =
+            own.epoch < last_epoch || own.end < end || Some(last_epoch) < start.last_epoch;
+        (differs && end >= start.offset).then_some(own)
     }
 
-    fn fetch(
-        &mut self,
-        now: MonoTime,
-        request: ReplicaFetchRequest,
-        max_bytes: usize,
-    ) -> Result<FetchedData, ErrorCode> {
-        let ReplicaFetchRequest { follower, follower_epoch, leader_epoch, offset, .. } = request;
-
+    fn isr_for_fetch(&self, request: ReplicaFetchRequest) -> Result<SharedIsr, ErrorCode> {
         // A caller that finds replicas by name may pass a request for a deleted topic.
         if request.partition != self.partition {
             return Err(ErrorCode::InconsistentTopicId);
         }
-        let isr = self.leader_isr(Some(leader_epoch))?;
+        self.leader_isr(Some(request.leader_epoch))
+    }
 
-        // Rule 2.
-        if let Some(last_epoch) = request.last_epoch
-            && let Some(epoch_end) = self.find_divergence(offset, last_epoch)
-        {
-            return Ok(FetchedData::Diverged(epoch_end));
+    /// The response for a follower that cannot continue its log with this log's entries.
+    fn find_mismatch(&self, request: ReplicaFetchRequest) -> Option<FetchedData> {
+        let start = self.log.start();
+        let snapshot = self.log.snapshot_position();
+
+        // Rule 7.
+        let has_trimmed_epoch =
+            request.last_epoch.is_some() && request.last_epoch < start.last_epoch;
+        if has_trimmed_epoch || (Offset::ZERO..start.offset).contains(&request.offset) {
+            return Some(FetchedData::Trimmed { snapshot });
         }
 
+        let epoch_end = self.find_divergence(request.offset, request.last_epoch?)?;
+        Some(FetchedData::Diverged { epoch_end, snapshot })
+    }
+
+    fn acknowledge_fetch(
+        &self,
+        now: MonoTime,
+        request: ReplicaFetchRequest,
+    ) -> Result<Option<(SharedIsr, Offset)>, ErrorCode> {
+        let ReplicaFetchRequest { follower, follower_epoch, leader_epoch, offset, .. } = request;
+        let isr = self.isr_for_fetch(request)?;
+
+        // Rule 2.
+        if self.find_mismatch(request).is_some() {
+            return Ok(None);
+        }
         isr.on_follower_fetch(now, follower, follower_epoch, leader_epoch, offset)?;
-        let entries = self.read_log(offset, max_bytes)?;
-        Ok(FetchedData::Entries { entries, high_watermark: isr.high_watermark() })
+
+        let known = match self.sent_high_watermarks.get(&follower) {
+            Some(&(epoch, high_watermark)) if epoch == follower_epoch => high_watermark,
+            _ => Offset::ZERO,
+        };
+        Ok(Some((isr, known)))
+    }
+
+    fn read_fetch(
+        &mut self,
+        request: ReplicaFetchRequest,
+        max_bytes: usize,
+    ) -> Result<FetchedData, ErrorCode> {
+        // While the fetch has waited, the leadership may have ended, or the start may have moved.
+        let isr = self.isr_for_fetch(request)?;
+        if let Some(mismatch) = self.find_mismatch(request) {
+            return Ok(mismatch);
+        }
+
+        let entries = self.call_log(|log| log.checked_read(request.offset, max_bytes))?;
+        let high_watermark = isr.high_watermark();
+        self.sent_high_watermarks
+            .insert(request.follower, (request.follower_epoch, high_watermark));
+        Ok(FetchedData::Entries { entries, high_watermark })
     }
 }
 
@@ -495,13 +604,14 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             follower_epoch: leader.follower_epoch,
             leader_epoch: self.leader_epoch,
             offset,
-            last_epoch: self.epoch_before(offset),
+            last_epoch: self.log.epoch_before(offset),
         };
         Some((leader.clone(), request))
     }
 
     /// Appends the leader's entries, or removes the entries that the leader does not have. A late
-    /// response is ignored.
+    /// response is ignored. If the logs are trimmed too far for either, the result is a snapshot
+    /// that you must [install](Self::install_snapshot).
     ///
     /// # Errors
     /// The leader's error, `CORRUPT_MESSAGE` if the response does not fit this log, or
@@ -509,28 +619,119 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     pub fn handle_fetch_response(
         &mut self,
         response: ReplicaFetchResponse,
-    ) -> Result<(), ErrorCode> {
+    ) -> Result<Option<NeededSnapshot>, ErrorCode> {
         // Rule 6.
+        let request = response.request;
         let leader = match self.fetch_request() {
-            Some((leader, request)) if request == response.request => leader.id,
-            _ => return Ok(()),
+            Some((leader, current)) if current == request => leader.id,
+            _ => return Ok(None),
         };
 
-        let result = match response.result {
-            Ok(FetchedData::Entries { entries, high_watermark }) => {
-                self.append_fetched(entries, high_watermark)
+        let result = response.result.and_then(|data| self.apply_fetched(data));
+        let error = match result {
+            Ok(snapshot) => snapshot.map(|_| ErrorCode::OffsetOutOfRange),
+            Err(error) => Some(error),
+        };
+
+        if std::mem::replace(&mut self.fetch_error, error) != error {
+            let name = &self.name;
+            match result {
+                Ok(None) => {}
+                Ok(Some(at)) => tracing::info!("{name}: needs broker {leader}'s snapshot at {at}"),
+                Err(error) => tracing::info!("{name}: cannot fetch from broker {leader}: {error}"),
             }
-            Ok(FetchedData::Diverged(epoch_end)) => self.truncate(epoch_end),
-            Err(error) => Err(error),
+        }
+        Ok(result?.map(|position| NeededSnapshot { request, position }))
+    }
+
+    /// Continues the log at the leader's snapshot.
+    ///
+    /// If old entries just expire, pass [`needed.position()`](NeededSnapshot::position) and
+    /// `|_| Ok(())`. Otherwise first copy the leader's checkpoint and verify its bytes, without a
+    /// lock on either replica. Pass the `position` of that copy, and make it your own checkpoint in
+    /// `store`, atomically and durably. The node may crash at any time during this call.
+    ///
+    /// After an unclean election, the position can precede your own checkpoint. It can even be the
+    /// default position, whose snapshot is the empty state.
+    ///
+    /// # Errors
+    /// `SNAPSHOT_NOT_FOUND` if the snapshot is no longer needed, or may not belong to the leader's
+    /// log. Nothing has changed then, so fetch again. `KAFKA_STORAGE_ERROR` if the log has failed.
+    pub fn install_snapshot(
+        &mut self,
+        needed: NeededSnapshot,
+        position: LogPosition,
+        store: impl FnOnce(&mut L) -> io::Result<()>,
+    ) -> Result<(), ErrorCode> {
+        // Rule 6. The leader may have saved a newer checkpoint since its response. Only its own
+        // epoch proves that it has not truncated its log in between.
+        let is_needed = self.fetch_request().is_some_and(|(_, request)| request == needed.request);
+        let is_newer = position.offset > needed.position.offset
+            && position.last_epoch == Some(self.leader_epoch);
+        if !is_needed || (position != needed.position && !is_newer) {
+            return Err(ErrorCode::SnapshotNotFound);
+        }
+
+        if position.offset < self.high_watermark {
+            self.warn_of_lost_entries(position.offset);
+        }
+        tracing::info!("{}: continuing at the leader's snapshot at {position}", self.name);
+
+        self.high_watermark = self.high_watermark.min(position.offset);
+        self.call_log_or_fail(|log| {
+            // Entries that the leader has too stay, unless lost entries may have compacted them.
+            let keeps_entries = log.has_position(position) && !log.is_compacted();
+
+            // After a crash, `new` can repair a log that is shorter than its checkpoint, but not a
+            // log that contradicts it.
+            if !keeps_entries && log.end() >= position.offset {
+                log.checked_reset(LogPosition::default())?;
+            }
+            store(log)?;
+            check_stored(log.checkpoint().unwrap_or(position), position)?;
+
+            if !keeps_entries {
+                log.checked_reset(position)?;
+            }
+            log.check_bounds(position.offset)
+        })?;
+
+        self.high_watermark = position.offset;
+        Ok(())
+    }
+
+    /// Returns the position of a snapshot, if the replica needs one.
+    fn apply_fetched(&mut self, data: FetchedData) -> Result<Option<LogPosition>, ErrorCode> {
+        let snapshot = match data {
+            FetchedData::Entries { entries, high_watermark } => {
+                return self.append_fetched(entries, high_watermark).map(|()| None);
+            }
+
+            FetchedData::Diverged { epoch_end, snapshot } => {
+                // Rule 3.
+                let end = epoch_end.end.min(self.end_of_epoch(epoch_end.epoch).end);
+                if end < Offset::ZERO {
+                    return Err(self.refuse_response(format!("a divergence at offset {end}")));
+                }
+
+                // Rule 8.
+                let own = self.log.snapshot_position();
+                if end >= own.offset && Some(epoch_end.epoch) >= own.last_epoch {
+                    return self.truncate(end).map(|()| None);
+                }
+                snapshot
+            }
+
+            FetchedData::Trimmed { snapshot } if self.log.has_position(snapshot) => {
+                return Err(self.refuse_response(format!("a needless snapshot at {snapshot}")));
+            }
+            FetchedData::Trimmed { snapshot } => snapshot,
         };
 
-        if let Err(error) = result
-            && self.fetch_error != Some(error)
-        {
-            tracing::info!("{}: cannot fetch from broker {leader}: {error}", self.name);
+        if !snapshot.is_valid() || snapshot.last_epoch > Some(self.leader_epoch) {
+            return Err(self.refuse_response(format!("a snapshot at {snapshot}")));
         }
-        self.fetch_error = result.err();
-        result
+        Ok(Some(snapshot))
     }
 
     fn append_fetched(
@@ -543,32 +744,38 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             // also let this replica append a lower epoch once it leads (KAFKA-18723).
             let end = self.log.end();
             let has_later_offsets = end <= entry.offset && entry.offset < entry.end;
-            let epochs = self.epoch_before(end)..=Some(self.leader_epoch);
+            let epochs = self.log.epoch_before(end)..=Some(self.leader_epoch);
             if !has_later_offsets || !epochs.contains(&Some(entry.epoch)) {
-                return Err(ErrorCode::CorruptMessage);
+                let entry =
+                    format!("an entry from {} to {}", entry.offset, LogPosition::after(&entry));
+                return Err(self.refuse_response(entry));
             }
-            self.append_to_log(entry)?;
+
+            // This replica would join the ISR without the missing entries.
+            if entry.offset > end && !self.log.is_compacted() {
+                let gap = format!("a gap up to {}, and this log is not compacted", entry.offset);
+                return Err(self.refuse_response(gap));
+            }
+            self.call_log(|log| log.checked_append(entry))?;
         }
 
         // Rule 5.
-        self.high_watermark = high_watermark.min(self.log.end()).max(Offset::ZERO);
-        Ok(())
+        let high_watermark = high_watermark.min(self.log.end()).max(self.high_watermark);
+        self.high_watermark = high_watermark;
+        self.call_log(|log| log.check_bounds(high_watermark))
     }
 
-    fn truncate(&mut self, in_leader: EpochEnd) -> Result<(), ErrorCode> {
-        // Rule 3.
-        let end = in_leader.end.min(self.end_of_epoch(in_leader.epoch).end);
-        if end < Offset::ZERO || end >= self.log.end() {
-            return Err(ErrorCode::CorruptMessage);
+    fn truncate(&mut self, mut end: Offset) -> Result<(), ErrorCode> {
+        if end >= self.log.end() {
+            return Err(self.refuse_response(format!("a divergence at offset {end}")));
         }
 
-        if end < self.high_watermark {
-            tracing::warn!(
-                "{}: the committed entries from offset {end} to {} are lost, because the leader \
-                 does not have them; look for an unclean election in the controller's log",
-                self.name,
-                self.high_watermark
-            );
+        let loses_entries = end < self.high_watermark;
+        if loses_entries {
+            self.warn_of_lost_entries(end);
+
+            // A lost entry may have replaced an earlier entry, which must then be copied again.
+            end = self.call_log(|log| log.first_gap_before(end))?.unwrap_or(end);
         }
         tracing::info!("{}: truncating from offset {} to {end}", self.name, self.log.end());
 
@@ -576,8 +783,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.call_log(|log| {
             log.truncate(end)?;
             if log.end() > end {
-                let text = format!("its log ends at {} after a truncation to {end}", log.end());
-                return Err(invalid_log(text));
+                return invalid_log(format!("ends at {} after a truncation to {end}", log.end()));
             }
 
             // Rule 4. The log has changed already, so no error of this sync is temporary.
@@ -585,11 +791,35 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         })?;
 
         // The log ends earlier if `end` was inside a batch.
-        self.high_watermark = self.high_watermark.min(self.log.end());
-        Ok(())
+        if loses_entries {
+            self.high_watermark = self.high_watermark.min(self.log.end());
+        }
+        let high_watermark = self.high_watermark;
+        self.call_log(|log| log.check_bounds(high_watermark))
+    }
+
+    /// The mistake is the leader's, so this replica stays online.
+    fn refuse_response(&self, content: String) -> ErrorCode {
+        if self.fetch_error != Some(ErrorCode::CorruptMessage) {
+            let end = self.log.end();
+            tracing::warn!("{}: the log ends at {end}, but the leader sends {content}", self.name);
+        }
+        ErrorCode::CorruptMessage
+    }
+
+    fn warn_of_lost_entries(&self, from: Offset) {
+        tracing::warn!(
+            "{}: committed entries between the offsets {from} and {} are lost, because the leader \
+             does not have them; look for an unclean election in the controller's log",
+            self.name,
+            self.high_watermark
+        );
     }
 }
 
-fn invalid_log(text: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, text)
+fn check_stored(checkpoint: LogPosition, expected: LogPosition) -> io::Result<()> {
+    if checkpoint != expected {
+        return invalid_log(format!("has its checkpoint at {checkpoint} after storing {expected}"));
+    }
+    Ok(())
 }

@@ -7,7 +7,8 @@ use std::sync::{Arc, OnceLock};
 use quorate_metadata::PartitionId;
 use quorate_types::{BrokerEpoch, LeaderEpoch, NodeId};
 
-use super::{EpochEnd, ReplicaDirectory, SharedIsr};
+use super::log_reporter::LogDescription;
+use super::{ReplicaDirectory, SharedIsr};
 use crate::clean_shutdown::ClosedReplica;
 
 /// Stores a broker's replicas, and starts and stops their fetchers.
@@ -111,8 +112,8 @@ pub struct AssignedReplica {
     pub configs: BTreeMap<String, String>,
     /// What the last clean stop has left, until the broker has compared the log with it.
     pub(super) closed: Option<ClosedReplica>,
-    /// If the broker needs the last epochs of the log, a `PartitionReplica` stores them here.
-    pub(super) last_epochs: Option<Arc<OnceLock<Vec<EpochEnd>>>>,
+    /// If the broker needs a description of the log, a `PartitionReplica` stores it here.
+    pub(super) description: Option<Arc<OnceLock<LogDescription>>>,
 }
 
 /// What a replica does.

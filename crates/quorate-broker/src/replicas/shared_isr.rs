@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -36,14 +36,30 @@ struct Shared {
 
 struct State {
     isr: PartitionIsr,
-    /// The tasks that wait for a commit, by the awaited end offset and a unique waiter number.
-    waiters: BTreeMap<(Offset, u64), Waker>,
+    /// The tasks that wait for each [`Stage`], by the awaited end offset and a unique number.
+    waiters: [BTreeMap<(Offset, u64), Waker>; 2],
     next_waiter: u64,
+}
+
+/// How far the entries before an offset have come.
+#[derive(Clone, Copy)]
+enum Stage {
+    Appended,
+    Committed,
+}
+
+impl Stage {
+    fn is_reached(self, isr: &PartitionIsr, end: Offset) -> Result<bool, ErrorCode> {
+        match self {
+            Stage::Appended => Ok(end <= isr.log_end()),
+            Stage::Committed => isr.is_committed(end),
+        }
+    }
 }
 
 impl SharedIsr {
     pub(super) fn new(isr: PartitionIsr, broker: Option<(PartitionId, Notifications)>) -> Self {
-        let state = Mutex::new(State { isr, waiters: BTreeMap::new(), next_waiter: 0 });
+        let state = Mutex::new(State { isr, waiters: Default::default(), next_waiter: 0 });
         SharedIsr(Arc::new(Shared { state, broker }))
     }
 
@@ -137,7 +153,24 @@ impl SharedIsr {
         &self,
         end: Offset,
     ) -> impl Future<Output = Result<(), ErrorCode>> + Send + use<> {
-        Committed { isr: self.clone(), end, waiter: None }
+        self.wait_for(Stage::Committed, end)
+    }
+
+    /// Waits until the log's end or the high watermark exceeds these values, or the epoch ends.
+    pub(super) async fn advanced(&self, log_end: Offset, high_watermark: Offset) {
+        let after = |offset: Offset| Offset(offset.0.saturating_add(1));
+        let mut appended = pin!(self.wait_for(Stage::Appended, after(log_end)));
+        let mut committed = pin!(self.committed(after(high_watermark)));
+
+        std::future::poll_fn(|context| match appended.as_mut().poll(context) {
+            Poll::Ready(_) => Poll::Ready(()),
+            Poll::Pending => committed.as_mut().poll(context).map(drop),
+        })
+        .await;
+    }
+
+    fn wait_for(&self, stage: Stage, end: Offset) -> StageReached {
+        StageReached { isr: self.clone(), stage, end, waiter: None }
     }
 
     pub(super) fn is_waiting_for_start(&self) -> bool {
@@ -154,10 +187,12 @@ impl SharedIsr {
         let is_proposed = state.isr.has_proposal_to_take() && !had_proposal;
 
         let mut finished = Vec::new();
-        while let Some(waiter) = state.waiters.first_entry()
-            && state.isr.is_committed(waiter.key().0) != Ok(false)
-        {
-            finished.push(waiter.remove());
+        for stage in [Stage::Appended, Stage::Committed] {
+            while let Some(waiter) = state.waiters[stage as usize].first_entry()
+                && stage.is_reached(&state.isr, waiter.key().0) != Ok(false)
+            {
+                finished.push(waiter.remove());
+            }
         }
 
         // A waker may call this type again, so it runs without the lock.
@@ -192,21 +227,22 @@ impl fmt::Debug for SharedIsr {
     }
 }
 
-/// The future of [`SharedIsr::committed`].
-struct Committed {
+/// The future of [`SharedIsr::wait_for`].
+struct StageReached {
     isr: SharedIsr,
+    stage: Stage,
     end: Offset,
     /// This future's number in `waiters`, assigned when the future first has to wait.
     waiter: Option<u64>,
 }
 
-impl Future for Committed {
+impl Future for StageReached {
     type Output = Result<(), ErrorCode>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         let mut state = this.isr.0.state.lock();
-        if state.isr.is_committed(this.end)? {
+        if this.stage.is_reached(&state.isr, this.end)? {
             return Poll::Ready(Ok(()));
         }
 
@@ -214,16 +250,16 @@ impl Future for Committed {
             state.next_waiter += 1;
             state.next_waiter
         });
-        state.waiters.insert((this.end, waiter), context.waker().clone());
+        state.waiters[this.stage as usize].insert((this.end, waiter), context.waker().clone());
         Poll::Pending
     }
 }
 
 /// Fetches that time out on an idle partition would otherwise leave their wakers behind.
-impl Drop for Committed {
+impl Drop for StageReached {
     fn drop(&mut self) {
         if let Some(waiter) = self.waiter {
-            self.isr.0.state.lock().waiters.remove(&(self.end, waiter));
+            self.isr.0.state.lock().waiters[self.stage as usize].remove(&(self.end, waiter));
         }
     }
 }

@@ -60,7 +60,7 @@ impl StorageJob {
                 }
                 for replica in assigned {
                     assign(storage, &replica);
-                    if replica.last_epochs.is_some() {
+                    if replica.description.is_some() {
                         described.push(replica);
                     }
                 }

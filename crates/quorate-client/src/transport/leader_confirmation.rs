@@ -42,7 +42,7 @@ const IDLE_TIME: Duration = Duration::from_secs(2);
 const PROBE_OFFSET: i64 = i64::MAX / 2;
 
 /// What a controller says about the log.
-struct LogPosition {
+struct ProbedLog {
     epoch: Epoch,
     /// `None` unless it leads the epoch of the request.
     end: Option<Offset>,
@@ -212,7 +212,7 @@ async fn request_position(
     controller: &Connection,
     cluster_id: &str,
     epoch: Epoch,
-) -> Result<LogPosition, ClientError> {
+) -> Result<ProbedLog, ClientError> {
     let from = OffsetAndEpoch { offset: Offset(PROBE_OFFSET), epoch };
     let request = FetchRequest::anonymous(cluster_id, epoch, from);
     let response = controller.send(&request).await?;
@@ -228,7 +228,7 @@ async fn request_position(
     let leader = response.node_endpoints.first().and_then(|leader| {
         Some(Address::new(leader.host.clone(), u16::try_from(leader.port).ok()?))
     });
-    Ok(LogPosition {
+    Ok(ProbedLog {
         epoch: Epoch(partition.current_leader.leader_epoch.max(0)),
         end: is_leader.then_some(Offset(partition.diverging_epoch.end_offset)),
         high_watermark: Offset(partition.high_watermark),

@@ -29,9 +29,7 @@ use std::time::Duration;
 
 use quorate_metadata::__private::SelectionPosition;
 use quorate_metadata::{MetadataImage, NodeList, Partition, PartitionId};
-use quorate_protocol::extensions::{
-    EpochEndData, Extension, LogReport, LogReports, WorkerRegistration,
-};
+use quorate_protocol::extensions::{Extension, LogReport, LogReports, WorkerRegistration};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{BrokerEpoch, LeaderEpoch, MonoTime, NodeId, Offset, TopicId};
@@ -82,18 +80,23 @@ struct ReceivedReport {
     log: Option<LogEpochs>,
 }
 
-/// The last epochs of a log with their ends, newest first.
+/// A log as its broker has described it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct LogEpochs(Vec<(LeaderEpoch, Offset)>);
+pub(super) struct LogEpochs {
+    start: Offset,
+    /// The last epochs with their ends, newest first.
+    ends: Vec<(LeaderEpoch, Offset)>,
+}
 
 impl LogEpochs {
-    fn from_wire(epochs: &[EpochEndData]) -> LogEpochs {
-        let newest = epochs.iter().take(LogReport::MAX_EPOCHS);
-        LogEpochs(newest.map(|data| (LeaderEpoch(data.epoch), Offset(data.end))).collect())
+    fn from_report(report: &LogReport) -> Option<LogEpochs> {
+        let newest = report.epochs.as_ref()?.iter().take(LogReport::MAX_EPOCHS);
+        let ends = newest.map(|data| (LeaderEpoch(data.epoch), Offset(data.end))).collect();
+        Some(LogEpochs { start: Offset(report.start), ends })
     }
 
     fn last_entry(&self) -> Option<(LeaderEpoch, Offset)> {
-        self.0.first().copied()
+        self.ends.first().copied()
     }
 
     /// Whether this log has the last entry of `other`, and therefore all its entries (KIP-101).
@@ -102,11 +105,11 @@ impl LogEpochs {
             return true;
         };
 
-        match self.0.iter().find(|(own_epoch, _)| *own_epoch <= epoch) {
+        match self.ends.iter().find(|(own_epoch, _)| *own_epoch <= epoch) {
             Some(&(own_epoch, own_end)) => own_epoch == epoch && own_end >= end,
-            // The report does not reach back that far. A log that so many later leaders have
-            // extended is no abandoned branch.
-            None => self.0.len() == LogReport::MAX_EPOCHS,
+            // The report does not reach back that far. A log is no abandoned branch if it has
+            // committed and trimmed that offset, or if so many later leaders have extended it.
+            None => end <= self.start || self.ends.len() == LogReport::MAX_EPOCHS,
         }
     }
 }
@@ -162,7 +165,7 @@ impl ReportedLogs {
                 broker_epoch,
                 leader_epoch: LeaderEpoch(report.leader_epoch),
                 received_at: now,
-                log: report.epochs.as_deref().map(LogEpochs::from_wire),
+                log: LogEpochs::from_report(report),
             });
         }
     }

@@ -10,7 +10,7 @@ use quorate_protocol::messages::update_features::FeatureUpdateKey;
 use quorate_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 use quorate_types::{DirectoryId, ErrorCode, TopicId, Uuid};
 
-use self::Process::{Recovering, Reports, Stock, WithoutLog};
+use self::Process::{Recovering, Reports, Stock, Trimmed, WithoutLog};
 use crate::alter_partition::assign_directory;
 use crate::cluster::{TestController, broker_directory, fixed_uuid};
 use crate::reassignment::reassign_partition;
@@ -31,6 +31,8 @@ enum Process {
     WithoutLog,
     /// The epochs and their ends, newest first.
     Reports(&'static [(i32, i64)]),
+    /// The start of the log, and its epochs.
+    Trimmed(i64, &'static [(i32, i64)]),
 }
 
 /// A partition on the brokers 1, 2 and 3, which have all crashed. Broker 1 has led last.
@@ -114,6 +116,7 @@ impl Outage {
         let report = |epochs| LogReport {
             topic_id: self.topic.0,
             leader_epoch,
+            start: if let Trimmed(start, _) = process { start } else { 0 },
             epochs,
             ..Default::default()
         };
@@ -123,7 +126,9 @@ impl Outage {
             Stock => None,
             Recovering => Some(vec![]),
             WithoutLog => Some(vec![report(None)]),
-            Reports(epochs) => Some(vec![report(Some(epochs.iter().map(to_wire).collect()))]),
+            Reports(epochs) | Trimmed(_, epochs) => {
+                Some(vec![report(Some(epochs.iter().map(to_wire).collect()))])
+            }
         };
 
         let mut request = self.cluster.heartbeat_request(broker);
@@ -258,6 +263,10 @@ fn the_most_complete_log_that_extends_the_last_leaders_log_wins() {
         // Figure 8 of the Raft paper.
         ([LONG, LONG, Reports(&[(1, 30), (0, 10)])], 1),
         ([SHORT, LONG, Reports(&[(1, 30)])], 2),
+        // A log that has trimmed the last leader's last entry, or even all its entries.
+        ([SHORT, LONG, Trimmed(25, &[(1, 30)])], 3),
+        ([EMPTY, SHORT, Trimmed(20, &[(0, 20)])], 3),
+        ([LONG, LONG, Trimmed(15, &[(1, 30)])], 1),
     ];
     for (logs, winner) in table {
         for order in ORDERS {

@@ -31,8 +31,11 @@ pub struct LogReport {
     pub index: i32,
     /// The leader epoch in which the partition has no leader. The log cannot change in that epoch.
     pub leader_epoch: i32,
-    /// The last [`MAX_EPOCHS`](Self::MAX_EPOCHS) epochs that have entries, newest first. The list
-    /// is empty for an empty log, and null if the broker's storage cannot describe the log.
+    /// The start of the log. All earlier entries were committed, and are trimmed.
+    pub start: i64,
+    /// The last [`MAX_EPOCHS`](Self::MAX_EPOCHS) epochs that have entries, newest first, including
+    /// the epoch before the start. The list is empty if the log ends at offset 0, and null if the
+    /// broker's storage cannot describe the log.
     pub epochs: Option<Vec<EpochEndData>>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,

@@ -37,7 +37,7 @@ pub struct RunOptions {
     pub broker_count: Option<usize>,
 
     /// With data: whether the seed chooses among settings and faults that can lose writes; off by
-    /// default. These are a minimum ISR of 1, no ELR, forced elections, a short timeout of unclean
+    /// default. These are any minimum ISR, no ELR, forced elections, a short timeout of unclean
     /// recoveries, and several lost disks.
     pub has_unsafe_settings: bool,
 

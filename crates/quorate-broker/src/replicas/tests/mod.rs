@@ -7,6 +7,7 @@ mod jobs;
 mod lost_entries;
 mod removals;
 mod replication;
+mod trimming;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -2,6 +2,10 @@
 //! follower ends with the leader's log, and never removes an entry that both logs have.
 
 use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Wake, Waker};
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -13,11 +17,11 @@ use quorate_types::{
 use crate::replicas::*;
 
 const ID: PartitionId = PartitionId { topic: TopicId(Uuid::ZERO), index: 0 };
-const EPOCH: i32 = 100;
+pub(super) const EPOCH: i32 = 100;
 
 type InMemory = PartitionReplica<Vec<LogEntry>>;
 
-fn log(epochs: &[i32]) -> Vec<LogEntry> {
+pub(super) fn log(epochs: &[i32]) -> Vec<LogEntry> {
     let entry = |(offset, epoch): (i64, &i32)| LogEntry {
         offset: Offset(offset),
         end: Offset(offset + 1),
@@ -27,7 +31,7 @@ fn log(epochs: &[i32]) -> Vec<LogEntry> {
     (0..).zip(epochs).map(entry).collect()
 }
 
-fn leading(epoch: i32) -> ReplicaRole {
+pub(super) fn leading(epoch: i32) -> ReplicaRole {
     let partition = Partition {
         replicas: [1, 2].map(NodeId).into_iter().collect(),
         isr: [1, 2].map(NodeId).into_iter().collect(),
@@ -38,7 +42,7 @@ fn leading(epoch: i32) -> ReplicaRole {
     ReplicaRole::Leader(isr.into())
 }
 
-fn following() -> ReplicaRole {
+pub(super) fn following() -> ReplicaRole {
     ReplicaRole::Follower(FollowedLeader {
         id: NodeId(1),
         address: None,
@@ -48,10 +52,14 @@ fn following() -> ReplicaRole {
     })
 }
 
-fn assign(replica: &mut PartitionReplica<impl ReplicaLog>, epoch: i32, role: ReplicaRole) {
+pub(super) fn assign(
+    replica: &mut PartitionReplica<impl ReplicaLog>,
+    epoch: i32,
+    role: ReplicaRole,
+) {
     replica.assign(&AssignedReplica {
         closed: None,
-        last_epochs: None,
+        description: None,
         partition: ID,
         topic_name: "blobs".into(),
         directory: replica.directory().clone(),
@@ -61,19 +69,19 @@ fn assign(replica: &mut PartitionReplica<impl ReplicaLog>, epoch: i32, role: Rep
     });
 }
 
-fn replica<L: ReplicaLog>(log: L, role: ReplicaRole) -> PartitionReplica<L> {
+pub(super) fn replica<L: ReplicaLog>(log: L, role: ReplicaRole) -> PartitionReplica<L> {
     let directory = ReplicaDirectory::new(DirectoryId::LOST, "/".into(), true, Default::default());
     let mut replica = PartitionReplica::new(ID, &directory, log);
     assign(&mut replica, EPOCH, role);
     replica
 }
 
-fn pair(leader: &[i32], follower: &[i32]) -> (InMemory, InMemory) {
+pub(super) fn pair(leader: &[i32], follower: &[i32]) -> (InMemory, InMemory) {
     (replica(log(leader), leading(EPOCH)), replica(log(follower), following()))
 }
 
-fn fetch(
-    leader: &mut InMemory,
+pub(super) fn fetch(
+    leader: &mut PartitionReplica<impl ReplicaLog>,
     follower: &PartitionReplica<impl ReplicaLog>,
 ) -> ReplicaFetchResponse {
     leader.handle_fetch(MonoTime::ZERO, follower.fetch_request().unwrap().1, 1)
@@ -153,16 +161,25 @@ fn a_response_that_does_not_fit_the_log_changes_nothing() {
             LogEntry { offset: Offset(offset), end: Offset(end), ..log(&[epoch]).remove(0) };
         FetchedData::Entries { entries: vec![entry], high_watermark: Offset(i64::MAX) }
     };
-    let diverged =
-        |end| FetchedData::Diverged(EpochEnd { epoch: LeaderEpoch(5), end: Offset(end) });
+    let diverged = |end| FetchedData::Diverged {
+        epoch_end: EpochEnd { epoch: LeaderEpoch(5), end: Offset(end) },
+        snapshot: LogPosition::default(),
+    };
+    let trimmed = |offset, epoch: Option<i32>| FetchedData::Trimmed {
+        snapshot: LogPosition { offset: Offset(offset), last_epoch: epoch.map(LeaderEpoch) },
+    };
+    let snapshots =
+        [trimmed(-1, Some(5)), trimmed(0, None), trimmed(9, None), trimmed(9, Some(EPOCH + 1))];
 
-    let entries = [entry(0, 2, 5), entry(1, 1, 5), entry(1, 2, 4), entry(1, 2, EPOCH + 1)];
-    for data in entries.into_iter().chain([diverged(-1), diverged(1)]) {
+    let entries =
+        [entry(0, 2, 5), entry(1, 1, 5), entry(1, 2, 4), entry(2, 3, 5), entry(1, 2, EPOCH + 1)];
+    for data in entries.into_iter().chain([diverged(-1), diverged(1)]).chain(snapshots) {
         let (_, mut follower) = pair(&[], &[5]);
         let (_, request) = follower.fetch_request().unwrap();
         let response = ReplicaFetchResponse { request, result: Ok(data) };
         assert_eq!(follower.handle_fetch_response(response), Err(ErrorCode::CorruptMessage));
         assert_eq!((follower.log(), follower.high_watermark()), (&log(&[5]), Offset(0)));
+        assert!(follower.directory().is_intact());
     }
 }
 
@@ -231,4 +248,61 @@ fn a_broken_log_takes_its_replica_or_its_directory_offline() {
             assert_eq!(follower.directory().has_failed(), fails_directory);
         }
     }
+}
+
+#[derive(Default)]
+struct WakeCount(AtomicUsize);
+
+impl Wake for WakeCount {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::SeqCst);
+    }
+}
+
+#[test]
+fn a_waiting_fetch_is_woken_by_an_append_or_a_resignation_and_returns_what_is_new() {
+    for resigns in [false, true] {
+        let (mut leader, mut follower) = pair(&[0], &[0]);
+        let (_, request) = follower.fetch_request().unwrap();
+        let wakes = Arc::new(WakeCount::default());
+        let waker = Waker::from(wakes.clone());
+        let context = &mut Context::from_waker(&waker);
+
+        // The first fetch commits the entry, which the follower must learn.
+        let first = leader.begin_fetch(MonoTime::ZERO, request);
+        assert!(pin!(first.ready()).poll(context).is_ready());
+        follower.handle_fetch_response(leader.complete_fetch(first, 1)).unwrap();
+
+        let second = leader.begin_fetch(MonoTime::ZERO, request);
+        let mut ready = Box::pin(second.ready());
+        assert!(ready.as_mut().poll(context).is_pending());
+        if resigns {
+            leader.leader_isr(None).unwrap().update(PartitionIsr::resign);
+        } else {
+            drop(leader.append("new".into()).unwrap());
+        }
+        assert_eq!(wakes.0.load(Ordering::SeqCst), 1);
+        assert!(ready.as_mut().poll(context).is_ready());
+
+        drop(ready);
+        let result = follower.handle_fetch_response(leader.complete_fetch(second, 1));
+        assert_eq!(result.is_err(), resigns);
+        assert_eq!(follower.log(), leader.log());
+    }
+}
+
+#[test]
+fn a_high_watermark_survives_a_lagging_leader_and_an_epoch_that_never_starts() {
+    let (_, mut follower) = pair(&[], &[0, 0]);
+    let (_, request) = follower.fetch_request().unwrap();
+    for high_watermark in [Offset(2), Offset(1)] {
+        let result = Ok(FetchedData::Entries { entries: Vec::new(), high_watermark });
+        follower.handle_fetch_response(ReplicaFetchResponse { request, result }).unwrap();
+        assert_eq!(follower.high_watermark(), Offset(2));
+    }
+
+    let ReplicaRole::Leader(isr) = leading(EPOCH + 1) else { unreachable!() };
+    isr.update(PartitionIsr::resign);
+    assign(&mut follower, EPOCH + 1, ReplicaRole::Leader(isr));
+    assert_eq!(follower.high_watermark(), Offset(2));
 }

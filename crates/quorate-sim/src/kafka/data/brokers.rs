@@ -17,7 +17,7 @@ use quorate_types::{IncarnationId, NodeId, Offset};
 
 use super::Replication;
 use super::clients::PendingAppend;
-use super::invariants::LogContents;
+use super::invariants::violation;
 use super::simulation::{DataEvent, DataSimulation};
 use crate::kafka::KafkaCluster;
 use crate::kafka::process::KafkaProcess;
@@ -69,9 +69,9 @@ pub(super) struct DataProcess<R: Replication> {
 /// The loop in which a process fetches from one leader.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Fetcher {
-    follower: NodeId,
+    pub(super) follower: NodeId,
     pid: u64,
-    leader: NodeId,
+    pub(super) leader: NodeId,
 }
 
 #[derive(Default)]
@@ -173,11 +173,7 @@ impl<R: Replication> DataSimulation<R> {
     /// Keeps the logs of a process that has ended, which a later election may ignore.
     fn remember_logs(&mut self, broker: NodeId) {
         for id in self.partitions.clone() {
-            if let Some(process) = self.process(broker)
-                && let Some(Ok(log)) = R::with_replica(&mut process.storage, id, |replica| {
-                    LogContents::read(id, broker, process.incarnation, replica)
-                })
-            {
+            if let Some(Ok(log)) = self.read_log(broker, id) {
                 self.invariants.remember_log(id, &log);
             }
         }
@@ -358,7 +354,7 @@ impl<R: Replication> DataSimulation<R> {
         Ok(())
     }
 
-    fn follower_of(&mut self, fetcher: Fetcher) -> Option<&mut R::Storage> {
+    pub(super) fn follower_of(&mut self, fetcher: Fetcher) -> Option<&mut R::Storage> {
         let process =
             self.process(fetcher.follower).filter(|process| process.pid == fetcher.pid)?;
         Some(&mut process.storage)
@@ -427,25 +423,39 @@ impl<R: Replication> DataSimulation<R> {
         &mut self,
         fetcher: Fetcher,
         responses: Vec<ReplicaFetchResponse>,
-    ) {
+    ) -> CheckResult {
         if self.nodes.net.is_blocked(fetcher.leader, fetcher.follower) {
-            return self.schedule(FETCH_TIMEOUT, DataEvent::SendFetch(fetcher));
+            self.schedule(FETCH_TIMEOUT, DataEvent::SendFetch(fetcher));
+            return Ok(());
         }
-        let Some(follower) = self.follower_of(fetcher) else {
-            return;
-        };
 
         let mut has_progress = false;
         for response in responses {
+            let Some(follower) = self.follower_of(fetcher) else {
+                return Ok(());
+            };
+            let id = response.request.partition;
             let is_empty = response.is_empty();
-            let result = R::with_replica(follower, response.request.partition, |replica| {
-                replica.handle_fetch_response(response)
+
+            let result = R::with_replica(follower, id, |replica| {
+                let before = replica.high_watermark();
+                let result = replica.handle_fetch_response(response);
+                if result.is_ok() && replica.high_watermark() < before.min(replica.log().end()) {
+                    let invariant = "a high watermark falls only if entries are lost";
+                    return Err(violation(invariant, id, format!("{fetcher:?} was at {before}")));
+                }
+                Ok(result)
             });
-            has_progress |= !is_empty && result == Some(Ok(()));
+            match result.transpose()? {
+                Some(Ok(Some(needed))) => self.request_snapshot(fetcher, id, needed),
+                Some(Ok(None)) => has_progress |= !is_empty,
+                Some(Err(_)) | None => {}
+            }
         }
 
         // The pause takes the place of a leader that waits for new records.
         let pause = if has_progress { Duration::ZERO } else { self.pause() };
         self.schedule(pause, DataEvent::SendFetch(fetcher));
+        Ok(())
     }
 }

@@ -139,11 +139,17 @@ impl<R: Replication> DataSimulation<R> {
         write: ClientWrite,
     ) {
         let id = self.producers[producer].partition;
-        let Some(process) = self.process(to) else {
+        let Some(process) = self.brokers.get_mut(&to).and_then(|broker| broker.process.as_mut())
+        else {
             return;
         };
         match R::append(&mut process.storage, id, write) {
-            Ok(entry) => process.appends.push(PendingAppend { producer, turn, write, entry }),
+            Ok(entry) => {
+                R::with_replica(&mut process.storage, id, |replica| {
+                    self.archives.entry(id).or_default().on_append(replica.log(), entry.offset);
+                });
+                process.appends.push(PendingAppend { producer, turn, write, entry });
+            }
             Err(_) => self.respond_to_producer(producer, turn, write, false),
         }
     }

@@ -41,7 +41,35 @@ impl<R: Replication> DataSimulation<R> {
         if !self.invariants.settings.has_forced_elections || !self.nodes.rng.one_in(3) {
             return Ok(());
         }
+        self.force_election()
+    }
 
+    /// Forces the election of a replica that lacks entries which the two other replicas have
+    /// applied. Those replicas keep running, so their states contradict the new leader's log.
+    pub(super) fn lose_applied_entries(&mut self) -> CheckResult {
+        let brokers = self.shuffled_brokers();
+        let (stale, others) = brokers.split_at(1);
+        self.producers.iter_mut().for_each(|producer| producer.is_paused = false);
+
+        for isolated in [stale, others] {
+            self.nodes.note(None, || format!("only {isolated:?} are cut off"));
+            self.nodes.heal_network();
+            for &broker in isolated {
+                for node in self.nodes.replicas() {
+                    self.nodes.net.block(broker, node);
+                    self.nodes.net.block(node, broker);
+                }
+            }
+            self.run_for(self.nodes.cluster.spec.session_timeout * 2)?;
+            self.check_all_states()?;
+        }
+
+        self.force_election()?;
+        self.run_until_partition(|partition| partition.leader == Some(stale[0]))?;
+        self.heal()
+    }
+
+    fn force_election(&mut self) -> CheckResult {
         self.nodes.note(None, || "an operator requests unclean elections");
         self.invariants.on_election_forced();
         self.nodes.send_to_controller(ElectLeadersRequest {
@@ -181,6 +209,7 @@ impl<R: Replication> DataSimulation<R> {
     /// Ends these faults. A broker with a failed directory or replica is restarted, as its log
     /// demands.
     pub(super) fn repair_storage(&mut self) -> CheckResult {
+        self.has_faults = false;
         self.is_expansion_hidden = false;
         for (id, broker) in &mut self.brokers {
             broker.job_slowdown = 1;

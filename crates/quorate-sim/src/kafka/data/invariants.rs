@@ -10,6 +10,7 @@ use quorate_metadata::{LeaderRecovery, MetadataImage, Partition, PartitionId};
 use quorate_types::{IncarnationId, LeaderEpoch, MonoTime, NodeId, Offset};
 
 use super::ClientWrite;
+use super::entry_archive::EntryArchive;
 use super::losses::{LoggedWrite, Losses, LostWrites, UnsafeElection};
 use super::run::TOPIC;
 use super::settings::DurabilitySettings;
@@ -29,6 +30,7 @@ const VALID_ENTRIES: &str = "a log consists of intact entries without gaps";
 pub(super) struct LogContents {
     pub(super) broker: NodeId,
     pub(super) incarnation: IncarnationId,
+    /// Includes the entries that the replica has trimmed or compacted.
     pub(super) entries: Vec<LogEntry>,
     pub(super) high_watermark: Offset,
 }
@@ -39,19 +41,11 @@ impl LogContents {
         broker: NodeId,
         incarnation: IncarnationId,
         replica: &PartitionReplica<impl ReplicaLog>,
+        archive: &mut EntryArchive,
     ) -> Result<LogContents, InvariantViolation> {
-        let log = replica.log();
-        let mut entries: Vec<LogEntry> = Vec::new();
-        while entries.end() < log.end() {
-            let from = entries.end();
-            match log.read(from, 1 << 20) {
-                Ok(read) if read.end() > from => entries.extend(read),
-                other => {
-                    let detail = format!("{broker} reads {other:?} at offset {from}");
-                    return Err(violation(VALID_ENTRIES, id, detail));
-                }
-            }
-        }
+        let entries = archive
+            .read_whole_log(replica.log())
+            .map_err(|detail| violation(VALID_ENTRIES, id, format!("{broker} {detail}")))?;
         Ok(LogContents { broker, incarnation, entries, high_watermark: replica.high_watermark() })
     }
 }
@@ -388,6 +382,7 @@ impl PartitionHistory {
         }
 
         if settings == DurabilitySettings::SAFE
+            && !self.is_election_forced
             && self.unclean_stops.union(&self.erased).count() <= 1
         {
             let detail = format!("{partition:?} after unclean stops of {:?}", self.unclean_stops);
@@ -528,7 +523,7 @@ fn decode_log(
     Ok(writes)
 }
 
-fn violation(
+pub(super) fn violation(
     invariant: &'static str,
     id: PartitionId,
     detail: impl std::fmt::Display,

@@ -5,7 +5,8 @@
 //! topic has three replicas and a minimum ISR of 2. ELR is on, and unclean elections are off.
 //! The faults include a power failure of all nodes, and one disk that is replaced or emptied.
 //! [`RunOptions::has_unsafe_settings`](super::RunOptions::has_unsafe_settings) varies all of this.
-//! Producers retry each write until it is committed, and consumers read.
+//! Producers retry each write until it is committed, and consumers read. The replicas trim their
+//! logs at random times, and the power can fail while they do so or while they install a snapshot.
 //!
 //! | Invariant | Checked |
 //! |---|---|
@@ -18,6 +19,8 @@
 //! | A directory or a replica fails only after a fault. | after each step |
 //! | Consumers see nothing above the high watermark, and nothing that a replica that can be elected lacks. | at their fetches |
 //! | Replicas agree below the lower of their high watermarks. | at changes of the metadata, faults and intervals |
+//! | Replicas that have [applied](Replication::apply) the same entries have the same state. | at random times, and at the end |
+//! | Within a process, a high watermark falls only if committed entries are truncated. | at each response to a fetch |
 //! | A live broker is fenced as crashed only after false evidence, which a third of the seeds give. | at fencings |
 //! | After the faults all replicas are in sync, and each partition acknowledges a write. | at the end |
 //!
@@ -33,6 +36,7 @@
 mod brokers;
 mod clients;
 mod disasters;
+mod entry_archive;
 mod faults;
 mod invariants;
 mod losses;
@@ -41,6 +45,7 @@ mod replication;
 mod run;
 mod settings;
 mod simulation;
+mod trimming;
 
 pub use self::disasters::Disaster;
 pub use self::losses::LostWrites;

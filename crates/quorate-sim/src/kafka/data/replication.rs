@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_broker::replicas::{AppendedEntry, PartitionReplica, ReplicaLog, ReplicaStorage};
+use quorate_broker::replicas::{
+    AppendedEntry, LogPosition, NeededSnapshot, PartitionReplica, ReplicaLog, ReplicaStorage,
+};
 use quorate_metadata::PartitionId;
 use quorate_storage::vfs::Vfs;
-use quorate_types::ErrorCode;
+use quorate_types::{ErrorCode, Offset};
 
 /// Identifies one write of a simulated client. A retry has the same values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +24,10 @@ pub struct ClientWrite {
 /// The simulator carries the fetches between your replicas. By default it appends entries with a
 /// few bytes of text. If your log interprets its data, also implement [`append`](Self::append) and
 /// [`decode`](Self::decode).
+///
+/// The defaults of the other methods suit a log whose old entries just expire. If you apply the
+/// entries to a state, implement [`apply`](Self::apply), [`trim`](Self::trim),
+/// [`read_snapshot`](Self::read_snapshot) and [`install_snapshot`](Self::install_snapshot).
 ///
 /// The same seed gives the same history if your code reads no clock, draws no random numbers and
 /// iterates over no hash map.
@@ -68,5 +74,48 @@ pub trait Replication {
     fn decode(data: &Bytes) -> Option<ClientWrite> {
         let (client, sequence) = str::from_utf8(data).ok()?.split_once(' ')?;
         Some(ClientWrite { client: client.parse().ok()?, sequence: sequence.parse().ok()? })
+    }
+
+    /// Applies all committed entries. Returns the position of the state, and a text that is equal
+    /// for equal states. `None` means that there is no state, or that the replica has failed.
+    ///
+    /// With a state, each run ends with a forced election that loses applied entries. The report
+    /// counts them as [forced](super::LostWrites::forced).
+    fn apply(storage: &mut Self::Storage, partition: PartitionId) -> Option<(LogPosition, String)> {
+        let _ = (storage, partition);
+        None
+    }
+
+    /// Saves a checkpoint, compacts, or whatever else your store does to remove old entries, and
+    /// trims the log up to about `offset`.
+    fn trim(storage: &mut Self::Storage, partition: PartitionId, offset: Offset) {
+        Self::with_replica(storage, partition, |replica| replica.trim(offset));
+    }
+
+    /// The position and the bytes of a replica's checkpoint, or `None` if they are unavailable.
+    fn read_snapshot(
+        storage: &mut Self::Storage,
+        partition: PartitionId,
+    ) -> Option<(LogPosition, Bytes)> {
+        Self::with_replica(storage, partition, |replica| (replica.log().start(), Bytes::new()))
+    }
+
+    /// Passes the result of [`read_snapshot`](Self::read_snapshot) to
+    /// [`PartitionReplica::install_snapshot`].
+    ///
+    /// # Errors
+    /// The error of that method.
+    fn install_snapshot(
+        storage: &mut Self::Storage,
+        partition: PartitionId,
+        needed: NeededSnapshot,
+        position: LogPosition,
+        bytes: Bytes,
+    ) -> Result<(), ErrorCode> {
+        let _ = bytes;
+        Self::with_replica(storage, partition, |replica| {
+            replica.install_snapshot(needed, position, |_| Ok(()))
+        })
+        .unwrap_or(Err(ErrorCode::NotLeaderOrFollower))
     }
 }

@@ -40,6 +40,8 @@ pub struct DataStats {
     pub leader_changes: u64,
     /// The number of unclean elections.
     pub unclean_elections: u64,
+    /// How often a follower has installed a snapshot, or has begun at its leader's start.
+    pub snapshots: u64,
     /// The acknowledged writes that no election could have kept.
     pub lost: LostWrites,
 }
@@ -48,7 +50,11 @@ impl fmt::Display for DataStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let DataStats { acknowledged, leader_changes, unclean_elections, .. } = self;
         write!(f, "{acknowledged} acknowledged, {leader_changes} leader changes, ")?;
-        write!(f, "{unclean_elections} unclean elections, {}", self.lost)
+        write!(
+            f,
+            "{unclean_elections} unclean elections, {} snapshots, {}",
+            self.snapshots, self.lost
+        )
     }
 }
 
@@ -151,6 +157,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
         self.create_topic()?;
         self.start_clients();
         self.schedule(Duration::ZERO, DataEvent::CheckLogs);
+        self.schedule(Duration::ZERO, DataEvent::ApplyAndTrim);
         self.call_manager()?;
 
         let time = self.fault_time();
@@ -165,9 +172,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
             self.wait_until_writable()?;
         }
 
-        self.producers.iter_mut().for_each(|producer| producer.is_paused = true);
-        self.wait_until("all replicas are in sync after the faults", Self::is_in_sync)?;
-        self.check_all_logs()?;
+        self.compare_replicas()?;
 
         let lost = self.invariants.lost_writes();
         if R::SYNCS_APPENDS && !run.options.has_unsafe_settings && lost.total() > lost.ambiguous {
@@ -175,6 +180,13 @@ impl<R: Replication> Workload for DataSimulation<R> {
                 "synced writes survive the loss of one disk",
                 lost.to_string(),
             ));
+        }
+
+        // Elections rarely lose an applied entry, so random faults would not test a rebuild.
+        if !self.states.is_empty() {
+            self.lose_applied_entries()?;
+            self.wait_until_writable()?;
+            self.compare_replicas()?;
         }
         Ok(())
     }
@@ -185,6 +197,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
             consumed: self.invariants.consumed,
             leader_changes: self.invariants.leader_changes,
             unclean_elections: self.invariants.unclean_elections(),
+            snapshots: self.snapshots,
             lost: self.invariants.lost_writes(),
         };
         (self.nodes, stats)
@@ -225,6 +238,7 @@ impl<R: Replication> Workload for DataSimulation<R> {
     }
 
     fn before_fault(&mut self) -> CheckResult {
+        self.has_faults = true;
         self.check_all_logs()?;
         self.inject_manager_fault();
         self.force_election_at_random()
@@ -251,6 +265,13 @@ impl<R: Replication> Workload for DataSimulation<R> {
 }
 
 impl<R: Replication> DataSimulation<R> {
+    fn compare_replicas(&mut self) -> CheckResult {
+        self.producers.iter_mut().for_each(|producer| producer.is_paused = true);
+        self.wait_until("all replicas are in sync after the faults", Self::is_in_sync)?;
+        self.check_all_logs()?;
+        self.check_all_states()
+    }
+
     /// Ends the faults of the storage, which outlast all others, and waits until the producers can
     /// write again.
     fn wait_until_writable(&mut self) -> CheckResult {

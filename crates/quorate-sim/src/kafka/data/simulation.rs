@@ -10,13 +10,15 @@ use quorate_broker::replicas::{ReplicaFetchRequest, ReplicaFetchResponse};
 use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_node::io::Now;
 use quorate_protocol::messages::CallManagerRequest;
-use quorate_types::{MonoTime, NodeId, Offset};
+use quorate_types::{LeaderEpoch, MonoTime, NodeId, Offset};
 
 use super::brokers::{DataBroker, Fetcher};
 use super::clients::Producer;
+use super::entry_archive::EntryArchive;
 use super::invariants::{DataInvariants, LogContents, WriteFormat};
 use super::manager_workload::AnyWorkload;
 use super::settings::DurabilitySettings;
+use super::trimming::SnapshotTransfer;
 use super::{ClientWrite, Disaster, Replication};
 use crate::kafka::KafkaCluster;
 use crate::simulation::Simulation;
@@ -55,6 +57,8 @@ pub(super) enum DataEvent {
         write: ClientWrite,
     },
     Consume,
+    ApplyAndTrim,
+    SnapshotArrives(SnapshotTransfer),
     CheckLogs,
     CallManager,
     RetryManagerCall(CallManagerRequest),
@@ -75,6 +79,15 @@ pub(super) struct DataSimulation<R: Replication> {
     /// Whether the next leader whose ISR grows is cut off before it learns of that.
     pub(super) is_expansion_hidden: bool,
     pub(super) lost_disks: u32,
+    /// Whether the run is in a phase with faults.
+    pub(super) has_faults: bool,
+    /// A replica trims after applying its entries in one of this many cases; never if it is zero.
+    pub(super) trim_one_in: u64,
+    /// The number of installed snapshots.
+    pub(super) snapshots: u64,
+    pub(super) archives: BTreeMap<PartitionId, EntryArchive>,
+    /// The first state that was seen at each position, and its broker.
+    pub(super) states: BTreeMap<(PartitionId, Offset, Option<LeaderEpoch>), (NodeId, String)>,
     /// The end of the metadata that the invariants know.
     checked_end: Offset,
     pub(super) queue: BTreeMap<(MonoTime, u64), DataEvent>,
@@ -102,6 +115,11 @@ impl<R: Replication> DataSimulation<R> {
             repair_one_in: [2, 3, 0][nodes.rng.index(3)],
             is_expansion_hidden: false,
             lost_disks: 0,
+            has_faults: false,
+            trim_one_in: [1, 4, 16, 0][nodes.rng.index(4)],
+            snapshots: 0,
+            archives: BTreeMap::new(),
+            states: BTreeMap::new(),
             checked_end: Offset::ZERO,
             queue: BTreeMap::new(),
             event_count: 0,
@@ -175,13 +193,15 @@ impl<R: Replication> DataSimulation<R> {
                 self.on_fetch(from, to, requests, fetcher)
             }
             DataEvent::FetchResponseArrives { fetcher, responses } => {
-                self.on_fetch_response(fetcher, responses)
+                return self.on_fetch_response(fetcher, responses);
             }
             DataEvent::SendProduce { producer, turn } => self.send_produce(producer, turn),
             DataEvent::ProduceArrives { producer, turn, to, write } => {
                 self.on_produce(producer, turn, to, write)
             }
             DataEvent::Consume => return self.consume(),
+            DataEvent::ApplyAndTrim => return self.apply_and_trim(),
+            DataEvent::SnapshotArrives(transfer) => self.continue_transfer(transfer),
             DataEvent::CallManager => return self.call_manager(),
             DataEvent::RetryManagerCall(message) => return self.nodes.send_to_controller(message),
             DataEvent::CheckLogs => {
@@ -206,12 +226,20 @@ impl<R: Replication> DataSimulation<R> {
         &mut self,
         id: PartitionId,
     ) -> Result<Vec<LogContents>, InvariantViolation> {
-        let logs = self.brokers.iter_mut().filter_map(|(broker, state)| {
-            let process = state.process.as_mut()?;
-            R::with_replica(&mut process.storage, id, |replica| {
-                LogContents::read(id, *broker, process.incarnation, replica)
-            })
-        });
-        logs.collect()
+        (0..self.brokers.len())
+            .filter_map(|index| self.read_log(self.broker_id(index), id))
+            .collect()
+    }
+
+    pub(super) fn read_log(
+        &mut self,
+        broker: NodeId,
+        id: PartitionId,
+    ) -> Option<Result<LogContents, InvariantViolation>> {
+        let process = self.brokers.get_mut(&broker)?.process.as_mut()?;
+        let archive = self.archives.entry(id).or_default();
+        R::with_replica(&mut process.storage, id, |replica| {
+            LogContents::read(id, broker, process.incarnation, replica, archive)
+        })
     }
 }

@@ -1,0 +1,180 @@
+//! The simulator passes the key-value store, and finds the usual mistakes in variants of it.
+
+use quorate_sim::InvariantViolation;
+
+use super::*;
+
+const KEEPS_ITS_START: u8 = 1;
+const COMPACTS_DELETIONS: u8 = 2;
+const NEVER_REBUILDS: u8 = 3;
+const INSTALLS_NO_VALUES: u8 = 4;
+const SKIPS_SYNC_OF_CHECKPOINT: u8 = 5;
+
+struct Faulty<const COMPACTS: bool, const MISTAKE: u8>;
+
+impl<const COMPACTS: bool, const MISTAKE: u8> Replication for Faulty<COMPACTS, MISTAKE> {
+    type Storage = Store<COMPACTS>;
+    type Log = Log;
+
+    fn new_storage(files: Arc<dyn Vfs>) -> Self::Storage {
+        Store::new_storage(files)
+    }
+
+    fn with_replica<T>(
+        store: &mut Self::Storage,
+        id: PartitionId,
+        action: impl FnOnce(&mut PartitionReplica<Log>) -> T,
+    ) -> Option<T> {
+        Store::with_replica(store, id, action)
+    }
+
+    fn append(
+        store: &mut Self::Storage,
+        id: PartitionId,
+        write: ClientWrite,
+    ) -> Result<AppendedEntry, ErrorCode> {
+        Store::append(store, id, write)
+    }
+
+    fn decode(data: &Bytes) -> Option<ClientWrite> {
+        Store::<COMPACTS>::decode(data)
+    }
+
+    fn apply(store: &mut Self::Storage, id: PartitionId) -> Option<(LogPosition, String)> {
+        // This store remembers only an offset, and so does not notice a truncation.
+        if MISTAKE == NEVER_REBUILDS {
+            let Partition { replica, state } = store.partitions.get_mut(&id)?;
+            state.applied.offset = state.applied.offset.min(replica.high_watermark());
+            state.applied.last_epoch = replica.log().epoch_at(Offset(state.applied.offset.0 - 1));
+        }
+        Store::apply(store, id)
+    }
+
+    fn trim(store: &mut Self::Storage, id: PartitionId, offset: Offset) {
+        let Partition { replica, state } = store.partitions.get_mut(&id).unwrap();
+        if matches!(MISTAKE, KEEPS_ITS_START | COMPACTS_DELETIONS) {
+            let _ = replica.save_checkpoint(state.applied, |log| log.store_checkpoint(state));
+        }
+
+        let _ = match MISTAKE {
+            KEEPS_ITS_START => remove_committed(replica, |_| true),
+            COMPACTS_DELETIONS => replica.compact(Log::compact).and_then(|()| {
+                remove_committed(replica, |entry| entry.data.starts_with(b"delete"))
+            }),
+            NEVER_REBUILDS => Ok(()),
+            SKIPS_SYNC_OF_CHECKPOINT => {
+                let keep_in_memory = |log: &mut Log| {
+                    log.checkpoint = state.clone();
+                    Ok(())
+                };
+                replica
+                    .save_checkpoint(state.applied, keep_in_memory)
+                    .and_then(|()| replica.trim(offset))
+            }
+            _ => return Store::trim(store, id, offset),
+        };
+    }
+
+    fn read_snapshot(store: &mut Self::Storage, id: PartitionId) -> Option<(LogPosition, Bytes)> {
+        Store::read_snapshot(store, id)
+    }
+
+    fn install_snapshot(
+        store: &mut Self::Storage,
+        id: PartitionId,
+        needed: NeededSnapshot,
+        applied: LogPosition,
+        mut bytes: Bytes,
+    ) -> Result<(), ErrorCode> {
+        if MISTAKE == INSTALLS_NO_VALUES {
+            bytes = serde_json::to_vec(&State { applied, ..State::default() }).unwrap().into();
+        }
+        Store::install_snapshot(store, id, needed, applied, bytes)
+    }
+}
+
+/// Keeps the first entry of each epoch and the last committed entry, which the replica would miss.
+fn remove_committed(
+    replica: &mut PartitionReplica<Log>,
+    is_removed: fn(&LogEntry) -> bool,
+) -> Result<(), ErrorCode> {
+    replica.compact(|log, limit| {
+        let mut epoch = None;
+        log.entries.retain(|entry| {
+            let begins_epoch = epoch.replace(entry.epoch) != Some(entry.epoch);
+            begins_epoch || entry.end >= limit || !is_removed(entry)
+        });
+        Ok(())
+    })
+}
+
+/// The first violation of a store with this mistake. The correct store must pass the same seed.
+fn first_violation<const COMPACTS: bool, const MISTAKE: u8>() -> InvariantViolation {
+    for seed in 1..=20 {
+        let report = data::run::<Faulty<COMPACTS, MISTAKE>>(seed, RunOptions::default());
+        if let Some(violation) = report.violation {
+            println!("seed {seed}: {violation}");
+            assert_eq!(data::run::<Store<COMPACTS>>(seed, RunOptions::default()).violation, None);
+            return violation;
+        }
+    }
+    panic!("no history has found the mistake");
+}
+
+fn check_histories(seeds: std::ops::Range<u64>) {
+    let mut snapshots = 0;
+    for seed in seeds {
+        let mut options = RunOptions::default();
+        options.has_unsafe_settings = seed % 2 == 0;
+        let report = data::run::<Store<false>>(seed, options);
+        assert!(report.violation.is_none(), "{report}");
+        snapshots += report.stats.snapshots;
+    }
+    assert!(snapshots > 0);
+}
+
+#[test]
+fn the_replicas_have_equal_states_under_faults() {
+    check_histories(1..3);
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_the_replicas_have_equal_states_under_faults_with_more_seeds() {
+    check_histories(3..10);
+}
+
+#[test]
+fn a_store_that_removes_entries_without_moving_its_start_is_found() {
+    let violation = first_violation::<false, KEEPS_ITS_START>().to_string();
+    assert!(
+        violation.contains("without gaps") || violation.contains("lacks the offsets"),
+        "{violation}"
+    );
+}
+
+#[test]
+fn a_store_that_compacts_deletions_is_found() {
+    let violation = first_violation::<true, COMPACTS_DELETIONS>();
+    assert!(violation.invariant.contains("the same state"), "{violation}");
+}
+
+#[test]
+fn a_store_that_never_rebuilds_its_state_is_found() {
+    let violation = first_violation::<false, NEVER_REBUILDS>();
+    assert!(violation.invariant.contains("the same state"), "{violation}");
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_a_store_that_loses_the_values_of_a_snapshot_is_found() {
+    let violation = first_violation::<false, INSTALLS_NO_VALUES>();
+    assert!(violation.invariant.contains("the same state"), "{violation}");
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_a_store_that_trims_before_its_checkpoint_is_durable_is_found() {
+    let violation = first_violation::<false, SKIPS_SYNC_OF_CHECKPOINT>();
+    assert!(violation.detail.contains("does not contain its checkpoint"), "{violation}");
+}
