@@ -120,3 +120,4 @@ def receive_in_time(connection):
 def add_simulated_readers(cluster, host, node_ids):
     readers = [SimulatedReader(cluster, host, node_id) for node_id in node_ids]
     wait_until(lambda: all(reader.has_response for reader in readers), 30, "response to every reader")
+    return readers

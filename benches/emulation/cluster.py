@@ -195,6 +195,11 @@ class Cluster(Controllers):
         with self.network.spare.enter():
             return procs.run([self.context.quorate, "health", "--bootstrap-controller", self.bootstrap_controllers])[1]
 
+    def approves_restart(self, node_id):
+        argv = ["health", "--without", str(node_id), "--bootstrap-controller", self.bootstrap_controllers]
+        with self.network.spare.enter():
+            return procs.run([self.context.quorate, *argv])[0] == 0
+
     def connect(self, node_id):
         return self.hosts[node_id].connect(int(self.nodes[node_id].address.rpartition(":")[2]))
 

@@ -6,6 +6,7 @@ import random
 import socket
 import statistics
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 
@@ -115,7 +116,7 @@ def large_change_for_brokers(context):
 
     commit_change(cluster, "large-change", 900)
     seconds = seconds_until(lambda: all(broker.has_fetched("large-change") for broker in brokers), time.monotonic(), 45)
-    yield Figure("until all brokers have the change, s", seconds)
+    yield Figure("until all brokers have the change, s", seconds, 45)
     yield Figure("brokers that have it", sum(broker.has_fetched("large-change") for broker in brokers))
     yield Figure("received by the brokers, MB", network.workers.received_bytes() / 1e6)
     yield Figure("fencings", len(cluster.fencings()))
@@ -502,6 +503,71 @@ def moved_voter(context):
     yield Figure("until another controller leads and commits, s", kill_leader(cluster, 30), 15)
 
 
+def after_congestion(context):
+    """50 readers, 100 ms away, get a change of 1 MB. Another one commits while their link has 2 Mbit/s for 40 s."""
+    network = Network()
+    cluster = Cluster(context, network).start()
+    network.set_link(network.voters, [network.workers], 100)
+    readers = add_simulated_readers(cluster, network.workers, range(BROKER_ID, BROKER_ID + 50))
+
+    def commit(name):
+        commit_change(cluster, name, 1000)
+        end = cluster.describe_quorum()["highWatermark"]
+        return lambda: all(reader.offset >= end for reader in readers)
+
+    usual_s = seconds_until(commit("first-change"), time.monotonic(), 60, every=0.1)
+    yield Figure("until all readers have a change without congestion, s", usual_s)
+
+    network.set_link(network.voters, [network.workers], 100, mbit=2)
+    has_arrived = commit("second-change")
+    time.sleep(40)
+    network.set_link(network.voters, [network.workers], 100)
+    seconds = seconds_until(has_arrived, time.monotonic(), 120, every=0.1)
+    yield Figure("from the end of the congestion until they have the change, s", seconds)
+    yield Figure("the same, as a multiple of the time without congestion", seconds / usual_s, 2)
+
+
+def steady_writes(context):
+    """The voters are 60 ms apart, and 16 writers keep records in flight at all times."""
+    network = Network()
+    cluster = Cluster(context, network).start()
+    network.set_delay(60)
+    time.sleep(3)
+
+    ages = []
+    with ThreadPoolExecutor(1) as pool:
+        writes = pool.submit(cluster.measure_writes, 16, 25, 0.02)
+        for _ in range(60):
+            time.sleep(0.25)
+            times = [voter["lastCaughtUpTimestamp"] for voter in cluster.describe_quorum()["currentVoters"]]
+            ages.append((max(times) - min(times)) / 1000)
+
+        yield Figure("largest age of lastCaughtUpTimestamp, s", max(ages), 1)
+        if context.kind == "quorate":
+            yield Figure("refused restarts, of 3", sum(not cluster.approves_restart(n) for n in cluster.nodes), 0)
+        yield Figure("commits a second", len(writes.result()) / 25)
+
+
+def mixed_sizes(context):
+    """The round trip is 700 ms, and one follower is down. Changes of 20 KB alternate with small ones."""
+    network = Network()
+    cluster = Cluster(context, network).start()
+    time.sleep(3)
+    cluster.nodes[cluster.followers()[0]].server.kill()
+    network.set_delay(700)
+    time.sleep(5)
+
+    durations = []
+    for number in range(30):
+        start = time.monotonic()
+        commit_change(cluster, "change", 20 * (number % 2))
+        durations.append(time.monotonic() - start)
+        time.sleep(random.uniform(0, 0.7))
+
+    yield Figure("longest of 30 commits, round trips", max(durations) / 0.7, 3)
+    yield Figure("median commit, round trips", statistics.median(durations) / 0.7)
+
+
 # These events need workers, or a command that Kafka does not have.
 QUORATE_EVENTS = {
     "1-large-topic": large_topic,
@@ -542,6 +608,9 @@ COMMON_EVENTS = {
     "12-sync-2000ms": partial(failover_on_slow_disks, slow_count=1, sync_s=2, goal_s=60),
     "13-mistyped-ports": mistyped_ports,
     "13-moved-voter": moved_voter,
+    "14-after-congestion": after_congestion,
+    "15-steady-writes": steady_writes,
+    "16-mixed-sizes": mixed_sizes,
 }
 
 EVENTS = dict(sorted((QUORATE_EVENTS | COMMON_EVENTS).items(), key=lambda event: int(event[0].partition("-")[0])))

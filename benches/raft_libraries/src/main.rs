@@ -181,7 +181,7 @@ fn measure<V: Voter>(load: Load) -> Measurement {
 
 /// Prints the medians of several runs, in which the libraries take turns.
 fn print_row(title: &str, load: Load, runs: usize, figure: fn(Measurement) -> f64) {
-    let libraries = [measure::<Quorate<1>>, measure::<Quorate<8>>, measure::<RaftRs>];
+    let libraries = [measure::<Quorate<1>>, measure::<Quorate<16>>, measure::<RaftRs>];
     let mut results = Vec::from_iter((0..runs).map(|_| libraries.map(|run| figure(run(load)))));
 
     print!("| {title} | {:?} | {} |", load.round_trip, load.writers);
@@ -204,7 +204,7 @@ fn main() {
     let latency = |measured: Measurement| measured.mean_latency.as_secs_f64() * 1e3;
     let cpu = |measured: Measurement| measured.cpu_per_commit.as_secs_f64() * 1e6;
 
-    println!("| | Round trip | Writers | Window of 1 | Window of 8 | raft-rs |");
+    println!("| | Round trip | Writers | Window of 1 | Window of 16 | raft-rs |");
     println!("|---|--:|--:|--:|--:|--:|");
     for (round_trip_ms, writers) in [(2, 16), (100, 1), (100, 16)] {
         print_row("mean latency, ms", load(round_trip_ms, writers), 1, latency);
@@ -212,6 +212,14 @@ fn main() {
     for writers in [16, 64] {
         let pausing = Load { max_pause: Duration::from_millis(1), ..load(100, writers) };
         print_row("the same with pauses of up to 1 ms", pausing, 1, latency);
+    }
+
+    let local = |writers| Load { round_trip: Duration::from_micros(200), ..load(0, writers) };
+    for writers in [16, 64] {
+        print_row("mean latency, ms", local(writers), 1, latency);
+        print_row("commits a second", local(writers), 1, |measured| measured.commits_per_second);
+        let pausing = Load { max_pause: Duration::from_millis(1), ..local(writers) };
+        print_row("the same with pauses of up to 1 ms", pausing, 1, |measured| measured.commits_per_second);
     }
 
     let large = Load { record_bytes: 16_000, ..load(30, 512) };

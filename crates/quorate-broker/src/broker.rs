@@ -10,6 +10,7 @@
 //! 2. to the [replicas](crate::replicas), whose storage gets a job;
 //! 3. when that job is done, to the lifecycle, whose heartbeats report the image's offset.
 
+mod registration_check;
 #[cfg(test)]
 mod tests;
 pub(crate) mod worker;
@@ -24,6 +25,7 @@ use quorate_metadata::{
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{BrokerEpoch, DirectoryId, MonoTime, Offset};
 
+use self::registration_check::RegistrationCheck;
 use crate::cache::{MetadataCache, MetadataCacheConfig};
 use crate::clean_shutdown::ClosedReplicas;
 use crate::directory_assignments::{self, AssignmentsManager};
@@ -111,6 +113,7 @@ pub enum BrokerOutput {
 #[doc(alias = "BrokerMetadataPublisher")]
 pub struct Broker {
     lifecycle: BrokerLifecycleManager,
+    registration_check: RegistrationCheck,
     metadata_cache: MetadataCache,
     replicas: LocalReplicas,
     alter_partition_manager: AlterPartitionManager,
@@ -166,6 +169,7 @@ impl Broker {
             alter_partition_manager: AlterPartitionManager::new(broker),
             assignments_manager: AssignmentsManager::new(broker),
             lifecycle: BrokerLifecycleManager::new(lifecycle),
+            registration_check: RegistrationCheck::default(),
             shards: None,
             has_shard_results: false,
             is_recovered: false,
@@ -429,6 +433,12 @@ impl Broker {
                             Some(shards) => shards.add_to_heartbeat(id, heartbeat),
                             None => self.replicas.log_reporter.add_to_heartbeat(id, heartbeat),
                         }
+
+                        let config = self.lifecycle.config();
+                        let image = self.metadata_cache.image();
+                        let warning =
+                            self.registration_check.on_heartbeat(now, config, image, heartbeat);
+                        self.outputs.extend(warning.map(BrokerOutput::Warning));
                     }
                     self.send(BrokerRequestId::Lifecycle(id), request);
                 }

@@ -15,6 +15,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use quorate_protocol::extensions::BrokerLabels;
 use quorate_types::{Address, NodeId};
 
 use crate::{ConfigKind, ConfigResource, MetadataImage};
@@ -302,6 +303,18 @@ impl MetadataImage {
 /// The resource with the configurations of one broker.
 pub fn broker_resource(id: NodeId) -> ConfigResource {
     ConfigResource::new(ConfigKind::BROKER, id.to_string())
+}
+
+/// The labels, weight and address that a node sets for itself, as configurations. `None` stands
+/// for a key that is not set.
+pub fn registered_configs(own: BrokerLabels) -> [(&'static str, Option<String>); 3] {
+    let weight = (own.weight != 0).then(|| own.weight.to_string());
+    let address = Some(own.address).filter(|address| !address.is_empty());
+    [
+        (REGISTERED_LABELS_CONFIG, own.labels),
+        (REGISTERED_WEIGHT_CONFIG, weight),
+        (REGISTERED_ADDRESS_CONFIG, address),
+    ]
 }
 
 /// Whether `key` is one of the broker configuration keys that this module defines.

@@ -65,7 +65,7 @@ pub struct Config {
     pub breaks_election_ties: bool,
     /// How many fetches a voter keeps pending. The smaller value of the voter and its leader
     /// applies. With the default of 1, which is Kafka's protocol, a commit under load takes two
-    /// round trips. With 8 it takes about one.
+    /// round trips. With 16 it takes about one.
     ///
     /// A larger window is safe with any driver, but is fast only if the driver does the following:
     ///

@@ -31,9 +31,10 @@
 //! # Progress
 //! 5. An unsynced append keeps the place of its fetch. That bounds the follower's memory, and
 //!    leaves a place for the acknowledgement.
-//! 6. When the whole window waits at the leader, nothing is in flight. The leader then continues
-//!    from the acknowledged offset, which repairs any wrong idea of what it has sent.
-//! 7. Only then does the leader spend a fetch on a new high watermark alone. Otherwise another
+//! 6. The leader continues from the acknowledged offset when no records are in flight: its last
+//!    response is acknowledged, or the whole window waits. That repairs any wrong idea of what it
+//!    has sent.
+//! 7. Only a full window spends a fetch on a new high watermark alone. Otherwise another
 //!    fetch is about to arrive, and the waiting fetches are needed for records.
 //! 8. In an idle quorum only the oldest fetch expires, so the traffic is that of a single fetch. If
 //!    no new fetch follows, the others expire soon after, because the follower's other requests
@@ -70,8 +71,8 @@ pub(crate) struct LeaderWindow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cursor {
     At(Offset),
-    /// After this response, whose end the driver has not reported.
-    After(RequestId),
+    /// After this response, which begins at that offset, and whose end the driver has not reported.
+    After(RequestId, Offset),
 }
 
 impl LeaderWindow {
@@ -101,8 +102,9 @@ impl LeaderWindow {
         self.expires_at = now + self.max_wait;
         self.has_expired = false;
 
-        // Rule 6.
-        if self.is_full() {
+        // Rule 6. A follower syncs and acknowledges each response as a whole.
+        let (Cursor::At(begun) | Cursor::After(_, begun)) = self.cursor;
+        if fetch.offset > begun || self.is_full() {
             self.cursor = Cursor::At(fetch.offset);
         }
     }
@@ -117,7 +119,7 @@ impl LeaderWindow {
         let oldest = *self.waiting.front()?;
         let body = match self.cursor {
             Cursor::At(next) if log.contains(&next) => {
-                self.cursor = Cursor::After(oldest);
+                self.cursor = Cursor::After(oldest, next);
                 FetchResult::Records(next..log.end)
             }
             // Rule 7.
@@ -217,7 +219,9 @@ impl<P> Raft<P> {
 
     pub(crate) fn on_records_sent(&mut self, to: RequestId, end: Offset) {
         let mut windows = self.pending_fetches.windows.values_mut();
-        if let Some(window) = windows.find(|window| window.cursor == Cursor::After(to)) {
+        if let Some(window) =
+            windows.find(|window| matches!(window.cursor, Cursor::After(id, _) if id == to))
+        {
             window.cursor = Cursor::At(end);
             self.serve_windows();
         }

@@ -228,7 +228,7 @@ impl<R: Clone> InMemoryCluster<R> {
             return Ok(());
         };
 
-        let config = Config { fetch_window: 8, ..Config::new(ReplicaKey::new(id, None)) };
+        let config = Config { fetch_window: 16, ..Config::new(ReplicaKey::new(id, None)) };
         let state = PersistentState {
             election: node.election,
             log: LogSummary::of_batches(&node.log)?,

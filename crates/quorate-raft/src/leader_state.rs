@@ -24,8 +24,8 @@ pub(crate) struct ReplicaProgress {
     pub(crate) last_fetch: Option<MonoTime>,
     /// When the replica last had all records of the leader.
     pub(crate) last_caught_up: Option<MonoTime>,
-    /// The end of the leader's log at the replica's last fetch.
-    leader_end: Option<Offset>,
+    /// The end of the leader's log at an earlier fetch, and the time of that fetch.
+    target: Option<(Offset, MonoTime)>,
 }
 
 #[derive(Debug, Clone)]
@@ -96,18 +96,24 @@ impl LeaderState {
         }
 
         // Under steady writes a replica is never at the very end. If it has all that the leader had
-        // at its previous fetch, it counts as caught up at that time.
+        // at an earlier fetch, it counts as caught up at that time.
         let progress = self.progress.entry(replica).or_default();
+        let reached = progress.target.take_if(|(target, _)| end >= *target);
         if end == leader_end {
             progress.last_caught_up = Some(now);
-        } else if progress.leader_end.is_some_and(|previous| end >= previous) {
-            progress.last_caught_up = progress.last_caught_up.max(progress.last_fetch);
+        } else if let Some((_, at)) = reached {
+            progress.last_caught_up = Some(at);
+        }
+
+        // A voter's next fetch may be on its way already, so its target stays until it is reached.
+        // An observer must reach its target with one fetch, as in Kafka, before it can be added.
+        if progress.target.is_none() || !is_voter {
+            progress.target = Some((leader_end, now));
         }
 
         // The end can decrease: a static voter may return with an emptied disk.
         progress.end = Some(end);
         progress.last_fetch = Some(now);
-        progress.leader_end = Some(leader_end);
     }
 
     /// Records a contact with a voter. Returns whether the check-quorum timer restarts, because a

@@ -131,6 +131,11 @@ impl SimNetwork {
         rng.duration(self.latency.0, self.latency.1) * self.latency_factor
     }
 
+    /// Gives all frames this latency.
+    pub fn set_latency(&mut self, latency: Duration) {
+        self.latency = (latency, latency);
+    }
+
     /// Multiplies all latencies.
     pub fn set_latency_factor(&mut self, times: u32) {
         self.latency_factor = times;

@@ -37,6 +37,8 @@ pub struct LifecycleConfig {
     /// Where followers and routers reach this broker with a protocol of your own. Kafka's
     /// controllers ignore this address.
     pub address: Option<String>,
+    /// Whether a controller runs in this process, and may share the broker's id.
+    pub has_own_controller: bool,
     /// `broker.rack`
     pub rack: Option<String>,
     /// The labels for placers. The labels in `quorate.labels` take precedence.
@@ -90,6 +92,7 @@ impl LifecycleConfig {
             program_levels: ProgramLevels::default(),
             rack: None,
             address: None,
+            has_own_controller: false,
             labels: BTreeMap::new(),
             weight: None,
             directories: vec![default_directory(broker)],
@@ -134,14 +137,20 @@ impl LifecycleConfig {
             worker.add_to(&mut request.unknown_tags);
         }
 
-        let labels = (!self.labels.is_empty()).then(|| format_labels(&self.labels));
-        if labels.is_some() || self.weight.is_some() || self.address.is_some() {
-            let weight = self.weight.map_or(0, |weight| weight.try_into().unwrap_or(i32::MAX));
-            let address = self.address.clone().unwrap_or_default();
-            BrokerLabels { labels, weight, address, ..Default::default() }
-                .add_to(&mut request.unknown_tags);
+        let own = self.own_labels();
+        if own.labels.is_some() || self.weight.is_some() || self.address.is_some() {
+            own.add_to(&mut request.unknown_tags);
         }
         request
+    }
+
+    pub(crate) fn own_labels(&self) -> BrokerLabels {
+        BrokerLabels {
+            labels: (!self.labels.is_empty()).then(|| format_labels(&self.labels)),
+            weight: self.weight.map_or(0, |weight| weight.try_into().unwrap_or(i32::MAX)),
+            address: self.address.clone().unwrap_or_default(),
+            ..Default::default()
+        }
     }
 }
 

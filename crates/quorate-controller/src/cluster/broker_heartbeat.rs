@@ -24,6 +24,7 @@ use quorate_protocol::messages::{ApiKey, BrokerHeartbeatRequest, BrokerHeartbeat
 use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId, Offset};
 
 use super::ClusterControlManager;
+use super::broker_settings::push_corrected_settings;
 use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
 use crate::error::ApiError;
 use crate::heartbeat::{BrokerControlState, has_applied_registration};
@@ -133,6 +134,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             None => {
                 let applied = Offset::from_wire(request.current_metadata_offset);
                 proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
+                push_corrected_settings(proposal, request)?;
                 self.replication.handle_log_reports(proposal, request, was_fenced)?;
                 start_state_change(proposal, request, was_fenced)?
             }

@@ -14,7 +14,7 @@ use quorate_types::{
 };
 
 use super::ClusterControlManager;
-use super::broker_settings::{push_registered_settings, registered_configs};
+use super::broker_settings::{push_registered_settings, requested_configs};
 use super::listeners::check_listener;
 use super::program_level::check_program_level;
 use crate::context::{ControllerContext, ManagerProposal};
@@ -168,7 +168,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             let protocol = listener.security_protocol;
             check_listener(&listener.name, &listener.host, listener.port, protocol)?;
         }
-        for (key, value) in registered_configs(request) {
+        for (key, value) in requested_configs(request) {
             let Some(value) = value else { continue };
             check_config(Some(id), key, &value).map_err(|error| {
                 ApiError::new(ErrorCode::InvalidRegistration, format!("{key}: {error}"))

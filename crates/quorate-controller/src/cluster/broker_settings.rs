@@ -3,6 +3,7 @@
 //! | Event | What the node has registered | What an operator has set |
 //! |---|---|---|
 //! | the node registers | is replaced | stays |
+//! | a heartbeat corrects what Kafka's controller has left | is replaced | stays |
 //! | a worker leaves, or is removed as absent | is removed | stays |
 //! | a drawn id has not been registered for a day | | is removed |
 //! | an operator unregisters the node | is removed | is removed |
@@ -23,11 +24,11 @@ use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::ConfigKind;
 use quorate_metadata::balancing::{
     BROKER_CONFIGS, REGISTERED_ADDRESS_CONFIG, REGISTERED_LABELS_CONFIG, REGISTERED_WEIGHT_CONFIG,
-    UNREGISTERED_SINCE_CONFIG, broker_resource,
+    UNREGISTERED_SINCE_CONFIG, broker_resource, check_config, registered_configs,
 };
 use quorate_metadata::shards::FIRST_DRAWN_ID;
 use quorate_protocol::extensions::{BrokerLabels, Extension};
-use quorate_protocol::messages::BrokerRegistrationRequest;
+use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
 use quorate_types::{BrokerEpoch, NodeId};
 
 use crate::context::{ControllerContext, ManagerProposal};
@@ -38,17 +39,27 @@ use crate::records::{config_record, unregister_broker_record};
 const DRAWN_ID_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The labels, weight and address that a broker sets for itself, as dynamic configurations.
-pub(super) fn registered_configs(
+pub(super) fn requested_configs(
     request: &BrokerRegistrationRequest,
 ) -> [(&'static str, Option<String>); 3] {
-    let own = BrokerLabels::find_in(&request.unknown_tags).unwrap_or_default();
-    let weight = (own.weight != 0).then(|| own.weight.to_string());
-    let address = Some(own.address).filter(|address| !address.is_empty());
-    [
-        (REGISTERED_LABELS_CONFIG, own.labels),
-        (REGISTERED_WEIGHT_CONFIG, weight),
-        (REGISTERED_ADDRESS_CONFIG, address),
-    ]
+    registered_configs(BrokerLabels::find_in(&request.unknown_tags).unwrap_or_default())
+}
+
+/// Stores the valid labels, weight and address of a heartbeat. A node sends them only while the
+/// metadata has others.
+pub(super) fn push_corrected_settings<C: ControllerContext>(
+    proposal: &mut Proposal<'_, C>,
+    request: &BrokerHeartbeatRequest,
+) -> Result<(), EarlyReturn> {
+    let id = NodeId(request.broker_id);
+    for (key, value) in
+        BrokerLabels::find_in(&request.unknown_tags).into_iter().flat_map(registered_configs)
+    {
+        if value.as_ref().is_none_or(|value| check_config(Some(id), key, value).is_ok()) {
+            push_config(proposal, id, key, value.as_deref())?;
+        }
+    }
+    Ok(())
 }
 
 /// Stores the labels, weight and address of a registration, and ends the absence of its id.
@@ -57,7 +68,7 @@ pub(super) fn push_registered_settings<C: ControllerContext>(
     request: &BrokerRegistrationRequest,
 ) -> Result<(), EarlyReturn> {
     let id = NodeId(request.broker_id);
-    for (key, value) in registered_configs(request) {
+    for (key, value) in requested_configs(request) {
         push_config(proposal, id, key, value.as_deref())?;
     }
     push_config(proposal, id, UNREGISTERED_SINCE_CONFIG, None)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::EarlyReturn;
 use quorate_metadata::authorizer::ClientAuthorizer;
-use quorate_metadata::balancing::is_balancing_config;
+use quorate_metadata::balancing::{LABELS_CONFIG, WEIGHT_CONFIG, is_balancing_config};
 use quorate_metadata::{AclOperation, ConfigKind, ConfigResource, MetadataImage};
 use quorate_placement::LabelPlacer;
 use quorate_protocol::messages::alter_configs::{
@@ -15,7 +15,7 @@ use quorate_protocol::messages::alter_configs::{
 use quorate_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
-use quorate_types::ErrorCode;
+use quorate_types::{ErrorCode, NodeId};
 
 use super::TopicConfigKeys;
 use super::config_change::{ConfigChange, ConfigChanges, NewConfigValues, is_change};
@@ -171,6 +171,7 @@ fn alter_each_resource<R>(
 
         let result = parse_config_resource(&named, count).and_then(|target| {
             let values = validate(proposal.state(), resource, &target)?;
+            check_registered_values(proposal.state(), &target, &values)?;
             Ok((target, values))
         });
         let error = match result {
@@ -187,6 +188,30 @@ fn alter_each_resource<R>(
         controller.replication().clear_elr(proposal, topic.as_deref())?;
     }
     Ok(responses)
+}
+
+/// Followers fetch from the registered address, so a client that could change it could replace
+/// their logs. What a node that is gone has left may be deleted.
+fn check_registered_values(
+    image: &MetadataImage,
+    target: &ConfigResource,
+    values: &NewConfigValues,
+) -> Result<(), ApiError> {
+    let is_registered = || target.name.parse().is_ok_and(|id| image.broker(NodeId(id)).is_some());
+    for (name, value) in values {
+        if target.kind == ConfigKind::BROKER
+            && name.starts_with("quorate.registered.")
+            && image.configs().get(target, name) != value.as_deref()
+            && (value.is_some() || is_registered())
+        {
+            let message = format!(
+                "Only the node itself sets {name}. Restart it with another value, or override its \
+                 labels and its weight with {LABELS_CONFIG} and {WEIGHT_CONFIG}."
+            );
+            return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+        }
+    }
+    Ok(())
 }
 
 fn write_config_records(

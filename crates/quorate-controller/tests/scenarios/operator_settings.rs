@@ -203,3 +203,39 @@ fn a_worker_with_a_wildcard_address_is_not_registered() {
         worker(&mut cluster, FIXED_ID, WorkerRegistration { address, ..Default::default() });
     assert_eq!(cluster.send_registration(&request).error_code, ErrorCode::InvalidRegistration);
 }
+
+#[test]
+fn no_client_changes_what_a_node_has_registered() {
+    let mut cluster = TestController::new();
+    let request = cluster.registration_request(FIXED_ID);
+    register(&mut cluster, request, "zone=a");
+
+    for (key, value, expected) in [
+        ("address", Some("hostile:1"), ErrorCode::InvalidConfig),
+        ("labels", Some("zone=b"), ErrorCode::InvalidConfig),
+        ("labels", None, ErrorCode::InvalidConfig),
+        ("weight", None, ErrorCode::InvalidConfig),
+        // A tool may write back what it has read.
+        ("labels", Some("zone=a"), ErrorCode::None),
+    ] {
+        let key = format!("quorate.registered.{key}");
+        assert_eq!(set_broker_config(&mut cluster, &FIXED_ID.to_string(), &key, value), expected);
+        assert_eq!(settings(&cluster, FIXED_ID), ("zone=a".into(), 900, None));
+        assert_eq!(cluster.image().advertised_address(NodeId(FIXED_ID)), None);
+    }
+}
+
+#[test]
+fn a_heartbeat_supplies_what_kafkas_controller_has_not_stored() {
+    let mut cluster = TestController::with_brokers(1);
+    for (sent, stored) in [("room 7", Some("room 7")), ("0.0.0.0:1", Some("room 7")), ("", None)] {
+        let mut request = cluster.heartbeat_request(1);
+        BrokerLabels { address: sent.into(), ..Default::default() }
+            .add_to(&mut request.unknown_tags);
+        assert_eq!(cluster.send_heartbeat(request).error_code, ErrorCode::None);
+
+        let request = cluster.heartbeat_request(1);
+        cluster.send_heartbeat(request);
+        assert_eq!(cluster.image().advertised_address(NodeId(1)), stored);
+    }
+}

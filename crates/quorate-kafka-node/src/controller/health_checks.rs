@@ -22,7 +22,7 @@ use quorate_metadata::{AclOperation, MetadataImage, PartitionId};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::certificates::CertificateStatus;
 use quorate_node::io::{Address, ConnId, Now};
-use quorate_node::metrics::{EventLoopMetrics, NodeMetrics};
+use quorate_node::metrics::{EventLoopMetrics, NodeMetrics, Readiness};
 use quorate_node::replica::Replica;
 use quorate_node::responder::Responder;
 use quorate_protocol::messages::DescribeQuorumResponse;
@@ -38,7 +38,7 @@ use crate::health::{
     PartitionList, PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes,
     balancer_problem, broker_problems, certificate_problems, default_min_isr, format_count,
     lookup_problem, quorum_problems, slow_controller_problems, split_brain_problem,
-    storage_problems, version_notes, wrong_address_problem,
+    storage_problems, unknown_voters_problem, version_notes, wrong_address_problem,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -409,6 +409,13 @@ impl CheckedNode<'_> {
         own_problems.extend(lookup_problem(node, &self.replica.quorum.lookup_problems()));
         let wrong_addresses = self.replica.quorum.raft().wrong_addresses();
         own_problems.extend(wrong_addresses.iter().map(wrong_address_problem));
+
+        // A new controller of a dynamic quorum learns the voters from its first records.
+        let has_stalled = quorum.readiness == Readiness::NoLeader && quorum.log_end.offset.0 > 0;
+        if quorum.readiness == Readiness::VotersUnknown || (quorum.voters.is_empty() && has_stalled)
+        {
+            own_problems.push(unknown_voters_problem(node));
+        }
 
         let warning_ms = u64::try_from(request.certificate_warning_ms).unwrap_or(0);
         let certificate_problems =

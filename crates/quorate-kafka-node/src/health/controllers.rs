@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_node::io::Address;
-use quorate_node::metrics::StorageMetrics;
+use quorate_node::metrics::{Readiness, StorageMetrics};
 use quorate_raft::WrongAddress;
 use quorate_types::{NodeId, Uuid};
 
@@ -29,6 +29,15 @@ pub fn storage_problems(node: NodeId, storage: &StorageMetrics) -> Vec<Problem> 
         problems.push(Problem::new(ProblemKind::NearlyFullDisk, Some(node), summary));
     }
     problems
+}
+
+/// The problem of a controller whose log and settings name no voters.
+pub(crate) fn unknown_voters_problem(node: NodeId) -> Problem {
+    let summary = format!("Controller {node} does not know the voters");
+    Problem {
+        detail: Some(Readiness::VotersUnknown.to_string()),
+        ..Problem::new(ProblemKind::NotVoting, Some(node), summary)
+    }
 }
 
 /// The problem of a voter that does not respond at its advertised address.

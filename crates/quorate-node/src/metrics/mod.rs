@@ -216,6 +216,9 @@ pub enum Readiness {
     /// The node has caught up and joins the voters, for example with a new disk, but its addition
     /// is not committed yet.
     Joining,
+    /// The node is a controller of a static quorum, but lacks `controller.quorum.voters`. It
+    /// follows the leader, but can never be elected.
+    VotersUnknown,
     /// The node's own storage does not work. The node may still have a leader.
     Storage(StorageFault),
     /// The node leads, and so does a controller of another quorum with the same cluster id.
@@ -247,6 +250,10 @@ impl fmt::Display for Readiness {
             Readiness::NoLeader => "this node has no live leader",
             Readiness::CatchingUp => "this node has not caught up with the leader",
             Readiness::Joining => "this node is joining the voters and does not vote yet",
+            Readiness::VotersUnknown => {
+                "this controller knows no voters, so it cannot be elected; a static quorum needs \
+                 controller.quorum.voters until its kraft.version is upgraded to 1"
+            }
             Readiness::Ready => "this node has a leader and has caught up",
         })
     }

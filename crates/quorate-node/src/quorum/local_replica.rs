@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use quorate_raft::Raft;
-use quorate_types::{Epoch, EpochHistory, NodeId, Offset, RecoveryPoint};
+use quorate_types::{Epoch, EpochHistory, KRaftVersion, NodeId, Offset, RecoveryPoint};
 
 use super::QuorumConfig;
 use super::conversions::pick_endpoint;
@@ -31,6 +31,27 @@ impl LocalReplica {
             "the records before {} are neither cached nor written",
             cache.start_offset()
         );
+    }
+
+    /// Whether a leader could take this node's fetches for those of a voter, although the node
+    /// never votes. A static voter is known by its id alone, and only the leader's own list counts.
+    pub(super) fn may_be_mistaken_for_voter(&self) -> bool {
+        let is_static = self.raft.kraft_version() == KRaftVersion::STATIC;
+        !self.config.raft.is_controller
+            && (is_static || self.raft.voters().contains(self.config.raft.local))
+    }
+
+    /// Whether this controller has records, but neither they nor its settings name any voters.
+    /// That is normal only while a new controller fetches the log of a dynamic quorum.
+    pub(super) fn lacks_voters(&self) -> bool {
+        self.config.raft.is_controller
+            && self.raft.voters().is_empty()
+            && self.raft.log_end() > Offset::ZERO
+    }
+
+    /// Whether this log has all records that the leader has reported as committed.
+    pub(super) fn has_committed_log(&self) -> bool {
+        self.raft.leader_high_watermark().is_some_and(|end| self.raft.log_end() >= end)
     }
 
     pub(super) fn recoveries(&self) -> &[RecoveryPoint] {

@@ -15,6 +15,7 @@ use super::local_replica::LocalReplica;
 use super::outbox::Outbox;
 use crate::disk::DiskJob;
 use crate::io::NodeOutput;
+use crate::metrics::Readiness;
 
 /// The file beside `meta.properties` that exists while the replacement is in progress.
 const MARKER_FILE: &str = "replacing-voter";
@@ -35,6 +36,7 @@ pub(super) struct MembershipReporter {
     identity_conflict: Option<IdentityConflict>,
     wrong_addresses: Vec<WrongAddress>,
     has_reported_missing_voter: bool,
+    has_reported_wrong_setting: bool,
 }
 
 impl MembershipReporter {
@@ -44,6 +46,7 @@ impl MembershipReporter {
             identity_conflict: None,
             wrong_addresses: Vec::new(),
             has_reported_missing_voter: false,
+            has_reported_wrong_setting: false,
         }
     }
 
@@ -52,6 +55,28 @@ impl MembershipReporter {
         self.save_disk_replacement(local, outbox);
         self.report_missing_voter(local, outbox);
         self.report_wrong_addresses(local, outbox);
+        self.report_wrong_setting(local, outbox);
+    }
+
+    /// Warns once of a mistake that only a restart with other settings corrects.
+    fn report_wrong_setting(&mut self, local: &LocalReplica, outbox: &mut Outbox) {
+        if self.has_reported_wrong_setting {
+            return;
+        }
+
+        let id = local.config.raft.local.id;
+        let text = if local.lacks_voters() && local.has_committed_log() {
+            Readiness::VotersUnknown.to_string()
+        } else if !local.config.raft.is_controller && local.raft.election().leader == Some(id) {
+            format!(
+                "node.id={id} is also the id of the active controller, so this node cannot follow \
+                 the metadata; give it another id"
+            )
+        } else {
+            return;
+        };
+        self.has_reported_wrong_setting = true;
+        outbox.warn(text);
     }
 
     fn report_wrong_addresses(&mut self, local: &LocalReplica, outbox: &mut Outbox) {
@@ -111,9 +136,7 @@ impl MembershipReporter {
         }
 
         // Until this node has caught up, the voter set may be outdated.
-        let has_caught_up =
-            local.raft.leader_high_watermark().is_some_and(|end| local.raft.log_end() >= end);
-        if has_caught_up && !self.has_reported_missing_voter {
+        if local.has_committed_log() && !self.has_reported_missing_voter {
             self.has_reported_missing_voter = true;
             outbox.warn(format!(
                 "controller {id} was removed from the voters or never added, and stays an observer; \

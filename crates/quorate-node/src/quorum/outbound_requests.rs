@@ -198,7 +198,20 @@ impl PeerClient {
 
     /// Sends a request at once.
     pub(super) fn send_to_peer(&mut self, local: &LocalReplica, now: Now, request: PeerRequest) {
-        let PeerRequest { id, to, body, timeout } = request;
+        let PeerRequest { id, to, mut body, timeout } = request;
+
+        // A fetch without an id acknowledges nothing, also at Kafka's leaders. A log that ends in
+        // an earlier epoch cannot commit anything (Raft, 5.4.2), so its fetch keeps the id, by
+        // which a recovered quorum protects that log.
+        if let rpc::Request::Fetch(fetch) = &mut body
+            && let Some(sender) = &mut fetch.replica
+            && fetch.last_epoch == fetch.epoch
+            && fetch.offset > Offset::ZERO
+            && local.may_be_mistaken_for_voter()
+        {
+            sender.id = NodeId(-1);
+        }
+
         let is_check = id.0 >= FIRST_CHECK_ID;
         let mut message = request_to_wire(&local.config, &body);
 

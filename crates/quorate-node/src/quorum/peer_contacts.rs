@@ -24,6 +24,7 @@ use super::peer_hosts::PeerHosts;
 use crate::connection_pool::OutboundError;
 use crate::events::NodeEvent;
 use crate::io::Address;
+use crate::metrics::Readiness;
 
 /// Elections and restarts take less time than this.
 const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(10);
@@ -249,12 +250,13 @@ impl PeerContacts {
 
         let since = *self.leaderless_since.get_or_insert(now);
         let is_due = now.since(since) >= NO_LEADER_WARNING_DELAY;
-        if !is_due || self.failed_addresses.is_empty() {
+        if !is_due || (self.failed_addresses.is_empty() && !local.lacks_voters()) {
             return;
         }
 
         // A recovery can lose records, so it is not advised while a majority responds. A node with
-        // a new disk does not count for the voter with its id.
+        // a new disk does not count for the voter with its id. A node that knows no voters cannot
+        // tell a lost quorum from a mistake in its own settings.
         let voters = local.raft.voters();
         let has_new_disk = voters.contains_id(local.config.raft.local.id) && !local.raft.is_voter();
         let (stalled, unreachable): (Vec<_>, Vec<_>) = self
@@ -263,7 +265,7 @@ impl PeerContacts {
             .partition(|address| self.stalled_addresses.contains_key(address));
         let lost = unreachable.iter().filter(|address| !hosts.has_name_server_problem(address));
         let missing = lost.count() + usize::from(has_new_disk);
-        let may_need_recovery = missing > 0 && missing * 2 >= voters.ids().count();
+        let may_need_recovery = !voters.is_empty() && missing * 2 >= voters.ids().count();
         if self.has_advised_recovery || (self.has_warned_of_no_leader && !may_need_recovery) {
             return;
         }
@@ -287,6 +289,13 @@ impl PeerContacts {
                 "; the nodes at {} run but do not vote, so their disks may hang: see their logs",
                 list(&stalled)
             );
+        }
+        if local.lacks_voters() {
+            text += &format!("; {}", Readiness::VotersUnknown);
+        }
+        if !unreachable.is_empty() {
+            text +=
+                ". First check the addresses and the security protocol in this node's own settings";
         }
         if may_need_recovery {
             text += ". If a majority of the voters is lost or has new addresses, recover the quorum from the \

@@ -49,7 +49,7 @@ pub(super) struct ReaderHistory {
     /// The longest recent transfer. It decays with each further transfer.
     recent_time: Duration,
     first_seen_at: MonoTime,
-    has_given_up: bool,
+    gave_up_at: Option<MonoTime>,
 }
 
 impl ReaderHistory {
@@ -59,7 +59,7 @@ impl ReaderHistory {
             sent_at: None,
             recent_time: Duration::ZERO,
             first_seen_at: now,
-            has_given_up: false,
+            gave_up_at: None,
         }
     }
 
@@ -70,11 +70,16 @@ impl ReaderHistory {
 
     /// Whether the reader has closed its connection during its last transfer.
     pub(super) fn has_given_up(&self) -> bool {
-        self.has_given_up
+        self.gave_up_at.is_some()
     }
 
     /// A request that begins to wait `now` is queued as if it had arrived at this time.
     pub(super) fn rank(&self, now: MonoTime) -> MonoTime {
+        // Such readers have their own queues, and keep their order across connections.
+        if let Some(at) = self.gave_up_at {
+            return at;
+        }
+
         // A new reader yields too, or reconnecting would clear a bad history.
         let for_being_new = MAX_YIELD_TIME.saturating_sub(now.since(self.first_seen_at));
         now + (self.recent_time * YIELD_FACTOR).clamp(for_being_new, MAX_YIELD_TIME)
@@ -87,17 +92,20 @@ impl ReaderHistory {
     /// Returns the time of the transfer that this request acknowledges, if there is one.
     pub(super) fn on_request(&mut self, now: MonoTime) -> Option<Duration> {
         let time = now.since(self.sent_at.take()?);
-        self.has_given_up = false;
+        self.gave_up_at = None;
         self.record_transfer(time);
         Some(time)
     }
 
-    /// Kafka's brokers close their connection if a response takes two seconds.
-    pub(super) fn on_closed(&mut self) {
-        if self.sent_at.take().is_some() {
-            self.has_given_up = true;
+    /// Kafka's brokers close their connection if a response takes two seconds. Returns whether the
+    /// reader has given up a transfer now.
+    pub(super) fn on_closed(&mut self, now: MonoTime) -> bool {
+        let was_receiving = self.sent_at.take().is_some();
+        if was_receiving {
+            self.gave_up_at = Some(now);
             self.record_transfer(Speed::Slow.timeout());
         }
+        was_receiving
     }
 
     fn record_transfer(&mut self, time: Duration) {

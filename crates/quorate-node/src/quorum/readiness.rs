@@ -101,6 +101,7 @@ impl ReadinessMonitor {
             None if local.raft.role() == Role::Follower && is_receiving => Readiness::CatchingUp,
             None => Readiness::NoLeader,
             Some(_) if !self.catch_up.is_caught_up => Readiness::CatchingUp,
+            Some(_) if local.lacks_voters() => Readiness::VotersUnknown,
             Some(_) if local.raft.is_joining() => Readiness::Joining,
             Some(_) => Readiness::Ready,
         }

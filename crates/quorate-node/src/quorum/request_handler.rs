@@ -416,7 +416,12 @@ impl RequestHandler<'_> {
             if expired.response.start() < committed {
                 self.link_monitor.on_turn_missed(self.outbox, now, now.since(since));
             }
-            self.send_shortened(expired);
+
+            if self.requests.budget.needs_new_connection(now, expired.reader) {
+                self.outbox.outputs.push(NodeOutput::Close { conn: expired.reader });
+            } else {
+                self.send_shortened(expired);
+            }
         }
     }
 

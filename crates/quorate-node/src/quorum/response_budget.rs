@@ -12,6 +12,8 @@
 //! 4. Readers wait only behind readers like themselves; see [`QueueId`]. So neither a slow reader
 //!    nor a node that starts delays a healthy node that serves.
 //! 5. The voters go first: a large response has only committed records, and waits for their commit.
+//! 6. A reader that has given up a transfer gets a new connection while it waits. TCP remembers the
+//!    congestion on the old connection, where the next transfer would be too slow on any link.
 //!
 //! Responses to voters and small responses never wait. Neither does a Fetch that allows no wait,
 //! such as that of a divergence check.
@@ -35,6 +37,9 @@ const ABSENCE_MAX: Duration = Duration::from_millis(250);
 
 /// A reader that has given up a transfer connects again within this time.
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// The age at which rule 6 closes a connection.
+const MAX_CONGESTED_CONNECTION_AGE: Duration = Duration::from_secs(3);
 
 /// The number of disconnected readers that are remembered: far more than a cluster has brokers.
 const MAX_DISCONNECTED_READERS: usize = 10_000;
@@ -64,8 +69,7 @@ pub(super) struct QueueId {
     /// Nodes that start need a snapshot or old records. Nodes that serve need only the cache.
     needs_disk: bool,
     speed: Option<Speed>,
-    /// Readers that have given up a transfer are served one at a time, because they may meet their
-    /// deadline with the link to themselves.
+    /// Readers that have given up a transfer have a smaller [window](SendWindow).
     pub(super) has_given_up: bool,
 }
 
@@ -84,6 +88,7 @@ struct Place {
 #[derive(Debug)]
 struct Reader {
     name: ReaderName,
+    connected_at: MonoTime,
     history: ReaderHistory,
 }
 
@@ -158,9 +163,14 @@ impl ResponseBudget {
                 Some((at, history)) if now.since(at) < RECONNECT_TIME => history,
                 _ => ReaderHistory::new(now),
             };
-            Reader { name, history }
+            Reader { name, connected_at: now, history }
         });
+
+        let had_given_up = reader.history.has_given_up();
         let time = reader.history.on_request(now)?;
+        if had_given_up {
+            self.window.on_retry_succeeded();
+        }
 
         // Kafka's readers all have an id.
         let (id, _) = name;
@@ -193,7 +203,9 @@ impl ResponseBudget {
             return;
         };
 
-        history.on_closed();
+        if history.on_closed(now) {
+            self.window.on_given_up();
+        }
         if name != (None, None) && history.speed().is_some() {
             if self.disconnected.len() >= MAX_DISCONNECTED_READERS {
                 self.disconnected.pop_last();
@@ -215,13 +227,22 @@ impl ResponseBudget {
             self.readers.get(&reader).map_or(ReaderHistory::new(now), |reader| reader.history);
         let queue =
             QueueId { needs_disk, speed: history.speed(), has_given_up: history.has_given_up() };
-        let new_place = Place { rank: history.rank(now), since: now, first_request: to };
+        let rank = history.rank(now);
+        let new_place = Place { rank, since: rank.min(now), first_request: to };
         let place = self.take_place(reader).unwrap_or(new_place);
 
         let turn = (expiry, waiting.response.start());
         self.queues.entry(queue).or_default().turns.insert((place, to), turn);
         let previous = self.waiting.insert((expiry, to), (queue, place, waiting));
         debug_assert!(previous.is_none(), "request {} has two responses", to.0);
+    }
+
+    /// Rule 6.
+    pub(super) fn needs_new_connection(&self, now: MonoTime, conn: ConnId) -> bool {
+        self.readers.get(&conn).is_some_and(|reader| {
+            reader.history.has_given_up()
+                && now.since(reader.connected_at) >= MAX_CONGESTED_CONNECTION_AGE
+        })
     }
 
     /// The reader no longer needs a large response.

@@ -5,6 +5,9 @@
 //! by half of each response that is acknowledged in time, and shrinks by each late response.
 //!
 //! Each queue can always use the smallest window, whatever the readers of the other queues do.
+//! Readers that have given up a transfer are the exception, because they may meet their deadline
+//! only with the link to themselves. Their window begins with one transfer, and grows by one with
+//! each success.
 //!
 //! A response stops counting after its timeout, or when its connection closes. The timeout discards
 //! nothing. It only keeps a reader that has stopped from holding up the others.
@@ -20,6 +23,9 @@ use crate::io::ConnId;
 /// All queues together can take about half of the default memory for connections.
 const WINDOW_MIN: usize = 2 << 20;
 const WINDOW_MAX: usize = 8 << 20;
+
+/// So many full responses fill the largest window.
+const MAX_RETRIES_IN_FLIGHT: usize = 8;
 
 /// Half of Kafka's request timeout. A fetch also waits for its turn, and the window overshoots.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(1);
@@ -43,12 +49,20 @@ struct Transfer {
 pub(super) struct SendWindow {
     in_flight: BTreeMap<ConnId, Transfer>,
     size: usize,
+    /// The recent successes of readers that had given up. From the third on, each admits one more
+    /// transfer. A failure cancels two, so a link for only one transfer is rarely shared.
+    retries: usize,
     last_sent_at: MonoTime,
 }
 
 impl Default for SendWindow {
     fn default() -> SendWindow {
-        SendWindow { in_flight: BTreeMap::new(), size: WINDOW_MIN, last_sent_at: MonoTime::ZERO }
+        SendWindow {
+            in_flight: BTreeMap::new(),
+            size: WINDOW_MIN,
+            retries: 0,
+            last_sent_at: MonoTime::ZERO,
+        }
     }
 }
 
@@ -57,7 +71,7 @@ impl SendWindow {
         let all = self.in_flight.values();
         let own = all.clone().filter(|transfer| transfer.queue == queue);
         if queue.has_given_up {
-            return own.count() == 0;
+            return own.count() < self.retries.saturating_sub(1).max(1);
         }
 
         all.map(|transfer| transfer.bytes).sum::<usize>() < self.size
@@ -69,6 +83,7 @@ impl SendWindow {
         debug_assert!(self.has_room(queue), "a response exceeds the window");
         if now.since(self.last_sent_at) >= IDLE_TIME {
             self.size = WINDOW_MIN;
+            self.retries = 0;
         }
         self.last_sent_at = now;
         self.in_flight.insert(reader, Transfer { queue, bytes, expires_at: None });
@@ -98,6 +113,15 @@ impl SendWindow {
         let is_fast = time <= TRANSFER_TIME_MAX || (has_sufficient_rate && !has_deadline);
         let size = if is_fast { self.size + bytes / 2 } else { self.size.saturating_sub(bytes) };
         self.size = size.clamp(WINDOW_MIN, WINDOW_MAX);
+    }
+
+    /// A reader that had given up has now received its response.
+    pub(super) fn on_retry_succeeded(&mut self) {
+        self.retries = (self.retries + 1).min(MAX_RETRIES_IN_FLIGHT + 1);
+    }
+
+    pub(super) fn on_given_up(&mut self) {
+        self.retries = self.retries.saturating_sub(2);
     }
 
     pub(super) fn on_tick(&mut self, now: MonoTime) {

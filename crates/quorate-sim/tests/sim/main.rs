@@ -3,6 +3,7 @@
 mod faulty_logs;
 mod fencing;
 mod fetch_window;
+mod healthy_cluster;
 mod model_checker;
 mod replay;
 mod seeds;

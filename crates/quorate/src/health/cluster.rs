@@ -178,7 +178,9 @@ impl ClusterHealth {
             self.problems.extend(report.certificate_problems.iter().map(Problem::from));
 
             let mut own_problems = report.own_problems.iter().map(Problem::from);
-            let (kind, fact) = if own_problems.any(|it| it.kind.is_critical()) {
+            let (kind, fact) = if own_problems
+                .any(|problem| problem.kind.is_critical() || problem.kind == ProblemKind::NotVoting)
+            {
                 // That is the reason why it is not ready.
                 continue;
             } else if report.is_unauthorized {
@@ -217,7 +219,9 @@ impl ClusterHealth {
     /// quorum safer.
     fn check_observers(&mut self, survey: &Survey) {
         let reports = survey.controllers().filter_map(|it| it.report.as_ref());
-        let observers = reports.filter(|report| !report.is_joining && survey.is_observer(report));
+        let observers = reports.filter(|report| {
+            !report.is_joining && !report.voters.is_empty() && survey.is_observer(report)
+        });
         let ids: BTreeSet<_> = observers.map(|report| NodeId(report.node_id)).collect();
 
         // A recovery ends like this if its last step has failed. All controllers run, but one disk

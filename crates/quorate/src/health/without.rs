@@ -18,8 +18,8 @@ use super::survey::{Survey, SurveyError, SurveyedController, describe};
 /// The pause between two requests for the state of the voters.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A voter that runs fetches at least twice a second.
-const FETCH_WAIT: Duration = Duration::from_secs(2);
+/// The leader sees a busy voter catch up within a few round trips, each of which may take a second.
+const FETCH_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId) -> ClusterHealth {
     let mut health = ClusterHealth::default();
@@ -32,7 +32,12 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId
 
     // One of several quorums cannot tell what the brokers of the others need.
     health.check_own_problems(survey);
-    health.problems.retain(|problem| problem.kind == ProblemKind::SplitBrain);
+
+    // A controller without voters ends a rolling restart, which would spread its mistake.
+    health.problems.retain(|problem| {
+        problem.kind == ProblemKind::SplitBrain
+            || (problem.kind == ProblemKind::NotVoting && problem.node != Some(node))
+    });
     if !health.problems.is_empty() {
         return health;
     }
@@ -104,6 +109,13 @@ impl ClusterHealth {
                 }
                 Ok(voter) if voter.report.as_ref().is_some_and(has_failed_storage) => {
                     obstacles.push(format!("the storage of voter {id} does not work"));
+                }
+                Ok(voter)
+                    if voter.report.as_ref().is_some_and(|report| report.voters.is_empty()) =>
+                {
+                    obstacles.push(format!(
+                        "voter {id} knows no voters, and may lack controller.quorum.voters"
+                    ));
                 }
                 Ok(voter) if voter.report.as_ref().is_some_and(|report| !report.is_ready) => {
                     obstacles.push(format!("voter {id} has not caught up"));

@@ -2,6 +2,7 @@
 
 mod new_addresses;
 mod same_identity;
+mod static_mistakes;
 
 use std::time::Duration;
 

@@ -1,0 +1,74 @@
+//! Wrong settings in a static quorum, whose voters are known only by their ids.
+
+use super::*;
+
+fn has_warned(cluster: &TestCluster, id: NodeId, text: &str) -> bool {
+    cluster.events(id).iter().any(|event| event.to_string().contains(text))
+}
+
+fn restart_without_voters(cluster: &mut TestCluster, id: NodeId) {
+    cluster.config(id).static_voters = None;
+    cluster.start(id);
+}
+
+#[test]
+fn a_controller_without_the_static_voters_names_the_key_and_is_never_ready() {
+    let (mut cluster, active) = static_quorum();
+    restart_without_voters(&mut cluster, active);
+
+    let is_ready = |cluster: &TestCluster| cluster.metrics(active).node.quorum.readiness.is_ready();
+    assert!(!cluster.run_until(Duration::from_secs(6), is_ready));
+    assert!(has_warned(&cluster, active, "controller.quorum.voters"));
+}
+
+#[test]
+fn without_a_leader_the_missing_key_is_named_and_no_recovery_is_advised() {
+    for restarted in [1, 3] {
+        let (mut cluster, _) = static_quorum();
+        (1..=3).for_each(|number| cluster.kill(controller(number)));
+        (1..=restarted).for_each(|number| restart_without_voters(&mut cluster, controller(number)));
+
+        cluster.run_for(Duration::from_secs(12));
+        assert!(has_warned(&cluster, controller(1), "controller.quorum.voters"));
+        assert!(!has_warned(&cluster, controller(1), "quorate recover"));
+    }
+}
+
+/// Starts the first broker, but with the id of a voter.
+fn start_broker_as(cluster: &mut TestCluster, id: NodeId, static_voters: Option<VoterSet>) {
+    let disk = MemVfs::new();
+    format_disk(&disk, id, directory(broker(1)), None);
+    cluster.disable_invariants();
+    cluster.add_machine(broker(1), disk, false);
+
+    let config = cluster.config(broker(1));
+    config.node_id = id;
+    config.static_voters = static_voters;
+    config.bootstrap_servers = (1..=3).map(controller).map(address).collect();
+    cluster.start(broker(1));
+    cluster.run_for(Duration::from_secs(3));
+}
+
+#[test]
+fn a_broker_with_the_id_of_a_follower_commits_nothing() {
+    for lists_other_voters in [false, true] {
+        let (mut cluster, active) = static_quorum();
+        let followers = Vec::from_iter((1..=3).map(controller).filter(|id| *id != active));
+        let others = raft(&cluster, active).voters().without_voter(followers[0]);
+        start_broker_as(&mut cluster, followers[0], lists_other_voters.then_some(others));
+
+        followers.iter().for_each(|id| cluster.kill(*id));
+        let end = raft(&cluster, active).log_end();
+        cluster.run_for(Duration::from_secs(2));
+        assert!(raft(&cluster, active).log_end() > end);
+        assert!(raft(&cluster, active).high_watermark() <= Some(end));
+        assert!(has_warned(&cluster, broker(1), "is also the id of"));
+    }
+}
+
+#[test]
+fn a_broker_with_the_id_of_the_leader_names_the_mistake() {
+    let (mut cluster, active) = static_quorum();
+    start_broker_as(&mut cluster, active, None);
+    assert!(has_warned(&cluster, broker(1), "is also the id of"));
+}
