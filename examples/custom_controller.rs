@@ -115,6 +115,9 @@ fn place_partition(rng: &mut Rng, loads: &mut [Load<'_>], factor: usize) -> Vec<
     // The first replica is the preferred leader, which must not be fenced.
     chosen.sort_by_key(|index| (loads[*index].broker.fenced, loads[*index].leaders));
     loads[chosen[0]].leaders += 1;
+
+    // The first follower takes over when the leader fails, so that role must vary too.
+    rng.shuffle(&mut chosen[1..]);
     chosen.into_iter().map(|index| loads[index].broker.id).collect()
 }
 

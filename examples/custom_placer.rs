@@ -1,4 +1,5 @@
-//! A custom placer: leaders are in the rack of the producers.
+//! A custom placer: leaders are in the rack of the producers. That saves the producers' traffic
+//! between racks, but concentrates the leaders' work on few brokers. A report shows both sides.
 //!
 //! `cargo run --example custom_placer`
 //!
@@ -46,7 +47,11 @@ impl ReplicaPlacer for HomeRackPlacer {
         for _ in 0..spec.partitions {
             // Chance decides between equal brokers, or they would always share their partitions.
             rng.shuffle(&mut loads);
-            placed.push(self.place_partition(&mut loads, replicas));
+            let mut chosen = self.place_partition(&mut loads, replicas);
+
+            // The first follower takes over when the leader fails, so that role must vary too.
+            rng.shuffle(&mut chosen[1..]);
+            placed.push(chosen);
         }
         Ok(placed)
     }
@@ -100,26 +105,28 @@ impl HomeRackPlacer {
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let home_rack = HomeRackPlacer { home: "rack-1" };
-    let racks = ["rack-1", "rack-1", "rack-2", "rack-2", "rack-3", "rack-3", "rack-3", "rack-3"];
+    let racks = ["rack-1", "rack-1", "rack-2", "rack-2", "rack-3", "rack-3"];
     let brokers = (1..).zip(racks).map(|(id, rack)| UsableBroker::new(id, Some(rack)));
 
     // Each placer creates 20 topics with 12 partitions of 3 replicas.
     let placers: [(&str, &dyn ReplicaPlacer); 2] =
         [("Kafka's stripes", &StripedPlacer), ("Leaders at home", &home_rack)];
-    println!("{}", PlacerSuite::new().cluster(brokers).report(&placers, 20, 12, 3)?);
+    let report = PlacerSuite::new().cluster(brokers).report(&placers, 20, 12, 3)?;
+    println!("{report}");
+
+    for placer in &report.placers {
+        let away =
+            placer.brokers.iter().filter(|broker| broker.rack.as_deref() != Some(home_rack.home));
+        let remote: usize = away.map(|broker| broker.leaders).sum();
+        let busiest = placer.brokers.iter().map(|broker| broker.leaders).max().unwrap_or(0);
+        println!(
+            "{}: producers in {} write to {remote} leaders in other racks, and the busiest broker leads {busiest} partitions.",
+            placer.name, home_rack.home
+        );
+    }
 
     conformance::check(&home_rack)?;
-    println!("The placer with leaders at home has all properties of the suite.");
-
-    // It lacks this one, and the suite finds a small case that shows it.
-    let suite = PlacerSuite::new().property("leaders are always at home", |placement| {
-        let mut leaders = placement.partitions.iter().map(|replicas| replicas[0]);
-        let away = leaders.find(|leader| leader.rack.as_deref() != Some("rack-1"))?;
-        Some(format!("broker {} leads", away.id))
-    });
-    if let Err(violation) = suite.check(&home_rack) {
-        println!("Without a broker at home, another one leads:\n{violation}");
-    }
+    println!("\nThe placer with leaders at home passes the conformance suite.");
     Ok(())
 }
 

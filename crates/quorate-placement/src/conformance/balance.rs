@@ -11,6 +11,9 @@
 //! - In any other cluster, they must have the same labels, weight and load, and so must the brokers
 //!   in their racks.
 //!
+//! Real loads are never equal, so brokers of one rack that differ only in their loads are also
+//! compared in pairs. A placer may ignore that difference or even it out, but not reverse it.
+//!
 //! Placers may be random, so a difference counts only if it is both large and improbable.
 
 use std::collections::BTreeMap;
@@ -37,6 +40,9 @@ pub(super) struct Distribution<'a> {
     brokers: &'a [UsableBroker],
     is_even: bool,
     partition_count: usize,
+    /// How often Kafka's stripes can choose the same leader between two shuffles. The leaders of
+    /// such a placer vary more than independent random choices do.
+    run_length: f64,
     pub placed: RoleCounts,
     /// The roles in all placements that the rules allow; `None` without rules.
     pub allowed: Option<RoleCounts>,
@@ -48,6 +54,8 @@ pub(super) struct RoleCounts {
     pub replicas: Vec<usize>,
     /// By leader, and then by follower.
     followers: Vec<Vec<usize>>,
+    /// The same for only the first follower, which takes over when the leader fails.
+    successors: Vec<Vec<usize>>,
 }
 
 impl RoleCounts {
@@ -56,7 +64,8 @@ impl RoleCounts {
         RoleCounts {
             leaders: zeros.clone(),
             replicas: zeros.clone(),
-            followers: vec![zeros; brokers],
+            followers: vec![zeros.clone(); brokers],
+            successors: vec![zeros; brokers],
         }
     }
 
@@ -67,6 +76,7 @@ impl RoleCounts {
         for &follower in &replicas[1..] {
             self.replicas[follower] += 1;
             self.followers[leader][follower] += 1;
+            self.successors[leader][follower] += usize::from(follower == replicas[1]);
         }
     }
 
@@ -115,15 +125,32 @@ impl<'a> Distribution<'a> {
 
         let allowed = RoleCounts::of_allowed_placements(call);
         let partition_count = partitions.len();
-        Distribution { suite, brokers: call.brokers, is_even, partition_count, placed, allowed }
+        let racks = group_by(call.brokers, |broker| &broker.rack);
+        let run_length = racks.iter().map(Vec::len).max().unwrap_or(1).min(racks.len()) as f64;
+        Distribution {
+            suite,
+            brokers: call.brokers,
+            is_even,
+            partition_count,
+            run_length,
+            placed,
+            allowed,
+        }
     }
 
     pub fn check(&self, properties: &[PlacerProperty]) -> Checked {
-        let pools = self.pools();
+        let pools = self.pools(|broker| (broker.replica_count, broker.leader_count));
+        let pools_of_any_load = self.pools(|_| ());
         for &property in properties {
             let problem = match property {
                 PlacerProperty::AllRacksUsed => self.find_unused_rack(),
-                _ => pools.iter().find_map(|pool| self.find_imbalance(property, pool)),
+                _ => pools.iter().find_map(|pool| self.find_imbalance(property, pool)).or_else(
+                    || {
+                        pools_of_any_load
+                            .iter()
+                            .find_map(|pool| self.find_imbalance_at_any_load(property, pool))
+                    },
+                ),
             };
             if let Some(details) = problem {
                 return Err(Violation::new(property, details));
@@ -136,7 +163,16 @@ impl<'a> Distribution<'a> {
         let weights = self.weights(pool);
         let held = Vec::from_iter(pool.iter().map(|at| self.placed.replicas[*at] as f64));
         let shares = divide_by_weight(held.iter().sum(), &weights, self.partition_count as f64);
-        let of_replicas = || self.find_outlier(pool, "has", &self.placed.replicas, &shares, 1.0);
+
+        // A partition can have only one replica on a heavy broker, so independent draws give light
+        // brokers more than their exact share. Any number between the two is fair.
+        let of_replicas = || {
+            let drawn = divide_by_draws(held.iter().sum(), &weights, self.partition_count as f64);
+            let nearest =
+                |at: usize| held[at].clamp(shares[at].min(drawn[at]), shares[at].max(drawn[at]));
+            let shares = Vec::from_iter((0..pool.len()).map(nearest));
+            self.find_outlier(pool, "has", &self.placed.replicas, &shares, 1.0)
+        };
 
         // Leaders may follow the weights or the replicas. The two differ if a heavy broker has a
         // replica of every partition, and both are reasonable then.
@@ -147,26 +183,82 @@ impl<'a> Distribution<'a> {
 
         match property {
             PlacerProperty::ReplicaBalance => of_replicas(),
-            PlacerProperty::LeaderBalance => of_leaders(&held, self.run_length()),
+            PlacerProperty::LeaderBalance => of_leaders(&held, self.run_length),
             // The expected replicas count, since a broker may also get those of the fenced broker.
             PlacerProperty::FencedLeaderBalance => {
-                of_leaders(&shares, self.run_length()).or_else(|| {
+                of_leaders(&shares, self.run_length).or_else(|| {
                     // With so few unfenced brokers, random draws cannot follow unequal weights.
                     let has_equal_weights = weights.iter().all(|weight| *weight == weights[0]);
                     of_replicas().filter(|_| has_equal_weights)
                 })
             }
-            PlacerProperty::FollowerSpread => self.find_uneven_followers(pool),
+            PlacerProperty::FollowerSpread => self.find_uneven_followers(pool, false),
             _ => of_replicas().or_else(|| of_leaders(&held, 1.0)),
         }
     }
 
-    /// The usable brokers, in groups of brokers that are alike.
-    fn pools(&self) -> Vec<Vec<usize>> {
+    fn find_imbalance_at_any_load(
+        &self,
+        property: PlacerProperty,
+        pool: &[usize],
+    ) -> Option<String> {
+        if property == PlacerProperty::FollowerSpread {
+            return self.find_uneven_followers(pool, true);
+        }
+
+        let load = |at: usize| (self.brokers[at].replica_count, self.brokers[at].leader_count);
+        group_by(pool.iter().copied(), |at| &self.brokers[*at].rack).iter().find_map(|rack| {
+            let pairs = rack.iter().flat_map(|one| rack.iter().map(move |other| [*one, *other]));
+            let mut unequal = pairs.filter(|[one, other]| load(*one) < load(*other));
+            unequal.find_map(|pair| self.find_unexplained_difference(property, pair))
+        })
+    }
+
+    /// Compares what two brokers have received with the difference of their loads.
+    fn find_unexplained_difference(
+        &self,
+        property: PlacerProperty,
+        pair: [usize; 2],
+    ) -> Option<String> {
+        let [lighter, heavier] = pair.map(|at| &self.brokers[at]);
+        let leader_gap = lighter.leader_count.abs_diff(heavier.leader_count) as f64;
+        let gap = (heavier.replica_count - lighter.replica_count) as f64 + leader_gap;
+
+        let compare = |noun: &str, counts: &[usize], lowest: f64, run_length: f64| {
+            let [one, other] = pair.map(|at| counts[at] as f64);
+            let explained = (one - other).clamp(lowest, gap);
+            let shares = [explained, -explained].map(|difference| (one + other + difference) / 2.0);
+            self.find_outlier(&pair, noun, counts, &shares, run_length)?;
+            Some(format!(
+                "broker {} gets {one} new {noun} and broker {} gets {other}, although they are alike, \
+                 and had {} and {} replicas with {} and {} leaders",
+                lighter.id,
+                heavier.id,
+                lighter.replica_count,
+                heavier.replica_count,
+                lighter.leader_count,
+                heavier.leader_count
+            ))
+        };
+
+        // Uneven replicas also make the leaders uneven, and name the fault better.
+        let of_replicas = compare("replicas", &self.placed.replicas, -leader_gap, 1.0);
+        let of_leaders = compare("leaders", &self.placed.leaders, -gap, self.run_length);
+        match property {
+            PlacerProperty::LeaderBalance => of_leaders.filter(|_| of_replicas.is_none()),
+            PlacerProperty::ReplicaBalance => of_replicas,
+            _ => of_replicas.or(of_leaders),
+        }
+    }
+
+    /// The usable brokers, in groups of brokers that are alike and have the same `load`.
+    fn pools<L: Ord>(&self, load: fn(&UsableBroker) -> L) -> Vec<Vec<usize>> {
         let traits = |at: usize| {
             let broker = &self.brokers[at];
             let weights = (broker.weight, self.weight(at), (self.suite.leader_weight)(broker));
-            (self.roles(at), &broker.labels, weights, broker.replica_count, broker.fenced)
+            // A broker that reports no directories still has one.
+            let directories = broker.directories.len().max(1);
+            (self.roles(at), &broker.labels, weights, directories, load(broker), broker.fenced)
         };
 
         let mut pools = Vec::new();
@@ -252,15 +344,15 @@ impl<'a> Distribution<'a> {
         ))
     }
 
-    fn find_uneven_followers(&self, pool: &[usize]) -> Option<String> {
+    /// With `checks_order`, compares how often the brokers are the first of the followers.
+    fn find_uneven_followers(&self, pool: &[usize], checks_order: bool) -> Option<String> {
         // A placer avoids the leader's failure domains, which any label may name. Heavy brokers may
         // need a replica of every partition, which leaves light ones no partition in common.
         let traits = |at: &usize| (&self.brokers[*at].labels, self.weight(*at));
-        let max_surprise = MAX_SURPRISE * self.run_length();
 
         group_by(pool.iter().copied(), traits).iter().find_map(|alike| {
             (0..self.brokers.len())
-                .find_map(|leader| self.find_follower_outlier(leader, alike, max_surprise))
+                .find_map(|leader| self.find_follower_outlier(leader, alike, checks_order))
         })
     }
 
@@ -268,7 +360,7 @@ impl<'a> Distribution<'a> {
         &self,
         leader: usize,
         pool: &[usize],
-        max_surprise: f64,
+        checks_order: bool,
     ) -> Option<String> {
         let followers = &self.placed.followers[leader];
         if followers.iter().all(|count| *count == 0) {
@@ -277,38 +369,40 @@ impl<'a> Distribution<'a> {
 
         let relation = |at: &usize| {
             let broker = &self.brokers[*at];
-            let allowed = self.allowed.as_ref().map(|allowed| allowed.followers[leader][*at]);
+            let allowed = self
+                .allowed
+                .as_ref()
+                .map(|allowed| (allowed.followers[leader][*at], allowed.successors[leader][*at]));
             (allowed, broker.rack == self.brokers[leader].rack)
         };
 
         let led = self.placed.leaders[leader];
+        let (counts, verb) = if checks_order {
+            (&self.placed.successors[leader], "is the first follower, which takes over, in")
+        } else {
+            (followers, "follows")
+        };
+
         for candidates in group_by(pool.iter().copied().filter(|at| *at != leader), relation) {
-            let total: usize = candidates.iter().map(|at| followers[*at]).sum();
-            let share = total as f64 / candidates.len() as f64;
+            let total: usize = candidates.iter().map(|at| counts[*at]).sum();
+            let weight = |at: &usize| if checks_order { followers[*at] as f64 } else { 1.0 };
+            let weights = Vec::from_iter(candidates.iter().map(weight));
+            let shares = divide_by_weight(total as f64, &weights, f64::INFINITY);
 
             // In a large cluster the shares are so small that only an excess is improbable.
-            let tolerated = share / FOLLOWER_TOLERANCE..=share * FOLLOWER_TOLERANCE;
-            let outlier = candidates.into_iter().find(|at| {
-                let count = followers[*at] as f64;
-                !tolerated.contains(&count) && surprise(count, share, led as f64) > max_surprise
+            let outlier = candidates.into_iter().zip(shares).find(|&(at, share)| {
+                let count = counts[at] as f64;
+                !(share / FOLLOWER_TOLERANCE..=share * FOLLOWER_TOLERANCE).contains(&count)
+                    && surprise(count, share, led as f64) > MAX_SURPRISE * self.run_length
             });
-            if let Some(at) = outlier {
-                let count = followers[at];
+            if let Some((at, share)) = outlier {
                 return Some(format!(
-                    "broker {} follows {count} of the {led} partitions that broker {} leads; its share is {share:.0}",
-                    self.brokers[at].id, self.brokers[leader].id
+                    "broker {} {verb} {} of the {led} partitions that broker {} leads; its share is {share:.0}",
+                    self.brokers[at].id, counts[at], self.brokers[leader].id
                 ));
             }
         }
         None
-    }
-
-    /// How often Kafka's stripes can choose the same leader between two shuffles. The leaders of
-    /// such a placer vary more than independent random choices do.
-    fn run_length(&self) -> f64 {
-        let racks = self.racks();
-        let largest = racks.iter().map(Vec::len).max().unwrap_or(1);
-        racks.len().min(largest) as f64
     }
 
     pub fn racks(&self) -> Vec<Vec<usize>> {
@@ -352,6 +446,26 @@ fn surprise(count: f64, share: f64, trials: f64) -> f64 {
         if seen > 0.0 { seen * (seen / expected.max(0.5)).ln() } else { 0.0 }
     };
     term(count, share) + term(trials - count, trials - share)
+}
+
+/// Divides `total` replicas as weighted draws without replacement do. A partition then contains a
+/// broker with a probability of about `1 - exp(-rate * weight)` (Rosén, 1972).
+fn divide_by_draws(total: f64, weights: &[f64], partitions: f64) -> Vec<f64> {
+    let shares =
+        |rate: f64| weights.iter().map(move |weight| -partitions * (-rate * weight).exp_m1());
+
+    // A bisection finds the rate, whose order of magnitude is unknown.
+    let mut low = 1e-20_f64;
+    let mut high = 1e20;
+    for _ in 0..40 {
+        let middle = (low * high).sqrt();
+        if shares(middle).sum::<f64>() < total {
+            low = middle;
+        } else {
+            high = middle;
+        }
+    }
+    shares(low).collect()
 }
 
 /// Divides `total` in proportion to `weights`. The excess of a share above `share_max` goes to the

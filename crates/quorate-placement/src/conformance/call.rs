@@ -1,15 +1,13 @@
 //! One call of a placer, and the properties that its result shows.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use quorate_types::{NodeId, Rng, Violation, catch_panic};
 
 use super::property::check_partition;
 use super::{PlacerProperty, PlacerSuite};
 use crate::placer::{PlacementError, PlacementSpec, ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
-
-/// The choice of brokers is checked for so many combinations of a partition and a broker. Of a
-/// larger result, a sample is checked.
-const MAX_CHECKED_CHOICES: usize = 1_200;
 
 /// A valid result of a placer with its arguments, for a
 /// [property of your own](PlacerSuite::property).
@@ -137,18 +135,24 @@ impl PlacerCall<'_> {
         property: PlacerProperty,
         placed: &[Vec<NodeId>],
     ) -> Checked {
-        let find = |id: &NodeId| self.brokers.iter().find(|broker| broker.id == *id);
-        let partitions = placed.iter().map(|ids| ids.iter().filter_map(find).collect::<Vec<_>>());
+        let by_id = BTreeMap::from_iter(self.brokers.iter().map(|broker| (broker.id, broker)));
+        let to_brokers = |ids: &Vec<NodeId>| Vec::from_iter(ids.iter().map(|id| by_id[id]));
+        let mut partitions = placed.iter().map(to_brokers);
         match property {
             PlacerProperty::ObeysRules => self.check_obeys_rules(partitions),
             PlacerProperty::RackSpread | PlacerProperty::UnfencedFirst => {
-                // A fixed step could always miss a periodic fault.
-                let one_in = (placed.len() * self.brokers.len()).div_ceil(MAX_CHECKED_CHOICES);
-                let mut rng = Rng::new(self.seed);
-                let mut sample = partitions.filter(|_| rng.one_in(one_in as u64));
-                sample.try_for_each(|replicas| self.check_choice(property, &replicas))
+                // The full check looks at all brokers. Most partitions are plainly right or repeat
+                // an earlier one, and need none.
+                let mut checked = BTreeSet::new();
+                partitions.try_for_each(|replicas| {
+                    let ids = || Vec::from_iter(replicas.iter().map(|broker| broker.id));
+                    if may_violate(property, &replicas) && checked.insert(ids()) {
+                        self.check_choice(property, &replicas)?;
+                    }
+                    Ok(())
+                })
             }
-            PlacerProperty::Custom => {
+            PlacerProperty::Custom if !suite.custom_properties.is_empty() => {
                 let PlacerCall { topic, spec, brokers, .. } = *self;
                 let placement =
                     Placement { topic, spec, brokers, partitions: partitions.collect() };
@@ -171,8 +175,11 @@ impl PlacerCall<'_> {
     /// that the rules allow.
     fn check_choice(&self, property: PlacerProperty, replicas: &[&UsableBroker]) -> Checked {
         let ids: Vec<NodeId> = replicas.iter().map(|broker| broker.id).collect();
+        let Err(violation) = check_partition(property, self.brokers, &ids) else {
+            return Ok(());
+        };
         let Some(rules) = self.placer.check_rules(self.topic, replicas) else {
-            return check_partition(property, self.brokers, &ids);
+            return Err(violation);
         };
 
         if property == PlacerProperty::RackSpread {
@@ -190,4 +197,12 @@ impl PlacerCall<'_> {
             check_partition(property, &alike, &ids)
         })
     }
+}
+
+/// Whether a partition has a fenced replica or two replicas in one rack, as `property` asks.
+fn may_violate(property: PlacerProperty, replicas: &[&UsableBroker]) -> bool {
+    replicas.iter().enumerate().any(|(at, broker)| match property {
+        PlacerProperty::UnfencedFirst => broker.fenced,
+        _ => replicas[..at].iter().any(|earlier| earlier.rack == broker.rack),
+    })
 }

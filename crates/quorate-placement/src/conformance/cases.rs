@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_types::{DirectoryId, NodeId, Rng, Violation};
 
 use super::call::{Checked, PlacerCall};
-use super::{PlacerProperty, PlacerSuite};
+use super::{DEFAULT_TOPIC, PlacerProperty, PlacerSuite, TOPIC_CONFIGS};
 use crate::placer::{PlacementSpec, ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
 
@@ -32,6 +32,16 @@ const ID_ENDS: [u64; 4] = [20, 20, 1000, MISSING_BROKER.0 as u64];
 
 /// Each cluster has its loads below one of these.
 pub(super) const LOAD_ENDS: [usize; 4] = [1, 20, 5_000, 200_000];
+
+/// Rack names are free text. These differ only at their end, at their start, in case or in length.
+const RACK_NAMES: [&str; 6] = [
+    "eu-central-1a",
+    "eu-central-1b",
+    "us-central-1a",
+    "EU-CENTRAL-1A",
+    "eu-central-1",
+    "/zürich/a",
+];
 
 /// The arguments of a placer.
 #[derive(Clone, PartialEq)]
@@ -61,7 +71,13 @@ impl Case {
     /// The arguments, with one line for each broker.
     pub(super) fn describe(&self, max_brokers: usize) -> String {
         let Case { seed, topic, spec, brokers } = self;
-        let mut case = format!("seed {seed}, topic {}, {spec:?}, on\n", topic.name);
+        let mut case = format!("seed {seed}, topic {}", topic.name);
+        for (name, [default, ..]) in TOPIC_CONFIGS {
+            if let Some(value) = topic.configs.get(name).filter(|value| *value != default) {
+                case += &format!(", {name}={value}");
+            }
+        }
+        case += &format!(", {spec:?}, on\n");
 
         for broker in brokers.iter().take(max_brokers) {
             let rack = broker.rack.as_deref().unwrap_or("(none)");
@@ -71,6 +87,9 @@ impl Case {
             }
             if broker.weight != UsableBroker::DEFAULT_WEIGHT {
                 case += &format!(", weight {}", broker.weight);
+            }
+            if broker.directories.len() != 1 {
+                case += &format!(", {} directories", broker.directories.len());
             }
             if broker.fenced {
                 case += ", fenced";
@@ -126,7 +145,7 @@ impl Case {
 
 type Change = Box<dyn Fn(&mut Case)>;
 
-/// The changes that make a case simpler, the largest first. None adds anything, so shrinking ends.
+/// The changes that make a case simpler, the largest first. None undoes another, so shrinking ends.
 fn simplifications(brokers: usize) -> Vec<Change> {
     let remove_replica = |case: &mut Case| {
         case.spec.replication_factor -= i16::from(case.spec.replication_factor > 1);
@@ -135,7 +154,7 @@ fn simplifications(brokers: usize) -> Vec<Change> {
         |broker| broker.fenced = false,
         |broker| broker.rack = None,
         |broker| broker.weight = UsableBroker::DEFAULT_WEIGHT,
-        |broker| broker.directories.clear(),
+        |broker| broker.directories.resize(1, DirectoryId(Rng::new(broker.id.0 as u64).uuid())),
         |broker| (broker.replica_count, broker.leader_count) = (0, 0),
     ];
 
@@ -191,8 +210,33 @@ impl PlacerSuite {
         mut brokers: Vec<UsableBroker>,
     ) -> Case {
         let partitions = existing_partitions(spec, &mut brokers);
-        let topic = TopicDescription { partitions, ..self.new_topic(topic_number) };
-        Case { seed, topic, spec, brokers }
+
+        // Half of the cases stay plain, because their violations are easier to read.
+        let rng = &mut Rng::new(!seed);
+        let mut topic = self.new_topic(topic_number);
+        if rng.one_in(2) {
+            topic = self.new_topic_with(topic_number, || rng.index(3));
+            if self.topic == DEFAULT_TOPIC {
+                topic.name =
+                    ["t", "__consumer_offsets", "0", &"x".repeat(249)][rng.index(4)].to_owned();
+            }
+            if brokers != self.cluster {
+                brokers.iter_mut().for_each(|broker| self.vary_rack_and_weight(broker));
+            }
+        }
+        Case { seed, topic: TopicDescription { partitions, ..topic }, spec, brokers }
+    }
+
+    /// An operator can set weights even if the placer does not claim to follow them.
+    fn vary_rack_and_weight(&self, broker: &mut UsableBroker) {
+        let number =
+            broker.rack.as_ref().and_then(|rack| rack.strip_prefix("rack-")?.parse::<usize>().ok());
+        if let Some(name) = number.and_then(|number| RACK_NAMES.get(number.checked_sub(1)?)) {
+            broker.rack = Some((*name).into());
+        }
+        if self.weights.is_empty() && broker.id.0 % 3 == 0 {
+            broker.weight = [1, 50, 150, 1000][broker.id.0 as usize % 4];
+        }
     }
 
     /// Up to `size` brokers in up to four racks, and a request that may be impossible.

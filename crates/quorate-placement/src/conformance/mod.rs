@@ -55,12 +55,26 @@ pub use quorate_types::Violation;
 use self::call::Checked;
 pub use self::call::Placement;
 pub use self::property::{PlacerProperty, check_cluster};
-pub use self::report::{BrokerShare, LeaderIncrease, PlacementReport, PlacerReport};
+pub use self::report::{
+    BrokerShare, LeaderIncrease, OfflinePartitions, PlacementReport, PlacerReport,
+};
 use self::runner::Runner;
 #[cfg(feature = "proptest")]
 pub use self::strategies::PlacerCase;
 use crate::placer::{ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
+
+/// The topics of one application often differ only in the middle of their names.
+const DEFAULT_TOPIC: &str = "com.example.payments.settlements-*-store-changelog";
+
+/// A controller has a value for each of Kafka's topic configurations. These are the likeliest to
+/// matter to a placer, each with Kafka's default first.
+const TOPIC_CONFIGS: [(&str, [&str; 3]); 4] = [
+    ("cleanup.policy", ["delete", "compact", "compact,delete"]),
+    ("min.insync.replicas", ["1", "2", "3"]),
+    ("retention.bytes", ["-1", "0", "5000000000000"]),
+    ("retention.ms", ["604800000", "-1", "9223372036854775807"]),
+];
 
 /// Checks all properties.
 ///
@@ -114,7 +128,7 @@ impl PlacerSuite {
     /// All properties, with equal shares.
     pub fn new() -> PlacerSuite {
         PlacerSuite {
-            topic: "topic-*",
+            topic: DEFAULT_TOPIC,
             configs: &[],
             labels: Vec::new(),
             weights: &[],
@@ -147,8 +161,9 @@ impl PlacerSuite {
 
     /// The name and the effective configurations of the topics, for placers that depend on them.
     ///
-    /// A `*` in the name stands for a number that differs for each topic, as in the default
-    /// `topic-*`. A placer that hashes the name needs a `*`.
+    /// A `*` in the name stands for a number that differs for each topic. A placer that hashes the
+    /// name needs a `*`. Unless you set them, the name, the cleanup policy, the minimum ISR and the
+    /// retention vary.
     #[must_use]
     pub fn topic(
         mut self,
@@ -180,7 +195,7 @@ impl PlacerSuite {
     }
 
     /// Adds a property of your own, which is reported as [`PlacerProperty::Custom`] with its name.
-    /// `check` receives each valid result for the random clusters, and returns what is wrong with
+    /// `check` receives each valid result, and returns what is wrong with
     /// the result, if anything. `check` may also panic.
     ///
     /// ```
@@ -320,7 +335,13 @@ impl PlacerSuite {
     }
 
     fn new_topic(&self, number: u64) -> TopicDescription {
-        let configs = self.configs.iter();
+        self.new_topic_with(number, || 0)
+    }
+
+    /// `choose` selects the value of each of the [`TOPIC_CONFIGS`].
+    fn new_topic_with(&self, number: u64, mut choose: impl FnMut() -> usize) -> TopicDescription {
+        let usual = TOPIC_CONFIGS.map(|(name, values)| (name, values[choose()]));
+        let configs = usual.iter().chain(self.configs);
         TopicDescription {
             configs: configs
                 .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))

@@ -15,7 +15,8 @@ use crate::placer::{InvalidPlacement, UsableBroker};
 /// If a placer has [rules](crate::ReplicaPlacer::check_rules), the recommended properties apply as
 /// far as the rules permit. Shares are then compared only between brokers that the rules treat
 /// alike. In a cluster with uneven racks or loads, the brokers must also have the same labels,
-/// weight and load, and equal racks. A broker may differ from its share by 25 %, and by as much as
+/// weight and number of directories, and equal racks. A placer may ignore a difference in load or
+/// even it out, but not reverse it. A broker may differ from its share by 25 %, and by as much as
 /// chance explains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -66,8 +67,8 @@ pub enum PlacerProperty {
     /// topic.
     TopicBalance,
     /// Recommended: the partitions that a broker leads have their followers on all other brokers,
-    /// as far as racks permit. With fixed followers, a few brokers get all the load of a failed
-    /// broker.
+    /// as far as racks permit, and in a varying order. With fixed followers or a fixed first
+    /// follower, a few brokers get all the load of a failed broker.
     FollowerSpread,
     /// Recommended: a topic that grows by one partition at a time is distributed like a large
     /// topic.
@@ -103,6 +104,12 @@ impl PlacerProperty {
         PlacerProperty::GrowthBalance,
         PlacerProperty::FencedLeaderBalance,
     ];
+
+    /// Whether each valid partition either has or lacks the property.
+    pub(super) fn is_of_each_partition(self) -> bool {
+        use PlacerProperty::*;
+        matches!(self, ObeysRules | Custom | RackSpread | UnfencedFirst)
+    }
 
     /// Whether a single call shows the property. The other properties have scenarios.
     pub(super) fn is_of_one_call(self) -> bool {

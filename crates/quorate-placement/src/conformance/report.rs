@@ -18,10 +18,13 @@ use crate::placer::{PlacementSpec, ReplicaPlacer, UsableBroker};
 
 const BAR_WIDTH: usize = 16;
 
+/// A larger cluster gets only a summary and its extremes.
+const MAX_CHART_ROWS: usize = 16;
+
 /// The result of [`PlacerSuite::report`]. Its `Display` shows the placers side by side.
 ///
-/// All figures are about the new partitions. The placers see the brokers' existing loads, but the
-/// report does not count them.
+/// The brokers' replicas and leaders include those that were there before. The effects of failures
+/// are about the new partitions, because a placer neither sees nor changes where the others are.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct PlacementReport {
@@ -47,6 +50,10 @@ pub struct PlacerReport {
     pub broker_failure: Option<LeaderIncrease>,
     /// The worst effect of the failure of one rack. The brokers without a rack count as one rack.
     pub rack_failure: Option<LeaderIncrease>,
+    /// The broker whose failure takes the most partitions offline, if any does.
+    pub broker_outage: Option<OfflinePartitions>,
+    /// The rack whose failure takes the most partitions offline, if any does.
+    pub rack_outage: Option<OfflinePartitions>,
     /// The number of different sets of replicas (*copysets*).
     pub replica_sets: usize,
     /// The probability, from 0 to 1, that a partition loses all its replicas if as many random
@@ -57,9 +64,9 @@ pub struct PlacerReport {
     pub call_time: Duration,
 }
 
-/// The replicas and leaderships that one broker has received, and its fair share. The fair shares
-/// follow the weights of the unfenced brokers that the placer's rules allow. The shares ignore
-/// racks, so they show what uneven racks cost.
+/// The replicas and leaderships that one broker has afterwards, and its fair share. The fair shares
+/// follow the weights of the unfenced brokers that the placer's rules allow. Any other broker's
+/// share is what it had before. The shares ignore racks, so they show what uneven racks cost.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct BrokerShare {
@@ -69,6 +76,8 @@ pub struct BrokerShare {
     pub rack: Option<Arc<str>>,
     /// The number of the broker's replicas, including the leaders.
     pub replicas: usize,
+    /// How many of these replicas the placer has added.
+    pub new_replicas: usize,
     /// The broker's fair share of the replicas, which is at most one replica of each partition.
     pub fair_replicas: f64,
     /// The number of partitions that the broker leads.
@@ -90,6 +99,16 @@ pub struct LeaderIncrease {
     pub before: usize,
     /// The number of partitions that the broker takes over.
     pub added: usize,
+}
+
+/// The partitions that have no unfenced replica left after a failure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OfflinePartitions {
+    /// The brokers that fail.
+    pub failed: Vec<NodeId>,
+    /// The number of partitions.
+    pub count: usize,
 }
 
 impl PlacerSuite {
@@ -130,7 +149,12 @@ impl PlacerSuite {
         }
 
         let spec = PlacementSpec { start_partition: 0, partitions, replication_factor };
-        let case = Arc::new(self.new_case(self.seed, self.seed, spec, self.cluster.clone()));
+        let case = Arc::new(Case {
+            seed: self.seed,
+            topic: self.new_topic(self.seed),
+            spec,
+            brokers: self.cluster.clone(),
+        });
         let mut report = PlacementReport { topics, spec, placers: Vec::new() };
         for (name, placer) in placers {
             let measured =
@@ -168,7 +192,14 @@ fn measure(
         let distribution = Distribution::new(runner.suite, call, &partitions, false);
         Ok((broker_shares(runner.suite, &distribution), distribution.racks()))
     })?;
-    let worst = |failures: Vec<Vec<usize>>| {
+
+    let single_brokers = Vec::from_iter((0..brokers.len()).map(|at| vec![at]));
+    let worst_outage = |failures: &[Vec<usize>]| {
+        let outages =
+            failures.iter().filter_map(|failed| find_offline(brokers, &partitions, failed));
+        outages.max_by_key(|outage| outage.count)
+    };
+    let worst = |failures: &[Vec<usize>]| {
         let increases =
             failures.iter().filter_map(|failed| fail_over(brokers, &partitions, failed));
         increases.max_by_key(|increase| increase.added)
@@ -185,8 +216,11 @@ fn measure(
         name: name.to_owned(),
         partitions: partitions.iter().map(ids).collect(),
         brokers: shares,
-        broker_failure: worst((0..brokers.len()).map(|at| vec![at]).collect()),
-        rack_failure: worst(racks),
+        broker_failure: worst(&single_brokers),
+        rack_failure: worst(&racks),
+        broker_outage: worst_outage(&single_brokers),
+        rack_outage: worst_outage(&racks)
+            .filter(|_| brokers.iter().any(|broker| broker.rack.is_some())),
         replica_sets,
         loss_probability: replica_sets as f64 / possible_sets.round(),
         call_time: time.div_f64(topics as f64),
@@ -208,20 +242,42 @@ fn broker_shares(suite: &PlacerSuite, distribution: &Distribution<'_>) -> Vec<Br
         }
     }
 
-    let partitions = placed.leaders.iter().sum::<usize>() as f64;
-    let replicas = placed.replicas.iter().sum::<usize>() as f64;
-    let fair_replicas = divide_by_weight(replicas, &replica_weights, partitions);
-    let fair_leaders = divide_by_weight(partitions, &leader_weights, partitions);
+    // The cluster has at least this many partitions.
+    let old_leaders = Vec::from_iter(brokers.iter().map(|broker| broker.leader_count));
+    let old_replicas = Vec::from_iter(brokers.iter().map(|broker| broker.replica_count));
+    let old_partitions = old_replicas.iter().copied().fold(old_leaders.iter().sum(), usize::max);
+    let partitions = (old_partitions + placed.leaders.iter().sum::<usize>()) as f64;
+
+    let fair_shares = |old: &[usize], new: &[usize], weights: &[f64]| {
+        let kept = |at: usize| if weights[at] == 0.0 { old[at] } else { 0 };
+        let shared: usize = (0..brokers.len()).map(|at| old[at] + new[at] - kept(at)).sum();
+        let shares = divide_by_weight(shared as f64, weights, partitions);
+        Vec::from_iter((0..brokers.len()).map(|at| shares[at] + kept(at) as f64))
+    };
+    let fair_replicas = fair_shares(&old_replicas, &placed.replicas, &replica_weights);
+    let fair_leaders = fair_shares(&old_leaders, &placed.leaders, &leader_weights);
 
     let shares = brokers.iter().enumerate().map(|(at, broker)| BrokerShare {
         id: broker.id,
         rack: broker.rack.clone(),
-        replicas: placed.replicas[at],
+        replicas: broker.replica_count + placed.replicas[at],
+        new_replicas: placed.replicas[at],
         fair_replicas: fair_replicas[at],
-        leaders: placed.leaders[at],
+        leaders: broker.leader_count + placed.leaders[at],
         fair_leaders: fair_leaders[at],
     });
     shares.collect()
+}
+
+fn find_offline(
+    brokers: &[UsableBroker],
+    partitions: &[Vec<usize>],
+    failed: &[usize],
+) -> Option<OfflinePartitions> {
+    let is_down = |at: &usize| failed.contains(at) || brokers[*at].fenced;
+    let count = partitions.iter().filter(|replicas| replicas.iter().all(is_down)).count();
+    let failed = failed.iter().map(|at| brokers[*at].id).collect();
+    (count > 0).then_some(OfflinePartitions { failed, count })
 }
 
 fn fail_over(
@@ -250,7 +306,8 @@ impl PlacementReport {
         [title.to_owned()].into_iter().chain(self.placers.iter().map(cell)).collect()
     }
 
-    /// One row for each broker. `values` returns a count and its fair share.
+    /// One row for each broker, or for the extremes of a large cluster. `values` returns a count
+    /// and its fair share.
     fn chart(&self, title: &str, values: fn(&BrokerShare) -> (usize, f64)) -> Vec<Vec<String>> {
         let all = self.placers.iter().flat_map(|placer| &placer.brokers).map(values);
         let largest = all.fold(1.0, |largest, (count, fair)| fair.max(count as f64).max(largest));
@@ -264,64 +321,121 @@ impl PlacementReport {
                 (false, true) => '·',
                 (false, false) => ' ',
             });
-            format!("{} {count:>digits$} of {fair:.0}", String::from_iter(bar))
+            format!("{} {count:>digits$} (fair: {fair:.0})", String::from_iter(bar))
         };
 
         let mut rows = vec![Vec::new(), self.row(title, |placer| placer.name.clone())];
-        let brokers = self.placers.iter().take(1).flat_map(|placer| &placer.brokers);
-        for (at, broker) in brokers.enumerate() {
-            let title = format!("  {} {}", broker.id, broker.rack.as_deref().unwrap_or(""));
-            rows.push(self.row(&title, |placer| {
-                placer.brokers.get(at).map(values).map(draw).unwrap_or_default()
+        let brokers = self.placers.first().map_or(&[][..], |placer| &placer.brokers);
+        if brokers.len() <= MAX_CHART_ROWS {
+            for (at, broker) in brokers.iter().enumerate() {
+                let rack =
+                    broker.rack.as_ref().map(|rack| format!(" in {rack}")).unwrap_or_default();
+                rows.push(self.row(&format!("  broker {}{rack}", broker.id), |placer| {
+                    placer.brokers.get(at).map(values).map(draw).unwrap_or_default()
+                }));
+            }
+            return rows;
+        }
+
+        let excess = |broker: &BrokerShare| {
+            let (count, fair) = values(broker);
+            (count as f64 - fair) / fair.max(1.0)
+        };
+        for (title, sign) in
+            [("  furthest above its share", 1.0), ("  furthest below its share", -1.0)]
+        {
+            rows.push(self.row(title, |placer| {
+                let extreme = placer
+                    .brokers
+                    .iter()
+                    .max_by(|one, other| (sign * excess(one)).total_cmp(&(sign * excess(other))));
+                extreme
+                    .map(|broker| format!("{} on broker {}", draw(values(broker)), broker.id))
+                    .unwrap_or_default()
             }));
         }
+        rows.push(self.row("  within 10 % of their share", |placer| {
+            let near = placer.brokers.iter().filter(|broker| excess(broker).abs() <= 0.1);
+            format!("{} of {} brokers", near.count(), brokers.len())
+        }));
         rows
     }
+
+    /// The worst cases for the new partitions.
+    fn failure_rows(&self) -> Vec<Vec<String>> {
+        let offline = |outage: &Option<OfflinePartitions>| {
+            outage.as_ref().map_or(0, |outage| outage.count).to_string()
+        };
+        let increase = |increase: &Option<LeaderIncrease>| {
+            increase.as_ref().map_or(0, |increase| increase.added).to_string()
+        };
+        let loss = |placer: &PlacerReport| match 100.0 * placer.loss_probability {
+            percent @ ..0.1 => format!("1 in {:.0}", 100.0 / percent),
+            percent => format!("{percent:.1} %"),
+        };
+
+        let total = self.placers.first().map_or(0, |placer| placer.partitions.len());
+        let replicas = self.spec.replication_factor;
+        vec![
+            Vec::new(),
+            self.row(&format!("Of the {total} new partitions, at most so many"), |placer| {
+                placer.name.clone()
+            }),
+            self.row("  have a replica on the same broker", |placer| {
+                placer
+                    .brokers
+                    .iter()
+                    .map(|broker| broker.new_replicas)
+                    .max()
+                    .unwrap_or(0)
+                    .to_string()
+            }),
+            self.row("  go offline when a broker fails", |placer| offline(&placer.broker_outage)),
+            self.row("  go offline when a rack fails", |placer| offline(&placer.rack_outage)),
+            self.row("  get the same new leader when a broker fails", |placer| {
+                increase(&placer.broker_failure)
+            }),
+            self.row("  get the same new leader when a rack fails", |placer| {
+                increase(&placer.rack_failure)
+            }),
+            Vec::new(),
+            self.row("Different sets of brokers that hold a new partition", |placer| {
+                placer.replica_sets.to_string()
+            }),
+            self.row(
+                &format!("Chance that losing {replicas} random broker(s) loses a new partition"),
+                loss,
+            ),
+            self.row("CPU time to place one topic", |placer| format!("{:.1?}", placer.call_time)),
+        ]
+    }
+}
+
+fn write_table(f: &mut fmt::Formatter<'_>, rows: &[Vec<String>]) -> fmt::Result {
+    let width =
+        |column: usize| rows.iter().filter_map(|row| Some(row.get(column)?.chars().count())).max();
+    let widths = Vec::from_iter((0..).map_while(width));
+    for row in rows {
+        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}   "));
+        writeln!(f, "{}", String::from_iter(cells).trim_end())?;
+    }
+    Ok(())
 }
 
 impl fmt::Display for PlacementReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let PlacementSpec { partitions, replication_factor: replicas, .. } = self.spec;
+        let topics = self.topics;
         writeln!(
             f,
-            "{} topic(s) with {partitions} partition(s) of {replicas} replica(s)",
-            self.topics
+            "The cluster after adding {topics} topic(s) with {partitions} partition(s) of {replicas} replica(s)"
         )?;
-        writeln!(f, "█ within the fair share   ▒ above it   · missing")?;
+        writeln!(f, "█ within the broker's fair share   ▒ above it   · missing from it")?;
 
-        let increase = |increase: &Option<LeaderIncrease>| match increase {
-            Some(LeaderIncrease { broker, before, added, .. }) => {
-                format!("broker {broker} leads {before} + {added}")
-            }
-            None => "no replica takes over".to_owned(),
-        };
-        let loss = |placer: &PlacerReport| match 100.0 * placer.loss_probability {
-            percent @ ..0.1 => format!("data loss: {percent:.1e} %"),
-            percent => format!("data loss: {percent:.1} %"),
-        };
-
-        let mut rows = self.chart("Replicas", |broker| (broker.replicas, broker.fair_replicas));
-        rows.extend(self.chart("Leaders", |broker| (broker.leaders, broker.fair_leaders)));
-        rows.extend([
-            Vec::new(),
-            self.row("A broker fails", |placer| increase(&placer.broker_failure)),
-            self.row("A rack fails", |placer| increase(&placer.rack_failure)),
-            self.row("Replica sets", |placer| placer.replica_sets.to_string()),
-            self.row(&format!("{replicas} broker(s) lost"), loss),
-            self.row("Time of a call", |placer| format!("{:.1?}", placer.call_time)),
-        ]);
-
-        let width = |column| {
-            rows.iter()
-                .filter_map(|row| row.get(column))
-                .map(|cell: &String| cell.chars().count())
-                .max()
-        };
-        let widths = Vec::from_iter((0..).map_while(width));
-        for row in &rows {
-            let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}   "));
-            writeln!(f, "{}", String::from_iter(cells).trim_end())?;
-        }
-        Ok(())
+        let mut charts =
+            self.chart("All replicas", |broker| (broker.replicas, broker.fair_replicas));
+        charts.extend(self.chart("All leaders", |broker| (broker.leaders, broker.fair_leaders)));
+        write_table(f, &charts)?;
+        write_table(f, &self.failure_rows())
     }
 }

@@ -15,10 +15,6 @@ use super::timing::Watchdog;
 use super::{PlacerProperty, PlacerSuite};
 use crate::placer::{PlacementError, ReplicaPlacer};
 
-/// Of a large topic, one partition in so many is checked for its choice of brokers. The step is
-/// prime, so that the sample does not follow a placer's rotation.
-const SAMPLE_STEP: usize = 97;
-
 /// The replicas of partitions, as indexes into the brokers, or the placer's refusal.
 type Placed = Result<Vec<Vec<usize>>, PlacementError>;
 
@@ -146,6 +142,10 @@ impl Runner<'_> {
                 break;
             }
             if let Err(violation) = self.check_first_accepted(&group, &open, rng.next_u64()) {
+                // The remaining scenarios would take a quadratic placer minutes.
+                if violation.property == PlacerProperty::LinearCost {
+                    return Err(violation);
+                }
                 open.retain(|property| *property < violation.property);
                 result = Err(violation);
                 has_failed_uniformly |= !group[0].has_mixed_labels();
@@ -153,7 +153,8 @@ impl Runner<'_> {
         }
 
         result?;
-        properties.iter().try_for_each(|property| self.require_accepted_scenario(*property))
+        let mut of_scenarios = properties.iter().filter(|property| !property.is_of_one_call());
+        of_scenarios.try_for_each(|property| self.require_accepted_scenario(*property))
     }
 
     /// Fails if a property has scenarios, and the placer refuses them all.
@@ -202,7 +203,7 @@ impl Runner<'_> {
         let workload = scenario.workload;
         let mut shown = workload.properties().to_vec();
         shown.retain(|property| properties.contains(property));
-        if shown.is_empty() {
+        if !scenario.is_needed_for(self.suite, properties) {
             return Ok(None);
         }
 
@@ -212,14 +213,15 @@ impl Runner<'_> {
         }
 
         let case = Arc::new(case);
-        let partitions =
-            match self.place_repeatedly(case.clone(), workload, calls, |case| self.place(case))? {
-                Ok(partitions) => partitions,
-                Err(refusal) => return Ok(Some(refusal)),
-            };
+        let partitions = match self.place_repeatedly(case.clone(), workload, calls, |case| {
+            self.place_and_check(case, properties)
+        })? {
+            Ok(partitions) => partitions,
+            Err(refusal) => return Ok(Some(refusal)),
+        };
 
-        if calls == 1 {
-            self.check_choices(&case, &partitions, properties)?;
+        if shown.is_empty() {
+            return Ok(None);
         }
 
         let is_even = scenario.is_even(self.suite);
@@ -236,22 +238,18 @@ impl Runner<'_> {
     }
 
     /// Some faults show only late in a large topic, or in a cluster as regular as a scenario's.
-    fn check_choices(
-        &self,
-        case: &Arc<Case>,
-        partitions: &[Vec<usize>],
-        properties: &[PlacerProperty],
-    ) -> Checked {
-        use PlacerProperty::{ObeysRules, RackSpread, UnfencedFirst};
-
-        let ids = |replicas: &Vec<usize>| replicas.iter().map(|at| case.brokers[*at].id).collect();
-        let sample = Vec::from_iter(partitions.iter().rev().step_by(SAMPLE_STEP).map(ids));
-        for property in [ObeysRules, RackSpread, UnfencedFirst] {
-            if properties.contains(&property) {
-                self.call(case, |call| call.check_valid_result(self.suite, property, &sample))?;
+    fn place_and_check(&self, case: &Arc<Case>, properties: &[PlacerProperty]) -> Checked<Placed> {
+        self.call(case, |call| {
+            let result = call.place(call.brokers)?;
+            let placed = call.to_indexes(self.suite, result.clone())?;
+            if let (Ok(ids), Ok(_)) = (&result, &placed) {
+                for property in properties.iter().filter(|property| property.is_of_each_partition())
+                {
+                    call.check_valid_result(self.suite, *property, ids)?;
+                }
             }
-        }
-        Ok(())
+            Ok(placed)
+        })
     }
 
     /// Each call gets the loads that the earlier calls have left, and a new or a longer topic.

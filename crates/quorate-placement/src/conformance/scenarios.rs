@@ -4,7 +4,7 @@
 //! scenario runs in several [`Labeling`]s. In one of them all brokers are equal, so that no rule
 //! about labels can excuse an uneven result.
 
-use quorate_types::{NodeId, Rng};
+use quorate_types::{DirectoryId, NodeId, Rng};
 
 use super::cases::Case;
 use super::{PlacerProperty, PlacerSuite};
@@ -35,6 +35,8 @@ pub(super) enum Workload {
     GrowingTopic,
     /// A large topic, while the brokers at these positions are fenced.
     Fenced(&'static [usize]),
+    /// Small topics, while the second broker is fenced.
+    SmallTopicsWhileFenced,
 }
 
 impl Workload {
@@ -46,7 +48,7 @@ impl Workload {
             Workload::LargeTopic => &[AllRacksUsed, LeaderBalance, ReplicaBalance, FollowerSpread],
             Workload::SmallTopics => &[TopicBalance],
             Workload::GrowingTopic => &[GrowthBalance],
-            Workload::Fenced(_) => &[FencedLeaderBalance],
+            Workload::Fenced(_) | Workload::SmallTopicsWhileFenced => &[FencedLeaderBalance],
         }
     }
 }
@@ -74,9 +76,25 @@ pub(super) struct Scenario {
     loads: &'static [usize],
     /// The first id, and the distance to the next.
     ids: (i32, i32),
-    /// Whether the first entry of `racks` stands for brokers without a rack.
-    has_unnamed_rack: bool,
+    variation: Option<Variation>,
     labeling: Labeling,
+}
+
+/// One more way in which real clusters differ from tidy ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Variation {
+    /// The first entry of `racks` stands for brokers without a rack.
+    UnnamedRack,
+    /// Each broker has one replica and one leader more than the previous broker.
+    RisingLoads,
+    /// The second broker has just restarted, and leads nothing.
+    RestartedBroker,
+    /// Every second broker is too old to report its directory.
+    UnreportedDirectories,
+    /// The suite's weights are a quarter lower, so that they are no round numbers.
+    OddWeights,
+    /// The user's own cluster is empty, which makes its brokers alike across racks.
+    WithoutLoads,
 }
 
 const fn scenario(
@@ -90,7 +108,7 @@ const fn scenario(
         replication_factor,
         loads: &[0],
         ids: (0, 1),
-        has_unnamed_rack: false,
+        variation: None,
         labeling: Labeling::Uniform(0),
     }
 }
@@ -98,6 +116,7 @@ const fn scenario(
 /// The cost comes first, because a quadratic placer would need minutes for the rest. Otherwise
 /// small clusters come first, because their violations are the easiest to read.
 const SCENARIOS: &[Scenario] = {
+    use Variation::*;
     use Workload::*;
     &[
         scenario(MoreBrokers, &[640, 640, 640], 3),
@@ -108,7 +127,7 @@ const SCENARIOS: &[Scenario] = {
         scenario(LargeTopic, &[1, 1], 2),
         scenario(LargeTopic, &[4], 3),
         scenario(LargeTopic, &[6], 2),
-        scenario(LargeTopic, &[6], 3).with_unnamed_rack(),
+        scenario(LargeTopic, &[6], 3).with(UnnamedRack),
         scenario(LargeTopic, &[2, 2], 2),
         scenario(LargeTopic, &[3, 3], 3),
         scenario(LargeTopic, &[1, 1, 1], 3),
@@ -117,11 +136,13 @@ const SCENARIOS: &[Scenario] = {
         scenario(LargeTopic, &[2, 2, 2], 3),
         scenario(LargeTopic, &[3, 3, 3, 3], 3),
         scenario(LargeTopic, &[3, 3, 3], 5),
+        scenario(LargeTopic, &[4], 2).with(UnreportedDirectories),
+        scenario(LargeTopic, &[2], 1).with(OddWeights),
         // Uneven racks.
         scenario(LargeTopic, &[2, 5], 1).with_ids(167_772_161, 1),
         scenario(LargeTopic, &[5, 2], 3),
-        scenario(LargeTopic, &[4, 2, 2], 2).with_unnamed_rack(),
-        scenario(LargeTopic, &[1, 5, 5], 3),
+        scenario(LargeTopic, &[4, 2, 2], 2).with(UnnamedRack),
+        scenario(LargeTopic, &[1, 10, 10], 3),
         scenario(LargeTopic, &[6, 2], 2).with_ids(1001, 1),
         scenario(LargeTopic, &[2, 4, 2, 3], 3).with_ids(100, 100),
         // Uneven loads, and new brokers.
@@ -130,13 +151,15 @@ const SCENARIOS: &[Scenario] = {
         scenario(LargeTopic, &[4, 4], 2).with_loads(&[70_000, 70_100]).with_ids(2_000_000_000, 256),
         scenario(LargeTopic, &[3, 6, 6], 3).with_loads(&[900, 0, 900]),
         scenario(LargeTopic, &[5], 2).with_loads(&[500, 500, 500, 500, 0]),
+        scenario(LargeTopic, &[4, 4, 4], 3).with_loads(&[900]).with(RisingLoads),
+        scenario(LargeTopic, &[5], 3).with_loads(&[300]).with(RestartedBroker),
         // Many racks, and many brokers.
         scenario(LargeTopic, &[2; 18], 3).with_ids(1, 1),
         scenario(LargeTopic, &[1; 70], 2),
         scenario(LargeTopic, &[90, 90, 90], 2).with_ids(1001, 1),
         // These clusters are small, because each partition needs a call.
         scenario(SmallTopics, &[2], 1),
-        scenario(SmallTopics, &[4], 3).with_unnamed_rack(),
+        scenario(SmallTopics, &[4], 3).with(UnnamedRack),
         scenario(SmallTopics, &[2, 2, 2], 2),
         scenario(SmallTopics, &[1, 2, 4], 3).with_ids(100, 100),
         scenario(SmallTopics, &[4], 1).with_loads(&[70_000, 70_100]).with_ids(1001, 1),
@@ -154,6 +177,7 @@ const SCENARIOS: &[Scenario] = {
         scenario(Fenced(&[2]), &[1, 1, 1, 1], 2),
         scenario(Fenced(&[0, 4]), &[3, 3], 2),
         scenario(Fenced(&[2, 3]), &[1, 5, 5], 3),
+        scenario(SmallTopicsWhileFenced, &[4], 1),
     ]
 };
 
@@ -166,8 +190,21 @@ impl Scenario {
         Scenario { ids: (first, distance), ..self }
     }
 
-    const fn with_unnamed_rack(self) -> Scenario {
-        Scenario { has_unnamed_rack: true, ..self }
+    const fn with(self, variation: Variation) -> Scenario {
+        Scenario { variation: Some(variation), ..self }
+    }
+
+    /// Large topics on small clusters are cheap, and show a rule that is broken only rarely. So
+    /// they run also if no balance is checked.
+    pub fn is_needed_for(&self, suite: &PlacerSuite, properties: &[PlacerProperty]) -> bool {
+        let is_cheap = matches!(self.workload, Workload::LargeTopic | Workload::Fenced(_))
+            && self.racks.iter().sum::<usize>() <= MAX_MULTIPLIED_BROKERS;
+        properties.iter().any(|property| {
+            let is_unused =
+                *property == PlacerProperty::Custom && suite.custom_properties.is_empty();
+            self.workload.properties().contains(property)
+                || (is_cheap && property.is_of_each_partition() && !is_unused)
+        })
     }
 
     pub fn has_mixed_labels(&self) -> bool {
@@ -220,7 +257,9 @@ impl Scenario {
             // Such a sample shows only brokers that get nothing, or twice their share.
             Workload::LargeTopic if count > MAX_SMALL_CLUSTER_BROKERS => (20 * count, 1),
             Workload::LargeTopic | Workload::Fenced(_) => ((600 * count).min(6_000), 1),
-            Workload::SmallTopics => (1, (200 * count).clamp(800, 1_200)),
+            Workload::SmallTopics | Workload::SmallTopicsWhileFenced => {
+                (1, (200 * count).clamp(800, 1_200))
+            }
             // A placer may read all existing partitions in each call.
             Workload::GrowingTopic => (1, 400),
         };
@@ -235,15 +274,18 @@ impl Scenario {
 
     /// The brokers, sorted by id.
     fn brokers(&self, suite: &PlacerSuite) -> Vec<UsableBroker> {
-        if self.racks.is_empty() {
-            // With their real loads, no two brokers would be alike.
+        if self.variation == Some(Variation::WithoutLoads) {
             let emptied = |broker| UsableBroker { replica_count: 0, leader_count: 0, ..broker };
             return suite.cluster.iter().cloned().map(emptied).collect();
+        }
+        if self.racks.is_empty() {
+            return suite.cluster.clone();
         }
 
         let combinations = suite.label_combinations();
         let fenced = match self.workload {
             Workload::Fenced(positions) => positions,
+            Workload::SmallTopicsWhileFenced => &[1],
             _ => &[],
         };
         let racks = self.racks.iter().enumerate();
@@ -259,17 +301,32 @@ impl Scenario {
                 Labeling::InTurn => slot..=slot,
             };
             let replica_count = self.loads[slot % self.loads.len()];
-            let has_rack = rack > 0 || !self.has_unnamed_rack;
 
             for index in indexes {
-                brokers.push(UsableBroker {
+                let mut broker = UsableBroker {
                     id: NodeId(first_id + id_distance * brokers.len() as i32),
-                    rack: has_rack.then(|| format!("rack-{rack}").into()),
+                    rack: Some(format!("rack-{rack}").into()),
+                    directories: vec![DirectoryId(Rng::new(brokers.len() as u64).uuid())],
                     fenced: fenced.contains(&position),
                     replica_count,
                     leader_count: replica_count / 3,
                     ..combinations[index % combinations.len()].clone()
-                });
+                };
+
+                match self.variation {
+                    Some(Variation::UnnamedRack) if rack == 0 => broker.rack = None,
+                    Some(Variation::RisingLoads) => {
+                        broker.replica_count += position;
+                        broker.leader_count += position;
+                    }
+                    Some(Variation::RestartedBroker) if position == 1 => broker.leader_count = 0,
+                    Some(Variation::UnreportedDirectories) => {
+                        broker.directories.truncate(position % 2)
+                    }
+                    Some(Variation::OddWeights) => broker.weight -= broker.weight / 4,
+                    _ => {}
+                }
+                brokers.push(broker);
             }
         }
         brokers
@@ -287,12 +344,10 @@ impl PlacerSuite {
         let mut scenarios = SCENARIOS.to_vec();
         if !self.cluster.is_empty() {
             let replicas = self.cluster.len().min(3) as i16;
-            scenarios.push(scenario(Workload::LargeTopic, &[], replicas));
+            let own = scenario(Workload::LargeTopic, &[], replicas);
+            scenarios.extend([own, own.with(Variation::WithoutLoads)]);
         }
-
-        scenarios.retain(|scenario| {
-            scenario.workload.properties().iter().any(|shown| properties.contains(shown))
-        });
+        scenarios.retain(|scenario| scenario.is_needed_for(self, properties));
 
         let mut rng = Rng::new(seed);
         let combinations = self.label_combinations().len();

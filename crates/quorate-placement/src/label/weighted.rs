@@ -6,6 +6,8 @@
 //! 2. Each follower is in the domains with the fewest replicas of the partition, from the outermost
 //!    level to the racks. Among those brokers, it is an unfenced one if possible, and the one whose
 //!    turn is next.
+//! 3. The followers are shuffled. The first follower takes over from a failed leader, and would
+//!    otherwise always be the broker that is furthest behind its turns.
 //!
 //! The domains are nested, so no choice prevents a later one: if this finds too few brokers, no
 //! placement exists.
@@ -84,6 +86,10 @@ impl<'a> WeightedPlacement<'a> {
             }
             next = if placed.len() < replicas { self.next_follower(&placed) } else { None };
         }
+
+        let followers = placed.get_mut(1..).unwrap_or_default();
+        rng.shuffle(followers);
+        followers.sort_by_key(|at| self.brokers[*at].weight == 0);
         placed.into_iter().map(|at| self.brokers[at].id).collect()
     }
 

@@ -26,7 +26,7 @@ proptest! {
     #[test]
     fn cases_have_the_topic_and_the_weights_of_the_suite(case in labeled_suite().any_case()) {
         prop_assert!(case.topic.name.starts_with("logs-"));
-        prop_assert_eq!(case.topic.configs.len(), 1);
+        prop_assert_eq!(&case.topic.configs["a"], "b");
         prop_assert!(case.brokers.iter().all(|broker| [3, 7].contains(&broker.weight)));
     }
 }

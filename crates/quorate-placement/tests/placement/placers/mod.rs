@@ -2,6 +2,7 @@
 
 mod faulty;
 mod hanging;
+mod independent;
 mod label_placer;
 mod production_faults;
 mod regions;

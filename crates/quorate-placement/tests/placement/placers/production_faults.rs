@@ -3,12 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_placement::conformance::PlacerProperty;
+use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
 use quorate_placement::{PlacementSpec, UsableBroker};
 use quorate_types::{NodeId, Rng};
 
+use super::assert_both_routes_find;
 use super::faulty::{
-    PlacementResult, assert_finds, find_broker, place_modified, place_striped, racks, sorted_ids,
+    FnPlacer, PlacementResult, assert_finds, find_broker, place_modified, place_striped, racks,
+    sorted_ids,
 };
 use super::sound::{Candidate, mix, place_by_score};
 
@@ -210,4 +212,63 @@ fn fixed_followers_in_clusters_with_many_racks() {
         }
         place_striped(rng, spec, brokers)
     });
+}
+
+#[test]
+fn not_updating_the_loads_within_a_call() {
+    assert_finds(PlacerProperty::ReplicaBalance, |rng, spec, brokers| {
+        let loads =
+            BTreeMap::from_iter(brokers.iter().map(|broker| (broker.id, broker.replica_count)));
+        place_by_score(spec, brokers, |Candidate { broker, .. }| {
+            (loads[&broker.id], rng.next_u64())
+        })
+    });
+}
+
+#[test]
+fn giving_up_on_racks_after_50_draws() {
+    let placer = FnPlacer(|rng, spec, brokers| {
+        // Only three racks with three replicas have the fault, so few random cases can show it.
+        let all = racks(brokers).into_values().collect::<Vec<_>>();
+        if all.len() != 3
+            || spec.replication_factor != 3
+            || brokers.iter().any(|broker| broker.fenced)
+        {
+            return place_striped(rng, spec, brokers);
+        }
+
+        let place_partition = |_| {
+            let mut free = all.concat();
+            let mut chosen: Vec<&UsableBroker> = Vec::new();
+            while chosen.len() < 3 {
+                let mut draws = (0..50).map(|_| rng.index(free.len()));
+                let found =
+                    draws.find(|at| chosen.iter().all(|other| other.rack != free[*at].rack));
+                chosen.push(free.swap_remove(found.unwrap_or_else(|| rng.index(free.len()))));
+            }
+            chosen.iter().map(|broker| broker.id).collect()
+        };
+        Ok((0..spec.partitions).map(place_partition).collect())
+    });
+
+    assert_finds(PlacerProperty::RackSpread, placer.0);
+    PlacerSuite::new().check_property(PlacerProperty::RackSpread, &placer).unwrap_err();
+}
+
+#[test]
+fn sorting_the_followers_by_id() {
+    assert_finds(PlacerProperty::FollowerSpread, |rng, spec, brokers| {
+        place_modified(rng, spec, brokers, |_, replicas| replicas[1..].sort())
+    });
+}
+
+#[test]
+fn multiplying_a_straw_by_the_weight() {
+    let placer = FnPlacer(|rng, spec, brokers| {
+        place_by_score(spec, brokers, |Candidate { broker, .. }| {
+            !(rng.below(1 << 32) * u64::from(broker.weight))
+        })
+    });
+    let suite = PlacerSuite::new().weights(&[100, 200]).without(PlacerProperty::LeaderBalance);
+    assert_both_routes_find(&suite, &placer, PlacerProperty::ReplicaBalance);
 }

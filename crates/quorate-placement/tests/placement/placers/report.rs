@@ -4,6 +4,7 @@ use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
 use quorate_placement::{StripedPlacer, UsableBroker};
 
 use super::check_with_proptest;
+use super::faulty::{FnPlacer, place_striped};
 use super::sound::{Design, SsdOnly};
 
 /// Brokers with SSDs and ids from 0, in racks of these sizes.
@@ -74,7 +75,7 @@ fn fair_shares_follow_the_weights_of_the_allowed_brokers() {
     let shares =
         report.placers[0].brokers.iter().map(|broker| (broker.replicas, broker.fair_replicas));
     assert_eq!(Vec::from_iter(shares), [(40, 20.0), (40, 60.0), (0, 0.0), (0, 0.0)]);
-    for line in ["█████▒▒▒▒▒▒      40 of 20", "███████████····· 40 of 60"]
+    for line in ["█████▒▒▒▒▒▒      40 (fair: 20)", "███████████····· 40 (fair: 60)"]
     {
         assert!(report.to_string().contains(line), "{report}");
     }
@@ -104,4 +105,40 @@ fn the_suite_uses_the_brokers_and_the_labels_of_an_own_cluster() {
     for result in [suite.check(&placer), check_with_proptest(&suite, &placer)] {
         assert_eq!(result.unwrap_err().property, PlacerProperty::Custom);
     }
+}
+
+#[test]
+fn a_placer_that_stays_in_one_rack_is_offline_with_that_rack() {
+    let one_rack = FnPlacer(|rng, spec, brokers| place_striped(rng, spec, &brokers[..3]));
+    let suite = PlacerSuite::new().cluster(brokers(&[3, 3, 3]));
+    let report =
+        suite.report(&[("striped", &StripedPlacer), ("one rack", &one_rack)], 7, 12, 3).unwrap();
+
+    let [striped, one_rack] = &report.placers[..] else { panic!() };
+    assert_eq!((&striped.rack_outage, &one_rack.broker_outage), (&None, &None));
+    assert_eq!(one_rack.rack_outage.as_ref().unwrap().count, 84);
+}
+
+#[test]
+fn filling_the_empty_brokers_is_fair_and_ignoring_them_is_not() {
+    let mut brokers = brokers(&[3, 3, 3]);
+    for broker in brokers.iter_mut().filter(|broker| broker.id.0 % 3 != 0) {
+        broker.replica_count = 90;
+        broker.leader_count = 30;
+    }
+    let suite = PlacerSuite::new().cluster(brokers);
+    let report = suite
+        .report(&[("striped", &StripedPlacer), ("filling", &Design::LeastLoaded)], 1, 90, 3)
+        .unwrap();
+
+    let empty = report.placers.iter().map(|placer| &placer.brokers[0]);
+    let shares = Vec::from_iter(empty.map(|broker| (broker.replicas, broker.fair_replicas)));
+    assert_eq!(shares, [(30, 90.0), (90, 90.0)]);
+}
+
+#[test]
+fn a_large_cluster_gets_a_summary_with_its_extremes() {
+    let suite = PlacerSuite::new().cluster(brokers(&[1, 150, 149]));
+    let text = suite.report(&[("striped", &StripedPlacer)], 3, 300, 3).unwrap().to_string();
+    assert!(text.lines().count() < 30 && text.contains("900 (fair: 9) on broker 0"), "{text}");
 }

@@ -111,6 +111,33 @@ pub enum Design {
     Rendezvous,
     Random,
     Copysets,
+    /// Ceph's weighted rendezvous hashing.
+    Straw2,
+    /// Consistent hashing, with 256 virtual nodes for the default weight.
+    Ring,
+}
+
+/// The first follower takes over from a failed leader, so no broker may always come first.
+fn shuffle_followers(rng: &mut Rng, mut placed: Vec<Vec<NodeId>>) -> Vec<Vec<NodeId>> {
+    placed.iter_mut().for_each(|replicas| rng.shuffle(&mut replicas[1..]));
+    placed
+}
+
+fn place_on_ring(name: u64, spec: PlacementSpec, brokers: &[UsableBroker]) -> PlacementResult {
+    let points = |broker: &UsableBroker| {
+        let numbers = 0..u64::from(broker.weight * 256).div_ceil(100);
+        let mut points =
+            Vec::from_iter(numbers.map(|number| mix(mix(0, broker.id.0 as u64), number)));
+        points.sort_unstable();
+        (broker.id, points)
+    };
+    let ring = BTreeMap::from_iter(brokers.iter().map(points));
+
+    place_by_score(spec, brokers, |Candidate { broker, partition, .. }| {
+        let key = mix(name, partition as u64);
+        let points = &ring[&broker.id];
+        points[points.partition_point(|point| *point < key) % points.len()].wrapping_sub(key)
+    })
 }
 
 impl ReplicaPlacer for Design {
@@ -121,19 +148,24 @@ impl ReplicaPlacer for Design {
         spec: PlacementSpec,
         brokers: &[UsableBroker],
     ) -> PlacementResult {
+        let name = topic.name().bytes().map(u64::from).fold(0, mix);
+        let hash = |candidate: &Candidate<'_>| {
+            mix(name, (candidate.partition as u64) << 32 | candidate.broker.id.0 as u64)
+        };
         match self {
             Design::LeastLoaded => {
                 place_by_score(spec, brokers, |Candidate { broker, is_leader, .. }| {
                     let count = if is_leader { broker.leader_count } else { broker.replica_count };
                     (count * 1_000_000 / broker.weight.max(1) as usize, rng.next_u64())
                 })
+                .map(|placed| shuffle_followers(rng, placed))
             }
-            Design::Rendezvous => {
-                let name = topic.name().bytes().map(u64::from).fold(0, mix);
-                place_by_score(spec, brokers, |Candidate { broker, partition, .. }| {
-                    mix(name, (partition as u64) << 32 | broker.id.0 as u64)
-                })
-            }
+            Design::Rendezvous => place_by_score(spec, brokers, |candidate| hash(&candidate)),
+            Design::Straw2 => place_by_score(spec, brokers, |candidate| {
+                let draw = hash(&candidate) as f64 / u64::MAX as f64;
+                (-draw.ln() / f64::from(candidate.broker.weight)).to_bits()
+            }),
+            Design::Ring => place_on_ring(name, spec, brokers),
             Design::Random => place_by_score(spec, brokers, |_| rng.next_u64()),
             Design::Copysets => place_in_copysets(rng, spec, brokers),
         }
@@ -175,7 +207,9 @@ fn place_in_copysets(
 fn for_each_sound_placer(check: impl Fn(&str, PlacerSuite, &dyn ReplicaPlacer)) {
     type Adapt = fn(PlacerSuite) -> PlacerSuite;
     let with_weights: Adapt = |suite| suite.weights(&[100, 300]);
-    let placers: [(&str, &dyn ReplicaPlacer, Adapt); 6] = [
+    let placers: [(&str, &dyn ReplicaPlacer, Adapt); 8] = [
+        ("straw2", &Design::Straw2, |suite| suite.weights(&[100, 200])),
+        ("ring", &Design::Ring, |suite| suite.weights(&[100, 200])),
         ("built in", &LabelPlacer, |suite| suite),
         ("built in, with weights", &LabelPlacer, with_weights),
         ("least loaded", &Design::LeastLoaded, with_weights),
