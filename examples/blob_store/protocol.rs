@@ -1,7 +1,7 @@
 //! The store's protocol: frames of CBOR on TCP. All calls to a node share one connection, and each
 //! response carries the number of its request, so that a waiting fetch delays no other call.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ type Call = (PartitionId, Request, oneshot::Sender<Response>);
 
 /// One connection to each node, by its address. Clones share the connections.
 #[derive(Clone, Default)]
-pub struct Peers(Arc<Mutex<HashMap<String, mpsc::Sender<Call>>>>);
+pub struct Peers(Arc<Mutex<BTreeMap<String, mpsc::Sender<Call>>>>);
 
 impl Peers {
     pub async fn call(
@@ -131,7 +131,7 @@ impl Peers {
 
 async fn run_calls(address: &str, mut calls: mpsc::Receiver<Call>) -> anyhow::Result<()> {
     let (reader, writer) = timeout(TIMEOUT, TcpStream::connect(address)).await??.into_split();
-    let callers = Mutex::new(HashMap::new());
+    let callers = Mutex::new(BTreeMap::new());
 
     let calls = stream::poll_fn(|context| calls.poll_recv(context));
     let requests = calls.enumerate().map(|(number, (partition, request, caller))| {
