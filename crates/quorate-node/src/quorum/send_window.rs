@@ -7,7 +7,7 @@
 //! Each queue can always use the smallest window, whatever the readers of the other queues do.
 //! Readers that have given up a transfer are the exception, because they may meet their deadline
 //! only with the link to themselves. Their window begins with one transfer, and grows by one with
-//! each success.
+//! each success from the third on.
 //!
 //! A response stops counting after its timeout, or when its connection closes. The timeout discards
 //! nothing. It only keeps a reader that has stopped from holding up the others.

@@ -138,6 +138,7 @@ impl PlacerCall<'_> {
         let by_id = BTreeMap::from_iter(self.brokers.iter().map(|broker| (broker.id, broker)));
         let to_brokers = |ids: &Vec<NodeId>| Vec::from_iter(ids.iter().map(|id| by_id[id]));
         let mut partitions = placed.iter().map(to_brokers);
+
         match property {
             PlacerProperty::ObeysRules => self.check_obeys_rules(partitions),
             PlacerProperty::RackSpread | PlacerProperty::UnfencedFirst => {
