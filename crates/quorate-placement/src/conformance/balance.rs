@@ -207,7 +207,15 @@ impl<'a> Distribution<'a> {
         }
 
         let load = |at: usize| (self.brokers[at].replica_count, self.brokers[at].leader_count);
-        group_by(pool.iter().copied(), |at| &self.brokers[*at].rack).iter().find_map(|rack| {
+
+        // The other brokers of a rack may explain a difference between two racks. Brokers that are
+        // alone in their racks can be compared directly.
+        let shared_rack = |at: &usize| {
+            let rack = &self.brokers[*at].rack;
+            let size = self.brokers.iter().filter(|broker| broker.rack == *rack).count();
+            (size > 1).then_some(rack)
+        };
+        group_by(pool.iter().copied(), shared_rack).iter().find_map(|rack| {
             let pairs = rack.iter().flat_map(|one| rack.iter().map(move |other| [*one, *other]));
             let mut unequal = pairs.filter(|[one, other]| load(*one) < load(*other));
             unequal.find_map(|pair| self.find_unexplained_difference(property, pair))

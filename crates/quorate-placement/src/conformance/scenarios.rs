@@ -152,6 +152,7 @@ const SCENARIOS: &[Scenario] = {
         scenario(LargeTopic, &[3, 6, 6], 3).with_loads(&[900, 0, 900]),
         scenario(LargeTopic, &[5], 2).with_loads(&[500, 500, 500, 500, 0]),
         scenario(LargeTopic, &[4, 4, 4], 3).with_loads(&[900]).with(RisingLoads),
+        scenario(LargeTopic, &[1; 6], 2).with_loads(&[900]).with(RisingLoads),
         scenario(LargeTopic, &[5], 3).with_loads(&[300]).with(RestartedBroker),
         // Many racks, and many brokers.
         scenario(LargeTopic, &[2; 18], 3).with_ids(1, 1),
