@@ -321,3 +321,34 @@ fn the_leadership_moves_to_a_live_voter_and_not_to_a_dead_one() {
         Transfer { options: "--json".into(), code: 0, phrase, next_leader: live }
     });
 }
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_a_roll_that_loses_the_static_voters_stops_and_can_be_undone() {
+    let (mut cluster, leader, followers) = healthy_cluster(true);
+    let voters = "controller.quorum.voters=";
+    let port = cluster.ports[leader - 1];
+    let bootstrap_servers = format!("controller.quorum.bootstrap.servers=localhost:{port}\n#");
+    let restart = |cluster: &mut ProcessCluster, id: usize, old: &str, new: &str| {
+        let path = cluster.path().join(format!("c{id}.properties"));
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace(old, new)).unwrap();
+        cluster.stop(id);
+        cluster.start(id);
+    };
+
+    // The operator ignores the first refusal.
+    for (id, next) in [(followers[0], followers[1]), (followers[1], leader)] {
+        restart(&mut cluster, id, voters, &bootstrap_servers);
+        assert_must_not_stop(&cluster, next, &[]);
+        let problem = format!("Controller {id} does not know the voters");
+        let command = format!("health --without {next}");
+        wait_for(&cluster, &command, 1, &[&problem, "controller.quorum.voters"]);
+    }
+
+    for id in followers {
+        wait_for(&cluster, &format!("health --without {id}"), 0, &["may be stopped"]);
+        restart(&mut cluster, id, &bootstrap_servers, voters);
+        wait_for(&cluster, "quorum status", 0, &[]);
+    }
+    wait_for(&cluster, "health", 0, &[]);
+}

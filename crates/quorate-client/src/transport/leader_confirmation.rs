@@ -9,7 +9,9 @@
 //!    that was appended after step 1, so no later leader existed before. An idle leader appends one
 //!    every `metadata.max.idle.interval.ms`.
 //! 3. If the leader appends nothing, DescribeQuorum has to show two further fetches of a majority.
-//!    One is not enough, because it may have been sent before step 1.
+//!    One is not enough, because it may have been sent before step 1. A voter with a window of
+//!    fetches may have sent several. So this step begins two seconds after step 1, and assumes
+//!    that the network does not delay two fetches for that long and then deliver them separately.
 //!
 //! That proves nothing about another quorum with the same cluster id. So the searches from all
 //! servers must agree.

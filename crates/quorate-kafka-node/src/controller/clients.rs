@@ -23,6 +23,7 @@ use quorate_metadata::authorizer::Principal;
 use quorate_node::accepted_connections::{AcceptedConnections, ResponseSlot};
 use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 use quorate_node::io::{AcceptedPeer, ConnId, Now};
+use quorate_node::quorum::restore_observer_id;
 use quorate_node::responder::Responder;
 use quorate_protocol::codec::{DecodeErrorKind, Message, Reader};
 use quorate_protocol::messages::{ApiKey, EnvelopeRequest, Request, RequestHeader, Response};
@@ -225,13 +226,16 @@ impl Clients {
         }
 
         let permissions = Permissions::new(view, &context);
-        let request = match self.decode_body(&to, frame.len(), &body, &permissions, events) {
+        let mut request = match self.decode_body(&to, frame.len(), &body, &permissions, events) {
             Ok(request) => request,
             Err((_, reason)) => {
                 self.close_on_invalid_request(conn, &reason, view, events);
                 return None;
             }
         };
+
+        // This comes first, because the sender needs the permission to use the id.
+        restore_observer_id(&mut request, view.replica.quorum.raft().voters());
         let request = self.authorize(&to, &body, request, &permissions, None, events)?;
         Some(AdmittedRequest { to, body, request, context })
     }

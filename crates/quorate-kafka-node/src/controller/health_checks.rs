@@ -411,9 +411,7 @@ impl CheckedNode<'_> {
         own_problems.extend(wrong_addresses.iter().map(wrong_address_problem));
 
         // A new controller of a dynamic quorum learns the voters from its first records.
-        let has_stalled = quorum.readiness == Readiness::NoLeader && quorum.log_end.offset.0 > 0;
-        if quorum.readiness == Readiness::VotersUnknown || (quorum.voters.is_empty() && has_stalled)
-        {
+        if self.replica.quorum.lacks_voters() && quorum.readiness != Readiness::CatchingUp {
             own_problems.push(unknown_voters_problem(node));
         }
 

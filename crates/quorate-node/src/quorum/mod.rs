@@ -25,6 +25,7 @@ mod local_replica;
 mod log_reads;
 mod membership;
 mod metrics;
+mod observer_identity;
 mod outbound_requests;
 mod outbox;
 mod peer_contacts;
@@ -69,6 +70,7 @@ use self::local_replica::LocalReplica;
 use self::log_reads::CommittedReader;
 use self::membership::MembershipReporter;
 pub use self::membership::read_disk_replacement;
+pub use self::observer_identity::restore_observer_id;
 use self::outbound_requests::{CompletedRequest, PeerClient};
 pub use self::outbound_requests::{node_of_raft_client, raft_client_id};
 use self::outbox::Outbox;
@@ -489,6 +491,11 @@ impl Quorum {
     /// Sets the credentials for peers that require authentication.
     pub fn set_credentials(&mut self, credentials: Credentials, nonces: Nonces) {
         self.peers.pool.set_credentials(credentials, nonces);
+    }
+
+    /// Whether this controller has records, but neither they nor its settings name any voters.
+    pub fn lacks_voters(&self) -> bool {
+        self.local.lacks_voters()
     }
 }
 

@@ -18,6 +18,7 @@ use super::conversions::{
     add_window_tag, pick_endpoint, port_from_wire, single_item, window_from_wire,
 };
 use super::local_replica::LocalReplica;
+use super::observer_identity::move_replica_id_to_tag;
 use super::outbox::Outbox;
 use super::peer_contacts::PeerContacts;
 use super::peer_errors::PeerErrors;
@@ -198,20 +199,7 @@ impl PeerClient {
 
     /// Sends a request at once.
     pub(super) fn send_to_peer(&mut self, local: &LocalReplica, now: Now, request: PeerRequest) {
-        let PeerRequest { id, to, mut body, timeout } = request;
-
-        // A fetch without an id acknowledges nothing, also at Kafka's leaders. A log that ends in
-        // an earlier epoch cannot commit anything (Raft, 5.4.2), so its fetch keeps the id, by
-        // which a recovered quorum protects that log.
-        if let rpc::Request::Fetch(fetch) = &mut body
-            && let Some(sender) = &mut fetch.replica
-            && fetch.last_epoch == fetch.epoch
-            && fetch.offset > Offset::ZERO
-            && local.may_be_mistaken_for_voter()
-        {
-            sender.id = NodeId(-1);
-        }
-
+        let PeerRequest { id, to, body, timeout } = request;
         let is_check = id.0 >= FIRST_CHECK_ID;
         let mut message = request_to_wire(&local.config, &body);
 
@@ -227,6 +215,9 @@ impl PeerClient {
             && (local.raft.is_voter() || fetch.window > 1)
         {
             add_window_tag(&mut message.unknown_tags, fetch.window);
+        }
+        if local.may_be_mistaken_for_voter() {
+            move_replica_id_to_tag(&mut message);
         }
         self.pool.send_request(now.mono, &to, id.0, message, timeout);
 

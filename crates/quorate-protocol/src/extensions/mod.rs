@@ -23,6 +23,7 @@
 //! | 10015 | BrokerHeartbeat | [`BrokerSession`] |
 //! | 10016 | Fetch between voters | [`FetchWindow`] |
 //! | 10017 | BrokerHeartbeat | [`LogReports`], [`LogReportsResponse`] |
+//! | 10018 | the requests Fetch and FetchSnapshot | [`ObserverIdentity`] |
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
@@ -58,7 +59,7 @@ pub use health::{
 pub use log_reports::{EpochEndData, LogReport, LogReports, LogReportsResponse};
 pub use quorum::{
     BootstrapPeer, BootstrapStatusRequest, BootstrapStatusResponse, FetchWindow, LastRecoveryData,
-    VoterReplacement,
+    ObserverIdentity, VoterReplacement,
 };
 pub use service::{AttemptTimeout, ForwardedResponse, ServiceReadResponse, ServiceRequestData};
 pub use shards::{

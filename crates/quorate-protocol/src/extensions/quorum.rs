@@ -118,6 +118,22 @@ impl Extension for LastRecoveryData {
     const TAG: u32 = 10_005;
 }
 
+/// The id of a fetcher that never votes. The request itself has no replica id, so that no leader
+/// can count it for a static voter with the same id.
+#[derive(Debug, Clone, PartialEq, Eq, Message)]
+#[message(versions = 0, flexible = 0)]
+pub struct ObserverIdentity {
+    /// The `node.id` of the fetcher.
+    pub node_id: i32,
+    /// Unknown tagged fields.
+    pub unknown_tags: UnknownTags,
+}
+
+impl Extension for ObserverIdentity {
+    const TAG: u32 = 10_018;
+    const MAX_BYTES: usize = 64;
+}
+
 /// Lets a voter keep several fetches pending. A response has this tag only if its request had it.
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(versions = 0, flexible = 0)]

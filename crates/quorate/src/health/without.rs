@@ -33,16 +33,19 @@ pub(super) async fn check(survey: &Survey, request: &HealthRequest, node: NodeId
     // One of several quorums cannot tell what the brokers of the others need.
     health.check_own_problems(survey);
 
-    // A controller without voters ends a rolling restart, which would spread its mistake.
+    // A controller without voters ends a rolling restart, which would spread its mistake. Only
+    // those controllers may be restarted, because that is how their settings are corrected.
+    let lacks_voters = |problem: &Problem| problem.kind == ProblemKind::NotVoting;
+    let is_repair =
+        health.problems.iter().any(|problem| lacks_voters(problem) && problem.node == Some(node));
     health.problems.retain(|problem| {
-        problem.kind == ProblemKind::SplitBrain
-            || (problem.kind == ProblemKind::NotVoting && problem.node != Some(node))
+        problem.kind == ProblemKind::SplitBrain || (lacks_voters(problem) && !is_repair)
     });
     if !health.problems.is_empty() {
         return health;
     }
 
-    health.check_majority(survey, leader, node).await;
+    health.check_majority(survey, leader, node, is_repair).await;
     health.check_restart(survey, node);
     let Some(report) = health.check_metadata(survey, request).await else {
         return health;
@@ -96,7 +99,13 @@ impl ClusterHealth {
     }
 
     /// Adds a problem unless a majority of the voters is live without `node`.
-    async fn check_majority(&mut self, survey: &Survey, leader: &SurveyedController, node: NodeId) {
+    async fn check_majority(
+        &mut self,
+        survey: &Survey,
+        leader: &SurveyedController,
+        node: NodeId,
+        is_repair: bool,
+    ) {
         let voters = &leader.voters;
         let majority = voters.len() / 2 + 1;
 
@@ -113,6 +122,11 @@ impl ClusterHealth {
                 Ok(voter)
                     if voter.report.as_ref().is_some_and(|report| report.voters.is_empty()) =>
                 {
+                    // It elects nobody, but its fetches keep the present leader working.
+                    if is_repair {
+                        candidates.insert(id);
+                        continue;
+                    }
                     obstacles.push(format!(
                         "voter {id} knows no voters, and may lack controller.quorum.voters"
                     ));

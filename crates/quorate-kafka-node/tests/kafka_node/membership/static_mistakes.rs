@@ -67,6 +67,33 @@ fn a_broker_with_the_id_of_a_follower_commits_nothing() {
 }
 
 #[test]
+fn not_even_the_first_fetch_of_a_broker_counts_for_a_voter() {
+    let (mut cluster, active) = static_quorum();
+    let follower = (1..=3).map(controller).find(|id| *id != active).unwrap();
+    cluster.kill(follower);
+    cluster.run_for(Duration::from_secs(1));
+
+    let end_of_follower = |cluster: &TestCluster| {
+        let quorum = raft(cluster, active).describe_quorum(cluster.now().mono);
+        quorum.voters.iter().find(|voter| voter.replica.id == follower).unwrap().log_end
+    };
+    let end = end_of_follower(&cluster);
+    start_broker_as(&mut cluster, follower, None);
+    assert_eq!(end_of_follower(&cluster), end);
+}
+
+#[test]
+fn a_broker_with_its_own_id_is_listed_as_an_observer() {
+    let (mut cluster, active) = static_quorum();
+    start_broker_as(&mut cluster, broker(1), None);
+
+    let quorum = raft(&cluster, active).describe_quorum(cluster.now().mono);
+    let observer =
+        quorum.observers.iter().find(|observer| observer.replica.id == broker(1)).unwrap();
+    assert!(observer.time_since_last_fetch.unwrap() < Duration::from_secs(1));
+}
+
+#[test]
 fn a_broker_with_the_id_of_the_leader_names_the_mistake() {
     let (mut cluster, active) = static_quorum();
     start_broker_as(&mut cluster, active, None);
