@@ -18,7 +18,7 @@ use quorate::protocol::batch::{ProducerSequence, UserBatch};
 use quorate::storage::vfs::Vfs;
 use quorate::types::{ErrorCode, WallTime};
 use quorate_examples::broker::{AppendedBatch, PartitionLog, Replicas};
-use quorate_sim::kafka::data::{self, ClientWrite, DataStats, Disaster, Replication};
+use quorate_sim::data::{self, ClientWrite, DataStats, Disaster, Replication};
 use quorate_sim::kafka::{RunOptions, RunReport};
 
 /// Optimized for many small allocations.

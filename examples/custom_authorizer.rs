@@ -11,8 +11,8 @@
 
 use std::process::ExitCode;
 
-use quorate::kafka::Plugins;
-use quorate::kafka::authorizer::{Action, AuthorizationResult, Authorizer, StandardAuthorizer};
+use quorate::controller::Plugins;
+use quorate::metadata::authorizer::{Action, AuthorizationResult, Authorizer, StandardAuthorizer};
 use quorate::metadata::{MetadataImage, ResourceType};
 
 fn main() -> ExitCode {

@@ -10,7 +10,7 @@
 
 use std::process::ExitCode;
 
-use quorate::kafka::{ApiError, CreateTopicPolicy, NewTopic, NewTopicReplicas, Plugins};
+use quorate::controller::{ApiError, CreateTopicPolicy, NewTopic, NewTopicReplicas, Plugins};
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
 };

@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser;
-use quorate::manager::{ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, Tx};
+use quorate::controller::manager::{ErrorCode, Manager, Table, Tx};
+use quorate::controller::{ApiError, ControllerConfig, Plugins};
 use quorate::metadata::MetadataImage;
 use quorate::shards::WorkerSpec;
 use quorate::types::NodeId;
-use quorate::{BrokerHandle, ControllerSpec, ObserverSpec};
+use quorate::{BrokerHandle, ControllerSpec, ManagerClient, ObserverSpec};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
@@ -119,13 +120,18 @@ const CONTROLLERS: &str = "127.0.0.1:7301,127.0.0.1:7302,127.0.0.1:7303";
 const SESSION_TIMEOUT: Duration = Duration::from_secs(3);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The unit test and the simulated test use this configuration too.
+fn controller_config() -> ControllerConfig {
+    let mut config = ControllerConfig::new(Plugins::default().with_manager(Scheduler));
+    config.broker_session_timeout = SESSION_TIMEOUT;
+    config.broker_heartbeat_interval = HEARTBEAT_INTERVAL;
+    config
+}
+
 async fn run_node(id: NodeId, directory: &Path) -> anyhow::Result<()> {
-    let controller = ControllerSpec::new(id, directory, CONTROLLERS)?
-        .with_plugins(Plugins::default().with_manager(Scheduler))
-        .with_broker_session_timeout(SESSION_TIMEOUT)
-        .with_broker_heartbeat_interval(HEARTBEAT_INTERVAL)
-        .start()
-        .await?;
+    let mut spec = ControllerSpec::new(id, directory, CONTROLLERS)?;
+    spec.config = controller_config();
+    let controller = spec.start().await?;
 
     let worker = WorkerSpec::new(CONTROLLERS)?.with_id(id).start(()).await?;
 

@@ -13,9 +13,10 @@ use std::{fs, io};
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 use quorate::admin::AdminClient;
-use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
+use quorate::controller::manager::{Manager, Table, Tx};
+use quorate::controller::{ApiError, Plugins};
 use quorate::shards::WorkerSpec;
-use quorate::{ControllerSpec, NodeId};
+use quorate::{ControllerSpec, ManagerClient, NodeId};
 use quorate_examples::sharded_store;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
@@ -138,9 +139,10 @@ enum Command {
     },
 }
 
-async fn run_controller(spec: ControllerSpec) -> anyhow::Result<()> {
+async fn run_controller(mut spec: ControllerSpec) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let controller = spec.with_broker_session_timeout(Duration::from_secs(3)).start().await?;
+    spec.config.broker_session_timeout = Duration::from_secs(3);
+    let controller = spec.start().await?;
     tokio::select! {
         _ = terminate.recv() => {}
         () = controller.stopped() => {}
@@ -161,7 +163,8 @@ async fn main() -> anyhow::Result<()> {
             if let Some(address) = listen {
                 spec = spec.with_socket(std::net::TcpListener::bind(&address).context(address)?);
             }
-            run_controller(spec.with_plugins(plugins(release, ignore_level))).await?;
+            spec.config.plugins = plugins(release, ignore_level);
+            run_controller(spec).await?;
         }
         Command::Worker { address, shared_directory } => {
             let spec = WorkerSpec::new(&controllers)?.with_program_levels(levels(release));

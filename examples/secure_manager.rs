@@ -4,16 +4,16 @@
 use std::fs;
 
 use clap::{Parser, Subcommand};
-use quorate::ClientSecurity;
 use quorate::client::Client;
-use quorate::kafka::{AuthorizerConfig, Principal};
-use quorate::manager::{ApiError, ErrorCode, Manager, ManagerClient, Plugins, Table, Tx};
+use quorate::controller::manager::{ErrorCode, Manager, Table, Tx};
+use quorate::controller::{ApiError, Plugins};
+use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::shards::WorkerSpec;
 use quorate::types::NodeId;
-use quorate::{ControllerSpec, ObserverSpec};
+use quorate::{ClientSecurity, ControllerSpec, ManagerClient, ObserverSpec};
 
 const AUTHORITY_FILE: &str = "tls/ca.pem";
 
@@ -56,12 +56,11 @@ impl Process {
             Plugins::default().with_manager(Router).with_manager_acl_topic("quorate:manager");
 
         let directory = format!("data/controller-{id}");
-        let controller = ControllerSpec::new(NodeId(id), directory, &self.controllers)?
-            .with_tls_files(&self.key_file, AUTHORITY_FILE)?
-            .with_authorizer_config(authorizer)
-            .with_plugins(plugins)
-            .start()
-            .await?;
+        let mut spec = ControllerSpec::new(NodeId(id), directory, &self.controllers)?
+            .with_tls_files(&self.key_file, AUTHORITY_FILE)?;
+        spec.config.authorizer = Some(authorizer);
+        spec.config.plugins = plugins;
+        let controller = spec.start().await?;
         controller.stopped().await;
         Ok(controller.shutdown().await?)
     }

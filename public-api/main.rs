@@ -183,6 +183,10 @@ fn load_workspace(docs: &Path) -> Result<Workspace, Box<dyn Error>> {
     let mut workspace = Workspace(Default::default());
     for directory in std::fs::read_dir("crates")? {
         let directory = directory?;
+        if !directory.path().is_dir() {
+            continue;
+        }
+
         let name = directory.file_name().to_string_lossy().replace('-', "_");
         let manifest = std::fs::read_to_string(directory.path().join("Cargo.toml"))?;
         let json = serde_json::from_slice(&std::fs::read(json_file(docs, &name))?)?;

@@ -12,7 +12,7 @@ use quorate_protocol::messages::{
     BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, Request, Response,
 };
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{ErrorCode, MonoTime, NodeId, Rng, Uuid, WallTime};
+use quorate_types::{ErrorCode, MonoTime, Rng, Uuid, WallTime};
 
 const CLUSTER_ID: &str = "benches";
 /// The time is constant, so no session expires.
@@ -29,8 +29,7 @@ struct ActiveController {
 
 impl ActiveController {
     fn with_brokers(count: i32) -> ActiveController {
-        let controller =
-            QuorumController::from_config(ControllerConfig::new(NodeId(1), CLUSTER_ID));
+        let controller = QuorumController::new(CLUSTER_ID, ControllerConfig::default());
         let mut active = ActiveController {
             engine: Engine::new(controller, Rng::new(7), EngineConfig::default()),
             log: MemoryLog::new(),

@@ -1,6 +1,7 @@
 //! The store's code inside the controllers: a manager for buckets, and a placer.
 
-use quorate::manager::{ApiError, Manager, Plugins, Table, TopicSpec, Tx};
+use quorate::controller::manager::{Manager, Table, TopicSpec, Tx};
+use quorate::controller::{ApiError, Plugins};
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
     UsableBroker,

@@ -16,10 +16,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use quorate::manager::ManagerClient;
-use quorate::shards::Routes;
+use quorate::routing::Routes;
 use quorate::types::{NodeId, Offset, WallTime};
-use quorate::{BrokerSpec, ControllerSpec, ObserverSpec};
+use quorate::{BrokerSpec, ControllerSpec, ManagerClient, ObserverSpec};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
@@ -90,12 +89,11 @@ fn run(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCod
 }
 
 async fn run_controller(id: NodeId, directory: PathBuf, controllers: &str) -> anyhow::Result<()> {
-    let controller = ControllerSpec::new(id, directory, controllers)?
-        .with_plugins(plugins())
-        .with_broker_session_timeout(Duration::from_secs(2))
-        .with_broker_heartbeat_interval(Duration::from_millis(500))
-        .start()
-        .await?;
+    let mut spec = ControllerSpec::new(id, directory, controllers)?;
+    spec.config.plugins = plugins();
+    spec.config.broker_session_timeout = Duration::from_secs(2);
+    spec.config.broker_heartbeat_interval = Duration::from_millis(500);
+    let controller = spec.start().await?;
 
     wait_for_stop(controller.stopped()).await?;
     Ok(controller.shutdown().await?)

@@ -3,7 +3,7 @@
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use quorate::metadata::PartitionId;
-use quorate::shards::Routes;
+use quorate::routing::Routes;
 use quorate::types::Offset;
 use tokio::time::timeout;
 

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::broker::replicas::PartitionReplica;
-use quorate::manager::ManagerHarness;
+use quorate::controller::ControllerConfig;
+use quorate::controller::manager::ManagerHarness;
 use quorate::metadata::PartitionId;
 use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::CreatableTopic;
 use quorate::storage::vfs::Vfs;
 use quorate::types::{NodeId, WallTime};
+use quorate_sim::data::{self, Replication};
 use quorate_sim::kafka::RunOptions;
-use quorate_sim::kafka::data::{self, Replication};
 use quorate_sim::kafka::test_cluster::{TestCluster, broker};
 
 use super::control::{BUCKETS, BucketRequest, Buckets, plugins};
@@ -20,7 +21,7 @@ use super::storage::Storage;
 
 #[test]
 fn a_bucket_is_placed_on_ssds_and_expires() {
-    let mut harness = ManagerHarness::<Buckets>::with_plugins(plugins(), 0);
+    let mut harness = ManagerHarness::<Buckets>::with_config(ControllerConfig::new(plugins()), 0);
     for (id, disk) in [(1, "ssd"), (2, "ssd"), (3, "ssd"), (4, "hdd")] {
         harness.add_broker(NodeId(id), None, &[("disk", disk)]);
     }

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorate::KafkaEvent;
-use quorate::NodeEvent;
+use quorate::{KafkaEvent, NodeEvent};
 use quorate_kafka_node::delta_events::delta_events;
 use quorate_metadata::{Delta, MetadataImage};
 use quorate_types::{Epoch, NodeId, Offset};

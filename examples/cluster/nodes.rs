@@ -7,10 +7,11 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use quorate::HttpServer;
 use quorate::types::Address;
-use quorate::{BrokerSpec, ControllerSpec, RunningBroker, RunningController};
-use quorate::{KafkaEvent, PublishedMetadata};
+use quorate::{
+    BrokerSpec, ControllerSpec, HttpServer, KafkaEvent, PublishedMetadata, RunningBroker,
+    RunningController,
+};
 use quorate_runtime::Clock;
 use quorate_types::NodeId;
 use tokio::runtime::{Handle, Runtime};
@@ -228,10 +229,11 @@ impl Nodes {
             let mut spec =
                 ControllerSpec::formatted(id, cluster_id, path, node.endpoint(CONTROLLER_LISTENER))
                     .with_socket(listener)
-                    .with_broker_session_timeout(self.session_timeout)
-                    .with_broker_heartbeat_interval(self.session_timeout / 5)
-                    .with_fencing_of_crashed_brokers()
                     .with_event_handler(on_event);
+            spec.config.broker_session_timeout = self.session_timeout;
+            spec.config.broker_heartbeat_interval = self.session_timeout / 5;
+            spec.config.fence_crashed_brokers = true;
+
             if let Some(server) = self.http_servers.get(&id) {
                 spec = spec.with_http_server(server.clone());
             }

@@ -39,10 +39,7 @@ impl BrokerNode {
 
     pub fn run(&mut self, now: MonoTime, controllers: &mut Controllers) -> anyhow::Result<()> {
         // 1. The loader applies the committed records, and publishes the image to the broker.
-        if let Some((batches, high_watermark)) = controllers.fetch(self.loader.end()) {
-            self.loader.apply_committed(&batches)?;
-            self.loader.update_high_watermark(high_watermark);
-        }
+        controllers.fetch(&mut self.loader)?;
         self.loader.publish(&mut |_: &Delta, image: &MetadataImage, end| {
             self.broker.publish_image(now, image.clone(), end);
         });
@@ -54,8 +51,8 @@ impl BrokerNode {
 
         // 3. The broker receives its responses. It retries failed and lost requests by itself.
         self.pending_requests.retain(|command, &mut id| {
-            let Some(result) = controllers.responses.remove(command) else { return true };
-            self.broker.handle(now, BrokerInput::Response { id, response: result.ok() });
+            let Some(response) = controllers.responses.remove(command) else { return true };
+            self.broker.handle(now, BrokerInput::Response { id, response: Some(response) });
             false
         });
 

@@ -61,10 +61,7 @@ impl Cluster {
             self.brokers.values().for_each(|leader| follower.report_to(leader, self.now));
         }
 
-        if let Some((batches, high_watermark)) = self.controllers.fetch(self.loader.end()) {
-            self.loader.apply_committed(&batches)?;
-            self.loader.update_high_watermark(high_watermark);
-        }
+        self.controllers.fetch(&mut self.loader)?;
         self.loader.publish(&mut |delta: &Delta, image: &MetadataImage, _| {
             print_delta(delta);
             self.image = image.clone();
@@ -93,7 +90,9 @@ impl Cluster {
             let command = self.controllers.send(request.clone());
             self.run_for(1)?;
 
-            if let Some(Ok(response)) = self.controllers.responses.remove(&command) {
+            if let Some(response) = self.controllers.responses.remove(&command)
+                && !needs_retry(&response)
+            {
                 return Ok(response);
             }
         }
@@ -132,6 +131,11 @@ pub fn set_config_request(kind: ConfigKind, name: &str, key: &str, value: &str) 
 pub fn upgrade_request(level: i16) -> Request {
     let feature_updates = vec![feature_upgrade(MetadataVersion::FEATURE, level)];
     UpdateFeaturesRequest { feature_updates, ..Default::default() }.into()
+}
+
+/// Whether the controller has not handled the request, or has lost its leadership meanwhile.
+pub fn needs_retry(response: &Response) -> bool {
+    matches!(error_code(response), ErrorCode::NotController | ErrorCode::RequestTimedOut)
 }
 
 /// The first error in the response to an admin request.

@@ -4,19 +4,21 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
-use quorate_controller::{ControllerCommand, QuorumController};
-use quorate_engine::{
-    CommandError, CommandId, DecodedBatch, EngineConfig, EngineOutput, RaftEngine,
-};
+use anyhow::{Context, bail};
+use quorate_controller::{ControllerCommand, QuorumController, failure_response};
+use quorate_engine::{CommandId, EngineConfig, EngineOutput, RaftEngine};
+use quorate_metadata::Loader;
 use quorate_protocol::messages::{Request, Response};
 use quorate_protocol::records::VersionedRecord;
-use quorate_raft::InMemoryCluster;
-use quorate_types::{IncarnationId, MonoTime, NodeId, Offset, Rng, WallTime};
+use quorate_raft::{InMemoryCluster, RaftOutput};
+use quorate_types::{IncarnationId, MonoTime, NodeId, Rng, WallTime};
 
-use crate::search;
+use crate::{search, snapshots};
 
 const REGISTRATION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// This is tiny, so that a short run has snapshots. Kafka writes a snapshot after 20 MB of records.
+const RECORDS_PER_SNAPSHOT: i64 = 20;
 
 pub struct Controllers {
     /// The Raft nodes, with a network and disks in memory.
@@ -27,9 +29,11 @@ pub struct Controllers {
     next_registration: MonoTime,
     rng: Rng,
     last_command: CommandId,
+    /// The requests that wait in an engine, for the response to a command that fails.
+    submitted: BTreeMap<(NodeId, CommandId), Request>,
     /// The requests on their way to the leader, and the responses on their way back.
     pub requests: Vec<(CommandId, Request)>,
-    pub responses: BTreeMap<CommandId, Result<Response, CommandError>>,
+    pub responses: BTreeMap<CommandId, Response>,
 }
 
 impl Controllers {
@@ -42,6 +46,7 @@ impl Controllers {
             next_registration: MonoTime::ZERO,
             rng: Rng::new(seed),
             last_command: CommandId(0),
+            submitted: BTreeMap::new(),
             requests: Vec::new(),
             responses: BTreeMap::new(),
         };
@@ -58,7 +63,8 @@ impl Controllers {
 
         // With a clock, the controller logs a placer or manager that blocks the event loop.
         let started_at = Instant::now();
-        let controller = search::controller().with_clock(move || started_at.elapsed());
+        let controller = QuorumController::new(search::CLUSTER_ID, search::config())
+            .with_clock(move || started_at.elapsed());
         let engine = RaftEngine::new(controller, self.rng.fork(), EngineConfig::default());
         self.engines.insert(node, engine);
         self.incarnations.insert(node, IncarnationId(self.rng.uuid()));
@@ -69,6 +75,7 @@ impl Controllers {
         self.quorum.crash(node);
         self.engines.remove(&node);
         self.incarnations.remove(&node);
+        self.submitted.retain(|(at, _), _| *at != node);
     }
 
     /// Sends a request to the leader. Without a leader it is lost, and its sender has to retry.
@@ -81,17 +88,29 @@ impl Controllers {
     /// Handles a request that has arrived at a controller.
     pub fn submit(&mut self, node: NodeId, id: CommandId, request: Request) {
         let Some(engine) = self.engines.get_mut(&node) else { return };
+        self.submitted.insert((node, id), request.clone());
 
         let command = ControllerCommand::new(request, self.quorum.now());
         let expires_at = command.expires_at();
         engine.submit(id, command.priority(), command, expires_at);
     }
 
-    /// Returns the leader's committed batches from an offset on, and its high watermark.
-    pub fn fetch(&self, from: Offset) -> Option<(Vec<DecodedBatch<VersionedRecord>>, Offset)> {
-        let leader = self.quorum.leader()?;
-        let batches = self.quorum.committed_batches(leader, from).into_iter().map(Into::into);
-        Some((batches.collect(), self.quorum.high_watermark(leader)))
+    /// Passes the leader's committed metadata to the loader of a broker.
+    pub fn fetch(&self, loader: &mut Loader) -> anyhow::Result<()> {
+        let Some(leader) = self.quorum.leader() else { return Ok(()) };
+
+        // If the leader has deleted records that the loader lacks, its snapshot replaces them.
+        if let Some(id) = self.quorum.raft(leader).and_then(|raft| raft.latest_snapshot())
+            && loader.end() < id.offset
+        {
+            let bytes = self.quorum.snapshot(id).context("the snapshot is missing")?;
+            loader.load_snapshot(snapshots::decode(id, bytes)?)?;
+        }
+
+        let batches = self.quorum.committed_batches(leader, loader.end());
+        loader.apply_committed(&Vec::from_iter(batches.into_iter().map(Into::into)))?;
+        loader.update_high_watermark(self.quorum.high_watermark(leader));
+        Ok(())
     }
 
     pub fn run_until(&mut self, end: MonoTime) -> anyhow::Result<()> {
@@ -135,6 +154,10 @@ impl Controllers {
             // 1. The engine learns who leads, and what is committed.
             while let Some(output) = self.quorum.poll(node) {
                 engine.on_raft_output(&output);
+                if let RaftOutput::LoadSnapshot { snapshot: id } = output {
+                    let bytes = self.quorum.snapshot(id).context("the snapshot is missing")?;
+                    engine.install_snapshot(snapshots::decode(id, bytes)?.image, id);
+                }
             }
 
             // 2. A standby applies the committed records, so that it can take over at once.
@@ -151,7 +174,13 @@ impl Controllers {
             while let Some(output) = engine.poll() {
                 match output {
                     EngineOutput::Response { id, result } => {
-                        self.responses.insert(id, result);
+                        let request = self.submitted.remove(&(node, id)).context("no request")?;
+                        let response = match result {
+                            Ok(response) => response,
+                            Err(error) => failure_response(&request, error, None)
+                                .context("not a request for a controller")?,
+                        };
+                        self.responses.insert(id, response);
                     }
                     // In real time, give each job a thread of its own.
                     EngineOutput::Job(job) => job.run(),
@@ -160,6 +189,14 @@ impl Controllers {
                     EngineOutput::Error(error) => bail!("controller {node}: {error}"),
                     EngineOutput::Inactive { .. } | EngineOutput::Stable { .. } => {}
                 }
+            }
+
+            // 5. A snapshot of the committed metadata replaces the old records.
+            if let Some(snapshot) = engine.engine().snapshot()
+                && let Some(raft) = self.quorum.raft(node)
+                && snapshot.end.offset - raft.log_start() >= RECORDS_PER_SNAPSHOT
+            {
+                self.quorum.compact(node, snapshot.end, snapshots::encode(&snapshot)?);
             }
         }
         Ok(())

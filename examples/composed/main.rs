@@ -7,6 +7,7 @@ mod broker;
 mod cluster;
 mod controllers;
 mod search;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 

@@ -1,7 +1,7 @@
 //! Everything that is particular to this controller: a placer, a manager, and their composition.
 
-use quorate_controller::QuorumController;
-use quorate_controller::manager::{ApiError, Manager, Table, TopicSpec, Tx};
+use quorate_controller::manager::{Manager, Table, TopicSpec, Tx};
+use quorate_controller::{ApiError, ControllerConfig, Plugins};
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
     UsableBroker,
@@ -69,6 +69,9 @@ impl Manager for Search {
     }
 }
 
-pub fn controller() -> QuorumController {
-    QuorumController::new(CLUSTER_ID).with_placer(SsdOnly).with_manager(Search)
+pub fn config() -> ControllerConfig {
+    let plugins = Plugins::default().with_placer(SsdOnly).with_manager(Search);
+    let mut config = ControllerConfig::new(plugins);
+    config.default_replication_factor = 3;
+    config
 }

@@ -70,12 +70,11 @@ async fn run_broker(controllers: &str, port: u16, bucket: PathBuf) -> anyhow::Re
 }
 
 async fn run_controller(address: &str, directory: PathBuf) -> anyhow::Result<()> {
-    let controller = ControllerSpec::standalone(directory, address)?
-        .with_shards()
-        .with_broker_session_timeout(Duration::from_secs(3))
-        .with_broker_heartbeat_interval(Duration::from_millis(500))
-        .start()
-        .await?;
+    let mut spec = ControllerSpec::standalone(directory, address)?;
+    spec.config.shards_enable = true;
+    spec.config.broker_session_timeout = Duration::from_secs(3);
+    spec.config.broker_heartbeat_interval = Duration::from_millis(500);
+    let controller = spec.start().await?;
     controller.stopped().await;
     Ok(controller.shutdown().await?)
 }

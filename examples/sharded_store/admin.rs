@@ -5,7 +5,7 @@ use std::fs;
 use std::hash::{BuildHasher, RandomState};
 
 use anyhow::{Context, ensure};
-use quorate::manager::ManagerClient;
+use quorate::ManagerClient;
 use quorate::metadata::MetadataImage;
 
 use super::catalog::{Catalog, Files, Request, STORAGE, StorageIdentity, files_of};

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use quorate::manager::{ApiError, ErrorCode, Manager, Table, TopicSpec, Tx};
+use quorate::controller::ApiError;
+use quorate::controller::manager::{ErrorCode, Manager, Table, TopicSpec, Tx};
 use quorate::metadata::{MetadataImage, Topic};
 use quorate::types::TopicId;
 use serde::{Deserialize, Serialize};

@@ -25,13 +25,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use quorate::manager::{ManagerClient, Plugins};
+use quorate::controller::Plugins;
 use quorate::metadata::Topic;
 use quorate::shards::{
     CloseReason, ConfirmError, Grant, OpenShard, ShardError, ShardInfo, ShardOwner, WorkerHandle,
     WorkerSpec,
 };
-use quorate::{ControllerSpec, NodeId, StartMode};
+use quorate::{ControllerSpec, ManagerClient, NodeId, StartMode};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
@@ -457,8 +457,9 @@ enum Command {
     GetLines { name: String },
 }
 
-pub async fn run_controller(spec: ControllerSpec) -> anyhow::Result<()> {
-    let controller = spec.with_plugins(Plugins::default().with_manager(Catalog)).start().await?;
+pub async fn run_controller(mut spec: ControllerSpec) -> anyhow::Result<()> {
+    spec.config.plugins = Plugins::default().with_manager(Catalog);
+    let controller = spec.start().await?;
     tokio::select! {
         stop = stop_signal() => stop?,
         () = controller.stopped() => {}
@@ -493,7 +494,7 @@ async fn main() -> anyhow::Result<()> {
             }
 
             if let Some(seconds) = session_seconds {
-                spec = spec.with_broker_session_timeout(Duration::from_secs(seconds));
+                spec.config.broker_session_timeout = Duration::from_secs(seconds);
             }
             if let Some(address) = listen {
                 spec = spec.with_socket(std::net::TcpListener::bind(&address).context(address)?);

@@ -5,9 +5,68 @@
 //! people who write their own broker and want to run the I/O themselves. For a broker that comes
 //! with networking and threads, use the crate `quorate`.
 //!
-//! Start with [`Broker`]. The guide `docs/controller.md` connects a `Broker` to a controller, and
-//! `examples/composed/broker.rs` is a complete driver. A `Broker` combines these parts, which you
-//! can also use alone:
+//! # Example
+//!
+//! A [`Broker`] registers with a controller in the same thread, and sends heartbeats until it is
+//! running. The guide `docs/controller.md` adds a replicated log, partitions and a shutdown.
+//!
+//! ```
+//! use std::time::Duration;
+//!
+//! use quorate_broker::replicas::ReplicaStorageConfig;
+//! use quorate_broker::{Broker, BrokerInput, BrokerOutput, BrokerState, LifecycleConfig};
+//! use quorate_controller::{ControllerCommand, QuorumController};
+//! use quorate_engine::SingleNode;
+//! use quorate_types::{IncarnationId, NodeId, Rng};
+//! # use std::{collections::BTreeSet, io};
+//! # use quorate_broker::replicas::*;
+//! # use quorate_metadata::PartitionId;
+//! # struct YourStorage;
+//! # impl ReplicaStorage for YourStorage {
+//! #     fn recover(&mut self, _: &ReplicaDirectory, _: &BTreeSet<PartitionId>)
+//! #         -> io::Result<Vec<PartitionId>> { Ok(Vec::new()) }
+//! #     fn assign(&mut self, _: &AssignedReplica) -> io::Result<()> { Ok(()) }
+//! #     fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory, _: RemovalReason)
+//! #         -> io::Result<()> { Ok(()) }
+//! #     fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> { Ok(()) }
+//! # }
+//!
+//! let mut controller = SingleNode::new(QuorumController::new("search", Default::default()), 1);
+//!
+//! // Each start needs a new incarnation id. In a real broker, use a random seed.
+//! let config = LifecycleConfig::new(NodeId(4), "search", IncarnationId(Rng::new(1).uuid()));
+//! let directories = ReplicaStorageConfig::new(vec![(config.directories[0], "data".into())]);
+//! let mut broker = Broker::with_storage(config, Default::default(), directories);
+//! broker.handle(controller.now(), BrokerInput::Start);
+//!
+//! while broker.lifecycle().state() != BrokerState::Running {
+//!     controller.advance_time(Duration::from_millis(10));
+//!     let now = controller.now();
+//! #   assert!(now.since(quorate_types::MonoTime::ZERO).as_secs() < 60);
+//!
+//!     // 1. Publish the metadata. In its own process, a broker receives it from a `Loader`.
+//!     broker.publish_image(now, controller.state().clone(), controller.end());
+//!
+//!     // 2. Your `ReplicaStorage` learns which replicas it leads and follows.
+//!     while let Some(job) = broker.poll_storage_job() {
+//!         broker.on_storage_job_done(now, job.run(&mut YourStorage));
+//!     }
+//!
+//!     // 3. Send the registration and the heartbeats.
+//!     broker.handle(now, BrokerInput::Tick);
+//!     while let Some(output) = broker.poll() {
+//!         if let BrokerOutput::Send { id, request } = output {
+//!             let response = controller.execute(ControllerCommand::new(request, now)).ok();
+//!             broker.handle(now, BrokerInput::Response { id, response });
+//!         }
+//!     }
+//! }
+//! assert!(!controller.state().broker(NodeId(4)).unwrap().fenced);
+//! ```
+//!
+//! # The parts
+//!
+//! A `Broker` combines these parts, which you can also use alone:
 //!
 //! - [`lifecycle`] handles registration, heartbeats, fencing and controlled shutdown.
 //! - [`cache`] responds to Metadata, DescribeCluster, DescribeTopicPartitions and ApiVersions
@@ -25,60 +84,6 @@
 //! are requests. The *driver*, which is your code around the crate, finds the active controller and
 //! sends those requests. Connections, logs of user data, authentication and configuration keys are
 //! outside the scope of this crate.
-//!
-//! # Example
-//! This example uses only the lifecycle, which registers and sends heartbeats until the broker is
-//! running. (A broker with replicas needs the whole [`Broker`], or its followers never return to
-//! the ISR.) The loop plays a controller that accepts every request:
-//!
-//! ```
-//! use std::time::Duration;
-//!
-//! use quorate_broker::lifecycle::{LifecycleInput, LifecycleOutput};
-//! use quorate_broker::{BrokerLifecycleManager, BrokerState, LifecycleConfig};
-//! use quorate_protocol::messages::{
-//!     BrokerHeartbeatResponse, BrokerRegistrationResponse, Request, Response,
-//! };
-//! use quorate_types::{BrokerEpoch, IncarnationId, MonoTime, NodeId, Offset, Rng};
-//!
-//! // Each start needs a new incarnation id. In a real broker, use a random seed.
-//! let incarnation = IncarnationId(Rng::new(1).uuid());
-//! let config = LifecycleConfig::new(NodeId(4), "mTGiFOYvQA-l7MVmesF4UQ", incarnation);
-//! let mut broker = BrokerLifecycleManager::new(config);
-//!
-//! let mut now = MonoTime::ZERO;
-//! broker.handle(now, LifecycleInput::Start);
-//! broker.handle(now, LifecycleInput::ReadyToUnfence);
-//! while broker.state() != BrokerState::Running {
-//!     while let Some(output) = broker.poll() {
-//!         let LifecycleOutput::Send { id, request } = output else {
-//!             continue; // an event, such as a change of state
-//!         };
-//!         let response = match request {
-//!             Request::BrokerRegistration(_) => Response::from(BrokerRegistrationResponse {
-//!                 broker_epoch: 7, // the offset of its record
-//!                 ..Default::default()
-//!             }),
-//!             Request::BrokerHeartbeat(heartbeat) => {
-//!                 let is_caught_up = heartbeat.current_metadata_offset >= 7;
-//!                 Response::from(BrokerHeartbeatResponse {
-//!                     is_caught_up,
-//!                     is_fenced: !is_caught_up || heartbeat.want_fence,
-//!                     ..Default::default()
-//!                 })
-//!             }
-//!             other => unreachable!("{other:?} has another sender"),
-//!         };
-//!         broker.handle(now, LifecycleInput::Response { id, response: Some(response) });
-//!     }
-//!     // The broker has applied the record of its registration.
-//!     let registered_epoch = broker.epoch();
-//!     broker.handle(now, LifecycleInput::Published { end: Offset(8), registered_epoch });
-//!     now = broker.deadline().unwrap_or(now + Duration::from_millis(10));
-//!     broker.handle(now, LifecycleInput::Tick);
-//! }
-//! assert_eq!(broker.epoch(), Some(BrokerEpoch(7)));
-//! ```
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

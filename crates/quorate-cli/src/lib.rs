@@ -6,7 +6,7 @@
 //! example, this controller enforces a naming rule for topics:
 //!
 //! ```no_run
-//! use quorate::kafka::{ApiError, CreateTopicPolicy, NewTopic, Plugins};
+//! use quorate::controller::{ApiError, CreateTopicPolicy, NewTopic, Plugins};
 //! use quorate::types::ErrorCode;
 //!
 //! /// Topics belong to a team.
@@ -48,7 +48,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 use quorate::settings;
 
 /// A metadata controller for Kafka clusters (KRaft) and the tools to operate it.

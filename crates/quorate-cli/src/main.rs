@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

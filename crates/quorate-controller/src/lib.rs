@@ -8,26 +8,60 @@
 //! `quorate-raft`, `Engine` on any other log, and `SingleNode` in tests. `docs/controller.md` and
 //! `examples/composed` show a whole cluster.
 //!
+//! # Example
+//!
+//! A broker registers and is unfenced, a client creates a topic on it, and the broker's session
+//! expires. `SingleNode` needs the feature `test-util` of `quorate-engine`.
+//!
 //! ```
-//! use quorate_controller::{ControllerCommand, QuorumController};
+//! use std::time::Duration;
+//!
+//! use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController};
 //! use quorate_engine::SingleNode;
-//! use quorate_placement::StripedPlacer;
-//! use quorate_protocol::messages::{ApiKey, BrokerRegistrationRequest, Response};
-//! use quorate_types::{ErrorCode, NodeId};
+//! use quorate_protocol::messages::broker_registration::Feature;
+//! use quorate_protocol::messages::create_topics::CreatableTopic;
+//! use quorate_protocol::messages::{
+//!     BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest,
+//! };
+//! use quorate_types::{NodeId, Rng};
 //!
-//! let controller = QuorumController::new("search").with_placer(StripedPlacer);
-//! let mut node = SingleNode::new(controller, 1);
+//! let mut config = ControllerConfig::default();
+//! config.broker_session_timeout = Duration::from_secs(6);
+//! let features = config.feature_ranges();
+//! let mut node = SingleNode::new(QuorumController::new("search", config), 1);
 //!
-//! // A broker of another cluster tries to register.
-//! let cluster_id = "billing".to_owned();
-//! let request = BrokerRegistrationRequest { broker_id: 4, cluster_id, ..Default::default() };
-//! let response = node.execute(ControllerCommand::new(request, node.now()))?;
-//! let Response::BrokerRegistration(response) = response else { unreachable!() };
-//! assert_eq!(response.error_code, ErrorCode::InconsistentClusterId);
+//! // `quorate-broker` sends these two requests for you.
+//! let registration = BrokerRegistrationRequest {
+//!     broker_id: 4,
+//!     cluster_id: "search".into(),
+//!     features: features.iter().map(|(name, levels)| Feature::new(name, *levels)).collect(),
+//!     log_dirs: vec![Rng::new(1).uuid()],
+//!     ..Default::default()
+//! };
+//! node.execute(ControllerCommand::new(registration, node.now()))?;
 //!
-//! let rejections = &node.soft_state().managers.rejections;
-//! let reason = rejections.latest(ApiKey::BrokerRegistration, NodeId(4)).unwrap();
-//! assert!(reason.to_string().contains("billing"));
+//! let heartbeat = BrokerHeartbeatRequest {
+//!     broker_id: 4,
+//!     broker_epoch: node.state().broker(NodeId(4)).unwrap().epoch.0,
+//!     current_metadata_offset: node.end().0 - 1,
+//!     ..Default::default()
+//! };
+//! node.execute(ControllerCommand::new(heartbeat, node.now()))?;
+//!
+//! let topic = CreatableTopic {
+//!     name: "books".into(),
+//!     num_partitions: 3,
+//!     replication_factor: 1,
+//!     ..Default::default()
+//! };
+//! let request = CreateTopicsRequest { topics: vec![topic], ..Default::default() };
+//! node.execute(ControllerCommand::new(request, node.now()))?;
+//! assert_eq!(node.state().topics().leaders_on(NodeId(4)).count(), 3);
+//!
+//! // Without further heartbeats, the controller fences the broker and ends its leaderships.
+//! node.advance_time(Duration::from_secs(10));
+//! assert!(node.state().broker(NodeId(4)).unwrap().fenced);
+//! assert_eq!(node.state().topics().leaderless_count(), 3);
 //! # Ok::<(), quorate_engine::CommandError>(())
 //! ```
 //!
@@ -35,24 +69,19 @@
 //!
 //! As in Kafka, the logic is divided into *managers*. Their modules describe the states and rules.
 //!
-//! | Manager | Module | Owns |
-//! |---|---|---|
-//! | `ClusterControlManager` | [`cluster`] | registrations, broker epochs, fencing, controlled shutdown |
-//! | `BrokerHeartbeatManager` | [`heartbeat`] | sessions and their expiry; the state that each broker should have |
-//! | `ReplicationControlManager` | [`replication`] | topics, leaders, in-sync replicas (ISR), eligible leader replicas (ELR), reassignments, directories |
-//! | `ConfigurationControlManager` | `configuration` | dynamic configurations and their validation |
-//! | `FeatureControlManager` | `features` | `metadata.version` and the other feature levels |
-//! | `AclControlManager` | `acls` | access control lists |
-//! | `ClientQuotaControlManager` | `client_quotas` | the quotas of users, clients and addresses |
-//! | `ScramControlManager` | `scram` | SCRAM credentials |
-//! | `DelegationTokenControlManager` | `delegation_tokens` | delegation tokens and their expiry |
-//! | `ProducerIdControlManager` | `producer_ids` | blocks of producer ids |
-//! | the shard manager (not in Kafka) | [`shards`] | the owners of shards; the health of workers and shards |
-//! | the balancer (not in Kafka) | `balancer` | gradual moves of shards and leaders |
+//! | Manager | Owns |
+//! |---|---|
+//! | [`cluster::ClusterControlManager`] | registrations, broker epochs, fencing, controlled shutdown |
+//! | [`heartbeat::BrokerHeartbeatManager`] | sessions and their expiry; the state that each broker should have |
+//! | [`replication::ReplicationControlManager`] | topics, leaders, in-sync replicas (ISR), eligible leader replicas (ELR), reassignments, directories |
+//!
+//! `QuorumController` itself handles the rest: configurations, feature levels, ACLs, quotas,
+//! credentials, delegation tokens and producer ids. Beyond Kafka, it assigns [`shards`] to workers,
+//! and balances shards and leaders.
 //!
 //! # A controller with its own record types
 //!
-//! If your state does not fit into tables, build a controller from the first three managers. It
+//! If your state does not fit into tables, build a controller from these three managers. It
 //! implements the engine's [`CommandHandler`](quorate_engine::CommandHandler), and
 //! [`ControllerContext`], whose documentation lists the requirements. The feature `conformance`
 //! adds a test suite for those requirements, and `tests/own_records` in this crate is a complete
@@ -111,7 +140,7 @@ pub use quorate_config::{
     ConfigKey, ConfigSynonym, ConfigType, ConfigUnit, InvalidConfigValue, UpdateMode, Validator,
 };
 pub use quorum_controller::QuorumController;
-pub use quorum_controller::command::{ControllerCommand, RequestContext};
+pub use quorum_controller::command::{ControllerCommand, RequestContext, failure_response};
 pub use quorum_controller::config::{ControllerConfig, DelegationTokenConfig};
 pub use quorum_controller::soft_state::ControllerSoftState;
 pub use quorum_controller::tasks::ControllerTask;

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use quorate_types::{MonoTime, Offset};
+use quorate_types::{MonoTime, NodeId, Offset};
 
 use crate::proposal::{EarlyReturn, Proposal};
 use crate::state_machine::ReplicatedState;
@@ -23,6 +23,12 @@ pub trait CommandHandler: ReplicatedState {
     type SoftState;
     /// The name of a periodic task.
     type Task: Copy + Ord + Debug;
+
+    /// Receives the [id of this node](crate::Log::node_id), before each leadership. All nodes can
+    /// therefore be created from the same configuration.
+    fn set_node_id(&mut self, id: NodeId) {
+        let _ = id;
+    }
 
     /// Creates the soft state of a new leader from the replicated state.
     fn new_soft_state(&self, state: &Self::State, now: MonoTime) -> Self::SoftState;

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
 
-use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime, catch_panic};
+use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, WallTime, catch_panic};
 
 use crate::applied_state::{AppliedState, StateSnapshot};
 use crate::command_queue::{CommandQueue, Priority, QueuedCommand};
@@ -317,7 +317,7 @@ impl<C: CommandHandler> Engine<C> {
         if let EngineRole::Elected { epoch, start } = self.role
             && self.committed.end() >= start
         {
-            self.start_leadership(epoch, start, now);
+            self.start_leadership(log.node_id(), epoch, start, now);
         }
 
         self.validate_log(log);
@@ -547,7 +547,7 @@ impl<C: CommandHandler> Engine<C> {
 
     /// Creates the leader's state. If the controller panics, this node resigns so that another can
     /// lead.
-    fn start_leadership(&mut self, epoch: Epoch, start: Offset, now: MonoTime) {
+    fn start_leadership(&mut self, id: NodeId, epoch: Epoch, start: Offset, now: MonoTime) {
         debug_assert!(self.queue.is_empty(), "commands of an earlier leadership are queued");
 
         // The report of the election was late: a successor has committed records already.
@@ -566,8 +566,11 @@ impl<C: CommandHandler> Engine<C> {
         // leaders have the same epoch, so this keeps a leader from repeating its predecessors' ids.
         self.rng = Rng::new(self.rng.next_u64().wrapping_add_signed(epoch.0.into()));
 
-        match catch_panic(|| LeaderState::new(&self.controller, epoch, start, &self.committed, now))
-        {
+        let leader = catch_panic(|| {
+            self.controller.set_node_id(id);
+            LeaderState::new(&self.controller, epoch, start, &self.committed, now)
+        });
+        match leader {
             Ok(leader) => self.role = EngineRole::Leader(Box::new(leader)),
             Err(panic) => {
                 let cause = ErrorCause::Panicked(panic);

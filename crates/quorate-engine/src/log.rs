@@ -10,6 +10,9 @@ use quorate_types::{Epoch, NodeId, Offset};
 /// Only the engine appends during [`Engine::process`](crate::Engine::process). The log's own
 /// records, such as changes of the voters, are appended between two calls.
 pub trait Log<R> {
+    /// The id of this node, which must differ from the ids of all other voters.
+    fn node_id(&self) -> NodeId;
+
     /// The offset of the next record, after all appends, whether they are flushed or not.
     ///
     /// If this offset contradicts the appends, the leader resigns with
@@ -71,6 +74,10 @@ pub trait Log<R> {
 }
 
 impl<R, L: Log<R> + ?Sized> Log<R> for &mut L {
+    fn node_id(&self) -> NodeId {
+        (**self).node_id()
+    }
+
     fn end(&self) -> Offset {
         (**self).end()
     }

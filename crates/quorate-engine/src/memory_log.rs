@@ -17,6 +17,8 @@ pub struct MemoryLog<R> {
     pub wall_time: WallTime,
     /// How many records one batch may have.
     pub max_batch_records: usize,
+    /// The result of [`Log::node_id`]. The default, 3000, stays clear of the brokers in a test.
+    pub node_id: NodeId,
     /// The result of [`Log::other_voters`]. By default this node is the only voter.
     pub other_voters: Option<Vec<NodeId>>,
 }
@@ -30,6 +32,7 @@ impl<R: Clone> MemoryLog<R> {
             is_leader: false,
             wall_time: WallTime(0),
             max_batch_records: usize::MAX,
+            node_id: NodeId(3000),
             other_voters: Some(Vec::new()),
         }
     }
@@ -94,6 +97,10 @@ impl<R: Clone> Default for MemoryLog<R> {
 }
 
 impl<R: Clone> Log<R> for MemoryLog<R> {
+    fn node_id(&self) -> NodeId {
+        self.node_id
+    }
+
     fn end(&self) -> Offset {
         self.end()
     }

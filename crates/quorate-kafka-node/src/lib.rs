@@ -69,7 +69,7 @@
 //!         batch_cache_bytes: 1 << 20,
 //!         snapshots: SnapshotConfig::default(),
 //!     },
-//!     controller: QuorumController::from_config(ControllerConfig::new(NodeId(1), "example")),
+//!     controller: QuorumController::new("example", ControllerConfig::default()),
 //!     engine: EngineConfig::default(),
 //!     registration: ControllerRegistrationConfig {
 //!         incarnation: IncarnationId(Uuid::from_bytes([2; 16])),

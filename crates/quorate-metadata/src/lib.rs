@@ -4,6 +4,48 @@
 //! state: which topics exist, and which broker leads each partition. This crate builds that state
 //! from the log's records, and tells you what changed between two versions of the state.
 //!
+//! # Example
+//!
+//! Pass the committed batches of the log to a [`Loader`]. It publishes each new image together with
+//! its delta, from which broker 1 learns here that it leads a new partition:
+//!
+//! ```
+//! use quorate_engine::DecodedBatch;
+//! use quorate_metadata::{Delta, Loader, MetadataImage, MetadataVersion};
+//! use quorate_protocol::records::{PartitionRecord, TopicRecord};
+//! use quorate_types::{Epoch, NodeId, Offset, Uuid, WallTime};
+//!
+//! // The controller writes these records when it creates a topic.
+//! let topic_id = Uuid::from_bytes([7; 16]);
+//! let topic = TopicRecord { name: "orders".into(), topic_id, ..Default::default() };
+//! let partition = PartitionRecord {
+//!     topic_id,
+//!     partition_id: 0,
+//!     replicas: vec![1, 2, 3],
+//!     isr: vec![1, 2, 3],
+//!     leader: 1,
+//!     leader_epoch: 0,
+//!     partition_epoch: 0,
+//!     ..Default::default()
+//! };
+//! let version = MetadataVersion::LATEST;
+//! let records = vec![version.versioned(topic), version.versioned(partition)];
+//!
+//! let mut loader = Loader::new();
+//! loader.apply_committed(&[DecodedBatch::data(Offset(0), Epoch(1), WallTime(0), records)])?;
+//! loader.update_high_watermark(Offset(2));
+//!
+//! let mut new_leaderships = 0;
+//! loader.publish(&mut |delta: &Delta, image: &MetadataImage, _end| {
+//!     assert_eq!(image.topics().by_name("orders").unwrap().partition_count(), 1);
+//!     new_leaderships += delta.local_changes(NodeId(1)).elected_leaders().count();
+//! });
+//! assert_eq!(new_leaderships, 1);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # The parts
+//!
 //! A [`MetadataImage`] contains all metadata at one offset of the log: features, brokers,
 //! controllers, topics, configurations, quotas, producer ids, ACLs, credentials, tokens, and
 //! user-defined [`Tables`]. Cloning an image is cheap, because a clone copies a few pointers and
@@ -27,39 +69,6 @@
 //!
 //! The crate only applies changes that the controller has already decided. Apart from the feature
 //! `directory`, it does no I/O.
-//!
-//! ```
-//! use quorate_engine::ReplicatedState;
-//! use quorate_metadata::{Delta, MetadataStateMachine, MetadataImage, MetadataVersion};
-//! use quorate_protocol::records::{PartitionRecord, TopicRecord};
-//! use quorate_types::{NodeId, Offset, Uuid};
-//!
-//! let topic_id = Uuid::from_bytes([7; 16]);
-//! let topic = TopicRecord { name: "orders".into(), topic_id, ..Default::default() };
-//! let partition = PartitionRecord {
-//!     topic_id,
-//!     partition_id: 0,
-//!     replicas: vec![1, 2, 3],
-//!     isr: vec![1, 2, 3],
-//!     leader: 1,
-//!     leader_epoch: 0,
-//!     partition_epoch: 0,
-//!     ..Default::default()
-//! };
-//!
-//! let before = MetadataImage::default();
-//! let mut after = before.clone();
-//! let version = MetadataVersion::LATEST;
-//! MetadataStateMachine::apply(&mut after, &version.versioned(topic), Offset(0))?;
-//! MetadataStateMachine::apply(&mut after, &version.versioned(partition), Offset(1))?;
-//!
-//! assert_eq!(after.topics().by_name("orders").unwrap().partition_count(), 1);
-//! assert_eq!(after.topics().leaders_on(NodeId(1)).count(), 1);
-//!
-//! let local = Delta::new(before, after).local_changes(NodeId(1));
-//! assert_eq!(local.elected_leaders().count(), 1);
-//! # Ok::<(), quorate_metadata::InvalidRecord>(())
-//! ```
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

@@ -7,6 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_types::{Epoch, NodeId, OffsetAndEpoch};
+use tracing::{error, info, warn};
 
 use crate::io::Address;
 
@@ -93,6 +94,61 @@ pub enum ConnectionErrorKind {
     TooManyConnections,
     /// The connections use too much memory.
     MemoryLimit,
+}
+
+impl NodeEvent {
+    /// Logs this event with its level, its target and its fields, which are the same for every kind
+    /// of node. `text` is the message, such as the event after the name of the node.
+    pub fn log(&self, text: impl fmt::Display) {
+        const QUORUM: &str = "quorate.quorum";
+        const CONNECTIONS: &str = "quorate.connections";
+        const EVENTS: &str = "quorate.events";
+
+        match self {
+            NodeEvent::QuorumLeader { epoch, leader } => info!(
+                target: QUORUM, event = "quorum_leader",
+                epoch = epoch.0,
+                leader = NodeId::to_wire(*leader),
+                "{text}"
+            ),
+            NodeEvent::Active { epoch } => {
+                info!(target: QUORUM, event = "active", epoch = epoch.0, "{text}")
+            }
+            NodeEvent::Inactive => info!(target: QUORUM, event = "inactive", "{text}"),
+            NodeEvent::PeerLost { id, .. } => {
+                warn!(target: QUORUM, event = "peer_lost", voter = id.0, "{text}")
+            }
+            NodeEvent::PeerBack { id, .. } => {
+                info!(target: QUORUM, event = "peer_back", voter = id.0, "{text}")
+            }
+
+            NodeEvent::Connection { listener, from, kind, .. } => {
+                let listener = listener.as_str();
+                let from = from.as_str();
+                match kind {
+                    ConnectionErrorKind::TooManyConnections => {
+                        warn!(target: CONNECTIONS, event = "connection_limit", listener, from, "{text}");
+                    }
+                    ConnectionErrorKind::MemoryLimit => {
+                        warn!(target: CONNECTIONS, event = "memory_limit", listener, from, "{text}")
+                    }
+                    ConnectionErrorKind::InvalidLength => {
+                        info!(target: CONNECTIONS, event = "bad_length", listener, from, "{text}")
+                    }
+                    ConnectionErrorKind::InvalidRequest => {
+                        info!(target: CONNECTIONS, event = "bad_request", listener, from, "{text}")
+                    }
+                    ConnectionErrorKind::Tls => {
+                        info!(target: CONNECTIONS, event = "tls_failed", listener, from, "{text}")
+                    }
+                }
+            }
+
+            NodeEvent::Warning(_) => warn!(target: EVENTS, event = "warning", "{text}"),
+            NodeEvent::Fault(_) => error!(target: EVENTS, event = "fault", "{text}"),
+            _ => info!(target: "quorate.metadata", "{text}"),
+        }
+    }
 }
 
 impl fmt::Display for NodeEvent {

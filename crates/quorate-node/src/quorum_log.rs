@@ -102,6 +102,10 @@ impl<'a, C: Codec> QuorumLog<'a, C> {
 }
 
 impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
+    fn node_id(&self) -> NodeId {
+        self.quorum.raft().id()
+    }
+
     fn end(&self) -> Offset {
         self.base + self.records.len() as i64
     }

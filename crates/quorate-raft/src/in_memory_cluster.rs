@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use quorate_types::{Epoch, MonoTime, NodeId, Offset, ReplicaKey, Rng, VoterSet};
+use quorate_types::{
+    Epoch, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Rng, VoterSet,
+};
 
 use crate::rpc::{self, Response};
 use crate::{
@@ -21,8 +23,9 @@ use crate::{
 struct InMemoryNode<R> {
     /// `None` while the node is down.
     raft: Option<Raft<Vec<R>>>,
-    /// The content of the disk: the vote and the log.
+    /// The content of the disk: the vote, the latest snapshot, and the log after that snapshot.
     election: Option<ElectionState>,
+    snapshot: Option<OffsetAndEpoch>,
     log: Vec<RaftBatch<Vec<R>>>,
     events: VecDeque<RaftOutput<Vec<R>>>,
 }
@@ -75,6 +78,9 @@ pub struct InMemoryCluster<R> {
     rng: Rng,
     voters: VoterSet,
     nodes: BTreeMap<NodeId, InMemoryNode<R>>,
+    /// Snapshots with one id hold the same state, so the nodes share their bytes. A chunk on the
+    /// network has a length, but no payload.
+    snapshots: BTreeMap<OffsetAndEpoch, Vec<u8>>,
     /// In the order of their arrival.
     messages: VecDeque<Message<R>>,
     links: BTreeMap<(NodeId, NodeId), Vec<Duration>>,
@@ -98,6 +104,7 @@ impl<R: Clone> InMemoryCluster<R> {
             rng: Rng::new(seed),
             voters: VoterSet::of_ids(ids.iter().copied()),
             nodes: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
             messages: VecDeque::new(),
             links: BTreeMap::new(),
             pending_requests: BTreeMap::new(),
@@ -108,6 +115,7 @@ impl<R: Clone> InMemoryCluster<R> {
             let node = InMemoryNode {
                 raft: None,
                 election: None,
+                snapshot: None,
                 log: Vec::new(),
                 events: VecDeque::new(),
             };
@@ -182,6 +190,38 @@ impl<R: Clone> InMemoryCluster<R> {
         Ok(())
     }
 
+    /// Stores a snapshot on a running node, and deletes the records that it replaces. `bytes` is
+    /// your encoding of the state at `snapshot`, which is the end and the epoch of a committed
+    /// batch. A node that needs deleted records, or restarts, then outputs
+    /// [`RaftOutput::LoadSnapshot`].
+    ///
+    /// Does nothing if the node already has this snapshot or a later one.
+    ///
+    /// # Panics
+    /// If `bytes` is empty, or `snapshot` is not a [valid id](Raft::is_valid_snapshot_id).
+    pub fn compact(&mut self, id: NodeId, snapshot: OffsetAndEpoch, bytes: Vec<u8>) {
+        self.process_outputs(id);
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        let Some(raft) = node.raft.as_ref().filter(|_| node.snapshot < Some(snapshot)) else {
+            return;
+        };
+        assert!(!bytes.is_empty(), "Raft cannot transfer an empty snapshot");
+        assert!(raft.is_valid_snapshot_id(snapshot), "{snapshot} is not committed on node {id}");
+
+        let log_start = snapshot.offset;
+        node.snapshot = Some(snapshot);
+        node.log.retain(|batch| batch.base >= log_start);
+
+        let size = self.snapshots.entry(snapshot).or_insert(bytes).len() as u64;
+        self.deliver_input(id, RaftInput::SnapshotAdded { id: snapshot, size });
+        self.deliver_input(id, RaftInput::LogStartMoved { log_start, earliest: snapshot });
+    }
+
+    /// The bytes of a snapshot that any node has [written](Self::compact).
+    pub fn snapshot(&self, id: OffsetAndEpoch) -> Option<&[u8]> {
+        self.snapshots.get(&id).map(Vec::as_slice)
+    }
+
     /// Makes a leader resign.
     pub fn resign(&mut self, id: NodeId, epoch: Epoch) {
         self.deliver_input(id, RaftInput::Resign { epoch });
@@ -228,10 +268,17 @@ impl<R: Clone> InMemoryCluster<R> {
             return Ok(());
         };
 
+        let log = match node.snapshot {
+            Some(snapshot) => {
+                let size = self.snapshots[&snapshot].len() as u64;
+                LogSummary::after_snapshot(snapshot, size, None, KRaftVersion::STATIC, &node.log)?
+            }
+            None => LogSummary::of_batches(&node.log)?,
+        };
         let config = Config { fetch_window: 16, ..Config::new(ReplicaKey::new(id, None)) };
         let state = PersistentState {
             election: node.election,
-            log: LogSummary::of_batches(&node.log)?,
+            log,
             static_voters: Some(self.voters.clone()),
         };
         node.raft = Some(Raft::new(config, state, self.rng.fork(), self.now)?);
@@ -294,6 +341,12 @@ impl<R: Clone> InMemoryCluster<R> {
             has_outputs = true;
             match output {
                 RaftOutput::Disk { seq, op } => {
+                    if let DiskOp::InstallSnapshot { id: snapshot } = op {
+                        let version = KRaftVersion::STATIC;
+                        let input =
+                            RaftInput::SnapshotInstalled { id: snapshot, voters: None, version };
+                        self.queue_input(id, Duration::ZERO, input);
+                    }
                     if let Some(node) = self.nodes.get_mut(&id) {
                         node.write_to_disk(op);
                     }
@@ -359,14 +412,17 @@ impl<R: Clone> InMemoryCluster<R> {
             return;
         };
 
-        // Raft names a range of the log, and the driver adds its batches. There are no snapshots.
+        // Raft names a range of the log, and the driver adds its batches.
         let log = self.nodes.get(&id).map_or(&[][..], |node| &node.log);
         let read_log = |range: Range<Offset>| {
             // Messages in memory have no size limit.
             let first = log.partition_point(|batch| batch.base < range.start);
             log[first..].iter().map(|batch| (0, batch.clone()))
         };
-        let read_snapshot = |_: &_| (0, Vec::new());
+        let read_snapshot = |chunk: &rpc::FetchSnapshotResponse| {
+            let size = self.snapshot(chunk.id).map_or(0, <[u8]>::len) as u64;
+            (size.saturating_sub(chunk.position).min(chunk.max_bytes.into()), Vec::new())
+        };
 
         let result = response.into_peer_response(read_log, read_snapshot);
         if let Some(end) = result.as_ref().and_then(rpc::PeerResponse::records_end) {
@@ -387,10 +443,11 @@ impl<R> InMemoryNode<R> {
                 self.log.push(RaftBatch::control(base, epoch, records, Vec::new()))
             }
             DiskOp::Truncate { end } => self.log.retain(|batch| batch.end <= end),
-            // There are no snapshots to fetch.
-            DiskOp::SnapshotChunk { .. }
-            | DiskOp::InstallSnapshot { .. }
-            | DiskOp::DropSnapshot { .. } => {}
+            DiskOp::InstallSnapshot { id } => {
+                self.snapshot = Some(id);
+                self.log.clear();
+            }
+            DiskOp::SnapshotChunk { .. } | DiskOp::DropSnapshot { .. } => {}
         }
     }
 }

@@ -35,19 +35,8 @@ pub(crate) fn start(node: NodeId, clock: Clock) -> impl FnMut(NodeEvent) + Send 
     move |event| {
         let passed = limiter.lock().pass_or_suppress(clock.mono(), event);
         if let Some(event) = passed {
-            log_event(node, &event);
+            event.log(format_args!("node {node}: {}", event_text(&event)));
         }
-    }
-}
-
-fn log_event(node: NodeId, event: &NodeEvent) {
-    let text = event_text(event);
-    match event {
-        NodeEvent::Fault(_) => tracing::error!(node = node.0, "{text}"),
-        NodeEvent::Warning(_) | NodeEvent::PeerLost { .. } => {
-            tracing::warn!(node = node.0, "{text}")
-        }
-        _ => tracing::info!(node = node.0, "{text}"),
     }
 }
 

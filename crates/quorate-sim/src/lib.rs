@@ -10,12 +10,12 @@
 //! | To test … | use |
 //! |---|---|
 //! | a manager or a storage implementation, in a cluster that the test controls step by step | `kafka::test_cluster` |
-//! | a broker's replication, or a manager, with random faults | `kafka::data` |
+//! | the replication of your store, in any protocol, or a manager, with random faults | `data` |
 //! | a `ShardOwner` and its request path, with random faults | `kafka::shards`, with the feature `shards` |
 //! | quorate's own controllers and brokers with random faults | `kafka::run`, or the binary `quorate-sim` |
 //! | a service | the feature `simulation` of `quorate-service` |
 //!
-//! The module `kafka` needs the feature `kafka`, which is enabled by default.
+//! The modules `kafka` and `data` run the controllers, and need the default feature `kafka`.
 //!
 //! Where POSIX or TCP allows several behaviours, the simulator picks from the worst cases. For
 //! example, a crash can lose writes that were not synced.
@@ -37,6 +37,8 @@
 mod cluster;
 mod connections;
 mod cpu_costs;
+#[cfg(feature = "kafka")]
+pub mod data;
 mod disk;
 mod disk_rounds;
 mod event_counts;

@@ -8,15 +8,6 @@ use quorate_protocol::snapshot::SnapshotError;
 use quorate_types::OffsetAndEpoch;
 
 /// How a node gets its data back from the quorum.
-macro_rules! rejoin {
-    () => {
-        "empty the directory, format it, and let the node join the quorum again"
-    };
-}
-
-const REJOIN_HINT: &str = rejoin!();
-const RESTORE_HINT: &str = concat!("restore the file, or ", rejoin!());
-
 /// Why an operation on a node's files has failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -64,13 +55,13 @@ pub enum StorageError {
     /// A batch is corrupt and valid batches follow it, which a crash cannot cause.
     #[error(
         "{} is corrupt at position {position} ({error}), and a valid batch follows {}, so this is not a \
-         torn write; {}",
+         torn write{}",
         .path.display(),
         match .next_valid {
             Some(position) => format!("at {position}"),
             None => "in the next segment".to_owned(),
         },
-        RESTORE_HINT
+        self.advice()
     )]
     CorruptLog {
         /// The segment.
@@ -95,9 +86,9 @@ pub enum StorageError {
     /// There is a gap between two segments.
     #[error(
         "{} starts at {found}, but the segment before it ends at {expected}, which an interrupted \
-         truncation or deletion cannot cause; {}",
+         truncation or deletion cannot cause{}",
         .path.display(),
-        RESTORE_HINT
+        self.advice()
     )]
     Gap {
         /// The segment after the gap.
@@ -109,14 +100,13 @@ pub enum StorageError {
     },
     /// The log does not start at 0, and no snapshot covers the missing records.
     #[error(
-        "the log in {} starts at {log_start}, but {}; restore a snapshot that ends at or after \
-         {log_start}, or {}",
+        "the log in {} starts at {log_start}, but {}{}",
         .dir.display(),
         match .latest {
             Some(id) => format!("its latest valid snapshot ends at {id}"),
             None => "there is no valid snapshot".to_owned(),
         },
-        REJOIN_HINT
+        self.advice()
     )]
     MissingSnapshot {
         /// The log's directory.
@@ -128,9 +118,9 @@ pub enum StorageError {
     },
     /// There is a `quorum-state` but no log.
     #[error(
-        "{} contains quorum-state but neither a log nor a snapshot; restore them, or {}",
+        "{} contains quorum-state but neither a log nor a snapshot{}",
         .dir.display(),
-        REJOIN_HINT
+        self.advice()
     )]
     MissingLog {
         /// The log's directory.
@@ -188,7 +178,7 @@ pub enum StorageError {
         reason: String,
     },
     /// A small text file cannot be parsed.
-    #[error("{}: {error}; {}", .path.display(), .error.recovery_hint())]
+    #[error("{}: {error}{}", .path.display(), self.advice())]
     Parse {
         /// The file.
         path: PathBuf,
@@ -218,10 +208,9 @@ pub enum StorageError {
     },
     /// There is a metadata log, but no `meta.properties`.
     #[error(
-        "{} is missing, but there is a metadata log; restore the file with the directory.id that the \
-         quorum knows, or {}",
+        "{} is missing, but there is a metadata log{}",
         .path.display(),
-        REJOIN_HINT
+        self.advice()
     )]
     MissingMetaProperties {
         /// The missing `meta.properties`.
@@ -304,12 +293,35 @@ pub enum ParseError {
     Version(i64),
 }
 
-impl ParseError {
-    fn recovery_hint(&self) -> &'static str {
-        match self {
-            ParseError::Version(_) => "use that software",
-            _ => RESTORE_HINT,
-        }
+impl StorageError {
+    /// The message without the advice to restore the files or to empty the directory. That advice
+    /// is for a node whose quorum is alive. After a disaster, the directory may be the last copy.
+    pub fn without_advice(&self) -> String {
+        let mut message = self.to_string();
+        message.truncate(message.len() - self.advice().len());
+        message
+    }
+
+    /// The end of the message about a damaged directory; empty for other errors.
+    fn advice(&self) -> String {
+        let missing = match self {
+            Self::Parse { error: ParseError::Version(_), .. } => {
+                return "; use that software".into();
+            }
+            Self::CorruptLog { .. } | Self::Gap { .. } | Self::Parse { .. } => "the file",
+            Self::MissingSnapshot { log_start, .. } => {
+                &format!("a snapshot that ends at or after {log_start}")
+            }
+            Self::MissingLog { .. } => "them",
+            Self::MissingMetaProperties { .. } => {
+                "the file with the directory.id that the quorum knows"
+            }
+            _ => return String::new(),
+        };
+        format!(
+            "; restore {missing}, or empty the directory, format it, and let the node join the \
+             quorum again"
+        )
     }
 }
 

@@ -21,18 +21,19 @@
 //! |---|---|
 //! | compose a controller on your own transport or log | [`controller`], [`engine::RaftEngine`] |
 //! | run controllers in your process | [`ControllerSpec`] |
-//! | add your own request types and replicated tables to the controllers | [`manager`] |
+//! | add your own request types and replicated tables to the controllers | [`controller::manager`], [`ManagerClient`] |
 //! | run a Kafka broker with your own replicated storage | [`BrokerSpec`] |
 //! | follow the metadata of a running cluster | [`ObserverSpec`] |
-//! | assign each shard to one worker, and route requests to that worker | [`shards`] |
+//! | assign each shard to one worker | [`shards`] |
+//! | route your own requests to the owner of a shard or the leader of a partition | [`routing`] |
 //! | drain or label a worker, move a shard, or end a quarantine | [`admin`] |
 //! | take a backup, or check whether a node can be stopped safely | [`backup`], [`health`] |
 //! | find the leader of a partition, or send any request | [`client::Client`] |
-//! | customize replica placement, topic policies or authorization | [`placement`], [`kafka`] |
+//! | customize replica placement, topic policies or authorization | [`placement`], [`controller::Plugins`] |
 //! | replicate a state machine that has no workers | the crate `quorate-service` |
 //!
-//! Every kind of node has the same life cycle: create a spec, configure the spec with its `with_`
-//! methods, await `start`, and finally await `shutdown`. A node runs partly on your tokio runtime
+//! Every kind of node has the same life cycle: create a spec, configure the spec,
+//! await `start`, and finally await `shutdown`. A node runs partly on your tokio runtime
 //! and partly on its own threads, and [logs](loggers) with `tracing`.
 //!
 //! # A controller with a manager, and a worker
@@ -43,9 +44,10 @@
 //! arrives:
 //!
 //! ```
-//! use quorate::ControllerSpec;
-//! use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
+//! use quorate::controller::manager::{Manager, Table, Tx};
+//! use quorate::controller::{ApiError, Plugins};
 //! use quorate::shards::WorkerSpec;
+//! use quorate::{ControllerSpec, ManagerClient};
 //!
 //! const ROUTES: Table<String, String> = Table::new("routes");
 //!
@@ -64,8 +66,9 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let directory = tempfile::tempdir()?;
 //! # let data = directory.path();
-//! let spec = ControllerSpec::standalone(data.join("controller"), "127.0.0.1:0")?;
-//! let controller = spec.with_plugins(Plugins::default().with_manager(Router)).start().await?;
+//! let mut spec = ControllerSpec::standalone(data.join("controller"), "127.0.0.1:0")?;
+//! spec.config.plugins = Plugins::default().with_manager(Router);
+//! let controller = spec.start().await?;
 //! let address = controller.address().to_string();
 //!
 //! // This worker has no shards, so it needs no code that opens them.
@@ -107,7 +110,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Add a manager with `with_plugins`, as above. Workers, observers and clients get their
+//! Add a manager to `config.plugins`, as above. Workers, observers and clients get their
 //! certificates from `ClientSecurity::from_pem`. Pass the result to `with_client_security`, which
 //! every spec and client has. Only the low-level [`client::Client`] takes its
 //! [`connection_config`](ClientSecurity::connection_config) instead.
@@ -118,9 +121,10 @@
 //! |---|---|
 //! | `tls` | the module `tls`, and `ControllerSpec::with_tls_files` |
 //! | `properties` | Kafka's properties files: the module `settings`, and `from_properties` of the specs |
+//! | `key-stores` | `tls` and `properties`, and the JKS, PKCS #12 and PEM stores that properties files name |
 //! | `http` | probes, metrics and a status page: `ControllerSpec::with_http_server` |
 //! | `serde` | serialization of ids, such as a `TopicId` in the request of a manager |
-//! | `test-util` | helpers for your tests, such as `manager::ManagerHarness` |
+//! | `test-util` | helpers for your tests, such as `ManagerHarness` |
 //! | `conformance` | test suites for your implementations of the traits |
 //!
 //! # The supporting crates
@@ -136,12 +140,14 @@ mod box_future;
 mod client_options;
 pub mod health;
 pub mod loggers;
-pub mod manager;
+mod manager_client;
 mod nodes;
+pub mod routing;
 #[cfg(feature = "properties")]
 pub mod settings;
 pub mod shards;
 
+pub use manager_client::{ManagerCallError, ManagerClient};
 #[cfg(feature = "tls")]
 pub use nodes::controller::certificates::CertificateError;
 pub use nodes::{
@@ -224,27 +230,6 @@ pub mod metrics {
     };
     #[doc(inline)]
     pub use quorate_runtime::MetricsReader;
-}
-
-/// Customizes Kafka's controller: its settings, and the [`Plugins`](kafka::Plugins) that hold your
-/// policies and your authorizer.
-pub mod kafka {
-    #[doc(inline)]
-    pub use quorate_config::{ConfigSynonym, ConfigUnit, InvalidConfigValue, UpdateMode};
-    #[doc(inline)]
-    pub use quorate_controller::{
-        AlterConfigPolicy, ApiError, ControllerConfig, CreateTopicPolicy, DelegationTokenConfig,
-        NewTopic, NewTopicReplicas, Plugins, ProtectedTopics,
-    };
-    #[doc(inline)]
-    pub use quorate_controller::{BalancerEvent, BalancerStatus};
-    #[doc(inline)]
-    pub use quorate_controller::{LogLevel, Loggers, NodeSetting, TopicConfigKeys};
-    #[doc(inline)]
-    pub use quorate_metadata::authorizer::{AuthorizerConfig, Principal};
-
-    #[doc(no_inline)]
-    pub use crate::metadata::authorizer;
 }
 
 /// Authentication with SASL PLAIN and SCRAM: the users that a [listener](ListenerSecurity) accepts,

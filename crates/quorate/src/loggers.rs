@@ -1,4 +1,4 @@
-//! The `tracing` targets that a controller logs to, for use in log filters.
+//! The `tracing` targets that the nodes log to, for use in log filters.
 //! `docs/operations/logging.md` lists the log lines.
 //!
 //! Events and audit entries are logged inside the span `controller`, which records the controller's
@@ -24,7 +24,7 @@ pub const MANAGER: &str = "quorate.manager";
 /// Denied requests. Kafka uses the same logger name.
 pub const AUTHORIZER: &str = "kafka.authorizer.logger";
 
-/// The other events of a controller, such as warnings, and the events of a broker. In the binary
+/// All other events, such as warnings. In the binary
 /// this target inherits the level of the root logger.
 pub const EVENTS: &str = "quorate.events";
 

@@ -3,13 +3,14 @@
 //! - No engine reports an error, and no deposed leader responds to the client.
 //! - Each read sees the indexes that were acknowledged before it.
 //! - No acknowledged change is lost, although the client never sends it again.
+//! - A controller and a broker that have missed deleted records return from a snapshot.
 //! - After the faults, all images converge, the ISRs fill, and the demotion completes.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use quorate_controller::manager::encode_request;
 use quorate_engine::CommandId;
 use quorate_metadata::{ConfigKind, MetadataImage, MetadataVersion};
@@ -20,7 +21,7 @@ use quorate_types::{ErrorCode, NodeId, Rng};
 
 use super::network::{LinkFault, Network, VOTERS};
 use crate::broker::BrokerNode;
-use crate::cluster::{Cluster, error_code, set_config_request, upgrade_request};
+use crate::cluster::{Cluster, error_code, needs_retry, set_config_request, upgrade_request};
 use crate::search::{SCHEMAS, Search};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -145,6 +146,8 @@ impl FaultTest {
             }
         }
 
+        self.fall_behind_the_log()?;
+
         // Delayed messages arrive, and the sessions of crashed brokers expire.
         self.network.is_lossy = false;
         self.heal()?;
@@ -155,6 +158,30 @@ impl FaultTest {
             self.run_for(Duration::from_millis(130))?;
         }
         self.check_recovery()
+    }
+
+    /// Stops a controller and a broker until the other controllers have deleted records that both
+    /// lack, so that only a snapshot can bring them back.
+    fn fall_behind_the_log(&mut self) -> anyhow::Result<()> {
+        self.heal()?;
+        let quorum = &self.cluster.controllers.quorum;
+        let ends = VOTERS.iter().filter_map(|node| Some(quorum.raft(*node)?.log_end()));
+        let end = ends.max().context("no controller runs")?;
+
+        self.cluster.controllers.crash(VOTERS[self.rng.index(VOTERS.len())]);
+        let frozen = self.cluster.brokers.remove(&11).context("no such broker")?;
+        self.changes.push(Change::CreateIndex("missed".into()));
+
+        for _ in 0..60 {
+            self.run_for(SECOND)?;
+            let quorum = &self.cluster.controllers.quorum;
+            let mut running = VOTERS.iter().filter_map(|node| quorum.raft(*node));
+            if running.all(|raft| raft.log_start() > end) {
+                self.cluster.brokers.insert(11, frozen);
+                return self.heal().and_then(|()| self.run_for(2 * SECOND));
+            }
+        }
+        bail!("the controllers have kept the records before {end}")
     }
 
     fn run_random_fault(&mut self) -> anyhow::Result<()> {
@@ -269,7 +296,10 @@ impl FaultTest {
         let ids: Vec<CommandId> = responses.keys().copied().collect();
         for id in ids {
             let Some(call) = self.pending_calls.get(&id) else { continue };
-            let Some(Ok(response)) = responses.remove(&id) else { continue };
+            let Some(response) = responses.remove(&id).filter(|response| !needs_retry(response))
+            else {
+                continue;
+            };
 
             let code = error_code(&response);
             match *call {

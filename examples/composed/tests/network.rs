@@ -8,10 +8,11 @@ use std::mem;
 use std::time::Duration;
 
 use anyhow::ensure;
-use quorate_engine::{CommandError, CommandId};
+use quorate_engine::CommandId;
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{MonoTime, NodeId, Rng};
 
+use crate::cluster::needs_retry;
 use crate::controllers::Controllers;
 
 pub const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
@@ -49,7 +50,7 @@ pub struct Network {
     /// The number of clients' requests that have reached a deposed leader.
     pub stale_calls: usize,
     requests: Vec<(MonoTime, Call, Request)>,
-    responses: Vec<(MonoTime, CommandId, Result<Response, CommandError>)>,
+    responses: Vec<(MonoTime, CommandId, Response)>,
     submitted: BTreeMap<CommandId, Call>,
     last_id: CommandId,
 }
@@ -124,17 +125,20 @@ impl Network {
         now: MonoTime,
         controllers: &mut Controllers,
     ) -> anyhow::Result<()> {
-        for (id, result) in controllers.responses.split_off(&FIRST_PROXY_ID) {
+        for (id, response) in controllers.responses.split_off(&FIRST_PROXY_ID) {
             let call = self.submitted.remove(&id).expect("a command has only one response");
-            ensure!(!call.is_stale || result.is_err(), "a deposed leader responds: {result:?}");
+            ensure!(
+                !call.is_stale || needs_retry(&response),
+                "a deposed leader responds: {response:?}"
+            );
 
             for delay in self.delays(now, call.to, call.from) {
-                self.responses.push((now + delay, call.id, result.clone()));
+                self.responses.push((now + delay, call.id, response.clone()));
             }
         }
 
-        for (_, id, result) in self.responses.extract_if(.., |(at, ..)| *at <= now) {
-            controllers.responses.insert(id, result);
+        for (_, id, response) in self.responses.extract_if(.., |(at, ..)| *at <= now) {
+            controllers.responses.insert(id, response);
         }
         Ok(())
     }

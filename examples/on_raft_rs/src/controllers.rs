@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_controller::ControllerCommand;
-use quorate_engine::{CommandError, CommandId, DecodedBatch};
+use quorate_engine::CommandId;
+use quorate_metadata::Loader;
 use quorate_protocol::messages::{Request, Response};
-use quorate_protocol::records::VersionedRecord;
-use quorate_types::{MonoTime, Offset};
+use quorate_types::MonoTime;
 
 use crate::node::{Disk, Node};
 
@@ -19,7 +19,7 @@ pub struct Controllers {
     next_registration: MonoTime,
     pub nodes: BTreeMap<u64, Node>,
     last_command: CommandId,
-    pub responses: BTreeMap<CommandId, Result<Response, CommandError>>,
+    pub responses: BTreeMap<CommandId, Response>,
 }
 
 impl Controllers {
@@ -52,10 +52,12 @@ impl Controllers {
         self.last_command
     }
 
-    pub fn fetch(&self, from: Offset) -> Option<(Vec<DecodedBatch<VersionedRecord>>, Offset)> {
-        let leader = &self.nodes[&self.leader()?];
-        let batches = leader.committed.iter().filter(|batch| batch.base >= from).cloned();
-        Some((batches.collect(), leader.high_watermark))
+    pub fn fetch(&self, loader: &mut Loader) -> anyhow::Result<()> {
+        let Some(leader) = self.leader().map(|id| &self.nodes[&id]) else { return Ok(()) };
+        let batches = leader.committed.iter().filter(|batch| batch.base >= loader.end());
+        loader.apply_committed(&Vec::from_iter(batches.cloned()))?;
+        loader.update_high_watermark(leader.high_watermark);
+        Ok(())
     }
 
     /// Each call is one tick of raft-rs, and a message needs one tick to arrive.
@@ -66,7 +68,10 @@ impl Controllers {
             node.log.node.tick();
             messages.extend(node.run_raft()?);
             node.run_engine(now)?;
-            self.responses.extend(node.responses.drain(..));
+
+            // The sender of a failed command retries after its timeout.
+            let responses = node.responses.drain(..);
+            self.responses.extend(responses.filter_map(|(id, result)| Some((id, result.ok()?))));
         }
 
         for message in messages {

@@ -36,6 +36,10 @@ impl RaftRsLog {
 }
 
 impl Log<VersionedRecord> for RaftRsLog {
+    fn node_id(&self) -> NodeId {
+        node_id(self.node.raft.id)
+    }
+
     fn end(&self) -> Offset {
         self.proposed_end + self.buffered.len() as i64
     }

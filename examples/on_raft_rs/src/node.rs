@@ -6,7 +6,6 @@ use std::mem;
 use anyhow::{Context, bail, ensure};
 use quorate_controller::{ControllerCommand, QuorumController};
 use quorate_engine::{CommandError, CommandId, DecodedBatch, Engine, EngineConfig, EngineOutput};
-use quorate_metadata::{SnapshotBatches, SnapshotLoader};
 use quorate_protocol::messages::{Request, Response};
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{Epoch, IncarnationId, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
@@ -14,7 +13,7 @@ use raft::prelude::{Config, Entry, Message, RawNode};
 use raft::storage::MemStorage;
 
 use crate::log::{self, RaftRsLog};
-use crate::search;
+use crate::{search, snapshots};
 
 /// Everything that survives a crash.
 #[derive(Clone)]
@@ -52,13 +51,19 @@ pub struct Node {
 
 impl Node {
     pub fn start(id: u64, disk: Disk, seed: u64) -> anyhow::Result<Node> {
-        let mut engine = Engine::new(search::controller(), Rng::new(seed), EngineConfig::default());
+        let mut engine = Engine::new(
+            QuorumController::new(search::CLUSTER_ID, search::config()),
+            Rng::new(seed),
+            EngineConfig::default(),
+        );
         let mut config = Config { check_quorum: true, pre_vote: true, ..Config::new(id) };
 
         if let Some(snapshot) = &disk.snapshot {
-            let mut loader = SnapshotLoader::new(snapshot.id);
-            loader.feed(snapshot.bytes.clone().into())?;
-            engine.install_snapshot(loader.finish()?.image, snapshot.id, WallTime(0));
+            engine.install_snapshot(
+                snapshots::decode(snapshot.id, &snapshot.bytes)?.image,
+                snapshot.id,
+                WallTime(0),
+            );
             config.applied = snapshot.index;
         }
 
@@ -79,12 +84,7 @@ impl Node {
     pub fn write_snapshot(&mut self) -> anyhow::Result<()> {
         let state = self.engine.snapshot().context("a transaction is open")?;
         let id = state.end;
-        let mut batches =
-            SnapshotBatches::new(state.state.clone(), &Default::default(), id.epoch, WallTime(0))?;
-        let mut bytes = Vec::new();
-        while let Some(batch) = batches.next_batch()? {
-            bytes.extend(batch);
-        }
+        let bytes = snapshots::encode(&state)?;
 
         let index = self.log.node.raft.raft_log.applied;
         self.disk.snapshot = Some(Snapshot { index, id, bytes });

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use quorate::client::{Client, ConnectionConfig};
-use quorate::manager::ErrorCode;
+use quorate::controller::manager::ErrorCode;
 use quorate::metadata::{AclOperation, AclPermission, MetadataImage, PatternType, ResourceType};
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;

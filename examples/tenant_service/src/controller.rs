@@ -4,8 +4,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate::kafka::{AuthorizerConfig, Principal};
-use quorate::manager::Plugins;
+use quorate::controller::Plugins;
+use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::{ControllerSpec, HttpServer, NodeId, StartMode};
 
 use crate::Shutdown;
@@ -49,9 +49,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         true => ControllerSpec::standalone(options.directory, &cluster.controllers)?,
         false => ControllerSpec::new(NodeId(options.id), options.directory, &cluster.controllers)?,
     };
-    let mut spec = spec
-        .with_plugins(plugins)
-        .with_broker_session_timeout(Duration::from_secs(options.session_seconds));
+    spec.config.plugins = plugins;
+    spec.config.broker_session_timeout = Duration::from_secs(options.session_seconds);
 
     // Empty directories can also mean lost disks. A new cluster would then deny that any tenant
     // exists.
@@ -70,9 +69,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     if let Some(directory) = &cluster.tls {
         // A new cluster has no ACLs, so the controllers and the administrator are super users.
         let super_users = ["CN=controller", "CN=admin"].map(Principal::user);
-        spec = spec
-            .with_tls_files(directory.join(KEY_FILE), directory.join(AUTHORITY_FILE))?
-            .with_authorizer_config(AuthorizerConfig::new(super_users));
+        spec = spec.with_tls_files(directory.join(KEY_FILE), directory.join(AUTHORITY_FILE))?;
+        spec.config.authorizer = Some(AuthorizerConfig::new(super_users));
     }
 
     let Some(controller) = shutdown.interrupt(spec.start()).await.transpose()? else {

@@ -27,7 +27,7 @@ use anyhow::Context;
 use axum::http::StatusCode;
 use clap::Parser;
 use quorate::ControllerSpec;
-use quorate::manager::Plugins;
+use quorate::controller::Plugins;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -162,10 +162,9 @@ async fn run_local(
     address: &str,
 ) -> anyhow::Result<()> {
     let shutdown = Shutdown::on_signal()?;
-    let controller = ControllerSpec::standalone(directory.join("controller"), address)?
-        .with_plugins(Plugins::default().with_manager(Tenants))
-        .start()
-        .await?;
+    let mut spec = ControllerSpec::standalone(directory.join("controller"), address)?;
+    spec.config.plugins = Plugins::default().with_manager(Tenants);
+    let controller = spec.start().await?;
 
     let controllers = controller.address().to_string();
     let cluster = Cluster { controllers, cluster_id: None, tls: None };

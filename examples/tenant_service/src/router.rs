@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use prometheus::{IntCounter, Registry, TextEncoder};
 use quorate::metadata::check_topic_name;
-use quorate::shards::{Route, RouteError, Routes};
+use quorate::routing::{Route, RouteError, Routes};
 use quorate::types::TopicId;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout_at};

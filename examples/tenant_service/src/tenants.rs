@@ -1,7 +1,8 @@
 //! The manager, which runs in the controllers. A tenant is a single-owner topic with an entry in a
 //! table.
 
-use quorate::manager::{ApiError, ErrorCode, Manager, Table, TopicSpec, Tx};
+use quorate::controller::ApiError;
+use quorate::controller::manager::{ErrorCode, Manager, Table, TopicSpec, Tx};
 use quorate::types::TopicId;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

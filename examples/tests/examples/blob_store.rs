@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate::broker::replicas::LogEntry;
 use quorate::metadata::{Partition, PartitionId};
-use quorate::shards::Routes;
+use quorate::routing::Routes;
 use quorate::types::{NodeId, Offset};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};

@@ -1,16 +1,17 @@
-//! The placer and the manager of the example `composed`, in the suite and on real sockets and
-//! disks.
+//! The configuration of the example `composed` in a unit test, in the simulator, and on real
+//! sockets and disks.
 
-#[allow(dead_code, reason = "the full node replaces the function that composes the controller")]
+#[allow(dead_code, reason = "these clusters choose their own ids")]
 #[path = "../../composed/search.rs"]
 mod search;
 
 use std::net::TcpListener;
 
-use quorate::manager::{ManagerClient, Plugins};
+use quorate::controller::manager::ManagerHarness;
 use quorate::types::Endpoint;
-use quorate::{BrokerSpec, ControllerSpec, NodeId};
+use quorate::{BrokerSpec, ControllerSpec, ManagerClient, NodeId};
 use quorate_placement::conformance::PlacerSuite;
+use quorate_sim::kafka::test_cluster::{TestCluster, broker};
 use search::{SCHEMAS, Search, SsdOnly};
 
 #[test]
@@ -18,14 +19,41 @@ fn the_placer_conforms() {
     PlacerSuite::new().label("disk", &["ssd", "hdd"]).check(&SsdOnly).unwrap();
 }
 
+#[test]
+fn the_same_configuration_runs_in_a_unit_test() {
+    let mut harness = ManagerHarness::<Search>::with_config(search::config(), 0);
+    let index = ("books".into(), "title".into());
+    for id in 1..=3 {
+        harness.call(&index).unwrap_err();
+        harness.add_broker(NodeId(10 + id), None, &[("disk", "hdd")]);
+        harness.add_broker(NodeId(id), None, &[("disk", "ssd")]);
+    }
+    harness.call(&index).unwrap();
+}
+
+#[test]
+fn the_same_configuration_runs_in_the_simulator() {
+    let mut cluster = TestCluster::formatted(1, 4);
+    cluster.set_controller_config(search::config());
+    for id in (1..=3).map(broker) {
+        cluster.config(id).labels.insert("disk".into(), "ssd".into());
+    }
+    let active = cluster.start_until_ready();
+
+    cluster.call_manager::<Search>(&("books".into(), "title".into())).unwrap();
+    let topics = cluster.image(active).unwrap().topics();
+    let replicas = |number| topics.broker_counts(broker(number)).replicas;
+    assert_eq!([1, 2, 3, 4].map(replicas), [3, 3, 3, 0]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_placer_and_manager_run_in_the_full_node() -> anyhow::Result<()> {
+async fn the_same_configuration_runs_in_the_full_node() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let data = directory.path();
 
-    let plugins = Plugins::default().with_placer(SsdOnly).with_manager(Search);
-    let spec = ControllerSpec::standalone(data.join("controller"), "127.0.0.1:0")?;
-    let controller = spec.with_plugins(plugins).start().await?;
+    let mut spec = ControllerSpec::standalone(data.join("controller"), "127.0.0.1:0")?;
+    spec.config = search::config();
+    let controller = spec.start().await?;
     let address = controller.address().to_string();
 
     let mut brokers = Vec::new();

@@ -7,7 +7,8 @@ mod example;
 
 use example::{plugins, v1, v2};
 use quorate::NodeId;
-use quorate::manager::ManagerHarness;
+use quorate::controller::ControllerConfig;
+use quorate::controller::manager::ManagerHarness;
 
 /// Asks to store an owner, or only reads it; returns the stored one.
 fn set_owner(cluster: &mut ManagerHarness<v1::Service>, owner: Option<&str>) -> Option<String> {
@@ -17,14 +18,14 @@ fn set_owner(cluster: &mut ManagerHarness<v1::Service>, owner: Option<&str>) -> 
 
 /// Whether an owner that version 2 has acknowledged is gone after a rollback and another upgrade.
 fn rollback_loses_owner(ignores_level: bool) -> bool {
-    let mut cluster = ManagerHarness::with_plugins(plugins(1, false), 0);
-    cluster.deploy_controller(plugins(2, ignores_level)).unwrap();
+    let mut cluster = ManagerHarness::with_config(ControllerConfig::new(plugins(1, false)), 0);
+    cluster.deploy_controller(ControllerConfig::new(plugins(2, ignores_level))).unwrap();
     let acknowledged = set_owner(&mut cluster, Some("ada"));
 
-    cluster.deploy_controller(plugins(1, false)).unwrap();
+    cluster.deploy_controller(ControllerConfig::new(plugins(1, false))).unwrap();
     cluster.call(&v1::Settings { quota: Some(5) }).unwrap();
 
-    cluster.deploy_controller(plugins(2, ignores_level)).unwrap();
+    cluster.deploy_controller(ControllerConfig::new(plugins(2, ignores_level))).unwrap();
     set_owner(&mut cluster, None) != acknowledged
 }
 
@@ -36,9 +37,9 @@ fn a_rollback_loses_a_field_only_if_it_is_written_before_its_level() {
 
 #[test]
 fn level_2_waits_for_the_last_old_worker_and_then_keeps_version_1_out() {
-    let mut cluster = ManagerHarness::with_plugins(plugins(1, false), 0);
+    let mut cluster = ManagerHarness::with_config(ControllerConfig::new(plugins(1, false)), 0);
     cluster.add_worker(NodeId(1), &[]);
-    cluster.deploy_controller(plugins(2, false)).unwrap();
+    cluster.deploy_controller(ControllerConfig::new(plugins(2, false))).unwrap();
     cluster.add_worker(NodeId(2), &[]);
 
     cluster.fence_broker(NodeId(1));
@@ -49,7 +50,7 @@ fn level_2_waits_for_the_last_old_worker_and_then_keeps_version_1_out() {
     cluster.finalize_program_level(2).unwrap();
     assert_eq!(set_owner(&mut cluster, Some("ada")).unwrap(), "ada");
 
-    assert!(cluster.deploy_controller(plugins(1, false)).is_err());
+    assert!(cluster.deploy_controller(ControllerConfig::new(plugins(1, false))).is_err());
     cluster.call(&v1::Settings { quota: Some(5) }).unwrap();
     assert_eq!(set_owner(&mut cluster, None).unwrap(), "ada");
 }

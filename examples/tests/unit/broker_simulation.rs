@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use quorate::broker::replicas::conformance::check_replica_storage;
-use quorate::manager::{ApiError, Manager, Plugins, Table, TopicSpec, Tx};
+use quorate::controller::manager::{Manager, Table, TopicSpec, Tx};
+use quorate::controller::{ApiError, Plugins};
 use quorate::metadata::MetadataImage;
 use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::CreatableTopic;

@@ -1,6 +1,6 @@
 //! The example `job_scheduler` in memory, and in a simulated cluster.
 
-use quorate::manager::ManagerHarness;
+use quorate::controller::manager::ManagerHarness;
 use quorate_sim::kafka::test_cluster::TestCluster;
 
 use super::*;
@@ -21,7 +21,7 @@ fn job(image: &MetadataImage) -> Job {
 
 #[test]
 fn a_retried_request_does_not_start_a_job_again() {
-    let mut harness = ManagerHarness::new(Scheduler, 3);
+    let mut harness = ManagerHarness::<Scheduler>::with_config(controller_config(), 3);
     harness.call_with_retry(&submit()).unwrap();
     harness.advance_time(SECOND);
     harness.call_with_retry(&finish(1)).unwrap();
@@ -33,8 +33,7 @@ fn a_retried_request_does_not_start_a_job_again() {
 #[test]
 fn a_job_outlives_its_worker_and_the_active_controller() {
     let mut cluster = TestCluster::formatted(3, 3);
-    cluster.set_session_timeout(SESSION_TIMEOUT);
-    cluster.set_plugins(Plugins::default().with_manager(Scheduler));
+    cluster.set_controller_config(controller_config());
     cluster.start_all();
     let active = cluster.wait_until_ready();
 

@@ -88,8 +88,8 @@ async fn run_role(role: Role) -> anyhow::Result<()> {
             if let Some(address) = bind {
                 spec = spec.with_socket(TcpListener::bind(address)?);
             }
-            run_controller(spec.with_broker_session_timeout(Duration::from_millis(session_ms)))
-                .await
+            spec.config.broker_session_timeout = Duration::from_millis(session_ms);
+            run_controller(spec).await
         }
         Role::FaultyWorker { settings } => events::worker::run(settings).await,
         Role::Worker { address, controllers, warm_up_ms, shared_directory, without_lease } => {

@@ -11,9 +11,9 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use quorate::ManagerClient;
 use quorate::admin::AdminClient;
 use quorate::client::Client;
-use quorate::manager::ManagerClient;
 use quorate::metadata::ConfigKind;
 use quorate::metadata::balancing::PAUSED_CONFIG;
 use quorate::protocol::messages::incremental_alter_configs::{
@@ -22,7 +22,7 @@ use quorate::protocol::messages::incremental_alter_configs::{
 use quorate::protocol::messages::{
     DescribeClusterRequest, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
-use quorate::shards::Routes;
+use quorate::routing::Routes;
 use quorate_examples::sharded_store::{Catalog, Request};
 use tempfile::TempDir;
 

@@ -11,7 +11,7 @@ use quorate::metadata::Features;
 use quorate::protocol::extensions::{Extension, ShardReports, WorkerRegistration};
 use quorate::protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
 use quorate::protocol::records::Feature;
-use quorate::shards::Route;
+use quorate::routing::Route;
 use quorate::types::Rng;
 use quorate_benches::duration_stats::{DurationStats, Millis};
 use quorate_examples::sharded_store::Request;

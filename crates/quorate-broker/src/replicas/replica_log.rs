@@ -67,7 +67,7 @@ impl fmt::Display for LogPosition {
 /// offsets.
 ///
 /// A log makes no decisions: the replica tells it what to append and where to truncate. To test
-/// your log through crashes and power failures, use the module `kafka::data` of `quorate-sim`.
+/// your log through crashes and power failures, use the module `data` of `quorate-sim`.
 ///
 /// # Durability
 /// An append need not be synced, because the controller does not trust a replica whose broker has

@@ -35,6 +35,12 @@ pub struct StorageJobResult {
 }
 
 impl StorageJob {
+    /// Whether this job assigns and removes replicas. The other jobs recover or close the storage,
+    /// and can take much longer.
+    pub fn is_assignment(&self) -> bool {
+        matches!(self.0, Job::Assign { .. })
+    }
+
     /// Calls the methods of `storage` that this job requires, and blocks until they have returned.
     ///
     /// An `assign` that returns an error or panics

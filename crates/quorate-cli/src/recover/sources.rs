@@ -33,7 +33,7 @@ pub struct SurvivingLog {
 
 impl SurvivingLog {
     fn read(path: &Path) -> anyhow::Result<SurvivingLog> {
-        let log = LogSource::open(&OsVfs, path).map_err(|error| anyhow!(without_advice(&error)))?;
+        let log = LogSource::open(&OsVfs, path).map_err(|error| anyhow!(error.without_advice()))?;
         let StoredMetadata { image, voters, .. } = load_metadata(&log)?;
 
         let (summary, voters) = summarize_source(&log, &image, voters)?;
@@ -163,11 +163,4 @@ fn last_record_time(files: &LogFiles<'_>) -> Result<Option<WallTime>, StorageErr
         return Ok(None);
     };
     Ok(Some(files.open_snapshot(*id)?.header()?.last_contained_log_timestamp))
-}
-
-/// The text of an error without its advice to empty the directory, which is meant for a node whose
-/// quorum is alive.
-fn without_advice(error: &StorageError) -> String {
-    let text = error.to_string();
-    text.split("; restore ").next().unwrap_or_default().to_owned()
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::{ArgAction, Args};
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 use quorate::settings::{Settings, SettingsError};
 use quorate::{ControllerSpec, RunningController};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -179,7 +179,9 @@ fn controller_spec(
         server.add_metrics(move || process.prometheus_text());
         info!("status page at http://{}/, with /metrics, /livez and /readyz", server.address());
     }
-    Ok(spec.with_plugins(plugins).with_loggers(log.loggers.clone()))
+    spec.config.plugins = plugins;
+    spec.config.loggers = Some(log.loggers.clone());
+    Ok(spec)
 }
 
 fn log_start(spec: &ControllerSpec) {
@@ -193,7 +195,7 @@ fn log_start(spec: &ControllerSpec) {
     for listener in &spec.listeners[1..] {
         info!("additional listener: {}", listener.endpoint);
     }
-    if let Some(topics) = spec.protected_topics() {
+    if let Some(topics) = &spec.config.protected_topics {
         info!(
             "topics whose whole name matches the regular expression {} cannot be deleted",
             topics.pattern()

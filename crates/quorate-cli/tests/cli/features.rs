@@ -5,9 +5,10 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 use quorate::metadata::MetadataVersion;
-use quorate::shards::{RouteError, Routes, RunningWorker, WorkerSpec};
+use quorate::routing::{RouteError, Routes};
+use quorate::shards::{RunningWorker, WorkerSpec};
 use quorate::types::NodeId;
 use quorate::{ControllerSpec, ObserverSpec, RunningController, StartError};
 use serde_json::{Value, json};
@@ -51,9 +52,11 @@ impl VersionedProgram {
     /// Returns when the controller has registered its levels, and the cluster has its first level.
     fn start_controller(&self, level_max: i16) -> RunningController {
         let directory = self.directory.path().join("data-1");
-        let spec = ControllerSpec::standalone(directory, &self.address()).unwrap();
+        let mut spec = ControllerSpec::standalone(directory, &self.address()).unwrap();
         let plugins = Plugins::default().with_program_levels(1..=level_max);
-        let controller = self.wait_for(spec.with_plugins(plugins).with_shards().start()).unwrap();
+        spec.config.plugins = plugins;
+        spec.config.shards_enable = true;
+        let controller = self.wait_for(spec.start()).unwrap();
 
         assert!(wait_until(|| controller.metadata().is_some_and(|it| {
             let own = it.image.node_features().next();

@@ -21,7 +21,9 @@ fn start_controller(runtime: &Runtime, directory: &TempDir, cluster_id: &str) ->
     let spec =
         ControllerSpec::standalone(directory.path().join(cluster_id), "127.0.0.1:0").unwrap();
     runtime.block_on(async {
-        let controller = spec.with_cluster_id(cluster_id).with_shards().start().await.unwrap();
+        let mut spec = spec.with_cluster_id(cluster_id);
+        spec.config.shards_enable = true;
+        let controller = spec.start().await.unwrap();
         controller.watch().next().await.expect("the controller runs");
         controller
     })

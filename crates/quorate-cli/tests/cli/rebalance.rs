@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 use quorate::metadata::MetadataImage;
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
@@ -76,9 +76,10 @@ impl CommandLine for EmbeddedBrokers {
 impl EmbeddedBrokers {
     fn start(plugins: Plugins, brokers: &[i32]) -> EmbeddedBrokers {
         let controller = EmbeddedController::start(|spec| {
-            spec.with_cluster_id(CLUSTER_ID)
-                .with_broker_session_timeout(Duration::from_secs(6))
-                .with_plugins(plugins)
+            let mut spec = spec.with_cluster_id(CLUSTER_ID);
+            spec.config.broker_session_timeout = Duration::from_secs(6);
+            spec.config.plugins = plugins;
+            spec
         });
         let mut cluster =
             EmbeddedBrokers { brokers: BTreeMap::new(), controller, broker_address: String::new() };

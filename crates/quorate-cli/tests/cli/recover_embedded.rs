@@ -10,14 +10,17 @@ use parking_lot::Mutex;
 use quorate::broker::replicas::{
     AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
 };
-use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, TopicSpec, Tx};
+use quorate::controller::manager::{Manager, Table, TopicSpec, Tx};
+use quorate::controller::{ApiError, Plugins};
 use quorate::metadata::PartitionId;
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
 };
 use quorate::protocol::messages::ApiKey;
 use quorate::types::{DirectoryId, NodeId, Offset, Rng, Voter, VoterSet, WallTime};
-use quorate::{BrokerSpec, ControllerSpec, FormatOptions, RunningBroker, RunningController};
+use quorate::{
+    BrokerSpec, ControllerSpec, FormatOptions, ManagerClient, RunningBroker, RunningController,
+};
 use quorate_node::quorum::KRAFT_VERSIONS;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -131,10 +134,10 @@ impl Program {
 
     fn controller_spec(&self, id: i32) -> ControllerSpec {
         let directory = self.path().join(format!("data-{id}"));
-        ControllerSpec::new(NodeId(id), directory, &self.addresses())
-            .unwrap()
-            .with_plugins(Plugins::default().with_manager(Collections).with_placer(LowestId))
-            .with_broker_session_timeout(Duration::from_secs(3))
+        let mut spec = ControllerSpec::new(NodeId(id), directory, &self.addresses()).unwrap();
+        spec.config.plugins = Plugins::default().with_manager(Collections).with_placer(LowestId);
+        spec.config.broker_session_timeout = Duration::from_secs(3);
+        spec
     }
 
     fn start_controllers(&self, ids: &[i32]) -> Vec<RunningController> {

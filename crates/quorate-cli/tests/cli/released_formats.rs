@@ -12,7 +12,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, TopicSpec, Tx};
+use quorate::controller::manager::{Manager, Table, TopicSpec, Tx};
+use quorate::controller::{ApiError, Plugins};
 use quorate::metadata::directory::{OsVfs, StoredMetadata};
 use quorate::metadata::shards::{EjectionCause, ShardPhase};
 use quorate::metadata::{Features, MetadataImage, PartitionId};
@@ -21,7 +22,7 @@ use quorate::shards::{
 };
 use quorate::storage::{LogFiles, LogSource};
 use quorate::types::NodeId;
-use quorate::{ControllerSpec, RunningController};
+use quorate::{ControllerSpec, ManagerClient, RunningController};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -80,10 +81,9 @@ struct CatalogController {
 impl CatalogController {
     fn start(directory: &Path) -> CatalogController {
         let plugins = Plugins::default().with_manager(Catalog).with_program_levels(1..=2);
-        let mut spec = ControllerSpec::standalone(directory, "127.0.0.1:0")
-            .unwrap()
-            .with_plugins(plugins)
-            .with_broker_session_timeout(Duration::from_secs(3));
+        let mut spec = ControllerSpec::standalone(directory, "127.0.0.1:0").unwrap();
+        spec.config.plugins = plugins;
+        spec.config.broker_session_timeout = Duration::from_secs(3);
         spec.snapshots.max_interval = Duration::from_secs(2);
 
         let runtime = Runtime::new().unwrap();

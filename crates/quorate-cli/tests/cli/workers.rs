@@ -1,7 +1,9 @@
 //! `quorate brokers` and `quorate table` with a controller that has a manager, and no broker with a
 //! listener.
 
-use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
+use quorate::ManagerClient;
+use quorate::controller::manager::{Manager, Table, Tx};
+use quorate::controller::{ApiError, Plugins};
 use quorate::shards::WorkerSpec;
 use quorate::types::NodeId;
 use serde_json::json;
@@ -26,7 +28,10 @@ impl Manager for Router {
 }
 
 fn start_controller() -> EmbeddedController {
-    EmbeddedController::start(|spec| spec.with_plugins(Plugins::default().with_manager(Router)))
+    EmbeddedController::start(|mut spec| {
+        spec.config.plugins = Plugins::default().with_manager(Router);
+        spec
+    })
 }
 
 #[test]

@@ -86,7 +86,7 @@ impl PlanJob {
         let job = PlanJob {
             input,
             plugins: config.plugins.clone(),
-            node: config.node_id,
+            node: controller.node_id,
             static_configs: config.static_configs.clone(),
             result,
             _running: controller.running_plans.clone(),

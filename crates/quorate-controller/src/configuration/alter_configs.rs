@@ -49,7 +49,7 @@ pub(crate) fn incremental_alter_configs(
         |image: &MetadataImage, named: &AlterConfigsResource, target: &ConfigResource| {
             // The levels of loggers belong to this process, and are not written to the log.
             if target.kind == ConfigKind::BROKER_LOGGER {
-                alter_log_levels(controller.config(), named, authorizer, request.validate_only)?;
+                alter_log_levels(controller, named, authorizer, request.validate_only)?;
                 return Ok(NewConfigValues::new());
             }
 

@@ -16,7 +16,7 @@ use quorate_types::{ErrorCode, NodeId};
 use super::effective_config::ConfigSource;
 use crate::acls::required_operations::authorization_error;
 use crate::quorum_controller::error_responses::config_resource_response;
-use crate::{ApiError, ControllerConfig};
+use crate::{ApiError, QuorumController};
 
 /// The logger whose level applies to all loggers without their own.
 pub const ROOT_LOGGER: &str = "root";
@@ -75,7 +75,7 @@ pub trait Loggers: fmt::Debug + Send + Sync {
 /// Handles a request that names only loggers. Any controller can do so, even if it is not active.
 /// Returns `None` for other requests.
 pub fn alter_broker_loggers(
-    config: &ControllerConfig,
+    controller: &QuorumController,
     request: &IncrementalAlterConfigsRequest,
     authorizer: &ClientAuthorizer<'_>,
 ) -> Option<IncrementalAlterConfigsResponse> {
@@ -88,7 +88,7 @@ pub fn alter_broker_loggers(
     }
 
     let responses = resources.iter().map(|resource| {
-        let result = alter_log_levels(config, resource, authorizer, request.validate_only);
+        let result = alter_log_levels(controller, resource, authorizer, request.validate_only);
         let error = result.err().unwrap_or(ErrorCode::None.into());
         config_resource_response(resource.resource_type, &resource.resource_name, &error)
     });
@@ -97,7 +97,7 @@ pub fn alter_broker_loggers(
 
 /// Changes the levels of this node's loggers, all of them or none.
 pub(super) fn alter_log_levels(
-    config: &ControllerConfig,
+    controller: &QuorumController,
     resource: &AlterConfigsResource,
     authorizer: &ClientAuthorizer<'_>,
     validate_only: bool,
@@ -106,7 +106,7 @@ pub(super) fn alter_log_levels(
         return Err(authorization_error(ErrorCode::ClusterAuthorizationFailed));
     }
 
-    let node = config.node_id;
+    let node = controller.node_id;
     let name = &resource.resource_name;
     match name.parse::<i32>() {
         Ok(id) if id == node.0 => {}
@@ -121,7 +121,7 @@ pub(super) fn alter_log_levels(
     }
 
     // All changes are parsed before the first is made, so a rejected request changes nothing.
-    let loggers = config.loggers.as_deref();
+    let loggers = controller.config().loggers.as_deref();
     let levels = loggers.map(Loggers::logger_levels).unwrap_or_default();
     let changes = resource
         .configs

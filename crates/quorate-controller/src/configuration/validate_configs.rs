@@ -255,9 +255,8 @@ fn check_resource_exists(
 
         ConfigKind::BROKER if !resource.name.is_empty() => {
             let id = NodeId(resource.name.parse().unwrap_or(-1));
-            let config = controller.config();
             let is_controller =
-                id == config.node_id || voters.contains(&id) || image.controller(id).is_some();
+                id == controller.node_id || voters.contains(&id) || image.controller(id).is_some();
 
             // The settings of a worker that has left apply when it returns, so an operator must be
             // able to change them.

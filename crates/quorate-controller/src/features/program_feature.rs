@@ -5,8 +5,7 @@ use quorate_metadata::{Features, MetadataImage, NodeFeatures, ProgramLevels};
 use quorate_types::NodeId;
 
 use super::FeatureSupportError;
-use super::update_features::node_name;
-use crate::ControllerConfig;
+use crate::{ControllerConfig, QuorumController};
 
 /// The largest number of nodes that a refusal names.
 const NAMED_NODES_MAX: usize = 20;
@@ -35,21 +34,21 @@ pub(super) fn first_program_level(
 /// Fenced workers count too, because a fenced worker may still run and write. The `retired`
 /// controllers do not count: they write nothing, and stop at the new level if they return.
 pub(super) fn check_program_support(
-    config: &ControllerConfig,
+    controller: &QuorumController,
     image: &MetadataImage,
     voters: &[NodeId],
     retired: &[NodeId],
     level: i16,
 ) -> Result<(), FeatureSupportError> {
     // The registration of this controller may stem from its previous process.
-    let own = config.program_levels();
+    let own = controller.config().program_levels();
     let mut nodes = Vec::new();
     if !own.range().contains(level) {
-        nodes.push(format!("{} supports {own}", node_name("controller", config.node_id)));
+        nodes.push(format!("controller {} supports {own}", controller.node_id));
     }
 
     let mut others = nodes_in_service(image, retired)
-        .filter(|node| (node.role, node.id) != ("controller", config.node_id))
+        .filter(|node| (node.role, node.id) != ("controller", controller.node_id))
         .filter(|node| !node.range(Features::PROGRAM).contains(level));
     for node in others.by_ref().take(NAMED_NODES_MAX) {
         nodes.push(format!("{node} supports {}", ProgramLevels::of(node.ranges)));
@@ -62,7 +61,8 @@ pub(super) fn check_program_support(
         return Err(FeatureSupportError::UnsupportedProgramLevel { level, nodes });
     }
 
-    let is_unregistered = |id: &&NodeId| **id != config.node_id && image.controller(**id).is_none();
+    let is_unregistered =
+        |id: &&NodeId| **id != controller.node_id && image.controller(**id).is_none();
     match voters.iter().find(is_unregistered) {
         Some(id) => Err(FeatureSupportError::UnregisteredVoter(*id)),
         None => Ok(()),

@@ -29,7 +29,7 @@ use super::{FeatureSupportError, check_feature_support};
 use crate::manager::messages::TABLES_DISABLED;
 use crate::quorum_controller::Proposal;
 use crate::records::feature_level_record;
-use crate::{ApiError, ControllerConfig};
+use crate::{ApiError, ControllerConfig, QuorumController};
 
 /// How often the active controller checks whether all nodes support tables.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,20 +81,20 @@ impl From<TablesDisabled> for ApiError {
 /// # Errors
 /// The reason why the feature is not finalized yet.
 pub(crate) fn check_tables_enabled(
-    config: &ControllerConfig,
+    controller: &QuorumController,
     image: &MetadataImage,
 ) -> Result<(), TablesDisabled> {
     if image.features().has_tables() {
         return Ok(());
     }
 
-    check_tables_support(config, image, &[], &[])?;
+    check_tables_support(controller, image, &[], &[])?;
     Err(TablesDisabled::NotFinalized)
 }
 
 /// The periodic task that finalizes the feature. Returns the delay of its next run, if any.
 pub(crate) fn enable_tables(
-    config: &ControllerConfig,
+    controller: &QuorumController,
     proposal: &mut Proposal<'_>,
 ) -> Result<Option<Duration>, EarlyReturn> {
     if proposal.state().features().has_tables() {
@@ -106,11 +106,11 @@ pub(crate) fn enable_tables(
 
     let image = proposal.state();
     let retired = &proposal.soft_state().retired_controllers;
-    if check_tables_support(config, image, &voters, retired).is_err() {
+    if check_tables_support(controller, image, &voters, retired).is_err() {
         return Ok(Some(CHECK_INTERVAL));
     }
 
-    push_first_levels(config, proposal)?;
+    push_first_levels(controller.config(), proposal)?;
     Ok(None)
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn push_first_levels(
 }
 
 fn check_tables_support(
-    config: &ControllerConfig,
+    controller: &QuorumController,
     image: &MetadataImage,
     voters: &[NodeId],
     retired: &[NodeId],
@@ -138,14 +138,14 @@ fn check_tables_support(
         return Err(TablesDisabled::OldMetadataVersion(version));
     }
 
-    check_feature_support(config, image, voters, retired, Features::TABLES, 1)
+    check_feature_support(controller, image, voters, retired, Features::TABLES, 1)
         .map_err(TablesDisabled::UnsupportedNode)?;
     check_program_support(
-        config,
+        controller,
         image,
         voters,
         retired,
-        first_program_level(config, image, retired),
+        first_program_level(controller.config(), image, retired),
     )
     .map_err(TablesDisabled::NoCommonProgramLevel)
 }

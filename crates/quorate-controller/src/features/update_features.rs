@@ -16,7 +16,7 @@ use super::program_feature::check_program_support;
 use crate::configuration::static_min_insync_replicas;
 use crate::quorum_controller::Proposal;
 use crate::records::{config_record, feature_level_record};
-use crate::{ApiError, ControllerConfig, QuorumController, RequestContext};
+use crate::{ApiError, QuorumController, RequestContext};
 
 /// Removes the update of `kraft.version` from a request and returns it.
 ///
@@ -191,12 +191,12 @@ fn check_feature_update(
         if direction != UpgradeType::Upgrade && level > image.program_level() {
             return reject(DOWNGRADE_TO_NEWER_MESSAGE);
         }
-        return check_program_support(controller.config(), image, &voters, retired, level)
+        return check_program_support(controller, image, &voters, retired, level)
             .or_else(|error| reject(&error.to_string()));
     }
 
     // A node that does not support the level could not read the log from then on.
-    check_feature_support(controller.config(), image, &voters, retired, name, level)
+    check_feature_support(controller, image, &voters, retired, name, level)
         .or_else(|error| reject(&error.to_string()))?;
     if name == Features::KRAFT {
         return reject("This feature is finalized by the quorum, not by the controller.");
@@ -299,7 +299,7 @@ fn check_metadata_version(
 #[non_exhaustive]
 pub enum FeatureSupportError {
     /// A node does not have the feature.
-    #[error("{} does not support this feature.", node_name(role, *id))]
+    #[error("{role} {id} does not support this feature.")]
     UnknownFeature {
         /// `Local controller`, `Controller` or `Broker`.
         role: &'static str,
@@ -307,7 +307,7 @@ pub enum FeatureSupportError {
         id: NodeId,
     },
     /// A node supports only other levels.
-    #[error("{} only supports versions {}-{}", node_name(role, *id), supported.min, supported.max)]
+    #[error("{role} {id} only supports versions {}-{}", supported.min, supported.max)]
     UnsupportedLevel {
         /// `Local controller`, `Controller` or `Broker`.
         role: &'static str,
@@ -339,19 +339,13 @@ pub enum FeatureSupportError {
     UnknownVoters,
 }
 
-/// Names a node in an error message. A controller from [`QuorumController::new`] does not know its
-/// own id.
-pub(super) fn node_name(role: &str, id: NodeId) -> String {
-    if id.0 < 0 { "The active controller".to_owned() } else { format!("{role} {id}") }
-}
-
 /// Checks that this controller and all other nodes support the level, except the `retired`
 /// controllers. Each of the `voters` must have registered.
 ///
 /// # Errors
 /// For the first node that does not support the level, or whose support is unknown.
 pub fn check_feature_support(
-    config: &ControllerConfig,
+    controller: &QuorumController,
     image: &MetadataImage,
     voters: &[NodeId],
     retired: &[NodeId],
@@ -368,7 +362,7 @@ pub fn check_feature_support(
         }
     };
 
-    check_node(&config.feature_ranges(), "Local controller", config.node_id)?;
+    check_node(&controller.config().feature_ranges(), "Local controller", controller.node_id)?;
     for broker in image.brokers() {
         check_node(&broker.features, "Broker", broker.id)?;
     }
@@ -377,12 +371,13 @@ pub fn check_feature_support(
     if !image.features().metadata_version().has_controller_registration() {
         return Ok(());
     }
-    let is_checked = |id: NodeId| id != config.node_id && !retired.contains(&id);
+    let is_checked = |id: NodeId| id != controller.node_id && !retired.contains(&id);
     for other in image.controllers().filter(|other| is_checked(other.id)) {
         check_node(&other.features, "Controller", other.id)?;
     }
 
-    let unregistered = |id: &&NodeId| **id != config.node_id && image.controller(**id).is_none();
+    let unregistered =
+        |id: &&NodeId| **id != controller.node_id && image.controller(**id).is_none();
     match voters.iter().find(unregistered) {
         Some(id) => Err(FeatureSupportError::UnregisteredVoter(*id)),
         None => Ok(()),

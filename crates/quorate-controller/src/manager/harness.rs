@@ -86,13 +86,17 @@ pub struct ManagerHarness<M> {
 impl<M: Manager> ManagerHarness<M> {
     /// A cluster whose brokers 1 to `broker_count` are unfenced.
     pub fn new(manager: M, broker_count: i32) -> ManagerHarness<M> {
-        ManagerHarness::with_plugins(Plugins::default().with_manager(manager), broker_count)
+        let config = ControllerConfig::new(Plugins::default().with_manager(manager));
+        ManagerHarness::with_config(config, broker_count)
     }
 
-    /// Like [`new`](Self::new), with plugins whose manager is an `M`. The cluster starts at the
-    /// highest of their [program levels](Plugins::with_program_levels).
-    pub fn with_plugins(plugins: Plugins, broker_count: i32) -> ManagerHarness<M> {
-        let controller = new_controller(plugins);
+    /// Like [`new`](Self::new), with a configuration whose manager is an `M`. The cluster starts at
+    /// the highest of its [program levels](Plugins::with_program_levels).
+    ///
+    /// So that only the test and the manager change the metadata, the harness overrides three
+    /// settings: sessions never expire, there are no NoOp records, and leaders are not rebalanced.
+    pub fn with_config(config: ControllerConfig, broker_count: i32) -> ManagerHarness<M> {
+        let controller = new_controller(config);
         let features = listed_features(controller.config());
         let mut harness = ManagerHarness {
             node: SingleNode::new(controller, 1),
@@ -377,8 +381,8 @@ impl<M: Manager> ManagerHarness<M> {
     /// # Errors
     /// If that controller would stop, because it does not support the cluster's level. The previous
     /// controller stays active.
-    pub fn deploy_controller(&mut self, plugins: Plugins) -> Result<(), ProgramLevelError> {
-        let controller = new_controller(plugins);
+    pub fn deploy_controller(&mut self, config: ControllerConfig) -> Result<(), ProgramLevelError> {
+        let controller = new_controller(config);
         let config = controller.config();
         config.program_levels().check(self.image(), true)?;
 
@@ -417,12 +421,11 @@ impl<M: Manager> ManagerHarness<M> {
     }
 }
 
-fn new_controller(plugins: Plugins) -> QuorumController {
-    let mut config = ControllerConfig::new(NodeId(0), CLUSTER_ID);
+fn new_controller(mut config: ControllerConfig) -> QuorumController {
     config.broker_session_timeout = SESSION_TIMEOUT;
     config.max_idle_interval = None;
     config.leader_imbalance_check_interval = None;
-    QuorumController::from_config(config).with_plugins(plugins)
+    QuorumController::new(CLUSTER_ID, config)
 }
 
 /// The features of a broker that runs the same version as this controller.

@@ -11,10 +11,10 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use quorate_controller::manager::{
-//!     ApiError, Manager, Table, Tx, decode_response, encode_request,
+//! use quorate_controller::manager::{Manager, Table, Tx, decode_response, encode_request};
+//! use quorate_controller::{
+//!     ApiError, ControllerCommand, ControllerConfig, Plugins, QuorumController,
 //! };
-//! use quorate_controller::{ControllerCommand, QuorumController};
 //! use quorate_engine::SingleNode;
 //!
 //! const OWNERS: Table<String, String> = Table::new("owners");
@@ -34,7 +34,8 @@
 //!     }
 //! }
 //!
-//! let mut node = SingleNode::new(QuorumController::new("cluster").with_manager(Names), 1);
+//! let config = ControllerConfig::new(Plugins::default().with_manager(Names));
+//! let mut node = SingleNode::new(QuorumController::new("cluster", config), 1);
 //! for team in ["search", "billing"] {
 //!     let request = encode_request::<Names>(&("books".into(), team.into()), Duration::MAX)?;
 //!     let response = node.execute(ControllerCommand::new(request, node.now()))?;
@@ -94,7 +95,7 @@ pub(crate) use self::dispatch::{InstalledManager, handle_call, run_tick};
 pub use self::harness::ManagerHarness;
 pub use self::messages::{MAX_PAYLOAD_BYTES, decode_response, encode_request, is_transient};
 pub use self::tx::{MAX_TX_ENTRY_BYTES, TopicSpec, Tx};
-pub use crate::ApiError;
+use crate::ApiError;
 
 const DEFAULT_TICK_INTERVAL: Duration = Duration::from_secs(1);
 

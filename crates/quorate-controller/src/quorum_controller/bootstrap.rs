@@ -38,7 +38,8 @@ pub(crate) fn push_bootstrap_records(
         return supported.map_err(|error| proposal.abandon(error));
     }
 
-    let bootstrap = &config.bootstrap_records;
+    let defaults = features::bootstrap_records(MetadataVersion::DEFAULT);
+    let bootstrap = config.bootstrap_records.as_ref().unwrap_or(&defaults);
     let level = |feature| features::bootstrap_feature_level(bootstrap, feature);
     let version = level(MetadataVersion::FEATURE).and_then(MetadataVersion::from_level);
 
@@ -58,7 +59,7 @@ pub(crate) fn push_bootstrap_records(
     for record in bootstrap {
         proposal.push(record.clone())?;
     }
-    if config.starts_with_tables && config.supports_tables() && level(Features::TABLES).is_none() {
+    if config.bootstrap_records.is_none() && config.supports_tables() {
         features::push_first_levels(config, proposal)?;
     }
     if level(Features::ELR).is_some_and(|level| level > 0) {

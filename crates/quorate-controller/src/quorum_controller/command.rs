@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use quorate_engine::{CommandError, Priority};
 use quorate_metadata::authorizer::Principal;
-use quorate_protocol::messages::{ApiKey, Request};
+use quorate_protocol::messages::{ApiKey, Request, Response};
 use quorate_types::{ErrorCode, KRaftVersion, MonoTime, NodeId};
 
+use super::error_responses::error_response;
 use crate::{ApiError, ControllerConfig};
 
 /// A request for a [`QuorumController`](crate::QuorumController), with its context.
@@ -187,6 +188,18 @@ pub fn not_controller_error(active: Option<NodeId>) -> ApiError {
         None => "No controller appears to be active.".to_owned(),
     };
     ApiError::new(ErrorCode::NotController, message)
+}
+
+/// Kafka's response to a request whose command has failed in the engine, such as NOT_CONTROLLER
+/// from a standby. `active` is the active controller, if this node knows it.
+///
+/// Returns `None` if the controller does not handle this API; close the connection then.
+pub fn failure_response(
+    request: &Request,
+    error: CommandError,
+    active: Option<NodeId>,
+) -> Option<Response> {
+    error_response(request, &command_api_error(error, active))
 }
 
 /// The error for the client of a command that the engine did not handle. `active` is the active

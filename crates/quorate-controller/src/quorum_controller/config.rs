@@ -5,34 +5,48 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_metadata::authorizer::AuthorizerConfig;
-use quorate_metadata::{Features, MetadataVersion, ProgramLevels};
+use quorate_metadata::{Features, ProgramLevels};
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{NodeId, Secret, VersionRange};
+use quorate_types::{Secret, VersionRange};
 
 use crate::heartbeat::BrokerSessionConfig;
 use crate::replication::DEFAULT_RECOVERY_TIMEOUT;
-use crate::{ApiError, Loggers, NodeSetting, Plugins, ProtectedTopics, features};
+use crate::{ApiError, Loggers, NodeSetting, Plugins, ProtectedTopics};
 
-/// The settings of one controller. They do not change while it runs.
+/// The settings and the plugins of the controllers. They do not change while a controller runs.
+///
+/// Give all controllers of a cluster the same value, because any of them can become active. It
+/// configures a [`QuorumController`](crate::QuorumController), a `ManagerHarness` in a unit test,
+/// the simulator's `TestCluster`, and the `ControllerSpec` of a full node.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use quorate_controller::{ControllerConfig, Plugins};
+/// use quorate_placement::StripedPlacer;
+///
+/// let mut config = ControllerConfig::new(Plugins::default().with_placer(StripedPlacer));
+/// config.broker_session_timeout = Duration::from_secs(6);
+/// ```
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ControllerConfig {
-    /// `node.id`
-    pub node_id: NodeId,
-    /// The id of the cluster. Registrations for another cluster are rejected.
-    pub cluster_id: String,
     /// The ranges of Kafka's features that this controller supports. See also
     /// [`feature_ranges`](ControllerConfig::feature_ranges).
     pub supported_features: BTreeMap<String, VersionRange>,
-    /// The records of `bootstrap.checkpoint`: feature levels and SCRAM credentials, or a whole
-    /// snapshot of another cluster. They are written, in their versions, if the log has no
-    /// metadata.version yet.
-    pub bootstrap_records: Vec<VersionedRecord>,
-    /// `num.partitions`
+    /// The first records of a new log: feature levels and SCRAM credentials, or a whole snapshot of
+    /// another cluster. Unless they enable tables, tables follow when all voters have registered.
+    ///
+    /// If this is `None`, a full node fills in the records of its `bootstrap.checkpoint`. Any other
+    /// controller starts the log at
+    /// [`MetadataVersion::DEFAULT`](quorate_metadata::MetadataVersion), and, if it [supports
+    /// tables](Self::supports_tables), with tables at its highest program level.
+    pub bootstrap_records: Option<Vec<VersionedRecord>>,
+    /// `num.partitions`: the number of partitions of a new topic whose request names none.
     pub num_partitions: i32,
-    /// `default.replication.factor`
+    /// `default.replication.factor`: the number of replicas of such a topic.
     pub default_replication_factor: i16,
-    /// `delete.topic.enable`
+    /// `delete.topic.enable`: whether topics can be deleted.
     pub delete_topic_enable: bool,
     /// `quorate.protected.topics`: the topics that must not be deleted.
     pub protected_topics: Option<ProtectedTopics>,
@@ -55,7 +69,8 @@ pub struct ControllerConfig {
     pub max_idle_interval: Option<Duration>,
     /// `leader.imbalance.check.interval.seconds` if `auto.leader.rebalance.enable`, else `None`.
     pub leader_imbalance_check_interval: Option<Duration>,
-    /// `unclean.leader.election.interval.ms`
+    /// `unclean.leader.election.interval.ms`: how often leaderless partitions that allow an unclean
+    /// election are tried again.
     pub unclean_election_interval: Duration,
     /// `quorate.unclean.recovery.timeout.ms`: how long an election that compares the logs of a
     /// partition waits for replicas that are down.
@@ -79,20 +94,21 @@ pub struct ControllerConfig {
     pub loggers: Option<Arc<dyn Loggers>>,
     /// The placer, the policies, the authorizer and the manager.
     pub plugins: Plugins,
-    /// Whether a new log enables tables at once, instead of after the registrations of all voters.
-    pub(crate) starts_with_tables: bool,
+}
+
+impl Default for ControllerConfig {
+    fn default() -> ControllerConfig {
+        ControllerConfig::new(Plugins::default())
+    }
 }
 
 impl ControllerConfig {
-    /// Kafka's defaults for the controller `node_id`. A new log starts at
-    /// [`MetadataVersion::DEFAULT`] with its default features.
-    pub fn new(node_id: NodeId, cluster_id: impl Into<String>) -> ControllerConfig {
+    /// Kafka's default settings with these plugins.
+    pub fn new(plugins: Plugins) -> ControllerConfig {
         let sessions = BrokerSessionConfig::default();
         ControllerConfig {
-            node_id,
-            cluster_id: cluster_id.into(),
             supported_features: Features::supported(),
-            bootstrap_records: features::bootstrap_records(MetadataVersion::DEFAULT),
+            bootstrap_records: None,
             num_partitions: 1,
             default_replication_factor: 1,
             delete_topic_enable: true,
@@ -112,8 +128,7 @@ impl ControllerConfig {
             static_configs: BTreeMap::new(),
             described_settings: Vec::new(),
             loggers: None,
-            plugins: Plugins::default(),
-            starts_with_tables: false,
+            plugins,
         }
     }
 

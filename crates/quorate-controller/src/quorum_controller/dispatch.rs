@@ -64,9 +64,7 @@ pub(super) fn handle_request(
         Request::ControllerRegistration(request) => {
             cluster.handle_controller_registration(proposal, request)?.into()
         }
-        Request::UnregisterController(request)
-            if request.controller_id == controller.config.node_id.0 =>
-        {
+        Request::UnregisterController(request) if request.controller_id == controller.node_id.0 => {
             let message = "Controller cannot unregister itself while it is active.";
             reject(proposal, command, &ApiError::new(ErrorCode::InvalidRequest, message))?
         }

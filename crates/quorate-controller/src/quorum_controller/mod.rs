@@ -28,12 +28,11 @@ use quorate_types::{IncarnationId, MonoTime, NodeId, Offset};
 use crate::acls::required_operations::{cluster_authorization_error, denied_cluster_operation};
 use crate::cluster::ClusterControlManager;
 use crate::configuration::TopicConfigResolver;
-use crate::manager::RawManager;
 use crate::plugins::timer::{Clock, PluginTime, PluginTimer, TimedPlacer};
 use crate::replication::ReplicationControlManager;
 use crate::{
     ApiError, ControllerCommand, ControllerConfig, ControllerContext, ControllerSoftState,
-    ControllerTask, ManagerState, Plugins, RequestContext, TopicRules,
+    ControllerTask, ManagerState, RequestContext, TopicRules,
 };
 
 /// A proposal of this controller.
@@ -43,8 +42,8 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
 /// partition leaders, and manages topics, configurations, features, ACLs, quotas and credentials.
 ///
 /// The controller is a [`CommandHandler`](quorate_engine::CommandHandler), so the engine runs it on
-/// any replicated log. The value contains only settings. Give every controller node the same
-/// settings, because any node can become active. The [crate's front page](crate) has an example.
+/// any replicated log. The value contains only the [`ControllerConfig`], and learns its node's id
+/// from the log. The [crate's front page](crate) has an example.
 ///
 /// # Requests
 ///
@@ -86,6 +85,9 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
     alias = "ProducerIdControlManager"
 )]
 pub struct QuorumController {
+    cluster_id: String,
+    /// The engine sets this before the first command.
+    pub(crate) node_id: NodeId,
     config: ControllerConfig,
     placer: TimedPlacer,
     pub(crate) timer: Arc<PluginTimer>,
@@ -95,50 +97,20 @@ pub struct QuorumController {
 }
 
 impl QuorumController {
-    /// Creates a controller with Kafka's defaults. It rejects brokers with another `cluster_id`.
-    pub fn new(cluster_id: impl Into<String>) -> QuorumController {
-        QuorumController::from_config(ControllerConfig::new(NodeId(-1), cluster_id))
+    /// Creates a controller, which rejects brokers with another `cluster_id`.
+    pub fn new(cluster_id: impl Into<String>, config: ControllerConfig) -> QuorumController {
+        QuorumController::from_parts(cluster_id.into(), config, None)
     }
 
-    /// Creates a controller with other settings, such as a shorter session timeout.
-    pub fn from_config(config: ControllerConfig) -> QuorumController {
-        QuorumController::from_parts(config, None)
-    }
-
-    fn from_parts(config: ControllerConfig, clock: Option<Clock>) -> QuorumController {
+    fn from_parts(
+        cluster_id: String,
+        config: ControllerConfig,
+        clock: Option<Clock>,
+    ) -> QuorumController {
         let timer = Arc::new(PluginTimer::new(clock));
         let placer = TimedPlacer { placer: config.plugins.placer.clone(), timer: timer.clone() };
-        QuorumController { config, placer, timer, running_plans: Arc::new(()) }
-    }
-
-    /// Replaces all plugins. The full node, `ManagerHarness` and the simulator's `TestCluster` take
-    /// the same value.
-    ///
-    /// If there is a manager, a new cluster starts with tables, and at the highest of the
-    /// [program levels](Plugins::with_program_levels). Like the first `metadata.version`, these
-    /// levels are a choice for the new log, and a controller without them never becomes active. An
-    /// existing cluster enables tables when all its nodes have [registered](Self::registration).
-    #[must_use]
-    pub fn with_plugins(mut self, plugins: Plugins) -> QuorumController {
-        self.config.plugins = plugins;
-        self.config.starts_with_tables = true;
-        QuorumController::from_parts(self.config, self.timer.clock.clone())
-    }
-
-    /// Short for [`with_plugins`](Self::with_plugins) and [`Plugins::with_placer`]. The other
-    /// plugins stay.
-    #[must_use]
-    pub fn with_placer(self, placer: impl ReplicaPlacer + 'static) -> QuorumController {
-        let plugins = self.config.plugins.clone().with_placer(placer);
-        self.with_plugins(plugins)
-    }
-
-    /// Short for [`with_plugins`](Self::with_plugins) and [`Plugins::with_manager`]. The other
-    /// plugins stay.
-    #[must_use]
-    pub fn with_manager(self, manager: impl RawManager) -> QuorumController {
-        let plugins = self.config.plugins.clone().with_manager(manager);
-        self.with_plugins(plugins)
+        let running_plans = Arc::new(());
+        QuorumController { cluster_id, node_id: NodeId(-1), config, placer, timer, running_plans }
     }
 
     /// Measures the placer, the manager and the policies with `clock`, such as
@@ -146,7 +118,7 @@ impl QuorumController {
     /// warning. No decision depends on this clock.
     #[must_use]
     pub fn with_clock(self, clock: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
-        QuorumController::from_parts(self.config, Some(Arc::new(clock)))
+        QuorumController::from_parts(self.cluster_id, self.config, Some(Arc::new(clock)))
     }
 
     /// The [measured](Self::with_clock) times of the plugins that have run, by name: `placer`,
@@ -184,7 +156,7 @@ impl QuorumController {
         &'a self,
         image: &'a MetadataImage,
     ) -> TopicConfigResolver<'a> {
-        TopicConfigResolver::new(image, self.config.node_id, &self.config.static_configs)
+        TopicConfigResolver::new(image, self.node_id, &self.config.static_configs)
     }
 
     /// The permissions of the client, in `image`.
@@ -213,7 +185,7 @@ impl QuorumController {
     }
 
     pub(crate) fn cluster(&self) -> ClusterControlManager<'_, QuorumController> {
-        ClusterControlManager::new(self, &self.config.cluster_id)
+        ClusterControlManager::new(self, &self.cluster_id)
     }
 
     pub(crate) fn replication(&self) -> ReplicationControlManager<'_, QuorumController> {
@@ -291,6 +263,10 @@ impl CommandHandler for QuorumController {
     type Response = Response;
     type SoftState = ControllerSoftState;
     type Task = ControllerTask;
+
+    fn set_node_id(&mut self, id: NodeId) {
+        self.node_id = id;
+    }
 
     fn new_soft_state(&self, state: &MetadataImage, now: MonoTime) -> ControllerSoftState {
         ControllerSoftState::new(state, &self.config, now)
@@ -426,14 +402,18 @@ impl CommandHandler for QuorumController {
 /// A clone has the same settings, for another node.
 impl Clone for QuorumController {
     fn clone(&self) -> QuorumController {
-        QuorumController::from_parts(self.config.clone(), self.timer.clock.clone())
+        QuorumController::from_parts(
+            self.cluster_id.clone(),
+            self.config.clone(),
+            self.timer.clock.clone(),
+        )
     }
 }
 
 impl fmt::Debug for QuorumController {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("QuorumController")
-            .field("cluster_id", &self.config.cluster_id)
+            .field("cluster_id", &self.cluster_id)
             .finish_non_exhaustive()
     }
 }

@@ -112,7 +112,7 @@ pub(super) fn run(
             controller.cluster().run_shard_maintenance(proposal).map(Some)
         }
 
-        ControllerTask::EnableTables => features::enable_tables(config, proposal),
+        ControllerTask::EnableTables => features::enable_tables(controller, proposal),
 
         ControllerTask::Balance => balancer::run_task(controller, proposal).map(Some),
     }

@@ -16,6 +16,7 @@ use quorate_protocol::messages::*;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng};
 
 use super::*;
+use crate::Plugins;
 use crate::conformance::driver::Driver;
 use crate::conformance::{ContextSuite, ManagerRequest};
 use crate::manager::{Manager, Table, TopicSpec, Tx, decode_response, encode_request};
@@ -124,10 +125,9 @@ fn to_command(request: ManagerRequest, received_at: MonoTime) -> Option<Controll
 
 fn composed() -> QuorumController {
     let home = ConfigKey::new("home", ConfigType::String);
-    QuorumController::new(CLUSTER_ID)
-        .with_plugins(Plugins::default().with_topic_config(home))
-        .with_placer(HomePlacer)
-        .with_manager(Script)
+    let plugins =
+        Plugins::default().with_topic_config(home).with_placer(HomePlacer).with_manager(Script);
+    QuorumController::new(CLUSTER_ID, ControllerConfig::new(plugins))
 }
 
 fn start(controller: QuorumController) -> Cluster {
@@ -157,7 +157,12 @@ fn partition(cluster: &Cluster, topic: &str, index: i32) -> Partition {
 
 #[test]
 fn the_controller_gives_the_managers_all_that_they_need() {
-    let controller = || QuorumController::new(CLUSTER_ID).with_manager(Script);
+    let controller = || {
+        QuorumController::new(
+            CLUSTER_ID,
+            ControllerConfig::new(Plugins::default().with_manager(Script)),
+        )
+    };
     ContextSuite::new(CLUSTER_ID, controller, to_command).check().unwrap();
 }
 
@@ -220,7 +225,7 @@ fn leadership_returns_to_the_preferred_replica() {
     let interval = Duration::from_secs(5);
     let mut config = composed().config;
     config.leader_imbalance_check_interval = Some(interval);
-    let mut cluster = start(QuorumController::from_config(config));
+    let mut cluster = start(QuorumController::new(CLUSTER_ID, config));
     assert_eq!(error_code(&mut cluster, assigned_topic("a", &[1, 2])), ErrorCode::None);
     assert_eq!(error_code(&mut cluster, reassignment("a", &[2, 1])), ErrorCode::None);
     assert_eq!(partition(&cluster, "a", 0).leader, Some(NodeId(1)));
@@ -307,7 +312,7 @@ fn register_voter(cluster: &mut Cluster, id: i32) {
 
 #[test]
 fn an_existing_cluster_gets_tables_when_all_voters_have_the_manager() {
-    let controller = QuorumController::new(CLUSTER_ID);
+    let controller = QuorumController::new(CLUSTER_ID, Default::default());
     let mut cluster = Driver::new(controller, EngineConfig::default(), CLUSTER_ID, to_command);
     cluster.node.log_mut().other_voters = Some(vec![NodeId(7)]);
     cluster.node.fail_over_to(composed());
@@ -324,7 +329,7 @@ fn an_authorizer_also_guards_the_apis_that_name_no_resource() {
     let mut cluster = start(composed());
     let mut config = composed().config;
     config.authorizer = Some(AuthorizerConfig::default());
-    cluster.node.fail_over_to(QuorumController::from_config(config));
+    cluster.node.fail_over_to(QuorumController::new(CLUSTER_ID, config));
 
     let requests: [Request; 3] = [
         script_request("demote").into(),
@@ -361,13 +366,31 @@ fn a_controller_does_not_lead_at_a_level_that_it_does_not_support() {
     let newer = Plugins::default().with_manager(Script).with_program_levels(2..=3);
 
     for (successor, reason) in [
-        (QuorumController::new(CLUSTER_ID), "has no manager"),
-        (QuorumController::from_config(older), Features::ELR),
-        (composed().with_plugins(newer), "level"),
+        (QuorumController::new(CLUSTER_ID, Default::default()), "has no manager"),
+        (QuorumController::new(CLUSTER_ID, older), Features::ELR),
+        (QuorumController::new(CLUSTER_ID, ControllerConfig::new(newer)), "level"),
     ] {
         let mut cluster = start(composed());
         cluster.node.fail_over_to(successor);
         assert!(!cluster.node.log().is_leader(), "{reason}");
         assert!(cluster.node.errors()[0].to_string().contains(reason), "{reason}");
+    }
+}
+
+#[test]
+fn a_controller_knows_its_id_from_the_log() {
+    use quorate_protocol::messages::UnregisterControllerRequest;
+
+    let mut cluster = start(composed());
+    for (active, other) in [(7, 8), (8, 7)] {
+        cluster.node.log_mut().node_id = NodeId(active);
+        cluster.node.fail_over();
+
+        for id in [active, other] {
+            register_voter(&mut cluster, id);
+            let request = UnregisterControllerRequest { controller_id: id, ..Default::default() };
+            let response = format!("{:?}", execute(&mut cluster, request));
+            assert_eq!(response.contains("itself"), id == active, "{response}");
+        }
     }
 }

@@ -11,7 +11,7 @@ use quorate_types::{NodeId, Rng};
 use crate::configuration::TopicConfigResolver;
 use crate::partitions::topic_to_place::TopicToPlace;
 use crate::shards::{ChosenOwner, NoOwner, OwnerCandidates, ShardToPlace};
-use crate::{ControllerConfig, Plugins};
+use crate::{Plugins, QuorumController};
 
 /// Asks the [`OwnerCandidates`] of an image as the controller does.
 #[derive(Debug)]
@@ -32,12 +32,12 @@ impl SuccessorSearch {
     /// A search with the placer and the defaults of a controller.
     pub fn in_controller(
         candidates: OwnerCandidates,
-        config: &ControllerConfig,
+        controller: &QuorumController,
     ) -> SuccessorSearch {
         SuccessorSearch {
-            node: config.node_id,
-            static_configs: config.static_configs.clone(),
-            ..SuccessorSearch::new(candidates, config.plugins.clone())
+            node: controller.node_id,
+            static_configs: controller.config().static_configs.clone(),
+            ..SuccessorSearch::new(candidates, controller.config().plugins.clone())
         }
     }
 

@@ -70,7 +70,7 @@ fn registration(broker_id: i32) -> BrokerRegistrationRequest {
 #[test]
 fn each_request_of_a_node_is_logged_with_the_reason_for_its_rejection() {
     let lines = log_lines(|| {
-        let mut node = SingleNode::new(QuorumController::new("test"), 1);
+        let mut node = SingleNode::new(QuorumController::new("test", Default::default()), 1);
         send(&mut node, registration(1));
         let mut registration = registration(2);
         registration.log_dirs.clear();
@@ -106,7 +106,7 @@ fn each_request_of_a_node_is_logged_with_the_reason_for_its_rejection() {
 #[test]
 fn an_incarnation_id_that_is_reused_after_a_shutdown_is_accepted_with_a_warning() {
     let lines = log_lines(|| {
-        let mut node = SingleNode::new(QuorumController::new("test"), 1);
+        let mut node = SingleNode::new(QuorumController::new("test", Default::default()), 1);
 
         // A retry before the shutdown is routine.
         send(&mut node, registration(1));
@@ -190,7 +190,7 @@ fn unclean_elections_are_logged_with_their_reason_at_a_limited_rate() {
     };
 
     let lines = log_lines(|| {
-        let mut node = SingleNode::new(QuorumController::new("test"), 1);
+        let mut node = SingleNode::new(QuorumController::new("test", Default::default()), 1);
         start_broker(&mut node, 1);
         let topic = CreatableTopic {
             name: "a".into(),

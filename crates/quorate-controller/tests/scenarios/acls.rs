@@ -29,7 +29,7 @@ pub fn cluster_with_authorizer() -> TestController {
 /// The same at that metadata.version.
 pub fn cluster_with_authorizer_at(version: MetadataVersion) -> TestController {
     TestController::with_config(|config| {
-        config.bootstrap_records = bootstrap_records(version);
+        config.bootstrap_records = Some(bootstrap_records(version));
         config.authorizer = Some(AuthorizerConfig::new(["User:ANONYMOUS".parse().unwrap()]));
     })
 }

@@ -325,25 +325,25 @@ fn changing_log_levels_needs_cluster_action() {
         alter_config(cluster, 8, node, &[change])
     };
     assert_eq!(
-        loggers(&mut cluster, "100", 0),
+        loggers(&mut cluster, "3000", 0),
         (ErrorCode::ClusterAuthorizationFailed, "Cluster authorization failed.".into())
     );
     allow_alice(&mut cluster, &[(CLUSTER_RESOURCE, "kafka-cluster", CLUSTER_ACTION)]);
     for (node, operation, code, message) in [
         ("x", 0, ErrorCode::InvalidRequest, "Node id must be an integer, but it is: x"),
-        ("5", 0, ErrorCode::InvalidRequest, "Unexpected node id. Expected 100, but received 5"),
+        ("5", 0, ErrorCode::InvalidRequest, "Unexpected node id. Expected 3000, but received 5"),
         (
-            "100",
+            "3000",
             2,
             ErrorCode::InvalidRequest,
             "APPEND operation is not allowed for the BROKER_LOGGER resource",
         ),
-        ("100", 0, ErrorCode::InvalidConfig, "Logger kafka does not exist!"),
+        ("3000", 0, ErrorCode::InvalidConfig, "Logger kafka does not exist!"),
     ] {
         assert_eq!(loggers(&mut cluster, node, operation), (code, message.to_owned()));
     }
     assert_eq!(
-        alter_config_legacy(&mut cluster, 8, "100"),
+        alter_config_legacy(&mut cluster, 8, "3000"),
         (ErrorCode::InvalidRequest, "Unexpected resource type BROKER_LOGGER.".into())
     );
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_controller::manager::{Manager, ManagerHarness, TopicSpec, Tx};
-use quorate_controller::{ApiError, Plugins};
+use quorate_controller::{ApiError, ControllerConfig, Plugins};
 use quorate_metadata::balancing::BrokerMark;
 use quorate_placement::LabelPlacer;
 use quorate_placement::balancer::{
@@ -57,7 +57,8 @@ type Harness = ManagerHarness<Operator>;
 
 /// Workers 1 to `workers`, with the open shards of the topic `t`.
 fn start(plugins: Plugins, workers: i32, shards: i32) -> Harness {
-    let mut cluster = Harness::with_plugins(plugins.with_manager(Operator), 0);
+    let mut cluster =
+        Harness::with_config(ControllerConfig::new(plugins.with_manager(Operator)), 0);
     (1..=workers).for_each(|id| cluster.add_worker(NodeId(id), &[]));
     cluster.call(&Request::Create("t".into(), shards)).unwrap();
     cluster.run_workers();

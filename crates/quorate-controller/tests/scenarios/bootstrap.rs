@@ -7,7 +7,7 @@ use quorate_metadata::MetadataVersion;
 use quorate_protocol::records::{
     BeginTransactionRecord, FeatureLevelRecord, MetadataRecord, TopicRecord, VersionedRecord,
 };
-use quorate_types::{MonoTime, NodeId, Offset, Rng, WallTime};
+use quorate_types::{MonoTime, Offset, Rng, WallTime};
 
 use crate::cluster::TestController;
 
@@ -45,7 +45,8 @@ fn without_transactions_the_bootstrap_records_are_one_batch() {
 
 #[test]
 fn without_bootstrap_records_only_the_default_version_is_written() {
-    let cluster = TestController::with_config(|config| config.bootstrap_records.clear());
+    let cluster =
+        TestController::with_config(|config| config.bootstrap_records.as_mut().unwrap().clear());
     let names: Vec<_> = cluster.all_records().iter().map(MetadataRecord::name).collect();
     assert_eq!(names, ["BeginTransactionRecord", "FeatureLevelRecord", "EndTransactionRecord"]);
     assert_eq!(cluster.image().features().metadata_version(), MetadataVersion::DEFAULT);
@@ -74,8 +75,8 @@ fn records_written_by_next_leader(records: &[MetadataRecord]) -> (Vec<&'static s
     let base = log.end();
     assert!(log.append(epoch, base, &[&batch]).is_ok());
     let before = log.end();
-    let config = ControllerConfig::new(NodeId(1), "stories");
-    let controller = QuorumController::from_config(config);
+    let config = ControllerConfig::default();
+    let controller = QuorumController::new("stories", config);
     let mut engine = Engine::new(controller, Rng::new(1), EngineConfig::default());
     engine.apply_committed(&log.read(Offset(0), before));
     let (epoch, start) = log.become_leader();

@@ -160,7 +160,7 @@ fn a_heartbeat_with_a_stale_epoch_does_not_extend_the_session() {
 #[test]
 fn a_heartbeat_that_expired_in_the_queue_extends_the_session() {
     let cluster = TestController::with_brokers(1);
-    let controller = QuorumController::from_config(ControllerConfig::new(NodeId(100), CLUSTER_ID));
+    let controller = QuorumController::new(CLUSTER_ID, ControllerConfig::default());
     let image = cluster.node.state();
     let now = cluster.node.now();
     let mut soft = controller.new_soft_state(image, now);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_controller::__private::bootstrap_records;
 use quorate_controller::{
     ControllerCommand, ControllerConfig, Plugins, QuorumController, RequestContext,
 };
@@ -93,13 +94,15 @@ impl TestController {
         limits: EngineConfig,
         set: impl FnOnce(&mut ControllerConfig),
     ) -> TestController {
-        let mut config = ControllerConfig::new(NodeId(100), CLUSTER_ID);
+        let mut config = ControllerConfig::default();
+        config.bootstrap_records = Some(bootstrap_records(MetadataVersion::DEFAULT));
         config.max_idle_interval = None;
         config.leader_imbalance_check_interval = None;
         set(&mut config);
 
         // The tests of the balancer decide when its plans run.
-        let mut node = SingleNode::with_config(QuorumController::from_config(config), 1, limits);
+        let mut node =
+            SingleNode::with_config(QuorumController::new(CLUSTER_ID, config), 1, limits);
         node.hold_jobs();
         TestController {
             node,
@@ -118,8 +121,7 @@ impl TestController {
     /// The same with other limits of the engine.
     pub fn at_metadata_version_with_limits(version: i16, limits: EngineConfig) -> TestController {
         TestController::with_engine_limits(limits, |config| {
-            config.bootstrap_records =
-                quorate_controller::__private::bootstrap_records(MetadataVersion(version));
+            config.bootstrap_records = Some(bootstrap_records(MetadataVersion(version)));
         })
     }
 

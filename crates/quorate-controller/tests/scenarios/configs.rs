@@ -92,7 +92,7 @@ const CONFIG_CHANGES: &str = "
     4  | x   | 0 | a                           | 1                   | INVALID_REQUEST
     4  | -1  | 0 | a                           | 1                   | INVALID_REQUEST
     4  | 9   | 0 | a                           | 1                   | BROKER_ID_NOT_REGISTERED
-    4  | 100 | 0 | a                           | 1                   | NONE
+    4  | 3000 | 0 | a                           | 1                   | NONE
     4  | 1   | 0 | min.insync.replicas         | 1                   | INVALID_CONFIG
     4  |     | 1 | min.insync.replicas         | null                | INVALID_CONFIG
     4  |     | 0 | min.insync.replicas         | 2                   | NONE
@@ -166,9 +166,13 @@ fn topics_with_configurations_of_older_releases_can_be_changed() {
         unknown_tags: Default::default(),
     };
     let mut cluster = TestController::with_config(|config| {
-        config.bootstrap_records.push(VersionedRecord::new(0, topic));
-        config.bootstrap_records.push(stored("cleanup.policy", "compact,compact"));
-        config.bootstrap_records.push(stored("message.format.version", "2.8"));
+        config.bootstrap_records.as_mut().unwrap().push(VersionedRecord::new(0, topic));
+        config
+            .bootstrap_records
+            .as_mut()
+            .unwrap()
+            .push(stored("cleanup.policy", "compact,compact"));
+        config.bootstrap_records.as_mut().unwrap().push(stored("message.format.version", "2.8"));
     });
 
     let shown = |cluster: &TestController, name: &str| {
@@ -563,7 +567,7 @@ fn describe_cluster_lists_the_controllers_with_a_listener() {
 #[test]
 fn tls_and_sasl_settings_can_be_changed_only_for_brokers() {
     const CONTROLLER: &str = "3000";
-    let mut cluster = TestController::with_config(|config| config.node_id = NodeId(3000));
+    let mut cluster = TestController::new();
     cluster.start_brokers(1);
 
     for key in [

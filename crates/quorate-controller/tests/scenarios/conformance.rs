@@ -13,7 +13,7 @@ use quorate_protocol::messages::{
     BrokerHeartbeatRequest, CreateTopicsRequest, DeleteTopicsRequest, Request,
     UnregisterBrokerRequest,
 };
-use quorate_types::{MonoTime, NodeId, Rng};
+use quorate_types::{MonoTime, Rng};
 
 use crate::cluster::{CLUSTER_ID, broker_registration};
 
@@ -54,7 +54,7 @@ fn random_command(rng: &mut Rng, node: &SingleNode<QuorumController>) -> Control
 }
 
 quorate_engine::controller_tests!(HandlerSuite::new(
-    || QuorumController::from_config(ControllerConfig::new(NodeId(100), CLUSTER_ID)),
+    || QuorumController::new(CLUSTER_ID, ControllerConfig::default()),
     random_command
 ));
 
@@ -91,10 +91,10 @@ fn manager_command(request: ManagerRequest, received_at: MonoTime) -> Option<Con
 fn the_controller_gives_the_managers_all_that_they_need() {
     // A static minimum ISR must reach the brokers through the log.
     for min_isr in ["1", "2"] {
-        let mut config = ControllerConfig::new(NodeId(100), CLUSTER_ID);
+        let mut config = ControllerConfig::default();
         config.static_configs.insert("min.insync.replicas".into(), min_isr.into());
 
-        let new_controller = move || QuorumController::from_config(config.clone());
+        let new_controller = move || QuorumController::new(CLUSTER_ID, config.clone());
         ContextSuite::new(CLUSTER_ID, new_controller, manager_command).check().unwrap();
     }
 }

@@ -114,7 +114,7 @@ fn a_request_sees_its_own_changes_during_a_deletion() {
 fn kafkas_requests_do_not_report_that_a_deleted_topic_exists() {
     let mut cluster = TestController::with_config(|config| {
         config.shards_enable = true;
-        config.bootstrap_records.push(feature_level_record(Features::TABLES, 1));
+        config.bootstrap_records.as_mut().unwrap().push(feature_level_record(Features::TABLES, 1));
     });
     let configs = vec![topic_config(SINGLE_OWNER_CONFIG, Some("true"))];
     let topic = CreatableTopic { configs, ..placed_topic("t", 2, 1) };

@@ -6,7 +6,7 @@ use quorate_engine::{
 };
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, Request};
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{MonoTime, NodeId, Offset, Rng, WallTime};
+use quorate_types::{MonoTime, Offset, Rng, WallTime};
 
 use crate::cluster::{CLUSTER_ID, TestController, fixed_uuid, placed_topic};
 
@@ -27,11 +27,11 @@ struct SlowQuorum {
 impl SlowQuorum {
     /// Takes over after the records of `log` before `end`.
     fn from_log(log: &MemoryLog<VersionedRecord>, end: Offset) -> SlowQuorum {
-        let mut config = ControllerConfig::new(NodeId(100), CLUSTER_ID);
+        let mut config = ControllerConfig::default();
         config.max_idle_interval = None;
         let mut limits = EngineConfig::default();
         limits.max_step_records = 2;
-        let engine = Engine::new(QuorumController::from_config(config), Rng::new(1), limits);
+        let engine = Engine::new(QuorumController::new(CLUSTER_ID, config), Rng::new(1), limits);
         let mut quorum = SlowQuorum { engine, log: log.clone(), last_id: 0 };
 
         quorum.log.truncate(end);

@@ -180,7 +180,7 @@ fn results_are_listed_up_to_request_version_1() {
 #[test]
 fn all_brokers_and_voters_must_support_a_level() {
     let mut cluster = TestController::with_config(|config| {
-        config.bootstrap_records = bootstrap_records(MetadataVersion(25));
+        config.bootstrap_records = Some(bootstrap_records(MetadataVersion(25)));
     });
     cluster.node.log_mut().other_voters = Some(vec![NodeId(101)]);
     let bad = ErrorCode::InvalidUpdateVersion;
@@ -220,7 +220,7 @@ fn support_tables(config: &mut ControllerConfig) {
 
 fn cluster_that_supports_tables(version: MetadataVersion) -> TestController {
     TestController::with_config(|config| {
-        config.bootstrap_records = bootstrap_records(version);
+        config.bootstrap_records = Some(bootstrap_records(version));
         support_tables(config);
     })
 }
@@ -249,10 +249,10 @@ fn tables_need_a_manager_and_the_support_of_all_nodes() {
     assert!(tables_refusal(&mut old).unwrap().contains("upgrade it first"));
 
     let mut cluster = TestController::new();
-    let mut config = ControllerConfig::new(NodeId(100), crate::cluster::CLUSTER_ID);
+    let mut config = ControllerConfig::default();
     support_tables(&mut config);
     cluster.node.log_mut().other_voters = Some(vec![NodeId(101)]);
-    cluster.node.fail_over_to(QuorumController::from_config(config));
+    cluster.node.fail_over_to(QuorumController::new(crate::cluster::CLUSTER_ID, config));
     assert!(tables_refusal(&mut cluster).unwrap().contains("not finalized yet"));
 
     cluster.register_broker(1);

@@ -127,7 +127,7 @@ fn unregister_controller(cluster: &mut TestController, controller_id: i32) -> Er
 #[test]
 fn the_active_controller_cannot_be_unregistered() {
     let mut cluster = TestController::at_metadata_version(33);
-    let controller_id = 100;
+    let controller_id = 3000;
     let _: ControllerRegistrationResponse =
         cluster.send_request(ControllerRegistrationRequest { controller_id, ..Default::default() });
 

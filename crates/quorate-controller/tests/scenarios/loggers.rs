@@ -35,7 +35,7 @@ fn log_levels_are_changed_without_records() {
     let program = Arc::new(TestLoggers::default());
     let loggers = program.clone();
     let mut cluster = TestController::with_config(|config| config.loggers = Some(loggers));
-    let node = (8, "100");
+    let node = (8, "3000");
     let end = cluster.node.end();
     let shown = || program.logger_levels().into_values().collect::<Vec<_>>();
     for (changes, expected) in [

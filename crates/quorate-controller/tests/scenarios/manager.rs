@@ -10,8 +10,8 @@ use bytes::Bytes;
 use quorate_controller::__private::{DescribeConfigsContext, describe_configs};
 use quorate_controller::manager::*;
 use quorate_controller::{
-    AlterConfigPolicy, ConfigKey, ConfigType, CreateTopicPolicy, NewTopic, Plugins,
-    QuorumController, TopicConfigKeys, Validator,
+    AlterConfigPolicy, ApiError, ConfigKey, ConfigType, ControllerConfig, CreateTopicPolicy,
+    NewTopic, Plugins, QuorumController, TopicConfigKeys, Validator,
 };
 use quorate_metadata::ConfigResource;
 use quorate_metadata::authorizer::ClientAuthorizer;
@@ -75,7 +75,7 @@ fn harness(
         .with_placer(PlacerByName)
         .with_manager(script(body))
         .with_topic_config(HOME);
-    ManagerHarness::with_plugins(plugins, 3)
+    ManagerHarness::with_config(ControllerConfig::new(plugins), 3)
 }
 
 fn call(cluster: &mut ManagerHarness<Script>, request: &str) -> Result<String, ApiError> {
@@ -245,7 +245,7 @@ fn a_panic_in_serde_costs_one_request() {
 fn cluster_without_tables(plugins: Plugins) -> TestController {
     let mut cluster = TestController::new();
     cluster.node.log_mut().other_voters = Some(vec![NodeId(101)]);
-    cluster.node.fail_over_to(QuorumController::new(CLUSTER_ID).with_plugins(plugins));
+    cluster.node.fail_over_to(QuorumController::new(CLUSTER_ID, ControllerConfig::new(plugins)));
     cluster
 }
 

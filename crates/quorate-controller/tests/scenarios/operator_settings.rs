@@ -22,7 +22,7 @@ fn cluster_with_shards() -> TestController {
     TestController::with_config(|config| {
         config.shards_enable = true;
         config.max_idle_interval = None;
-        config.bootstrap_records.push(feature_level_record(Features::TABLES, 1));
+        config.bootstrap_records.as_mut().unwrap().push(feature_level_record(Features::TABLES, 1));
     })
 }
 

@@ -53,7 +53,7 @@ impl ReplicaPlacer for CriterionPlacer {
 fn cluster_with_racks() -> TestController {
     let mut cluster = TestController::with_config(|config| {
         config.plugins = Plugins::default().with_placer(CriterionPlacer);
-        config.bootstrap_records = bootstrap_records(MetadataVersion::LATEST);
+        config.bootstrap_records = Some(bootstrap_records(MetadataVersion::LATEST));
     });
     for id in 1..=3 {
         let mut registration = cluster.registration_request(id);

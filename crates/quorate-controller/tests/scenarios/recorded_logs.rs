@@ -85,6 +85,10 @@ struct RecordingLog {
 }
 
 impl Log<VersionedRecord> for RecordingLog {
+    fn node_id(&self) -> NodeId {
+        NodeId(2)
+    }
+
     fn confirm_leadership(&mut self) -> quorate_engine::Confirmation {
         quorate_engine::Confirmation::Immediate
     }
@@ -119,10 +123,13 @@ fn run_request(
     version: i16,
     operation: impl Into<Request>,
 ) -> (Vec<VersionedRecord>, Response) {
-    let mut config = ControllerConfig::new(NodeId(2), CLUSTER_ID);
+    let mut config = ControllerConfig::default();
     config.max_idle_interval = None;
-    let mut engine =
-        Engine::new(QuorumController::from_config(config), Rng::new(1), EngineConfig::default());
+    let mut engine = Engine::new(
+        QuorumController::new(CLUSTER_ID, config),
+        Rng::new(1),
+        EngineConfig::default(),
+    );
     let mut log = RecordingLog { end, records: Vec::new() };
     let now = MonoTime(1_000_000_000);
     let wall = WallTime(0);

@@ -51,7 +51,11 @@ impl Shards {
         let mut cluster = Shards(TestController::with_config(|config| {
             config.shards_enable = true;
             config.plugins = plugins;
-            config.bootstrap_records.push(feature_level_record(Features::TABLES, 1));
+            config
+                .bootstrap_records
+                .as_mut()
+                .unwrap()
+                .push(feature_level_record(Features::TABLES, 1));
         }));
         cluster.add_worker(1);
         assert_eq!(cluster.create("t", shards, 1), ErrorCode::None);

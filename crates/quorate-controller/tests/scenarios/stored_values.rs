@@ -29,7 +29,7 @@ const CLIENTS: [&str; 6] = [
 ];
 
 fn cluster_with_records(records: Vec<VersionedRecord>) -> TestController {
-    TestController::with_config(|config| config.bootstrap_records.extend(records))
+    TestController::with_config(|config| config.bootstrap_records.as_mut().unwrap().extend(records))
 }
 
 /// A cluster with the topic `old`, and one stored configuration.

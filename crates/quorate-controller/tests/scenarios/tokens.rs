@@ -351,7 +351,7 @@ fn clients_authenticated_by_a_token_and_anonymous_clients_are_rejected() {
 fn tokens_need_a_key_and_their_metadata_version() {
     let old = |config: &mut quorate_controller::ControllerConfig| {
         use quorate_controller::__private::bootstrap_records;
-        config.bootstrap_records = bootstrap_records(quorate_metadata::MetadataVersion(13));
+        config.bootstrap_records = Some(bootstrap_records(quorate_metadata::MetadataVersion(13)));
         config.delegation_tokens = Some(DelegationTokenConfig::new("not a secret"));
     };
     for (mut cluster, refused) in [

@@ -7,12 +7,16 @@
 //! ```
 //! use quorate_engine::conformance::log::{self, LogUnderTest, LogProperty};
 //! use quorate_engine::{LogAppendError, DecodedBatch, Log, MemoryLog};
-//! use quorate_types::{Epoch, Offset};
+//! use quorate_types::{Epoch, NodeId, Offset};
 //!
 //! /// A log that appends wherever it ends, not where the engine expects.
 //! struct Careless(MemoryLog<u64>);
 //!
 //! impl Log<u64> for Careless {
+//!     fn node_id(&self) -> NodeId {
+//!         self.0.node_id()
+//!     }
+//!
 //! #   fn confirm_leadership(&mut self) -> quorate_engine::Confirmation {
 //! #       self.0.confirm_leadership()
 //! #   }
@@ -35,6 +39,10 @@
 //! }
 //!
 //! impl LogUnderTest for Careless {
+//!     fn node_id(&self) -> NodeId {
+//!         self.0.node_id()
+//!     }
+//!
 //!     type Record = u64;
 //!
 //!     fn log(&mut self) -> impl Log<u64> {

@@ -40,6 +40,10 @@ impl<'a, P, E> RaftLog<'a, P, E> {
 }
 
 impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
+    fn node_id(&self) -> NodeId {
+        self.raft.id()
+    }
+
     fn end(&self) -> Offset {
         self.buffered.last().map_or(self.raft.log_end(), |batch| batch.end)
     }
@@ -133,6 +137,10 @@ mod tests {
     struct FaultyLog<L>(L, Option<Fault>);
 
     impl<L: Log<u64>> Log<u64> for FaultyLog<L> {
+        fn node_id(&self) -> NodeId {
+            NodeId(1)
+        }
+
         fn end(&self) -> Offset {
             self.0.end()
         }

@@ -1,7 +1,7 @@
 //! Inputs that are late, repeated or contradictory, as the driver of another log may pass them.
 
 use quorate_engine::*;
-use quorate_types::{Epoch, MonoTime, Offset, OffsetAndEpoch, WallTime};
+use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, WallTime};
 
 use crate::lease::{LeaseService, Leases, Record};
 use crate::test_node::{TestNode, acquire, granted_record, rejected, stable};
@@ -190,6 +190,10 @@ fn a_leader_resigns_if_its_log_loses_records() {
     struct ForgetfulLog(Offset);
 
     impl Log<Record> for ForgetfulLog {
+        fn node_id(&self) -> NodeId {
+            NodeId(1)
+        }
+
         fn confirm_leadership(&mut self) -> quorate_engine::Confirmation {
             quorate_engine::Confirmation::Immediate
         }

@@ -4,7 +4,7 @@ use quorate_engine::{
     CommandError, CommandId, Confirmation, Engine, EngineConfig, EngineOutput, Log, LogAppendError,
     MemoryLog, Priority,
 };
-use quorate_types::{Epoch, MonoTime, Offset, Rng, WallTime};
+use quorate_types::{Epoch, MonoTime, NodeId, Offset, Rng, WallTime};
 
 use crate::lease::{Command, LeaseError, LeaseService, Record, Response};
 
@@ -23,6 +23,10 @@ pub struct TestLog {
 }
 
 impl Log<Record> for TestLog {
+    fn node_id(&self) -> NodeId {
+        NodeId(1)
+    }
+
     fn end(&self) -> Offset {
         self.inner.end()
     }

@@ -274,7 +274,7 @@ impl CheckedNode<'_> {
                 stops_worker: image.worker(without).is_some(),
                 successors: SuccessorSearch::in_controller(
                     candidates.without(without),
-                    self.view().config(),
+                    self.view().controller(),
                 ),
                 ignores_non_redundant: request.ignores_non_redundant,
             }
@@ -398,8 +398,8 @@ impl CheckedNode<'_> {
         context: &RequestContext,
         certificates: CertificateStatus,
     ) -> HealthReport {
-        let node = self.view().config().node_id;
-        let cluster_id = self.view().config().cluster_id.clone();
+        let node = self.replica.quorum.raft().id();
+        let cluster_id = self.replica.quorum.config().cluster_id.clone();
         let NodeMetrics { quorum, storage, .. } =
             node_metrics(now, self.replica, self.split_brain, EventLoopMetrics::default());
         let has_leader = quorum.leader.is_some();

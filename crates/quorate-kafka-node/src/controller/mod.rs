@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use quorate_controller::__private::check_finalized_tables;
 use quorate_controller::{ControllerConfig, ControllerTask, QuorumController};
-use quorate_engine::{CommandId, EngineConfig, EngineError, ErrorCause};
+use quorate_engine::{CommandHandler, CommandId, EngineConfig, EngineError, ErrorCause};
 use quorate_metadata::authorizer::Principal;
 use quorate_metadata::{InvalidRecord, MetadataImage};
 use quorate_node::bootstrap::{Handover, NodeStatus};
@@ -139,8 +139,11 @@ impl ControllerNode {
         let mut nonces = Nonces::new(config.security.nonce_key);
         let credentials = config.security.outbound_credentials;
         let quorum = config.quorum;
-        let controller = config.controller;
         let engine = config.engine;
+
+        // The engine sets the id only in a leader, but a standby changes its log levels too.
+        let mut controller = config.controller;
+        controller.set_node_id(quorum.raft.local.id);
 
         let mut registration = ControllerRegistrationManager::new(
             config.registration,
@@ -334,14 +337,10 @@ impl ControllerNode {
     }
 
     fn handle_engine_error(&mut self, error: &EngineError<InvalidRecord>) {
-        // The tick of a manager has returned an error. That is no bug: brokers may be down, for
-        // example.
-        if let EngineError::Task { cause: ErrorCause::Abandoned(_), task, .. } = error {
-            // A failed plan has an event of its own.
-            if *task != format!("{:?}", ControllerTask::Balance) {
-                self.events.push(NodeEvent::Warning(error.to_string()));
-            }
-            return;
+        // The tick of a manager or a plan of the balancer has failed. That is no error in the
+        // metadata: brokers may be down, for example.
+        if let EngineError::Task { cause: ErrorCause::Abandoned(_), .. } = error {
+            return self.events.push(NodeEvent::Warning(error.to_string()));
         }
 
         self.events.counts.metadata_errors += 1;

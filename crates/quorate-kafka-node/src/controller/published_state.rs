@@ -1,7 +1,7 @@
 //! The committed metadata that a controller serves reads from, and the read-only view that its
 //! parts decide by.
 
-use quorate_controller::{ControllerConfig, RequestContext};
+use quorate_controller::{ControllerConfig, QuorumController, RequestContext};
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::{Delta, ImageSection, MetadataImage};
 use quorate_node::replica::Replica;
@@ -46,12 +46,16 @@ pub(super) struct ControllerView<'a> {
 }
 
 impl<'a> ControllerView<'a> {
+    pub(super) fn controller(self) -> &'a QuorumController {
+        self.replica.engine.controller()
+    }
+
     pub(super) fn config(self) -> &'a ControllerConfig {
-        self.replica.engine.controller().config()
+        self.controller().config()
     }
 
     pub(super) fn authorizer_for(self, context: &'a RequestContext) -> ClientAuthorizer<'a> {
-        self.replica.engine.controller().authorizer_for(self.image, context)
+        self.controller().authorizer_for(self.image, context)
     }
 
     /// The voters of the quorum.

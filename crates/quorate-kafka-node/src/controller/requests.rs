@@ -221,7 +221,7 @@ impl ControllerNode {
     ) {
         let response = self.read(&to, |node| {
             let authorizer = node.view().authorizer_for(&context);
-            alter_broker_loggers(node.config(), &request, &authorizer)
+            alter_broker_loggers(node.replica.engine.controller(), &request, &authorizer)
         });
         match response {
             Ok(Some(response)) => self.respond(&to, response.into()),
@@ -461,7 +461,7 @@ impl ControllerNode {
         let image = &self.published.image;
         let describe = DescribeClusterContext {
             image,
-            cluster_id: &self.config().cluster_id,
+            cluster_id: &self.replica.quorum.config().cluster_id,
             listener: &context.listener,
             leader: self.replica.quorum.live_leader(now.mono),
             authorizer: self.view().authorizer_for(context),
@@ -478,7 +478,7 @@ impl ControllerNode {
         let config = self.config();
         let describe = DescribeConfigsContext {
             image,
-            node_id: config.node_id,
+            node_id: self.replica.quorum.raft().id(),
             static_configs: &config.static_configs,
             described_settings: &config.described_settings,
             topic_config_keys: config.plugins.topic_config_keys(),

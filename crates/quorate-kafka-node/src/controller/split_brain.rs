@@ -201,7 +201,7 @@ impl SplitBrainDetector {
         view: ControllerView<'_>,
         events: &mut EventQueue,
     ) {
-        let local = view.config().node_id;
+        let local = view.replica.quorum.raft().id();
         let text = match split_brain_problem(local, self.other_leaders()) {
             Some(problem) if self.next_warning_at.is_none_or(|at| at <= now) => {
                 self.next_warning_at = Some(now + WARNING_INTERVAL);

@@ -39,14 +39,12 @@ impl RawManager for EchoManager {
 pub fn audited_cluster() -> (TestCluster, NodeId) {
     let mut cluster = TestCluster::formatted(3, 2);
     for id in (1..=3).map(controller) {
-        cluster.config(id).configure_controller = Box::new(|mut settings| {
-            let super_users = [Principal::anonymous(), Principal::user("admin")];
-            settings.authorizer = Some(AuthorizerConfig::new(super_users));
-            settings.delegation_tokens = Some(DelegationTokenConfig::new(SECRET));
-            settings.protected_topics = Some(ProtectedTopics::new("vault", |it| it == "vault"));
-            settings.plugins = Plugins::default().with_manager(EchoManager);
-            settings
-        });
+        let settings = &mut cluster.config(id).controller;
+        let super_users = [Principal::anonymous(), Principal::user("admin")];
+        settings.authorizer = Some(AuthorizerConfig::new(super_users));
+        settings.delegation_tokens = Some(DelegationTokenConfig::new(SECRET));
+        settings.protected_topics = Some(ProtectedTopics::new("vault", |it| it == "vault"));
+        settings.plugins = Plugins::default().with_manager(EchoManager);
     }
     let active = cluster.start_until_ready();
     cluster.run_for(Duration::from_secs(2));

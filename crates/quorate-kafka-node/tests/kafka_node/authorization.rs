@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_controller::manager::{RawManager, Tx};
-use quorate_controller::{ApiError, Plugins};
+use quorate_controller::{ApiError, ControllerConfig, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::MetadataImage;
 use quorate_metadata::authorizer::{Action, AuthorizationResult, Authorizer, AuthorizerConfig};
@@ -27,10 +27,8 @@ const ALTER_CONFIGS: i8 = 11;
 pub fn set_authorizer(cluster: &mut TestCluster, id: NodeId, super_users: &[&str]) {
     let super_users = super_users.iter().map(|user| user.parse().unwrap());
     let config = AuthorizerConfig::new(super_users);
-    cluster.config(id).configure_controller = Box::new(move |mut settings| {
-        settings.authorizer = Some(config.clone());
-        settings
-    });
+    let settings = &mut cluster.config(id).controller;
+    settings.authorizer = Some(config);
 }
 
 /// Controllers with an authorizer whose super users are the controllers and the test.
@@ -568,7 +566,7 @@ fn writers_of_a_chosen_topic_may_call_the_manager_and_nothing_else() {
         (plugins.clone().with_manager_acl_topic("other"), refused),
         (plugins.with_manager_acl_topic("api"), ErrorCode::None),
     ] {
-        cluster.set_plugins(plugins);
+        cluster.set_controller_config(ControllerConfig::new(plugins));
         cluster.start(id);
         cluster.wait_until_ready();
         assert_eq!(error_codes(&cluster.call(id, &call).unwrap()), [expected]);
@@ -591,10 +589,8 @@ fn an_authorizer_that_panics_denies_every_api_and_the_controller_stays_active() 
     let (mut cluster, id) = cluster_with_authorizer(1);
     cluster.allow_faults();
     cluster.kill(id);
-    cluster.config(id).configure_controller = Box::new(|mut settings| {
-        settings.plugins = Plugins::default().with_authorizer(PanickingAuthorizer);
-        settings
-    });
+    let settings = &mut cluster.config(id).controller;
+    settings.plugins = Plugins::default().with_authorizer(PanickingAuthorizer);
     cluster.start(id);
     cluster.wait_until_ready();
 

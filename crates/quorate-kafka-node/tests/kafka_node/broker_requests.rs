@@ -302,10 +302,8 @@ fn a_panicking_placer_fails_its_request_but_not_the_controller() {
     let (mut cluster, _) = TestCluster::running(3, 1);
     cluster.allow_faults();
     for id in [controller(1), controller(2), controller(3)] {
-        cluster.config(id).configure_controller = Box::new(|mut settings| {
-            settings.plugins = Plugins::default().with_placer(PanickingPlacer);
-            settings
-        });
+        let settings = &mut cluster.config(id).controller;
+        settings.plugins = Plugins::default().with_placer(PanickingPlacer);
         cluster.kill(id);
         cluster.start(id);
     }

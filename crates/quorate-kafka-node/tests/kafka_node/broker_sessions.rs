@@ -18,7 +18,7 @@ fn assert_no_broker_is_fenced(cluster: &mut TestCluster) {
 #[test]
 fn a_broker_shortens_its_heartbeat_interval_from_the_start() {
     let mut cluster = TestCluster::formatted(1, 2);
-    cluster.config(controller(1)).session_timeout = SHORT_SESSION;
+    cluster.config(controller(1)).controller.broker_session_timeout = SHORT_SESSION;
     cluster.start_until_ready();
     assert_no_broker_is_fenced(&mut cluster);
 }
@@ -27,7 +27,7 @@ fn a_broker_shortens_its_heartbeat_interval_from_the_start() {
 fn a_broker_adapts_to_a_new_active_controller_with_a_shorter_session() {
     let (mut cluster, active) = TestCluster::running(3, 2);
     for standby in (1..=3).map(controller).filter(|id| *id != active) {
-        cluster.config(standby).session_timeout = SHORT_SESSION;
+        cluster.config(standby).controller.broker_session_timeout = SHORT_SESSION;
         cluster.start(standby);
     }
 

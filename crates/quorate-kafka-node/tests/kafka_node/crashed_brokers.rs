@@ -22,11 +22,9 @@ const SESSION: Duration = Duration::from_secs(9);
 
 /// Sets `quorate.fence.crashed.brokers`, and an authorizer if there is a super user.
 fn configure(cluster: &mut TestCluster, id: NodeId, super_user: Option<&'static str>) {
-    cluster.config(id).configure_controller = Box::new(move |mut settings| {
-        settings.fence_crashed_brokers = true;
-        settings.authorizer = super_user.map(|user| AuthorizerConfig::new([user.parse().unwrap()]));
-        settings
-    });
+    let settings = &mut cluster.config(id).controller;
+    settings.fence_crashed_brokers = true;
+    settings.authorizer = super_user.map(|user| AuthorizerConfig::new([user.parse().unwrap()]));
 }
 
 fn formatted_cluster() -> TestCluster {

@@ -57,7 +57,7 @@ impl Voters {
             config.quorum.raft.request_timeout = request_timeout;
             config.registration.listeners[SASL].port = FIRST_PORT + id.0 as u16;
             config.controller =
-                QuorumController::from_config(ControllerConfig::new(id, &config.quorum.cluster_id));
+                QuorumController::new(&config.quorum.cluster_id, ControllerConfig::default());
             config.security.outbound_credentials =
                 Some(Credentials::new(Mechanism::Plain, "alice", "alice-secret"));
             SingleController::start(config, voters.clone())

@@ -132,7 +132,8 @@ impl Run {
         for id in &ids {
             let config = cluster.config(*id);
             config.replaces_previous_disk = true;
-            config.noop_interval = config.noop_interval.filter(|_| !is_idle);
+            config.controller.max_idle_interval =
+                config.controller.max_idle_interval.filter(|_| !is_idle);
         }
         cluster.start_all();
         Run { cluster, ids, rng }

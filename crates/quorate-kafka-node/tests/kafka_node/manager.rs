@@ -9,6 +9,7 @@ use quorate_broker::replicas::{
     AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
 };
 use quorate_controller::manager::*;
+use quorate_controller::{ApiError, ControllerConfig};
 use quorate_controller::{ConfigKey, ConfigType, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::PartitionId;
@@ -68,8 +69,11 @@ impl Manager for Search {
 
 fn formatted_cluster() -> TestCluster {
     let mut cluster = TestCluster::formatted(3, 3);
-    cluster.set_plugins(Plugins::default().with_manager(Search).with_topic_config(NOTE));
-    cluster.set_session_timeout(SESSION_TIMEOUT);
+    let mut config =
+        ControllerConfig::new(Plugins::default().with_manager(Search).with_topic_config(NOTE));
+    config.broker_session_timeout = SESSION_TIMEOUT;
+    config.broker_heartbeat_interval = SESSION_TIMEOUT / 6;
+    cluster.set_controller_config(config);
     cluster
 }
 
@@ -136,7 +140,7 @@ fn entries_reach_all_nodes_with_their_topic_and_outlive_leaders() {
 #[test]
 fn load_reports_append_nothing_and_need_no_commit() {
     let mut cluster = formatted_cluster();
-    cluster.ids().into_iter().for_each(|id| cluster.config(id).noop_interval = None);
+    cluster.ids().into_iter().for_each(|id| cluster.config(id).controller.max_idle_interval = None);
     let active = cluster.start_until_ready();
     call(&mut cluster, "create", "a").unwrap();
     cluster.run_for(SESSION_TIMEOUT);
@@ -225,7 +229,7 @@ fn brokers_register_their_labels_and_racks_for_the_placer() {
 #[test]
 fn a_rolling_restart_waits_for_no_session_and_no_heartbeat_interval() {
     let mut cluster = TestCluster::formatted(3, 3);
-    cluster.set_plugins(Plugins::default().with_manager(Search));
+    cluster.set_controller_config(ControllerConfig::new(Plugins::default().with_manager(Search)));
     cluster.start_until_ready();
     call(&mut cluster, "create", "a").unwrap();
 

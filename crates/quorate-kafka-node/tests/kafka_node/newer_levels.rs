@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_metadata::Features;
+use quorate_controller::__private::bootstrap_records;
+use quorate_metadata::{Features, MetadataVersion};
 use quorate_protocol::records::{FeatureLevelRecord, VersionedRecord};
 use quorate_types::NodeId;
 
@@ -13,13 +14,13 @@ fn cluster_with_level(name: &'static str, feature_level: i16) -> TestCluster {
     let mut cluster = TestCluster::formatted(3, 1);
     cluster.allow_faults();
     for n in 1..=3 {
-        cluster.config(controller(n)).configure_controller = Box::new(move |mut config| {
-            let record =
-                FeatureLevelRecord { name: name.into(), feature_level, ..Default::default() };
-            config.shards_enable = true;
-            config.bootstrap_records.push(VersionedRecord::new(0, record));
-            config
-        });
+        let config = &mut cluster.config(controller(n)).controller;
+        let record = FeatureLevelRecord { name: name.into(), feature_level, ..Default::default() };
+        config.shards_enable = true;
+        config
+            .bootstrap_records
+            .insert(bootstrap_records(MetadataVersion::DEFAULT))
+            .push(VersionedRecord::new(0, record));
     }
     cluster.start_all();
     cluster.run_for(Duration::from_secs(5));

@@ -254,12 +254,10 @@ fn acls_for_topics_and_other_operations_grant_nothing() {
 #[test]
 fn allowing_everyone_without_an_acl_grants_nothing() {
     let (mut cluster, id) = cluster_with(vec![acl("User:other", "*", AclOperation::ALL.0, 3)]);
-    cluster.config(id).configure_controller = Box::new(|mut settings| {
-        let mut config = AuthorizerConfig::default();
-        config.allow_everyone_if_no_acl_found = true;
-        settings.authorizer = Some(config);
-        settings
-    });
+    let settings = &mut cluster.config(id).controller;
+    let mut config = AuthorizerConfig::default();
+    config.allow_everyone_if_no_acl_found = true;
+    settings.authorizer = Some(config);
     restart_controller(&mut cluster);
     assert!(!can_read_log(&mut cluster));
     assert!(!can_speak_for(&mut cluster, broker(1)));

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_controller::manager::{Manager, Table, Tx};
-use quorate_controller::{ApiError, Plugins, feature_upgrade};
+use quorate_controller::{ApiError, ControllerConfig, Plugins, feature_upgrade};
 use quorate_kafka_node::health::version_notes;
 use quorate_metadata::Features;
 use quorate_protocol::messages::{
@@ -47,9 +47,9 @@ fn plugins(levels: RangeInclusive<i16>) -> Plugins {
 fn new_cluster(controllers: &[RangeInclusive<i16>], broker_count: i32) -> TestCluster {
     let mut cluster = TestCluster::formatted(controllers.len() as i32, broker_count);
     cluster.allow_faults();
-    cluster.set_plugins(plugins(controllers[0].clone()));
+    cluster.set_controller_config(ControllerConfig::new(plugins(controllers[0].clone())));
     for (n, levels) in (1..).zip(controllers) {
-        cluster.config(controller(n)).plugins = plugins(levels.clone());
+        cluster.config(controller(n)).controller.plugins = plugins(levels.clone());
     }
     cluster.start_all();
     cluster.run_for(SETTLE);
@@ -60,7 +60,7 @@ fn deploy(cluster: &mut TestCluster, id: NodeId, levels: RangeInclusive<i16>) {
     if cluster.is_running(id) {
         cluster.kill(id);
     }
-    cluster.config(id).plugins = plugins(levels);
+    cluster.config(id).controller.plugins = plugins(levels);
     cluster.start(id);
     cluster.run_for(SETTLE);
 }
@@ -121,7 +121,9 @@ fn a_new_cluster_without_a_common_level_says_so() {
 #[test]
 fn level_1_and_a_cluster_without_a_manager_never_mention_the_feature() {
     let mut plain = TestCluster::formatted(1, 1);
-    plain.set_plugins(Plugins::default().with_program_levels(1..=2));
+    plain.set_controller_config(ControllerConfig::new(
+        Plugins::default().with_program_levels(1..=2),
+    ));
     plain.start_all();
     plain.run_for(SETTLE);
     assert!(finalize(&mut plain, 2).unwrap_err().contains("with a manager or with shards"));

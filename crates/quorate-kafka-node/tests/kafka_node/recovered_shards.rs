@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_controller::manager::{Manager, TopicSpec, Tx};
-use quorate_controller::{ApiError, Plugins};
+use quorate_controller::{ApiError, ControllerConfig, Plugins};
 use quorate_engine::ReplicatedState;
 use quorate_kafka_node::recovery::recovered_snapshot;
 use quorate_metadata::directory::StoredMetadata;
@@ -41,7 +41,7 @@ impl Manager for Shards {
 
 fn cluster_with_shards(count: i32) -> TestCluster {
     let mut cluster = TestCluster::formatted(1, 0);
-    cluster.set_plugins(Plugins::default().with_manager(Shards));
+    cluster.set_controller_config(ControllerConfig::new(Plugins::default().with_manager(Shards)));
     cluster.start_all();
     cluster.call_manager::<Shards>(&count).unwrap();
 

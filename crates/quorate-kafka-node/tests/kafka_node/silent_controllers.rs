@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_controller::ControllerConfig;
 use quorate_protocol::messages::{
     ApiKey, DescribeClusterRequest, ListPartitionReassignmentsRequest, Response,
 };
@@ -14,7 +15,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 /// Silences the active controller and as many others as the quorum tolerates, again and again.
 fn assert_failovers_fence_nobody(controller_count: i32, session_timeout: Duration, rounds: u32) {
     let mut cluster = TestCluster::formatted(controller_count, 4);
-    cluster.set_session_timeout(session_timeout);
+    cluster.set_controller_config(config_with_session(session_timeout));
     cluster.start_all();
     let controllers: Vec<NodeId> = (1..=controller_count).map(controller).collect();
     let has_fenced = |cluster: &TestCluster| {
@@ -127,7 +128,7 @@ fn a_controller_without_a_majority_names_no_active_controller() {
 #[test]
 fn a_lost_heartbeat_is_sent_again_within_the_session() {
     let mut cluster = TestCluster::formatted(1, 1);
-    cluster.set_session_timeout(Duration::from_secs(2));
+    cluster.set_controller_config(config_with_session(Duration::from_secs(2)));
     let active = cluster.start_until_ready();
     cluster.run_for(Duration::from_secs(1));
 
@@ -136,4 +137,11 @@ fn a_lost_heartbeat_is_sent_again_within_the_session() {
     cluster.drop_requests(None);
     let is_fenced = |it: &TestCluster| it.image(active).unwrap().broker(broker(1)).unwrap().fenced;
     assert!(!cluster.run_until(Duration::from_secs(5), is_fenced));
+}
+
+fn config_with_session(timeout: Duration) -> ControllerConfig {
+    let mut config = ControllerConfig::default();
+    config.broker_session_timeout = timeout;
+    config.broker_heartbeat_interval = timeout / 6;
+    config
 }

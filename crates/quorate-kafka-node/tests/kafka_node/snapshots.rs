@@ -52,7 +52,7 @@ fn start_cluster(controllers: i32, brokers: i32, snapshots: &SnapshotConfig) -> 
     for id in &ids {
         cluster.kill(*id);
         cluster.config(*id).snapshot_config = snapshots.clone();
-        cluster.config(*id).noop_interval = None;
+        cluster.config(*id).controller.max_idle_interval = None;
         cluster.config(*id).log_config.segment_bytes = 2048;
     }
     ids.into_iter().for_each(|id| cluster.start(id));
@@ -259,7 +259,7 @@ fn add_formatted(cluster: &mut TestCluster, id: NodeId, directory: u8) {
     let config = cluster.config(id);
     config.bootstrap_servers = bootstrap;
     config.snapshot_config = snapshots;
-    config.noop_interval = None;
+    config.controller.max_idle_interval = None;
 }
 
 #[test]

@@ -117,7 +117,7 @@ fn snapshots_that_keep_failing_are_a_fault_until_a_retry_succeeds() {
     let voter = controller(1);
     cluster.config(voter).snapshot_config.max_bytes_between_snapshots = 1;
     cluster.config(voter).snapshot_config.expansion_factor = 0;
-    cluster.config(voter).noop_interval = None;
+    cluster.config(voter).controller.max_idle_interval = None;
     cluster.start(voter);
     cluster.wait_until_ready();
     cluster.run_for(DETECTION_TIME);
@@ -143,7 +143,7 @@ fn snapshots_that_keep_failing_are_a_fault_until_a_retry_succeeds() {
 fn the_checks_of_an_idle_node_change_no_file() {
     let mut cluster = TestCluster::formatted(1, 0);
     let voter = controller(1);
-    cluster.config(voter).noop_interval = None;
+    cluster.config(voter).controller.max_idle_interval = None;
     cluster.start(voter);
     cluster.wait_until_ready();
     cluster.run_for(DETECTION_TIME);

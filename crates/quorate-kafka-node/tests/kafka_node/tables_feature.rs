@@ -18,10 +18,8 @@ const STOCK_BROKER: i32 = 77;
 
 fn restart_with_tables(cluster: &mut TestCluster, id: NodeId) {
     cluster.kill(id);
-    cluster.config(id).configure_controller = Box::new(|mut config| {
-        config.supported_features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
-        config
-    });
+    let config = &mut cluster.config(id).controller;
+    config.supported_features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
     cluster.start(id);
 }
 
@@ -167,7 +165,7 @@ fn a_controller_that_has_lost_its_manager_stops() {
     let id = controller(1);
     cluster.allow_faults();
     cluster.kill(id);
-    cluster.config(id).configure_controller = Box::new(|config| config);
+    cluster.config(id).controller = Default::default();
     cluster.start(id);
     assert!(cluster.run_until(Duration::from_secs(10), |cluster| !cluster.is_running(id)));
     assert!(cluster.failure(id).unwrap().to_string().contains("this controller has no manager"));

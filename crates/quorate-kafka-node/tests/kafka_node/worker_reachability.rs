@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_controller::manager::{Manager, Tx};
-use quorate_controller::{ApiError, Plugins};
+use quorate_controller::{ApiError, ControllerConfig, Plugins};
 use quorate_protocol::extensions::{Extension, ShardReports, WorkerRegistration};
 use quorate_protocol::messages::broker_registration::Feature;
 use quorate_protocol::messages::{
@@ -31,7 +31,7 @@ impl Manager for Idle {
 /// Returns the cluster, its leader, and the epoch of the worker.
 fn cluster_with_registered_worker() -> (TestCluster, NodeId, i64) {
     let mut cluster = TestCluster::formatted(3, 0);
-    cluster.set_plugins(Plugins::default().with_manager(Idle));
+    cluster.set_controller_config(ControllerConfig::new(Plugins::default().with_manager(Idle)));
     let leader = cluster.start_until_ready();
     let has_tables = |it: &TestCluster| it.image(leader).unwrap().features().has_tables();
     assert!(cluster.run_until(Duration::from_secs(30), has_tables));

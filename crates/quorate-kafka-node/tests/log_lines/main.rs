@@ -6,8 +6,8 @@
 use std::io::{Read, Seek};
 use std::time::Duration;
 
-use quorate_controller::Plugins;
-use quorate_controller::manager::{ApiError, Manager, TopicSpec, Tx};
+use quorate_controller::manager::{Manager, TopicSpec, Tx};
+use quorate_controller::{ApiError, ControllerConfig, Plugins};
 use quorate_metadata::Features;
 use quorate_protocol::messages::BrokerRegistrationRequest;
 use quorate_protocol::records::Feature;
@@ -29,7 +29,7 @@ impl Manager for Topics {
 /// A cluster whose brokers have started after its controller was ready.
 fn running_cluster() -> TestCluster {
     let mut cluster = TestCluster::formatted(1, 3);
-    cluster.set_plugins(Plugins::default().with_manager(Topics));
+    cluster.set_controller_config(ControllerConfig::new(Plugins::default().with_manager(Topics)));
     cluster.start(controller(1));
     cluster.run_for(Duration::from_secs(5));
     cluster.start_until_ready();

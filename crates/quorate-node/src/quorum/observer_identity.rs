@@ -19,7 +19,8 @@ pub(super) fn move_replica_id_to_tag(request: &mut Request) {
     }
 }
 
-/// Makes the [`ObserverIdentity`] of a fetch its replica id, unless one of the `voters` has that id.
+/// Makes the [`ObserverIdentity`] of a fetch its replica id, unless one of the `voters` has that
+/// id.
 pub fn restore_observer_id(request: &mut Request, voters: &VoterSet) {
     if let Some((replica_id, tags)) = replica_id_and_tags(request)
         && let Some(observer) = ObserverIdentity::find_in(tags)

@@ -32,7 +32,7 @@ pub(super) fn usable_key(store: &KeyStore) -> Result<PrivateKeyDer<'static>, Tls
     let Some(leaf) = parse_leaf(&store.chain) else {
         return Ok(store.key.clone_key());
     };
-    if leaf.version == Version::V1 {
+    if leaf.version() == Version::V1 {
         return Err(unusable(&store.chain, VERSION_1));
     }
     if any_supported_type(&store.key).is_ok() {
@@ -50,11 +50,12 @@ fn add_public_key(
     key: &PrivateKeyDer<'_>,
     leaf: &TbsCertificate,
 ) -> Option<PrivateKeyDer<'static>> {
-    const PUBLIC_KEY: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber::N1 };
+    const PUBLIC_KEY: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(1) };
 
-    let [version, algorithm, private_key] = <[AnyRef<'_>; 3]>::from_der(key.secret_der()).ok()?;
+    let parts = Vec::<AnyRef<'_>>::from_der(key.secret_der()).ok()?;
+    let [version, algorithm, private_key] = parts.try_into().ok()?;
     let mut fields = Vec::<AnyRef<'_>>::from_der(private_key.value()).ok()?;
-    let public = &leaf.subject_public_key_info;
+    let public = leaf.subject_public_key_info();
     if public.algorithm.oid != ID_EC_PUBLIC_KEY || fields.iter().any(|it| it.tag() == PUBLIC_KEY) {
         return None;
     }
@@ -62,7 +63,7 @@ fn add_public_key(
     let public_key = public.subject_public_key.to_der().ok()?;
     fields.push(AnyRef::new(PUBLIC_KEY, &public_key).ok()?);
     let fields = fields.to_der().ok()?;
-    let key = [version, algorithm, AnyRef::new(Tag::OctetString, &fields).ok()?];
+    let key = vec![version, algorithm, AnyRef::new(Tag::OctetString, &fields).ok()?];
     Some(PrivatePkcs8KeyDer::from(key.to_der().ok()?).into())
 }
 
@@ -85,11 +86,12 @@ pub(super) fn find_defect(
     is_host_rejected: bool,
 ) -> Option<TlsError> {
     let leaf = parse_leaf(chain)?;
-    let problem = if matches!(leaf.get::<BasicConstraints>(), Ok(Some((_, it))) if it.ca) {
+    let problem = if matches!(leaf.get_extension::<BasicConstraints>(), Ok(Some((_, it))) if it.ca)
+    {
         AUTHORITY
     } else if client_auth != ClientAuth::None && lacks_usage(&leaf, ID_KP_CLIENT_AUTH) {
         NO_CLIENT_USAGE
-    } else if is_host_rejected && matches!(leaf.get::<SubjectAltName>(), Ok(None)) {
+    } else if is_host_rejected && matches!(leaf.get_extension::<SubjectAltName>(), Ok(None)) {
         NO_ALTERNATIVE_NAME
     } else {
         return None;
@@ -99,11 +101,11 @@ pub(super) fn find_defect(
 
 /// A certificate without the extension allows every usage.
 fn lacks_usage(leaf: &TbsCertificate, usage: ObjectIdentifier) -> bool {
-    matches!(leaf.get::<ExtendedKeyUsage>(), Ok(Some((_, usages))) if !usages.0.contains(&usage))
+    matches!(leaf.get_extension::<ExtendedKeyUsage>(), Ok(Some((_, usages))) if !usages.0.contains(&usage))
 }
 
 fn parse_leaf(chain: &[CertificateDer<'_>]) -> Option<TbsCertificate> {
-    Some(Certificate::from_der(chain.first()?).ok()?.tbs_certificate)
+    Some(Certificate::from_der(chain.first()?).ok()?.tbs_certificate().clone())
 }
 
 fn unusable(chain: &[CertificateDer<'_>], problem: &'static str) -> TlsError {

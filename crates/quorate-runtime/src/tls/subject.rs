@@ -33,17 +33,16 @@ const ATTRIBUTE_KEYWORDS: [(&str, &str); 9] = [
 /// The subject of a certificate; `None` if it is empty or cannot be read.
 pub fn certificate_subject(certificate: &CertificateDer<'_>) -> Option<String> {
     let certificate = x509_cert::Certificate::from_der(certificate).ok()?;
-    let parts: Vec<String> = certificate
-        .tbs_certificate
-        .subject
-        .0
-        .iter()
-        .rev()
+    let mut parts: Vec<String> = certificate
+        .tbs_certificate()
+        .subject()
+        .iter_rdn()
         .map(|part| {
-            let pairs: Vec<String> = part.0.iter().map(format_attribute).collect();
+            let pairs: Vec<String> = part.iter().map(format_attribute).collect();
             pairs.join("+")
         })
         .collect();
+    parts.reverse();
     (!parts.is_empty()).then(|| parts.join(","))
 }
 
@@ -53,16 +52,16 @@ pub(super) fn describe_certificate(
     store: CertificateStore,
     is_leaf: bool,
 ) -> Option<LoadedCertificate> {
-    let fields = x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate;
+    let fields = x509_cert::Certificate::from_der(certificate).ok()?.tbs_certificate().clone();
     let wall_time = |time: Time| {
         WallTime(i64::try_from(time.to_unix_duration().as_millis()).unwrap_or(i64::MAX))
     };
 
-    let extension = fields.get::<SubjectAltName>().ok().flatten();
+    let extension = fields.get_extension::<SubjectAltName>().ok().flatten();
     let names = extension.iter().flat_map(|(_, names)| &names.0);
 
     // As OpenSSL prints it: without the zero byte that keeps the encoded number positive.
-    let serial = match fields.serial_number.as_bytes() {
+    let serial = match fields.serial_number().as_bytes() {
         [0, rest @ ..] if !rest.is_empty() => rest,
         all => all,
     };
@@ -73,8 +72,8 @@ pub(super) fn describe_certificate(
         alternative_names: names.map(format_alternative_name).collect(),
         is_leaf,
         serial: format_hex(serial),
-        valid_from: wall_time(fields.validity.not_before),
-        expires: wall_time(fields.validity.not_after),
+        valid_from: wall_time(fields.validity().not_before),
+        expires: wall_time(fields.validity().not_after),
     })
 }
 

@@ -125,7 +125,7 @@ impl TimeProvider for FixedTime {
 /// A minute before a certificate expires, and a minute after.
 fn around_expiry(pem: &[u8]) -> [Arc<FixedTime>; 2] {
     let certificate = x509_cert::Certificate::from_der(&read_key_store(pem).chain[0]).unwrap();
-    let expires = certificate.tbs_certificate.validity.not_after.to_unix_duration();
+    let expires = certificate.tbs_certificate().validity().not_after.to_unix_duration();
     let minute = Duration::from_secs(60);
     [Arc::new(FixedTime(expires - minute)), Arc::new(FixedTime(expires + minute))]
 }

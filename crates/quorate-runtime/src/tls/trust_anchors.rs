@@ -53,8 +53,8 @@ impl<V: ?Sized> Verifiers<V> {
             return false;
         };
         self.leaves.iter().any(|leaf| {
-            leaf.subject == peer.subject
-                && leaf.subject_public_key_info == peer.subject_public_key_info
+            leaf.subject() == peer.subject()
+                && leaf.subject_public_key_info() == peer.subject_public_key_info()
         })
     }
 }
@@ -76,21 +76,24 @@ impl ServerTls {
 /// The subject of a trusted leaf whose issuer is not trusted. Java accepts such a certificate, and
 /// rustls cannot.
 pub(super) fn find_leaf_without_issuer(trusted: &[CertificateDer<'_>]) -> Option<String> {
-    let subjects = Vec::from_iter(trusted.iter().filter_map(parse_fields).map(|it| it.subject));
+    let subjects = Vec::from_iter(
+        trusted.iter().filter_map(parse_fields).map(|fields| fields.subject().clone()),
+    );
     let mut leaves = trusted.iter().filter(|it| is_leaf(it));
-    let leaf =
-        leaves.find(|leaf| parse_fields(leaf).is_some_and(|it| !subjects.contains(&it.issuer)))?;
+    let leaf = leaves.find(|leaf| {
+        parse_fields(leaf).is_some_and(|fields| !subjects.contains(fields.issuer()))
+    })?;
     Some(certificate_subject(leaf).unwrap_or_default())
 }
 
 fn parse_fields(certificate: &CertificateDer<'_>) -> Option<TbsCertificate> {
-    Some(Certificate::from_der(certificate).ok()?.tbs_certificate)
+    Some(Certificate::from_der(certificate).ok()?.tbs_certificate().clone())
 }
 
 /// Whether a certificate names its own subject as its issuer. The signature is not verified.
 pub fn is_self_issued(certificate: &CertificateDer<'_>) -> bool {
     Certificate::from_der(certificate)
-        .is_ok_and(|it| it.tbs_certificate.issuer == it.tbs_certificate.subject)
+        .is_ok_and(|it| it.tbs_certificate().issuer() == it.tbs_certificate().subject())
 }
 
 /// Before version 3, an authority could not be marked, so a self-issued certificate counts as an
@@ -99,8 +102,8 @@ pub(super) fn is_leaf(certificate: &CertificateDer<'_>) -> bool {
     let Some(fields) = parse_fields(certificate) else {
         return false;
     };
-    if fields.version != Version::V3 {
-        return fields.issuer != fields.subject;
+    if fields.version() != Version::V3 {
+        return fields.issuer() != fields.subject();
     }
-    !matches!(fields.get::<BasicConstraints>(), Ok(Some((_, it))) if it.ca)
+    !matches!(fields.get_extension::<BasicConstraints>(), Ok(Some((_, it))) if it.ca)
 }

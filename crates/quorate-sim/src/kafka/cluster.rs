@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_controller::__private::default_feature_levels;
-use quorate_controller::QuorumController;
+use quorate_controller::ControllerConfig;
 use quorate_controller::heartbeat::FenceReason;
 use quorate_kafka_node::broker::BrokerNodeConfig;
 use quorate_kafka_node::controller::{ControllerNode, ControllerNodeConfig};
@@ -270,7 +270,7 @@ fn controller_config(
     quorum: QuorumConfig,
     rng: &mut Rng,
 ) -> Result<ControllerNodeConfig, BootstrapError> {
-    let mut settings = node_configs::controller_config(&quorum, vfs)?;
+    let mut settings = ControllerConfig::new(spec.plugins.clone());
     let own_timeout = spec.other_session_timeouts.get(&quorum.raft.local.id);
     settings.broker_session_timeout = own_timeout.copied().unwrap_or(spec.session_timeout);
     settings.unclean_recovery_timeout = spec.unclean_recovery_timeout;
@@ -278,9 +278,8 @@ fn controller_config(
     settings.fence_crashed_brokers = spec.fences_crashed_brokers;
     settings.max_idle_interval = settings.max_idle_interval.filter(|_| spec.has_idle_records);
     settings.broker_heartbeat_interval = spec.heartbeat_interval;
-    settings.plugins = spec.plugins.clone();
 
-    let controller = QuorumController::from_config(settings);
+    let controller = node_configs::new_controller(&quorum, settings, vfs)?;
     let incarnation = IncarnationId(rng.uuid());
     let mut config = node_configs::controller_node_config(quorum, controller, incarnation);
     config.engine = spec.engine.clone();

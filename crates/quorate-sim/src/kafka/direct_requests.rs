@@ -37,7 +37,7 @@ impl DirectRequests {
 
 impl Simulation<KafkaCluster> {
     /// Sends a request to the active controller, if there is one. Nobody reads the response.
-    pub(super) fn send_to_controller(&mut self, request: impl Into<Request>) -> CheckResult {
+    pub(crate) fn send_to_controller(&mut self, request: impl Into<Request>) -> CheckResult {
         self.send_directly(request.into(), false).map(|_| ())
     }
 

@@ -87,13 +87,13 @@ impl Default for RunOptions {
 
 /// The seed and the options of a run.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Run {
-    pub(super) seed: u64,
-    pub(super) options: RunOptions,
+pub(crate) struct Run {
+    pub(crate) seed: u64,
+    pub(crate) options: RunOptions,
 }
 
 /// The clients and the invariants of one kind of run. It owns the nodes.
-pub(super) trait Workload: Sized {
+pub(crate) trait Workload: Sized {
     /// What its report has beyond the common part.
     type Stats;
 
@@ -191,12 +191,12 @@ impl Run {
     /// Whether the run has every kind of fault. The other half of the seeds leave out the kinds
     /// that are far from their workload, which makes a rare sequence of the remaining ones more
     /// likely.
-    pub(super) fn has_all_faults(self) -> bool {
+    pub(crate) fn has_all_faults(self) -> bool {
         self.seed % 2 == 1
     }
 
     /// The nodes of a cluster, with the faults that last for the whole run.
-    pub(super) fn new_nodes(self, mut spec: ClusterSpec, mut rng: Rng) -> Simulation<KafkaCluster> {
+    pub(crate) fn new_nodes(self, mut spec: ClusterSpec, mut rng: Rng) -> Simulation<KafkaCluster> {
         spec.has_operator_errors = self.options.has_operator_errors;
         spec.fences_crashed_brokers = fences_crashed_brokers(self.seed);
         if self.has_all_faults() {
@@ -211,7 +211,7 @@ impl Run {
     }
 
     /// Runs a workload until its end or its first violation.
-    pub(super) fn drive<W: Workload>(self, mut workload: W) -> RunReport<W::Stats> {
+    pub(crate) fn drive<W: Workload>(self, mut workload: W) -> RunReport<W::Stats> {
         let result = catch_panic(|| {
             workload.nodes().start_cluster()?;
             workload.start()?;
@@ -241,7 +241,7 @@ impl Run {
     }
 
     /// Injects the faults one after the other, and then ends all of them.
-    pub(super) fn inject_faults(self, workload: &mut impl Workload) -> CheckResult {
+    pub(crate) fn inject_faults(self, workload: &mut impl Workload) -> CheckResult {
         for _ in 0..self.options.steps {
             self.inject_fault(workload)?;
             let time = workload.fault_time();
@@ -300,6 +300,6 @@ fn run_with_forged_requests(workload: &mut impl Workload, time: Duration) -> Che
 
 /// The fastest clock gains 10.5 % on the slowest. A lease that is a tenth shorter than its session
 /// allows 11.1 %.
-pub(super) fn random_clock_rate(rng: &mut Rng) -> ClockRate {
+pub(crate) fn random_clock_rate(rng: &mut Rng) -> ClockRate {
     ClockRate([950, 1050, 950 + rng.below(101)][rng.index(3)])
 }

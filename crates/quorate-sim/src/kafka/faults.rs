@@ -18,7 +18,7 @@ use crate::violation::CheckResult;
 
 /// A column of [`FAULTS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FaultMix {
+pub(crate) enum FaultMix {
     /// The metadata workload, with only the faults that Raft's own rules are about.
     Consensus,
     Metadata,
@@ -144,7 +144,7 @@ enum Fault {
 
 /// A fault of a broker with records.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum BrokerFault {
+pub(crate) enum BrokerFault {
     /// A broker that was isolated is unfenced, but cannot fetch.
     HealExceptBetweenBrokers,
     SlowStorage,
@@ -166,7 +166,7 @@ pub(super) enum BrokerFault {
 /// A fault of a worker. Some are sequences, because a lease fails only if several things go wrong
 /// in order.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum WorkerFault {
+pub(crate) enum WorkerFault {
     /// Its calls fail, hang or are slow, or its storage is read-only.
     BreakStorage,
     CrashLoop,
@@ -187,7 +187,7 @@ pub(super) enum WorkerFault {
 }
 
 /// Injects one of the workload's faults.
-pub(super) fn inject_random_fault(workload: &mut impl Workload) -> CheckResult {
+pub(crate) fn inject_random_fault(workload: &mut impl Workload) -> CheckResult {
     let main = workload.fault_targets();
     let mix = workload.fault_mix();
     let nodes = workload.nodes();
@@ -279,7 +279,7 @@ fn inject(workload: &mut impl Workload, fault: Fault, [id, other]: [NodeId; 2]) 
     Ok(())
 }
 
-pub(super) fn cut_power(workload: &mut impl Workload, id: NodeId) {
+pub(crate) fn cut_power(workload: &mut impl Workload, id: NodeId) {
     workload.nodes().crash(id, CrashKind::PowerLoss);
     workload.on_power_loss(id);
 }
@@ -299,7 +299,7 @@ impl Simulation<KafkaCluster> {
     }
 
     /// Lets each client create a topic, which shows that the cluster works.
-    pub(super) fn end_faults_for_clients(&mut self) -> CheckResult {
+    pub(crate) fn end_faults_for_clients(&mut self) -> CheckResult {
         for id in self.cluster.spec.clients.clone() {
             if let Some(machine) = self.machines.get_mut(&id)
                 && let Some(KafkaProcess::Client(client)) = &mut machine.process
@@ -312,7 +312,7 @@ impl Simulation<KafkaCluster> {
     }
 
     /// Starts the controllers and brokers that are not running.
-    pub(super) fn start_all(&mut self) -> CheckResult {
+    pub(crate) fn start_all(&mut self) -> CheckResult {
         for id in self.replicas() {
             self.start_if_stopped(id)?;
         }
@@ -320,7 +320,7 @@ impl Simulation<KafkaCluster> {
     }
 
     /// Starts one of them.
-    pub(super) fn restart_random(&mut self) -> CheckResult {
+    pub(crate) fn restart_random(&mut self) -> CheckResult {
         let replicas = self.replicas().into_iter();
         let down: Vec<NodeId> = replicas.filter(|id| self.machines[id].process.is_none()).collect();
         if down.is_empty() {
@@ -359,7 +359,7 @@ impl Simulation<KafkaCluster> {
     }
 
     /// The first machine whose process considers itself the active controller.
-    pub(super) fn active_controller(&self) -> Option<NodeId> {
+    pub(crate) fn active_controller(&self) -> Option<NodeId> {
         let active = |machine: &&Machine<KafkaProcess>| {
             let process = machine.process.as_ref();
             process.is_some_and(|process| process.is_active())
@@ -367,16 +367,16 @@ impl Simulation<KafkaCluster> {
         self.machines.values().find(active).map(|machine| machine.id)
     }
 
-    pub(super) fn active_or_first_controller(&self) -> NodeId {
+    pub(crate) fn active_or_first_controller(&self) -> NodeId {
         self.active_controller().unwrap_or(self.cluster.spec.controllers[0].0)
     }
 
-    pub(super) fn controllers(&self) -> Vec<NodeId> {
+    pub(crate) fn controllers(&self) -> Vec<NodeId> {
         self.cluster.spec.controllers.iter().map(|(id, _)| *id).collect()
     }
 
     /// The others elect a new controller, while these machines still reach the old one.
-    pub(super) fn isolate_with_active_controller(&mut self, machines: &[NodeId]) {
+    pub(crate) fn isolate_with_active_controller(&mut self, machines: &[NodeId]) {
         let controller = self.active_or_first_controller();
         let minority = [machines, &[controller]].concat();
         for other in Vec::from_iter(self.machines.keys().copied()) {

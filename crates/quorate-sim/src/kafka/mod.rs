@@ -2,7 +2,7 @@
 //!
 //! [`run()`] chooses a cluster and its faults from a seed, and runs them.
 //! In a [`test_cluster`] a test chooses both.
-//! In [`data`] the brokers also replicate records, with your code.
+//! In [`data`](crate::data) the brokers also replicate records, with your code.
 //! In `shards`, which needs the feature of that name, workers run your `ShardOwner`.
 //!
 //! The three kinds of random runs share their driver, their faults, their [`RunOptions`] and their
@@ -11,26 +11,25 @@
 mod broker;
 mod client;
 pub(crate) mod cluster;
-pub mod data;
 mod direct_requests;
-mod driver;
+pub(crate) mod driver;
 mod false_crashes;
-mod faults;
+pub(crate) mod faults;
 mod forged_requests;
 mod invariants;
 mod marks;
 mod metadata;
 mod node_configs;
 mod operator_errors;
-mod process;
-mod recovered_disk;
+pub(crate) mod process;
+pub(crate) mod recovered_disk;
 mod report;
 #[cfg(feature = "shards")]
 pub mod shards;
 pub(crate) mod spec;
 pub mod test_cluster;
 
-use self::cluster::KafkaCluster;
+pub(crate) use self::cluster::KafkaCluster;
 pub use self::driver::RunOptions;
 pub use self::metadata::{MetadataStats, run};
 pub use self::recovered_disk::SourceDisk;

@@ -53,16 +53,16 @@ pub(super) fn quorum_config(
     }
 }
 
-/// The settings of a controller, with the bootstrap records on its disk.
-pub(super) fn controller_config(
+/// A controller with the bootstrap records on its disk.
+pub(super) fn new_controller(
     quorum: &QuorumConfig,
+    mut config: ControllerConfig,
     vfs: &MemVfs,
-) -> Result<ControllerConfig, BootstrapError> {
-    let mut config = ControllerConfig::new(quorum.raft.local.id, quorum.cluster_id.clone());
-    if let Some(records) = bootstrap_records(vfs, Path::new(DIRECTORY))? {
-        config.bootstrap_records = records;
+) -> Result<QuorumController, BootstrapError> {
+    if config.bootstrap_records.is_none() {
+        config.bootstrap_records = bootstrap_records(vfs, Path::new(DIRECTORY))?;
     }
-    Ok(config)
+    Ok(QuorumController::new(&quorum.cluster_id, config))
 }
 
 /// A controller's node, which registers with the endpoints that it has in the quorum.

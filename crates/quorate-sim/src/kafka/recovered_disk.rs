@@ -56,7 +56,7 @@ impl RecoveredDisk {
 
 impl Simulation<KafkaCluster> {
     /// Gives the first controller the recovered log, and the others empty directories.
-    pub(super) fn recover(&mut self, sources: Vec<SourceDisk>) -> CheckResult {
+    pub(crate) fn recover(&mut self, sources: Vec<SourceDisk>) -> CheckResult {
         let controllers = Vec::from_iter(self.cluster.spec.controllers.iter().map(|(id, _)| *id));
         let id = controllers[0];
         let directory = DirectoryId(self.rng.uuid());

@@ -40,7 +40,7 @@ pub struct ClusterSpec {
     pub initial_voter_count: usize,
     /// The brokers and their log directories.
     pub brokers: Vec<(NodeId, DirectoryId)>,
-    /// The settings of the brokers that have a [storage](super::data). The others hold no records.
+    /// The settings of the brokers that have a [storage](crate::data). The others hold no records.
     pub storages: BTreeMap<NodeId, ReplicaStorageConfig>,
     /// The clients.
     pub clients: Vec<NodeId>,

@@ -3,7 +3,7 @@
 //!
 //! Use [`AdminClient`] to automate what an operator does with the commands `quorate brokers`,
 //! `quorate shards` and `quorate backup`, which make the same calls. Inside a manager, use the
-//! methods of [`Tx`](crate::manager::Tx) instead.
+//! methods of [`Tx`](quorate_controller::manager::Tx) instead.
 //!
 //! A call returns when the controllers have committed the change. Shards move afterwards, so follow
 //! the metadata to see the result. This example drains a worker, and waits until the worker can be

@@ -29,7 +29,7 @@ const TOPICS_PER_REQUEST: usize = 1_000;
 impl AdminClient {
     /// Creates a single-owner topic with up to about 10,000 shards. The call needs Create on the
     /// topic or on the cluster. A manager uses
-    /// [`TopicSpec::single_owner`](crate::manager::TopicSpec::single_owner) instead.
+    /// [`TopicSpec::single_owner`](quorate_controller::manager::TopicSpec::single_owner) instead.
     ///
     /// # Errors
     /// [`AdminError::Refused`] with `TOPIC_ALREADY_EXISTS` can also follow an attempt whose

@@ -26,6 +26,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_controller::manager::{Manager, Tx};
+use quorate_controller::{ApiError, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::recovery::recovered_snapshot;
 use quorate_metadata::MetadataImage;
@@ -40,7 +42,6 @@ use quorate_types::{DirectoryId, Endpoint, NodeId, Voter, VoterSet};
 pub(crate) use self::leader_copy::take_backup;
 pub use self::leader_copy::{TakeBackupError, TakenBackup};
 use crate::ControllerSpec;
-use crate::manager::{ApiError, Manager, Plugins, Tx};
 
 /// How long the controller of a rehearsal may take to load the metadata and to commit.
 const REHEARSAL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -144,7 +145,7 @@ fn recover_in_memory(
     spec.vfs = Arc::new(MemVfs::new());
     if image.has_manager() || replaced.is_some_and(MetadataImage::has_manager) {
         let level = image.program_level().max(replaced.map_or(1, MetadataImage::program_level));
-        spec.settings.plugins =
+        spec.config.plugins =
             Plugins::default().with_manager(IdleManager).with_program_levels(1..=level);
     }
 

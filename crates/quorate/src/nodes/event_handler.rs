@@ -53,12 +53,6 @@ pub(super) fn log_broker_events(name: String) -> OnEvent {
         }
 
         KafkaEvent::Published(_) => {}
-        KafkaEvent::Node(NodeEvent::Fault(_)) => {
-            tracing::error!(target: EVENTS, "{name}: {event}")
-        }
-        KafkaEvent::Node(NodeEvent::Warning(_) | NodeEvent::PeerLost { .. }) => {
-            tracing::warn!(target: EVENTS, "{name}: {event}")
-        }
         // These can be as frequent as the requests of clients.
         KafkaEvent::Node(NodeEvent::Connection { .. })
         | KafkaEvent::TopicCreated { .. }
@@ -66,6 +60,7 @@ pub(super) fn log_broker_events(name: String) -> OnEvent {
         | KafkaEvent::LeaderChanged { .. } => {
             tracing::debug!(target: EVENTS, "{name}: {event}")
         }
+        KafkaEvent::Node(event) => event.log(format_args!("{name}: {event}")),
         _ => tracing::info!(target: EVENTS, "{name}: {event}"),
     })
 }

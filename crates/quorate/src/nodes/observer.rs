@@ -198,13 +198,13 @@ impl ObserverSpec {
         let (sender, committed) = UpdateSender::start(sender, client, cluster_id.clone(), tokio);
         let on_event = move |event| match event {
             KafkaEvent::Published(new) => sender.lock().on_published(*new),
-            KafkaEvent::Node(NodeEvent::Warning(text)) => tracing::warn!("observer: {text}"),
-            KafkaEvent::Node(lost @ NodeEvent::PeerLost { .. }) => {
-                tracing::warn!("observer: {lost}")
-            }
-            KafkaEvent::Node(back @ NodeEvent::PeerBack { .. }) => {
-                tracing::info!("observer: {back}")
-            }
+            // Tools run observers too, and their output has no room for routine events.
+            KafkaEvent::Node(
+                NodeEvent::QuorumLeader { .. }
+                | NodeEvent::SnapshotLoaded { .. }
+                | NodeEvent::SnapshotWritten { .. },
+            ) => {}
+            KafkaEvent::Node(event) => event.log(format_args!("observer: {event}")),
             _ => {}
         };
 

@@ -92,7 +92,7 @@ impl ControllerSettings {
     }
 
     /// The host name to which other controllers connect. Static voters ignore the advertised one.
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "key-stores")]
     pub(crate) fn host_for_peers(&self) -> &str {
         let voter = self.quorum.static_voters.as_ref().and_then(|voters| voters.get(self.node));
         &voter.and_then(|voter| voter.endpoints.first()).unwrap_or(self.endpoint()).host

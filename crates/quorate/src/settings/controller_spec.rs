@@ -13,7 +13,7 @@ use super::authorizer::read_plugin_settings;
 use super::quotas::read_quotas;
 use super::sockets::open_listeners;
 use super::{ControllerSettings, ProcessRoles, Settings, SettingsError};
-#[cfg(feature = "tls")]
+#[cfg(feature = "key-stores")]
 use crate::nodes::controller::certificates::StoreWatcher;
 use crate::{ControllerSpec, ListenerSpec, StartMode};
 
@@ -78,12 +78,12 @@ impl ControllerSpec {
 pub(super) fn controller_spec(
     settings: &Settings,
     mut controller: ControllerSettings,
-    #[cfg_attr(not(feature = "tls"), expect(unused_variables))] roles: ProcessRoles,
+    #[cfg_attr(not(feature = "key-stores"), expect(unused_variables))] roles: ProcessRoles,
     cluster_id: &str,
 ) -> Result<ControllerSpec, SettingsError> {
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "key-stores")]
     let (security, watcher) = StoreWatcher::from_settings(settings, &controller, roles)?;
-    #[cfg(not(feature = "tls"))]
+    #[cfg(not(feature = "key-stores"))]
     let security = super::SecuritySettings::new(settings, &controller)?;
     for warning in &security.warnings {
         tracing::warn!("{warning}");
@@ -96,7 +96,7 @@ pub(super) fn controller_spec(
     let mut spec = ControllerSpec::formatted(controller.node, cluster_id, path, endpoint);
     spec.limits = limits;
     spec.sockets = sockets;
-    #[cfg(feature = "tls")]
+    #[cfg(feature = "key-stores")]
     {
         spec.store_watcher = Some(watcher);
     }
@@ -107,9 +107,9 @@ pub(super) fn controller_spec(
     spec.client_security = security.outgoing;
     spec.bootstrap_servers = controller.quorum.bootstrap_servers;
     spec.static_voters = controller.quorum.static_voters;
-    spec.settings.authorizer = controller.authorizer;
+    spec.config.authorizer = controller.authorizer;
     spec.plugin_settings = read_plugin_settings(settings);
-    spec.settings.protected_topics = controller.protected_topics;
+    spec.config.protected_topics = controller.protected_topics;
     apply_settings_to_spec(&mut spec, settings);
     Ok(spec)
 }
@@ -122,7 +122,7 @@ fn apply_settings_to_spec(spec: &mut ControllerSpec, settings: &Settings) {
     const NAMES: &str = "quorate.status.page.names.enable";
     spec.status_page_names = settings.text_value(NAMES).map(|_| settings.boolean_value(NAMES));
 
-    let controller = &mut spec.settings;
+    let controller = &mut spec.config;
     set_if_some(&mut controller.num_partitions, settings.integer_value("num.partitions"));
     let factor = settings.integer_value("default.replication.factor");
     set_if_some(&mut controller.default_replication_factor, factor);
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn the_highest_program_level_applies_without_plugins() {
         let spec = configured_spec("quorate.program.level.max=3");
-        assert_eq!(spec.settings.program_levels(), quorate_metadata::ProgramLevels::new(1..=3));
+        assert_eq!(spec.config.program_levels(), quorate_metadata::ProgramLevels::new(1..=3));
     }
 
     #[test]
@@ -279,8 +279,8 @@ mod tests {
         let default = default_spec();
         let mut configured = configured_spec("");
         // These describe the node's settings, and are never empty.
-        assert!(!configured.settings.described_settings.is_empty());
-        configured.settings.described_settings.clear();
+        assert!(!configured.config.described_settings.is_empty());
+        configured.config.described_settings.clear();
         assert_eq!(format!("{configured:?}"), format!("{default:?}"));
         let settings = Settings::from_text("").unwrap();
         let limits = connection_limits(&settings, &[]).unwrap();
@@ -307,7 +307,7 @@ mod tests {
         assert_eq!(spec.log.segment_bytes, 8_388_608);
         assert_eq!(spec.snapshots.retention.bytes, None);
         assert_eq!(spec.snapshots.max_interval, Duration::from_secs(5));
-        let settings = &spec.settings;
+        let settings = &spec.config;
         assert_eq!((settings.num_partitions, settings.default_replication_factor), (7, 3));
         assert!(!settings.delete_topic_enable);
         assert_eq!(settings.max_idle_interval, None);
@@ -321,18 +321,18 @@ mod tests {
 
     #[test]
     fn delegation_tokens_need_a_secret_key() {
-        assert_eq!(configured_spec("").settings.delegation_tokens, None);
+        assert_eq!(configured_spec("").config.delegation_tokens, None);
         let lifetimes = "delegation.token.max.lifetime.ms=9000\ndelegation.token.expiry.time.ms=80\n\
                          delegation.token.expiry.check.interval.ms=700\n";
         let without = format!("{lifetimes}delegation.token.secret.key=\n");
-        assert_eq!(configured_spec(&without).settings.delegation_tokens, None);
+        assert_eq!(configured_spec(&without).config.delegation_tokens, None);
         let spec = configured_spec(&format!("{lifetimes}delegation.token.secret.key= hush \n"));
         let mut expected = DelegationTokenConfig::new("hush");
         expected.max_lifetime = Duration::from_secs(9);
         expected.expiry_time = Duration::from_millis(80);
         expected.check_interval = Duration::from_millis(700);
         assert!(!format!("{spec:?}").contains("hush"));
-        assert_eq!(spec.settings.delegation_tokens, Some(expected));
+        assert_eq!(spec.config.delegation_tokens, Some(expected));
     }
 
     #[test]
@@ -340,7 +340,7 @@ mod tests {
         let spec = configured_spec(
             "controller.quota.window.num=3\ncontroller.quota.window.size.seconds=20\n",
         );
-        let window = spec.settings.mutation_quota_window;
+        let window = spec.config.mutation_quota_window;
         assert_eq!(window, Duration::from_secs(60));
     }
 

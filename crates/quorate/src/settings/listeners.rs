@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use quorate_node::io::Address;
-use quorate_types::Endpoint;
-use quorate_types::SecurityProtocol;
+use quorate_types::{Endpoint, SecurityProtocol};
 
 use super::addresses::parse_listener;
 use super::{ProcessRoles, Settings, SettingsError};

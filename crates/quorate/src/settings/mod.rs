@@ -3,7 +3,7 @@
 //! Use this module to configure a node the way Kafka is configured. An error names the file, the
 //! line and the allowed values, and all errors in a file are reported together. Broker keys are
 //! accepted, so that brokers and controllers can share a file. An unknown key causes a warning. The
-//! protocols `SSL` and `SASL_SSL` are an error without the feature `tls`.
+//! protocols `SSL` and `SASL_SSL` are an error without the feature `key-stores`.
 //!
 //! As with Kafka's scripts, the variable `KAFKA_OPTS` of the process can name a JAAS file, even if
 //! the other settings come from a properties file.
@@ -23,14 +23,14 @@ mod controller_spec;
 mod environment;
 mod jaas;
 mod jaas_file;
-#[cfg(feature = "tls")]
+#[cfg(feature = "key-stores")]
 mod jks_file;
-#[cfg(feature = "tls")]
+#[cfg(feature = "key-stores")]
 mod key_stores;
 mod listeners;
 mod log_directories;
 mod node;
-#[cfg(feature = "tls")]
+#[cfg(feature = "key-stores")]
 mod principal_mapping;
 mod quotas;
 mod related_settings;
@@ -38,9 +38,9 @@ mod sasl;
 mod security;
 mod setting_key;
 mod sockets;
-#[cfg(feature = "tls")]
+#[cfg(feature = "key-stores")]
 mod tls_settings;
-#[cfg(not(feature = "tls"))]
+#[cfg(not(feature = "key-stores"))]
 #[path = "no_tls.rs"]
 mod tls_settings;
 

@@ -1,4 +1,4 @@
-//! Without the feature `tls`, settings that ask for TLS are an error. A node never falls back to
+//! Without the feature `key-stores`, settings that ask for TLS are an error. A node never falls back to
 //! plaintext.
 
 use quorate_runtime::tls::{ClientTls, ServerTls};
@@ -22,5 +22,7 @@ pub fn find_certificate_problems(
 }
 
 fn missing_feature() -> SettingsError {
-    SettingsError::new("the protocols SSL and SASL_SSL need the feature `tls` of the crate quorate")
+    SettingsError::new(
+        "the protocols SSL and SASL_SSL need the feature `key-stores` of the crate quorate",
+    )
 }

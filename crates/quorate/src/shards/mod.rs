@@ -15,9 +15,8 @@
 //!
 //! use quorate::ControllerSpec;
 //! use quorate::admin::AdminClient;
-//! use quorate::shards::{
-//!     CloseReason, Grant, Routes, ShardError, ShardInfo, ShardOwner, WorkerSpec,
-//! };
+//! use quorate::routing::Routes;
+//! use quorate::shards::{CloseReason, Grant, ShardError, ShardInfo, ShardOwner, WorkerSpec};
 //!
 //! struct Counters;
 //!
@@ -38,8 +37,9 @@
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let directory = tempfile::tempdir()?;
-//! let controller =
-//!     ControllerSpec::standalone(directory.path(), "127.0.0.1:0")?.with_shards().start().await?;
+//! let mut spec = ControllerSpec::standalone(directory.path(), "127.0.0.1:0")?;
+//! spec.config.shards_enable = true;
+//! let controller = spec.start().await?;
 //! let controllers = controller.address().to_string();
 //! let worker =
 //!     WorkerSpec::new(&controllers)?.with_address("10.0.0.7:7000").start(Counters).await?;
@@ -63,8 +63,6 @@
 //! ```
 
 mod dyn_runner;
-mod router_status;
-mod routes;
 mod worker;
 mod worker_status;
 
@@ -76,7 +74,5 @@ pub use quorate_broker::shards::{
 #[doc(no_inline)]
 pub use quorate_metadata::shards::{EjectionCause, ShardPhase};
 
-pub use self::router_status::RouterStatus;
-pub use self::routes::{Route, RouteError, Routes};
 pub use self::worker::{RunningWorker, WorkerHandle, WorkerSpec};
 pub use self::worker_status::{CallStats, ShardCounts, WorkerStatus};

@@ -39,7 +39,7 @@ const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// it. The [module](crate::shards) has an example.
 ///
 /// A worker needs neither an id nor a directory. Its controllers need a manager, or
-/// [`with_shards`](crate::ControllerSpec::with_shards).
+/// [`shards_enable`](quorate_controller::ControllerConfig::shards_enable).
 #[must_use]
 pub struct WorkerSpec {
     broker: BrokerSpec,
@@ -61,7 +61,7 @@ impl WorkerSpec {
         Ok(WorkerSpec { broker, config })
     }
 
-    /// Sets where clients reach this worker. [Routes](crate::shards::Routes) return the text as it
+    /// Sets where clients reach this worker. [Routes](crate::routing::Routes) return the text as it
     /// is. [`start`](Self::start) refuses a wildcard, such as `0.0.0.0:7000`, `[::]:7000`, `:7000`
     /// or port 0.
     pub fn with_address(mut self, address: impl Into<String>) -> WorkerSpec {
@@ -345,7 +345,7 @@ async fn wait_for_final_refusal(broker: &RunningBroker, is_ephemeral: bool) -> S
         let error = status.borrow_and_update().registration_error;
         match error {
             Some(ErrorCode::UnsupportedVersion) if has_no_shards => {
-                return "the controllers allow no workers; give all of them a manager, ControllerSpec::with_shards or \
+                return "the controllers allow no workers; give all of them a manager, ControllerConfig::shards_enable or \
                         quorate.shards.enable=true"
                     .to_owned();
             }
@@ -402,7 +402,7 @@ pub struct WorkerHandle<O: ShardOwner> {
 
 impl<O: ShardOwner> WorkerHandle<O> {
     /// A shard, for one request. `routed` is what the client has sent: the
-    /// [shard of its route](crate::shards::Route::shard). After a read from the shard,
+    /// [shard of its route](crate::routing::Route::shard). After a read from the shard,
     /// [check its grant](crate::shards::Grant::check).
     ///
     /// # Errors

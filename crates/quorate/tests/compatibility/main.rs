@@ -67,7 +67,7 @@ fn quorum_config(node: i32, controller: bool) -> QuorumConfig {
 fn controller() -> ControllerNode {
     let config = ControllerNodeConfig {
         quorum: quorum_config(1, true),
-        controller: QuorumController::from_config(ControllerConfig::new(NodeId(1), "example")),
+        controller: QuorumController::new("example", ControllerConfig::default()),
         engine: EngineConfig::default(),
         registration: ControllerRegistrationConfig {
             incarnation: IncarnationId(id(2)),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use quorate::client::blocking::Client;
 use quorate::client::{ClientError, ConnectionConfig};
-use quorate::kafka::{AuthorizerConfig, Principal};
+use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::metadata::{AclOperation, ResourceType};
 use quorate::protocol::messages::{
     AllocateProducerIdsRequest, ApiKey, CreateDelegationTokenRequest,
@@ -40,7 +40,8 @@ fn start_restricted_controllers(count: i32) -> (TcpQuorum, Vec<(RunningControlle
             let security = ListenerSecurity::default().with_sasl(sasl.clone());
             spec.listeners.push(ListenerSpec::new(endpoint, security));
             let super_users = [Principal::anonymous()];
-            spec.with_authorizer_config(AuthorizerConfig::new(super_users))
+            spec.config.authorizer = Some(AuthorizerConfig::new(super_users));
+            spec
         });
         (node, format!("127.0.0.1:{port}"))
     };

@@ -55,13 +55,11 @@ struct AdministeredCluster {
 impl AdministeredCluster {
     async fn start() -> AdministeredCluster {
         let directory = TempDir::new().unwrap();
-        let controller = ControllerSpec::standalone(directory.path().join("log"), "127.0.0.1:0")
-            .unwrap()
-            .with_shards()
-            .with_broker_session_timeout(Duration::from_secs(3))
-            .start()
-            .await
-            .unwrap();
+        let mut spec =
+            ControllerSpec::standalone(directory.path().join("log"), "127.0.0.1:0").unwrap();
+        spec.config.shards_enable = true;
+        spec.config.broker_session_timeout = Duration::from_secs(3);
+        let controller = spec.start().await.unwrap();
         let admin = AdminClient::new(&controller.address().to_string()).unwrap();
         AdministeredCluster {
             controller,

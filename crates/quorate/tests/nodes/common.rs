@@ -36,8 +36,10 @@ impl StandaloneController {
     /// Returns when the controller has the metadata of its cluster.
     pub async fn start(configure: impl FnOnce(ControllerSpec) -> ControllerSpec) -> Self {
         let directory = TempDir::new().unwrap();
-        let spec = ControllerSpec::standalone(directory.path().join("log"), "127.0.0.1:0").unwrap();
-        let node = start_and_join(configure(spec.with_shards())).await.unwrap();
+        let mut spec =
+            ControllerSpec::standalone(directory.path().join("log"), "127.0.0.1:0").unwrap();
+        spec.config.shards_enable = true;
+        let node = start_and_join(configure(spec)).await.unwrap();
         StandaloneController { address: node.address().to_string(), node, directory }
     }
 

@@ -11,11 +11,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::common::*;
-use quorate::RunningController;
 use quorate::storage::Retention;
 use quorate::storage::vfs::{DirEntry, LockGuard, MemVfs, OpenMode, Vfs, VfsFile};
 use quorate::types::ErrorCode;
-use quorate::{NodeError, NodeFailure};
+use quorate::{NodeError, NodeFailure, RunningController};
 use quorate_node::events::NodeEvent;
 use quorate_node::snapshots::SnapshotConfig;
 

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate::client::{Client, ConnectionConfig};
-use quorate::manager::*;
+use quorate::controller::manager::*;
+use quorate::controller::{ApiError, Plugins};
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
 };
@@ -16,8 +17,8 @@ use quorate::protocol::messages::{CreateTopicsRequest, TransferLeaderRequest};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, Secret};
 use quorate::types::{DirectoryId, NodeId, Rng, Voter, VoterSet, WallTime};
 use quorate::{
-    BrokerSpec, ControllerSpec, FormatOptions, ListenerSecurity, RunningBroker, RunningController,
-    StartMode,
+    BrokerSpec, ControllerSpec, FormatOptions, ListenerSecurity, ManagerClient, RunningBroker,
+    RunningController, StartMode,
 };
 use quorate_runtime::tls::{ClientAuth, ClientTls, ServerTls, TlsOptions};
 use quorate_runtime::{ClientSecurity, os_seeded_rng};
@@ -93,9 +94,10 @@ struct Scenario {
 /// Adds what every controller here has.
 fn with_features(mut spec: ControllerSpec) -> ControllerSpec {
     spec.listeners[0].security = listener_security();
-    spec.with_client_security(client_security())
-        .with_plugins(Plugins::default().with_manager(Creator).with_placer(HighestIds))
-        .with_broker_session_timeout(Duration::from_secs(3))
+    let mut spec = spec.with_client_security(client_security());
+    spec.config.plugins = Plugins::default().with_manager(Creator).with_placer(HighestIds);
+    spec.config.broker_session_timeout = Duration::from_secs(3);
+    spec
 }
 
 impl Scenario {

@@ -11,7 +11,8 @@ use quorate::health::HealthCheck;
 use quorate::metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
-use quorate::shards::{Routes, WorkerSpec};
+use quorate::routing::Routes;
+use quorate::shards::WorkerSpec;
 use quorate::types::{Endpoint, NodeId};
 use quorate::{BrokerSpec, ObserverSpec};
 use tokio::net::{TcpListener, TcpStream};
@@ -134,7 +135,7 @@ async fn with_the_cluster_id_a_foreign_controller_is_ignored() {
 
     let observer = ObserverSpec::new(&both).unwrap().with_cluster_id("ours");
     let routes = Routes::start(observer).await.unwrap();
-    assert_eq!(routes.owner("t", 0).await.unwrap().worker, worker.id());
+    assert_eq!(routes.owner("t", 0).await.unwrap().node, worker.id());
 
     let admin = AdminClient::new(&both).unwrap().with_cluster_id("ours");
     let backup = admin.backup(ours.directory.path().join("backup")).await;

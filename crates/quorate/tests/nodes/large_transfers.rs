@@ -55,7 +55,8 @@ async fn start_distant_controller(directory: &TempDir) -> (RunningController, St
     let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = start_slow_proxy(socket.local_addr().unwrap()).unwrap();
     let spec = ControllerSpec::new(NodeId(1), directory.path().join("log"), &address).unwrap();
-    let spec = spec.with_start_mode(StartMode::Standalone).with_socket(socket).with_shards();
+    let mut spec = spec.with_start_mode(StartMode::Standalone).with_socket(socket);
+    spec.config.shards_enable = true;
     let controller = spec.start().await.unwrap();
 
     // One large topic would stall a debug build for so long that the client sends its request

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use quorate::ClientSecurity;
 use quorate::client::ClientError;
-use quorate::kafka::{AuthorizerConfig, Principal};
-use quorate::manager::*;
+use quorate::controller::manager::*;
+use quorate::controller::{ApiError, Plugins};
+use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::metadata::{AclOperation, ResourceType};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig};
 use quorate::storage::vfs::MemVfs;
 use quorate::types::{Endpoint, NodeId, Secret};
-use quorate::{ListenerSecurity, ListenerSpec};
+use quorate::{ListenerSecurity, ListenerSpec, ManagerCallError, ManagerClient};
 
 use crate::common::*;
 
@@ -61,8 +62,9 @@ fn a_call_waits_for_the_controllers_and_outlasts_a_fail_over() {
     let first = cluster.runtime.spawn(async move { early.call(&"a".to_owned()).await });
 
     let start = |id| {
-        let node = cluster.start_on_disk(id, Arc::new(MemVfs::new()), |spec| {
-            spec.with_plugins(Plugins::default().with_manager(Claims))
+        let node = cluster.start_on_disk(id, Arc::new(MemVfs::new()), |mut spec| {
+            spec.config.plugins = Plugins::default().with_manager(Claims);
+            spec
         });
         (NodeId(id), node)
     };
@@ -92,8 +94,9 @@ fn a_client_needs_a_login_and_the_permission() {
         let security = ListenerSecurity::default().with_sasl(sasl);
         spec.listeners.push(ListenerSpec::new(endpoint, security));
         let super_users = [Principal::anonymous()];
-        spec.with_authorizer_config(AuthorizerConfig::new(super_users))
-            .with_plugins(Plugins::default().with_manager(Claims))
+        spec.config.authorizer = Some(AuthorizerConfig::new(super_users));
+        spec.config.plugins = Plugins::default().with_manager(Claims);
+        spec
     });
 
     let active = cluster.set_config("1");

@@ -2,12 +2,13 @@
 
 use quorate::admin::AdminClient;
 use quorate::backup::TakeBackupError;
+use quorate::controller::manager::{Manager, Table, Tx};
+use quorate::controller::{ApiError, Plugins};
 use quorate::health::ProblemKind;
-use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
 use quorate::metadata::directory::StoredMetadata;
 use quorate::storage::LogSource;
 use quorate::storage::vfs::OsVfs;
-use quorate::{ClientSecurity, ControllerSpec, NodeId};
+use quorate::{ClientSecurity, ControllerSpec, ManagerClient, NodeId};
 
 use crate::common::*;
 
@@ -38,10 +39,10 @@ async fn a_client_with_a_certificate_calls_a_manager_and_backs_up_its_tables()
 
     let mut controllers = Vec::new();
     for (id, socket) in (1..).zip(sockets) {
-        let spec = ControllerSpec::new(NodeId(id), log_dir(data.path(), id), &addresses)?
+        let mut spec = ControllerSpec::new(NodeId(id), log_dir(data.path(), id), &addresses)?
             .with_socket(socket)
-            .with_tls_files(format!("{TLS_DIR}/server.pem"), &authority)?
-            .with_plugins(Plugins::default().with_manager(Router));
+            .with_tls_files(format!("{TLS_DIR}/server.pem"), &authority)?;
+        spec.config.plugins = Plugins::default().with_manager(Router);
         controllers.push(spec.start().await?);
     }
 

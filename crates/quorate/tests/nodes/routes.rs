@@ -8,7 +8,8 @@ use quorate::client::Client;
 use quorate::protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate::protocol::messages::delete_topics::DeleteTopicState;
 use quorate::protocol::messages::{CreatePartitionsRequest, DeleteTopicsRequest};
-use quorate::shards::{NotOwner, Route, RouteError, Routes, RunningWorker, ShardRef, WorkerSpec};
+use quorate::routing::{Route, RouteError, Routes};
+use quorate::shards::{NotOwner, RunningWorker, ShardRef, WorkerSpec};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -115,12 +116,12 @@ async fn routes_that_lag_find_a_topic_whose_creation_was_acknowledged() {
     assert!(early.is_err(), "{early:?}");
 
     drop(freeze);
-    assert_eq!(timeout(PATIENCE, owner).await.unwrap().unwrap().worker, cluster.worker.id());
+    assert_eq!(timeout(PATIENCE, owner).await.unwrap().unwrap().node, cluster.worker.id());
 
     let routes = &cluster.routes;
     let unknown = async { tokio::join!(routes.owner("t", 2), routes.owner_of_hash("other", 0)) };
     let (shard, topic) = timeout(PATIENCE, unknown).await.unwrap();
-    assert_eq!(shard, Err(RouteError::UnknownShard { topic: "t".into(), index: 2 }));
+    assert_eq!(shard, Err(RouteError::UnknownPartition { topic: "t".into(), index: 2 }));
     assert_eq!(topic, Err(RouteError::UnknownTopic { topic: "other".into() }));
 }
 
@@ -141,7 +142,7 @@ async fn a_route_of_a_deleted_topic_is_refused_and_the_retry_computes_the_shard_
         drop(freeze);
 
         let new = retries.await;
-        assert_eq!((new.shard_count, new.index), (shards, index));
+        assert_eq!((new.partition_count, new.index), (shards, index));
         assert_ne!(new.topic_id, old.topic_id);
     }
 }

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate::admin::AdminClient;
-use quorate::shards::{CloseReason, Grant, Routes, ShardError, ShardInfo, ShardOwner, WorkerSpec};
+use quorate::routing::Routes;
+use quorate::shards::{CloseReason, Grant, ShardError, ShardInfo, ShardOwner, WorkerSpec};
 use quorate::{ControllerSpec, RunningController};
 use tempfile::TempDir;
 use tokio::sync::Semaphore;
@@ -38,8 +39,10 @@ impl ShardOwner for GatedOwner {
 
 /// A controller with a topic of one shard, and its address.
 async fn start_controller(directory: &TempDir, session: Duration) -> (RunningController, String) {
-    let spec = ControllerSpec::standalone(directory.path(), "127.0.0.1:0").unwrap();
-    let controller = spec.with_shards().with_broker_session_timeout(session).start().await.unwrap();
+    let mut spec = ControllerSpec::standalone(directory.path(), "127.0.0.1:0").unwrap();
+    spec.config.shards_enable = true;
+    spec.config.broker_session_timeout = session;
+    let controller = spec.start().await.unwrap();
     let address = controller.address().to_string();
 
     AdminClient::new(&address).unwrap().create_single_owner_topic("t", 1).await.unwrap();
@@ -140,8 +143,9 @@ async fn an_outage_of_the_controllers_shows_in_the_status_but_not_in_the_readine
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_in_a_cluster_without_shards_is_ready_without_a_trial() {
     let directory = TempDir::new().unwrap();
-    let spec = ControllerSpec::standalone(directory.path(), "127.0.0.1:0").unwrap();
-    let controller = spec.with_shards().start().await.unwrap();
+    let mut spec = ControllerSpec::standalone(directory.path(), "127.0.0.1:0").unwrap();
+    spec.config.shards_enable = true;
+    let controller = spec.start().await.unwrap();
     let spec = WorkerSpec::new(&controller.address().to_string()).unwrap();
     let worker = spec.without_lease().with_max_shards(7).start(()).await.unwrap();
 

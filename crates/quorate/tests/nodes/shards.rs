@@ -17,9 +17,9 @@ use quorate::protocol::messages::{
     DeleteTopicsRequest, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
     UnregisterBrokerRequest,
 };
+use quorate::routing::{RouteError, Routes};
 use quorate::shards::{
-    CloseReason, Grant, NotOwner, RouteError, Routes, RunningWorker, ShardError, ShardInfo,
-    ShardOwner, WorkerSpec,
+    CloseReason, Grant, NotOwner, RunningWorker, ShardError, ShardInfo, ShardOwner, WorkerSpec,
 };
 use quorate::types::ErrorCode;
 use quorate::{ControllerSpec, StartError};
@@ -107,7 +107,11 @@ struct ShardController {
 impl ShardController {
     /// The balancer is paused, so shards stay where they are.
     async fn start() -> ShardController {
-        ShardController::start_with(|spec| spec.with_broker_session_timeout(SESSION)).await
+        ShardController::start_with(|mut spec| {
+            spec.config.broker_session_timeout = SESSION;
+            spec
+        })
+        .await
     }
 
     async fn start_with(
@@ -331,8 +335,10 @@ async fn the_shards_of_a_dead_worker_open_elsewhere_and_it_cannot_be_unregistere
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_crashed_worker_without_a_lease_is_replaced_before_its_session_ends() {
     // No session ends during this test.
-    let cluster = ShardController::start_with(|spec| {
-        spec.with_broker_session_timeout(PATIENCE * 10).with_fencing_of_crashed_brokers()
+    let cluster = ShardController::start_with(|mut spec| {
+        spec.config.broker_session_timeout = PATIENCE * 10;
+        spec.config.fence_crashed_brokers = true;
+        spec
     })
     .await;
     let start = async |name, has_lease| {
@@ -455,7 +461,7 @@ async fn without_controllers_a_worker_with_a_lease_serves_only_what_its_storage_
         .await
         .unwrap();
     cluster.open_topic(2).await;
-    let workers = BTreeSet::from_iter(cluster.routes.all().into_iter().map(|route| route.worker));
+    let workers = BTreeSet::from_iter(cluster.routes.all().into_iter().map(|route| route.node));
     assert_eq!(workers.len(), 2);
 
     cluster.controller.node.shutdown().await.unwrap();
@@ -468,7 +474,7 @@ async fn without_controllers_a_worker_with_a_lease_serves_only_what_its_storage_
     assert_eq!(first(&without_lease), Ok(()));
 
     // The storage can stand in for the lease.
-    let route = cluster.routes.all().into_iter().find(|it| it.worker == with_lease.id()).unwrap();
+    let route = cluster.routes.all().into_iter().find(|it| it.node == with_lease.id()).unwrap();
     let shard = with_lease.unconfirmed_shard("t", route.shard()).unwrap();
     assert_eq!(shard.grant().check(), Err(NotOwner::LeaseExpired));
     assert_eq!(shard.grant().confirm(|| async { Ok::<_, ShardError>(true) }).await, Ok(()));

@@ -11,13 +11,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use quorate::ClientSecurity;
 use quorate::client::{Client, ClientError, ConnectionConfig};
-use quorate::manager::{ManagerCallError, ManagerClient, Plugins};
+use quorate::controller::Plugins;
 use quorate::protocol::messages::ApiVersionsRequest;
 use quorate::sasl::{Credentials, Mechanism};
 use quorate::storage::vfs::MemVfs;
-use quorate::{ObserverSpec, RunningController};
+use quorate::{ClientSecurity, ManagerCallError, ManagerClient, ObserverSpec, RunningController};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -29,8 +28,9 @@ const IMPATIENT: Duration = Duration::from_millis(150);
 
 fn start_controller() -> (TcpQuorum, RunningController) {
     let mut cluster = TcpQuorum::new(1);
-    let node = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
-        spec.with_plugins(Plugins::default().with_manager(Claims))
+    let node = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |mut spec| {
+        spec.config.plugins = Plugins::default().with_manager(Claims);
+        spec
     });
     cluster.wait_for_active_controller();
     (cluster, node)

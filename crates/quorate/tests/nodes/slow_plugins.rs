@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use quorate::admin::AdminClient;
 use quorate::client::{Client, RetryBudget, RetryPolicy};
-use quorate::kafka::{AuthorizerConfig, CreateTopicPolicy, NewTopic, Principal};
-use quorate::manager::{ApiError, Manager, ManagerClient, Plugins, Table, Tx};
+use quorate::controller::manager::{Manager, Table, Tx};
+use quorate::controller::{ApiError, CreateTopicPolicy, NewTopic, Plugins};
+use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::metadata::{AclOperation, ResourceType};
 use quorate::protocol::messages::CallManagerRequest;
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig};
 use quorate::storage::vfs::MemVfs;
 use quorate::types::{Endpoint, ErrorCode, NodeId, Secret};
-use quorate::{ClientSecurity, ListenerSecurity, ListenerSpec, RunningController};
+use quorate::{ClientSecurity, ListenerSecurity, ListenerSpec, ManagerClient, RunningController};
 use quorate_node::events::NodeEvent;
 
 use crate::common::*;
@@ -96,9 +97,10 @@ impl Cluster {
                 let security = ListenerSecurity::default().with_sasl(sasl.clone());
                 spec.listeners.push(ListenerSpec::new(endpoint, security));
                 spec.raft.fetch_timeout = min_duration * 2 / 3;
-                spec.with_authorizer_config(AuthorizerConfig::new([Principal::anonymous()]))
-                    .with_plugins(plugins.with_manager_acl_topic("api"))
-                    .with_shards()
+                spec.config.authorizer = Some(AuthorizerConfig::new([Principal::anonymous()]));
+                spec.config.plugins = plugins.with_manager_acl_topic("api");
+                spec.config.shards_enable = true;
+                spec
             });
             (node, format!("127.0.0.1:{port}"))
         };

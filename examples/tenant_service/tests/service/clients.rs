@@ -6,7 +6,8 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use quorate::shards::{Routes, ShardRef};
+use quorate::routing::Routes;
+use quorate::shards::ShardRef;
 use reqwest::{Client, Method, StatusCode};
 use serde::Serialize;
 use tokio::task::JoinSet;

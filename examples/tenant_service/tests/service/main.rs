@@ -15,7 +15,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{env, fs};
 
-use quorate::shards::Routes;
+use quorate::routing::Routes;
 use reqwest::{Method, StatusCode};
 use tempfile::TempDir;
 use tokio::task::block_in_place;

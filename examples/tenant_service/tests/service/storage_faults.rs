@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate::shards::{CloseReason, Grant, Routes, ShardError, ShardInfo, ShardOwner, WorkerSpec};
+use quorate::routing::Routes;
+use quorate::shards::{CloseReason, Grant, ShardError, ShardInfo, ShardOwner, WorkerSpec};
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 

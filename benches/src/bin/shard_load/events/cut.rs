@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use quorate::shards::{Route, Routes};
+use quorate::routing::{Route, Routes};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout, timeout_at};

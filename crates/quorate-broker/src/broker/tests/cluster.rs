@@ -74,10 +74,10 @@ pub(super) struct BrokersWithController {
 
 impl BrokersWithController {
     pub(super) fn new(seed: u64, loss: u64) -> BrokersWithController {
-        let mut config = ControllerConfig::new(NodeId(100), "cluster");
+        let mut config = ControllerConfig::default();
         config.max_idle_interval = None;
         let mut cluster = BrokersWithController {
-            controller: SingleNode::new(QuorumController::from_config(config), seed),
+            controller: SingleNode::new(QuorumController::new("cluster", config), seed),
             rng: Rng::new(seed),
             loss_one_in: loss,
             brokers: BTreeMap::new(),

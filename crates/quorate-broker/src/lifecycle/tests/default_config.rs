@@ -2,6 +2,7 @@
 
 use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::SingleNode;
+use quorate_metadata::MetadataVersion;
 use quorate_protocol::records::{FeatureLevelRecord, VersionedRecord};
 use quorate_types::{IncarnationId, NodeId, Rng};
 
@@ -15,22 +16,26 @@ fn default_config(id: i32, rng: &mut Rng) -> LifecycleConfig {
 
 #[test]
 fn brokers_with_the_default_configuration_can_register() {
-    assert_brokers_register(ControllerConfig::new(NodeId(100), "cluster"));
+    assert_brokers_register(ControllerConfig::default());
 }
 
 #[test]
 fn they_can_also_register_in_a_cluster_with_tables() {
-    let mut config = ControllerConfig::new(NodeId(100), "cluster");
+    let mut config = ControllerConfig::default();
     config.supported_features.insert(Features::TABLES.to_owned(), Features::TABLES_LEVELS);
     let name = Features::TABLES.to_owned();
     let level = FeatureLevelRecord { name, feature_level: 1, ..Default::default() };
-    config.bootstrap_records.push(VersionedRecord { version: 0, data: level.into() });
+    let defaults = quorate_controller::__private::bootstrap_records(MetadataVersion::DEFAULT);
+    config
+        .bootstrap_records
+        .insert(defaults)
+        .push(VersionedRecord { version: 0, data: level.into() });
 
     assert_brokers_register(config);
 }
 
 fn assert_brokers_register(config: ControllerConfig) {
-    let mut controller = SingleNode::new(QuorumController::from_config(config), 1);
+    let mut controller = SingleNode::new(QuorumController::new("cluster", config), 1);
     let mut rng = Rng::new(1);
 
     for id in [0, 1, i32::MAX] {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 use quorate::metadata::MetadataImage;
 use quorate::metadata::balancing::BrokerMark;
 use quorate::metadata::shards::ShardPhase;

@@ -7,7 +7,7 @@ mod settings;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 use quorate::metadata::balancing::BrokerMark;
 use quorate::metadata::{BrokerRegistration, MetadataImage};
 use quorate::types::NodeId;

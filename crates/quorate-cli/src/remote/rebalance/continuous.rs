@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use clap::Args;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 use quorate::types::MonoTime;
 
 use super::cluster::{ClusterLayout, Ejection, Partition};

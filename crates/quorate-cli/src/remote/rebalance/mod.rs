@@ -35,7 +35,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 use quorate::placement::rebalance::Measure;
 use regex::Regex;
 

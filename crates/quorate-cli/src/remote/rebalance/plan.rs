@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail};
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 use quorate::placement::rebalance::{
     AssignedPartition, Goal, Measure, PlacementRules, RebalanceError, RebalanceOptions, rebalance,
 };

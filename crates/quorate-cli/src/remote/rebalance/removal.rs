@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use anyhow::bail;
-use quorate::kafka::Plugins;
+use quorate::controller::Plugins;
 use quorate::metadata::MetadataImage;
 
 use super::cluster::{ClusterLayout, METADATA_PROPAGATION_TIME, Partition};

@@ -195,7 +195,7 @@ fn check_shards_enabled(
             format!("{SINGLE_OWNER_CONFIG} needs quorate.shards.enable=true on all controllers.");
         return Err(ApiError::new(ErrorCode::InvalidConfig, message));
     }
-    Ok(check_tables_enabled(controller.config(), image)?)
+    Ok(check_tables_enabled(controller, image)?)
 }
 
 /// Applies the operator's policy to a valid topic whose replicas are chosen.

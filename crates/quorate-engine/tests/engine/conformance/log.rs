@@ -2,7 +2,7 @@
 
 use quorate_engine::conformance::log::{self, LogProperty, LogUnderTest};
 use quorate_engine::{DecodedBatch, Log, LogAppendError, MemoryLog};
-use quorate_types::{Epoch, Offset};
+use quorate_types::{Epoch, NodeId, Offset};
 
 mod memory_log {
     quorate_engine::log_tests!({
@@ -70,6 +70,10 @@ impl FaultyLog {
 }
 
 impl Log<u64> for FaultyLog {
+    fn node_id(&self) -> NodeId {
+        NodeId(1)
+    }
+
     fn confirm_leadership(&mut self) -> quorate_engine::Confirmation {
         quorate_engine::Confirmation::Immediate
     }

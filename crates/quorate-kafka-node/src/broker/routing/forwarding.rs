@@ -10,8 +10,7 @@ use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_node::connection_pool::OutboundError;
 use quorate_protocol::DefaultPrincipalData;
 use quorate_protocol::codec::{EncodeError, Message, Reader, Sink, Writer};
-use quorate_protocol::messages::create_topics::CreatableTopic;
-use quorate_protocol::messages::create_topics::CreatableTopicConfig;
+use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use quorate_protocol::messages::{
     ApiKey, CreateTopicsRequest, EnvelopeRequest, EnvelopeResponse, RequestHeader, Response,
     ResponseHeader, encode_request,

@@ -40,7 +40,7 @@ impl Watch {
         MetadataStateMachine::apply(&mut image, &record, Offset(0)).unwrap();
 
         let mut watch = Watch {
-            detector: CrashDetector::new(&ControllerConfig::new(NodeId(1), "cluster")),
+            detector: CrashDetector::new(&ControllerConfig::default()),
             broker: image.broker(BROKER).unwrap().clone(),
             now: MonoTime::ZERO,
             probed: Vec::new(),

@@ -23,7 +23,7 @@ fn quorum() -> (TestCluster, NodeId, NodeId) {
     for id in (1..=3).map(controller) {
         cluster.kill(id);
         cluster.config(id).auto_join = true;
-        cluster.config(id).noop_interval = None;
+        cluster.config(id).controller.max_idle_interval = None;
         cluster.start(id);
     }
     let leader = cluster.wait_until_ready();

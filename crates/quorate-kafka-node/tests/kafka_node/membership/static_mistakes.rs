@@ -74,7 +74,7 @@ fn not_even_the_first_fetch_of_a_broker_counts_for_a_voter() {
     cluster.run_for(Duration::from_secs(1));
 
     let end_of_follower = |cluster: &TestCluster| {
-        let quorum = raft(cluster, active).describe_quorum(cluster.now().mono);
+        let quorum = raft(cluster, active).describe_quorum(cluster.now());
         quorum.voters.iter().find(|voter| voter.replica.id == follower).unwrap().log_end
     };
     let end = end_of_follower(&cluster);
@@ -87,7 +87,7 @@ fn a_broker_with_its_own_id_is_listed_as_an_observer() {
     let (mut cluster, active) = static_quorum();
     start_broker_as(&mut cluster, broker(1), None);
 
-    let quorum = raft(&cluster, active).describe_quorum(cluster.now().mono);
+    let quorum = raft(&cluster, active).describe_quorum(cluster.now());
     let observer =
         quorum.observers.iter().find(|observer| observer.replica.id == broker(1)).unwrap();
     assert!(observer.time_since_last_fetch.unwrap() < Duration::from_secs(1));

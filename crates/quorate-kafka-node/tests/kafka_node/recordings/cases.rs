@@ -95,10 +95,8 @@ pub fn start_cluster(
         cluster.set_address(id, address(id.0));
         let config = cluster.config(id);
         config.bootstrap_servers = ids.iter().map(|(id, _)| address(*id)).collect();
-        config.configure_controller = Box::new(move |mut settings| {
-            configure(&mut settings);
-            settings
-        });
+
+        configure(&mut config.controller);
         cluster.start(id);
     }
     cluster.wait_until_ready();

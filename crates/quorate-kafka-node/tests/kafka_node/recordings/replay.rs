@@ -119,17 +119,14 @@ impl Replay {
     }
 
     /// Returns a function that creates controllers with the recorded configuration and placement.
-    pub fn configure_controller(&self) -> Box<dyn Fn(ControllerConfig) -> ControllerConfig> {
-        let placements = self.placements.clone();
-        let authorizer = self.authorizer.clone();
-        Box::new(move |mut settings| {
-            // The configuration of the stock controllers.
-            settings.authorizer.clone_from(&authorizer);
-            settings.leader_imbalance_check_interval = Some(Duration::from_secs(20));
-            settings.delegation_tokens = Some(DelegationTokenConfig::new("secret"));
-            settings.plugins = Plugins::default().with_placer(placements.clone());
-            settings
-        })
+    pub fn controller_config(&self) -> ControllerConfig {
+        let mut settings = ControllerConfig::default();
+        // The configuration of the stock controllers.
+        settings.authorizer.clone_from(&self.authorizer);
+        settings.leader_imbalance_check_interval = Some(Duration::from_secs(20));
+        settings.delegation_tokens = Some(DelegationTokenConfig::new("secret"));
+        settings.plugins = Plugins::default().with_placer(self.placements.clone());
+        settings
     }
 
     /// The next entry.

@@ -51,12 +51,12 @@ pub fn disk(spec: &FormatSpec) -> MemVfs {
 /// Adds a controller without starting it.
 pub fn add_controller(replay: &mut Replay, spec: &FormatSpec) {
     let id = spec.node;
-    let configure_controller = replay.configure_controller();
+    let controller_config = replay.controller_config();
     let snapshots = replay.has_frequent_snapshots;
     replay.cluster.add_machine(id, disk(spec), true);
     replay.cluster.set_address(id, address(id.0));
     let config = replay.cluster.config(id);
-    config.configure_controller = configure_controller;
+    config.controller = controller_config;
     config.bootstrap_servers = (1..=3).map(address).collect();
     if snapshots {
         let mut snapshots = SnapshotConfig::default();

@@ -67,7 +67,7 @@ pub fn node_config(session: Option<Duration>) -> ControllerNodeConfig {
         ..Default::default()
     };
 
-    let mut settings = ControllerConfig::new(NodeId(1), CLUSTER);
+    let mut settings = ControllerConfig::default();
     settings.delegation_tokens = Some(DelegationTokenConfig::new("a key"));
 
     let mut raft = Config::new(ReplicaKey::new(NodeId(1), None));
@@ -84,7 +84,7 @@ pub fn node_config(session: Option<Duration>) -> ControllerNodeConfig {
             batch_cache_bytes: 1 << 20,
             snapshots: Default::default(),
         },
-        controller: QuorumController::from_config(settings),
+        controller: QuorumController::new(CLUSTER, settings),
         engine: EngineConfig::default(),
         registration: ControllerRegistrationConfig {
             incarnation: IncarnationId(Uuid::from_bytes([1; 16])),

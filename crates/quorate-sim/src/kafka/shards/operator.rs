@@ -3,10 +3,9 @@
 
 use std::fmt;
 
-use quorate_metadata::MetadataImage;
-use quorate_metadata::PartitionId;
 use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, ShardPhase};
+use quorate_metadata::{MetadataImage, PartitionId};
 use quorate_protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };

@@ -1,13 +1,12 @@
 //! The configuration of a machine in a test, and the node that starts with it.
 
 use std::collections::BTreeMap;
-use std::convert::identity;
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorageConfig;
-use quorate_controller::{ControllerConfig, Plugins, QuorumController};
+use quorate_controller::ControllerConfig;
 use quorate_kafka_node::controller::ControllerNode;
 use quorate_node::io::{Address, Now};
 use quorate_node::quorum::{QuorumConfig, read_disk_replacement};
@@ -43,22 +42,13 @@ pub struct MachineConfig {
     pub snapshot_config: SnapshotConfig,
     /// The segments of the node's log.
     pub log_config: LogConfig,
-    /// `metadata.max.idle.interval.ms`; `None` for no NoOp records.
-    pub noop_interval: Option<Duration>,
-    /// `broker.session.timeout.ms`
-    pub session_timeout: Duration,
-    /// `broker.heartbeat.interval.ms`
-    pub heartbeat_interval: Duration,
     /// `broker.rack`
     pub rack: Option<String>,
     /// The labels of a broker, which the placer sees.
     pub labels: BTreeMap<String, String>,
-    /// The placer, the policies and the manager of a controller. A broker uses only their program
+    /// The configuration of a controller. A broker uses only its heartbeat interval and its program
     /// levels. Machines with different plugins are versions of a program that run side by side.
-    pub plugins: Plugins,
-    /// Changes the configuration of a controller at each start, after the other fields have been
-    /// applied.
-    pub configure_controller: Box<dyn Fn(ControllerConfig) -> ControllerConfig>,
+    pub controller: ControllerConfig,
     pub(super) storage_factory: Option<StorageFactory>,
     pub(super) address: Address,
     is_controller: bool,
@@ -74,13 +64,9 @@ impl MachineConfig {
             replaces_previous_disk: false,
             snapshot_config: SnapshotConfig::default(),
             log_config: LogConfig::default(),
-            noop_interval: Some(Duration::from_millis(500)),
-            session_timeout: Duration::from_secs(9),
-            heartbeat_interval: Duration::from_secs(2),
             rack: None,
             labels: BTreeMap::new(),
-            plugins: Plugins::default(),
-            configure_controller: Box::new(identity),
+            controller: ControllerConfig::default(),
             storage_factory: None,
             address: address(id),
             is_controller,
@@ -107,13 +93,7 @@ impl MachineConfig {
         let incarnation = IncarnationId(rng.uuid());
 
         if self.is_controller {
-            let mut settings = node_configs::controller_config(&quorum, vfs)?;
-            settings.max_idle_interval = self.noop_interval;
-            settings.broker_session_timeout = self.session_timeout;
-            settings.broker_heartbeat_interval = self.heartbeat_interval;
-            settings.plugins = self.plugins.clone();
-            let controller = QuorumController::from_config((self.configure_controller)(settings));
-
+            let controller = node_configs::new_controller(&quorum, self.controller.clone(), vfs)?;
             let config = node_configs::controller_node_config(quorum, controller, incarnation);
             let node = ControllerNode::new(config, state, rng.fork(), now)?;
             return Ok(KafkaProcess::Controller(Box::new(node)));
@@ -122,10 +102,11 @@ impl MachineConfig {
         let address = self.address.clone();
         let mut config = node_configs::broker_node_config(quorum, address, incarnation, vfs)?;
         config.lifecycle.controlled_shutdown_timeout = Duration::from_secs(5);
-        config.lifecycle.heartbeat_interval = self.heartbeat_interval;
+        config.lifecycle.heartbeat_interval = self.controller.broker_heartbeat_interval;
         config.lifecycle.rack = self.rack.clone();
         config.lifecycle.labels = self.labels.clone();
-        config.lifecycle.program_levels = self.plugins.program_levels().unwrap_or_default();
+        config.lifecycle.program_levels =
+            self.controller.plugins.program_levels().unwrap_or_default();
 
         let storage = if self.storage_factory.is_some() {
             let directory = properties.directory.ok_or("meta.properties has no directory id")?;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_controller::ApiError;
 use quorate_controller::manager::{Manager, decode_response, encode_request, is_transient};
-use quorate_controller::{ApiError, Plugins};
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{ErrorCode, NodeId};
 
@@ -18,13 +18,6 @@ const CALL_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Managers.
 impl TestCluster {
-    /// Gives every controller these plugins from its next start on.
-    pub fn set_plugins(&mut self, plugins: Plugins) {
-        for id in self.ids() {
-            self.config(id).plugins = plugins.clone();
-        }
-    }
-
     /// Sends a request to the manager of the active controller. Like a real client, it retries the
     /// request for up to 30 s while there is no response or a transient error.
     ///

@@ -30,7 +30,7 @@
 //! ```
 //!
 //! To test your own manager and storage, begin with [`TestCluster::formatted`], and use
-//! [`set_plugins`](TestCluster::set_plugins), [`set_storage`](TestCluster::set_storage) and
+//! [`set_controller_config`](TestCluster::set_controller_config), [`set_storage`](TestCluster::set_storage) and
 //! [`call_manager`](TestCluster::call_manager).
 
 mod client;
@@ -45,6 +45,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_controller::__private::default_feature_levels;
+use quorate_controller::ControllerConfig;
 use quorate_metadata::{MetadataImage, MetadataVersion};
 #[doc(inline)]
 pub use quorate_node::io::ConnId;
@@ -238,13 +239,10 @@ impl TestCluster {
         &mut self.simulation.cluster.node_mut(id).config
     }
 
-    /// Sets the session timeout of all machines from their next start on. Brokers send six
-    /// heartbeats in that time.
-    pub fn set_session_timeout(&mut self, timeout: Duration) {
+    /// Sets [`MachineConfig::controller`] on all machines, from their next start on.
+    pub fn set_controller_config(&mut self, config: ControllerConfig) {
         for id in self.ids() {
-            let config = self.config(id);
-            config.session_timeout = timeout;
-            config.heartbeat_interval = timeout / 6;
+            self.config(id).controller = config.clone();
         }
     }
 

@@ -64,7 +64,7 @@ impl TestCluster {
     /// [`STORAGE_DIRECTORY`].
     ///
     /// Jobs take no time, and nothing is replicated between the storages;
-    /// [`data`](crate::kafka::data) does that.
+    /// [`data`](crate::data) does that.
     pub fn set_storage(
         &mut self,
         new_storage: impl Fn(NodeId, Arc<dyn Vfs>) -> Box<dyn ReplicaStorage> + 'static,

@@ -244,7 +244,7 @@ impl BrokerSpec {
 
     /// Advertises where this broker serves a protocol of your own. Such a broker needs no listener.
     /// [Followers](quorate_broker::replicas::FollowedLeader::address) and
-    /// [routes](crate::shards::Routes) receive the text as it is.
+    /// [routes](crate::routing::Routes) receive the text as it is.
     ///
     /// [`start`](Self::start) refuses a wildcard, such as `0.0.0.0:7000`, and more than 1,024
     /// bytes. Kafka's own controllers ignore the address.
@@ -341,7 +341,7 @@ impl BrokerSpec {
     }
 
     /// `delegation.token.secret.key`: lets clients log in with delegation tokens. The controllers
-    /// need [the same key](ControllerSpec::with_delegation_tokens).
+    /// need [the same key](quorate_controller::ControllerConfig::delegation_tokens).
     pub fn with_delegation_token_key(mut self, key: Secret) -> BrokerSpec {
         self.router.token_key = Some(key);
         self

@@ -164,7 +164,7 @@ impl BrokerSpec {
 
         // The broker does not check the requests that it forwards, so its own controller must not
         // allow everything.
-        if let Some(settings) = self.controller.as_mut().map(|spec| &mut spec.settings)
+        if let Some(settings) = self.controller.as_mut().map(|spec| &mut spec.config)
             && settings.plugins.authorizer().is_none()
         {
             settings.plugins = settings.plugins.clone().with_authorizer(plugin.clone());

@@ -10,14 +10,13 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 use parking_lot::Mutex;
 use quorate_controller::BalancerEvent;
 use quorate_kafka_node::events::KafkaEvent;
-use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 use quorate_node::log_rate_limit::{EventKind, EventRateLimiter, RATE_LIMIT_INTERVAL};
 use quorate_runtime::Clock;
 use quorate_types::NodeId;
-use tracing::{Level, debug, enabled, error, error_span, info, warn};
+use tracing::{Level, debug, enabled, error_span, info, warn};
 
 use super::audit_log::AuditLog;
-use crate::loggers::{AUDIT, BROKERS, CONNECTIONS, EVENTS, METADATA, QUORUM, TOPICS};
+use crate::loggers::{AUDIT, BROKERS, CONNECTIONS, EVENTS, METADATA, TOPICS};
 use crate::nodes::event_handler::OnEvent;
 
 /// If more topics than this are created or deleted at once, they are logged in one line.
@@ -186,7 +185,7 @@ fn summarize_topics(names: &[&str]) -> String {
 fn log_event(event: &KafkaEvent) {
     let wire = NodeId::to_wire;
     match event {
-        KafkaEvent::Node(event) => log_node_event(event),
+        KafkaEvent::Node(event) => event.log(event),
         KafkaEvent::BrokerRegistered { broker, epoch, .. } => info!(
             target: BROKERS, event = "broker_registered",
             broker = broker.0,
@@ -263,54 +262,6 @@ fn log_event(event: &KafkaEvent) {
     }
 }
 
-/// Logs an event that all nodes have.
-fn log_node_event(event: &NodeEvent) {
-    match event {
-        NodeEvent::QuorumLeader { epoch, leader } => info!(
-            target: QUORUM, event = "quorum_leader",
-            epoch = epoch.0,
-            leader = NodeId::to_wire(*leader),
-            "{event}"
-        ),
-        NodeEvent::Active { epoch } => {
-            info!(target: QUORUM, event = "active", epoch = epoch.0, "{event}")
-        }
-        NodeEvent::Inactive => info!(target: QUORUM, event = "inactive", "{event}"),
-        NodeEvent::PeerLost { id, .. } => {
-            warn!(target: QUORUM, event = "peer_lost", voter = id.0, "{event}")
-        }
-        NodeEvent::PeerBack { id, .. } => {
-            info!(target: QUORUM, event = "peer_back", voter = id.0, "{event}")
-        }
-
-        NodeEvent::Connection { listener, from, kind, .. } => {
-            let listener = listener.as_str();
-            let from = from.as_str();
-            match kind {
-                ConnectionErrorKind::TooManyConnections => {
-                    warn!(target: CONNECTIONS, event = "connection_limit", listener, from, "{event}");
-                }
-                ConnectionErrorKind::MemoryLimit => {
-                    warn!(target: CONNECTIONS, event = "memory_limit", listener, from, "{event}")
-                }
-                ConnectionErrorKind::InvalidLength => {
-                    info!(target: CONNECTIONS, event = "bad_length", listener, from, "{event}")
-                }
-                ConnectionErrorKind::InvalidRequest => {
-                    info!(target: CONNECTIONS, event = "bad_request", listener, from, "{event}")
-                }
-                ConnectionErrorKind::Tls => {
-                    info!(target: CONNECTIONS, event = "tls_failed", listener, from, "{event}")
-                }
-            }
-        }
-
-        NodeEvent::Warning(text) => warn!(target: EVENTS, event = "warning", "{text}"),
-        NodeEvent::Fault(text) => error!(target: EVENTS, event = "fault", "{text}"),
-        other => info!(target: METADATA, "{other}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::summarize_topics;
@@ -330,6 +281,7 @@ mod tests {
         let source = concat!(
             include_str!("event_log.rs"),
             include_str!("audit_log.rs"),
+            include_str!("../../../../quorate-node/src/events.rs"),
             include_str!("certificates/mod.rs")
         );
         let names = source.split("event = \"").skip(1);

@@ -3,14 +3,10 @@
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use quorate_controller::{
-    ControllerConfig, DelegationTokenConfig, Loggers, Plugins, ProtectedTopics,
-};
+use quorate_controller::ControllerConfig;
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::SecurityProtocol;
-use quorate_metadata::authorizer::AuthorizerConfig;
 use quorate_node::bootstrap::StartMode;
 use quorate_node::io::Address;
 use quorate_node::snapshots::SnapshotConfig;
@@ -79,11 +75,11 @@ impl ListenerSpec {
     }
 }
 
-/// The configuration of a controller. Create it, chain its `with_` methods, and
-/// [`start`](Self::start) it.
+/// Describes a controller on real sockets and disks. Create the spec, set its
+/// [`config`](Self::config), and [`start`](Self::start) it.
 ///
-/// The public fields tune the network, Raft and the storage, which few programs need. No setting
-/// has both a field and a `with_` method.
+/// The other public fields tune the network, Raft and the storage, which few programs need. No
+/// setting has both a field and a `with_` method.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -102,6 +98,10 @@ impl ListenerSpec {
 #[must_use]
 #[non_exhaustive]
 pub struct ControllerSpec {
+    /// The plugins, and the settings that the controller's decisions depend on. If the spec comes
+    /// from a properties file, change single fields: a new value would also replace the file's
+    /// authorizer.
+    pub config: ControllerConfig,
     /// `metadata.log.dir`
     pub metadata_log_dir: PathBuf,
     /// The file system of the metadata log directory.
@@ -131,7 +131,6 @@ pub struct ControllerSpec {
     /// Empty if the id comes from the directory or from the peers, or is drawn for a new cluster.
     pub(crate) cluster_id: String,
     pub(crate) client_security: ClientSecurity,
-    pub(crate) settings: ControllerConfig,
     /// `None` if the directory must be formatted.
     pub(crate) start_mode: Option<StartMode>,
     /// Whether the bootstrap servers are controllers 1, 2 and so on.
@@ -231,7 +230,7 @@ impl ControllerSpec {
             raft: Config::new(ReplicaKey::new(node, None)),
             log: LogConfig::default(),
             snapshots: SnapshotConfig::default(),
-            settings: ControllerConfig::new(node, cluster_id),
+            config: ControllerConfig::default(),
             limits: Limits::default(),
             status_page_names: None,
             start_mode: None,
@@ -256,11 +255,6 @@ impl ControllerSpec {
         Some(self.cluster_id.as_str()).filter(|id| !id.is_empty())
     }
 
-    /// The [topics that cannot be deleted](Self::with_protected_topics).
-    pub fn protected_topics(&self) -> Option<&ProtectedTopics> {
-        self.settings.protected_topics.as_ref()
-    }
-
     /// Sets what the controller does if its directory is empty. The peers of a
     /// [formatted](Self::formatted) controller are its [`static_voters`](Self::static_voters); a
     /// quorum that they bootstrap is dynamic nevertheless.
@@ -272,138 +266,6 @@ impl ControllerSpec {
     /// Bootstraps or joins only the cluster with this id. All controllers need the same id.
     pub fn with_cluster_id(mut self, cluster_id: &str) -> ControllerSpec {
         cluster_id.clone_into(&mut self.cluster_id);
-        self
-    }
-
-    /// Sets your manager, placer, policies and authorizer. All controllers need the same plugins.
-    pub fn with_plugins(mut self, plugins: Plugins) -> ControllerSpec {
-        self.settings.plugins = plugins;
-        self
-    }
-
-    /// `quorate.shards.enable`: allows [workers and single-owner topics](crate::shards), as a
-    /// manager does too. All controllers need this setting. From then on, Kafka's own brokers and
-    /// controllers cannot join the cluster.
-    pub fn with_shards(mut self) -> ControllerSpec {
-        self.settings.shards_enable = true;
-        self
-    }
-
-    /// Enables authorization with these super users. ACLs decide about other clients, unless the
-    /// plugins have an authorizer.
-    pub fn with_authorizer_config(mut self, config: AuthorizerConfig) -> ControllerSpec {
-        self.settings.authorizer = Some(config);
-        self
-    }
-
-    /// Enables delegation tokens. Brokers need
-    /// [the same key](crate::BrokerSpec::with_delegation_token_key).
-    pub fn with_delegation_tokens(mut self, config: DelegationTokenConfig) -> ControllerSpec {
-        self.settings.delegation_tokens = Some(config);
-        self
-    }
-
-    /// `quorate.protected.topics`: rejects requests to delete these topics.
-    pub fn with_protected_topics(mut self, topics: ProtectedTopics) -> ControllerSpec {
-        self.settings.protected_topics = Some(topics);
-        self
-    }
-
-    /// `delete.topic.enable=false`: rejects requests to delete any topic.
-    pub fn without_topic_deletion(mut self) -> ControllerSpec {
-        self.settings.delete_topic_enable = false;
-        self
-    }
-
-    /// `num.partitions`: the number of partitions of a new topic whose request names none; 1 by
-    /// default.
-    pub fn with_num_partitions(mut self, count: i32) -> ControllerSpec {
-        self.settings.num_partitions = count;
-        self
-    }
-
-    /// `default.replication.factor`: the number of replicas of a new topic whose request names
-    /// none; 1 by default.
-    pub fn with_default_replication_factor(mut self, factor: i16) -> ControllerSpec {
-        self.settings.default_replication_factor = factor;
-        self
-    }
-
-    /// Sets a default for topics or a limit for groups under Kafka's broker key, for example
-    /// `min.insync.replicas` or `log.retention.hours`.
-    pub fn with_static_config(
-        mut self,
-        key: impl Into<String>,
-        value: impl Into<String>,
-    ) -> ControllerSpec {
-        self.settings.static_configs.insert(key.into(), value.into());
-        self
-    }
-
-    /// `leader.imbalance.check.interval.seconds`: how often leadership returns to the preferred
-    /// replicas; every five minutes by default. `None` equals `auto.leader.rebalance.enable=false`.
-    pub fn with_leader_imbalance_check_interval(
-        mut self,
-        interval: Option<Duration>,
-    ) -> ControllerSpec {
-        self.settings.leader_imbalance_check_interval = interval;
-        self
-    }
-
-    /// `unclean.leader.election.interval.ms`: how often the controller tries an unclean election
-    /// for leaderless partitions that allow one; every five minutes by default.
-    pub fn with_unclean_election_interval(mut self, interval: Duration) -> ControllerSpec {
-        self.settings.unclean_election_interval = interval;
-        self
-    }
-
-    /// `quorate.unclean.recovery.timeout.ms`: how long an election that compares the logs of a
-    /// partition waits for replicas that are down; one minute by default.
-    pub fn with_unclean_recovery_timeout(mut self, timeout: Duration) -> ControllerSpec {
-        self.settings.unclean_recovery_timeout = timeout;
-        self
-    }
-
-    /// `metadata.max.idle.interval.ms`: how often the active controller writes a NoOp record; every
-    /// 500 ms by default, and never with `None`.
-    pub fn with_max_idle_interval(mut self, interval: Option<Duration>) -> ControllerSpec {
-        self.settings.max_idle_interval = interval;
-        self
-    }
-
-    /// `controller.quota.window.num` × `controller.quota.window.size.seconds`: the time for which
-    /// an unused `controller_mutation_rate` accumulates; 11 seconds by default.
-    pub fn with_mutation_quota_window(mut self, window: Duration) -> ControllerSpec {
-        self.settings.mutation_quota_window = window;
-        self
-    }
-
-    /// Lets clients read and change the levels of your program's [loggers](crate::loggers).
-    pub fn with_loggers(mut self, loggers: Arc<dyn Loggers>) -> ControllerSpec {
-        self.settings.loggers = Some(loggers);
-        self
-    }
-
-    /// `broker.session.timeout.ms`: a broker is fenced after this time without a heartbeat.
-    pub fn with_broker_session_timeout(mut self, timeout: Duration) -> ControllerSpec {
-        self.settings.broker_session_timeout = timeout;
-        self
-    }
-
-    /// `broker.heartbeat.interval.ms`: the interval that the brokers use.
-    pub fn with_broker_heartbeat_interval(mut self, interval: Duration) -> ControllerSpec {
-        self.settings.broker_heartbeat_interval = interval;
-        self
-    }
-
-    /// `quorate.fence.crashed.brokers`: fences a broker, or a worker without a lease, as soon as
-    /// its process is gone: the process has closed its connections, and its listeners refuse new
-    /// connections. Enable this setting on all controllers.
-    ///
-    /// The active controller then connects to the addresses that brokers and workers advertise, but
-    /// sends no data.
-    pub fn with_fencing_of_crashed_brokers(mut self) -> ControllerSpec {
-        self.settings.fence_crashed_brokers = true;
         self
     }
 

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use quorate_controller::__private::bootstrap_records;
 use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::EngineConfig;
 use quorate_kafka_node::controller::{
@@ -102,8 +103,8 @@ impl ControllerSpec {
         tokio: &Handle,
         clock: Clock,
     ) -> Result<(RunningController, DirectoryLock), StartError> {
-        if self.settings.plugins.authorizer().is_some() {
-            self.plugin_settings.apply(&mut self.settings.authorizer)?;
+        if self.config.plugins.authorizer().is_some() {
+            self.plugin_settings.apply(&mut self.config.authorizer)?;
         }
 
         let cluster_id = Arc::new(OnceLock::new());
@@ -261,14 +262,14 @@ impl ControllerSpec {
         cluster_id: Arc<OnceLock<String>>,
     ) -> Result<ControllerParts, StartError> {
         let path = &self.metadata_log_dir;
-        let mut settings = self.settings.clone();
+        let mut settings = self.config.clone();
         describe_login_limit(&mut settings.described_settings, &self.limits);
         let invalid = |error| StartError::BootstrapRecords(Box::new(error));
         match startup::bootstrap_records(&*files.vfs, path).map_err(invalid)? {
             Some(records) => {
                 startup::check_bootstrap_records(path, &files.recovered_state, &records)
                     .map_err(invalid)?;
-                settings.bootstrap_records = records;
+                settings.bootstrap_records.get_or_insert(records);
             }
             None if files.recovered_state.end == Offset::ZERO => tracing::warn!(
                 "{}/bootstrap.checkpoint is missing: if this controller starts the cluster, it starts with the \
@@ -278,6 +279,11 @@ impl ControllerSpec {
             ),
             None => {}
         }
+
+        // Another voter may be one of Kafka's, so a new log must not start with tables.
+        settings
+            .bootstrap_records
+            .get_or_insert_with(|| bootstrap_records(MetadataVersion::DEFAULT));
 
         let mut state =
             initial_raft_state(&files.recovered_state, self.static_voters.clone(), true)?;
@@ -384,16 +390,15 @@ struct ControllerParts {
 
 impl ControllerParts {
     fn into_controller(
-        mut self,
+        self,
         handover: Handover,
         now: Now,
     ) -> Result<ControllerNode, PersistentStateError> {
-        self.settings.cluster_id.clone_from(&self.quorum.cluster_id);
         self.cluster_id.get_or_init(|| self.quorum.cluster_id.clone());
 
         let clock = Clock::new();
         let start = clock.mono();
-        let controller = QuorumController::from_config(self.settings)
+        let controller = QuorumController::new(&self.quorum.cluster_id, self.settings)
             .with_clock(move || clock.mono().since(start));
 
         let mut rng = os_seeded_rng();

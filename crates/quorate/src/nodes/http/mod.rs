@@ -15,8 +15,7 @@ use parking_lot::Mutex;
 use quorate_kafka_node::health::default_min_isr;
 use quorate_kafka_node::metrics::{KafkaMetrics, prometheus_text};
 use quorate_metadata::MetadataImage;
-use quorate_node::metrics::NodeMetrics;
-use quorate_node::metrics::Readiness;
+use quorate_node::metrics::{NodeMetrics, Readiness};
 use quorate_runtime::http::{HttpServer, NodeReport, StaticFile, serve_files, serve_node};
 use quorate_runtime::{Clock, LoadedCertificates};
 use quorate_types::{ErrorCode, NodeId};
@@ -83,14 +82,14 @@ impl ControllerHttp {
         server.set_starting("the controller reads its log");
 
         // The listener has no authentication, so it would reveal what ACLs hide.
-        let shows_names = spec.status_page_names.unwrap_or(!spec.settings.has_authorizer());
+        let shows_names = spec.status_page_names.unwrap_or(!spec.config.has_authorizer());
         let changes = Arc::new(Mutex::new(ChangeLog::new(shows_names)));
         let page = StatusPage {
             node: spec.node,
             cluster_id,
             shows_names,
             changes: changes.clone(),
-            partitions: PartitionCache::new(default_min_isr(&spec.settings)),
+            partitions: PartitionCache::new(default_min_isr(&spec.config)),
             leader: LeaderClient::new(spec.client_security.clone()),
         };
 

@@ -1,6 +1,6 @@
 //! The address at which a broker serves a protocol of its own.
 
-use quorate::shards::{RouteError, Routes};
+use quorate::routing::{RouteError, Routes};
 
 use super::*;
 

@@ -2,8 +2,8 @@
 
 use quorate::client::blocking::Connection;
 use quorate::client::{ClientError, ConnectionConfig};
-use quorate::kafka::{AuthorizerConfig, Principal};
 use quorate::metadata::MetadataImage;
+use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig, ScramHash, Secret};
 use quorate::storage::MetaProperties;
 use quorate::storage::vfs::OsVfs;
@@ -216,8 +216,10 @@ fn sasl_controller(addresses: &str, id: i32, parent: &Path) -> ControllerSpec {
     spec.listeners[0].security = ListenerSecurity::default().with_sasl(sasl);
     let credentials = Credentials::new(Mechanism::Plain, "controller", "secret");
     let super_users = [Principal::user("controller")];
-    spec.with_client_security(ClientSecurity::default().with_credentials(credentials))
-        .with_authorizer_config(AuthorizerConfig::new(super_users))
+    let mut spec =
+        spec.with_client_security(ClientSecurity::default().with_credentials(credentials));
+    spec.config.authorizer = Some(AuthorizerConfig::new(super_users));
+    spec
 }
 
 /// Whether the node at that address tells its status to a client with these credentials.

@@ -111,8 +111,9 @@ fn workers_without_listeners_hand_over_leaderships_and_stay_eligible_after_a_cle
     let data = tempfile::tempdir().unwrap();
     let mut cluster = TcpQuorum::new(1);
     // After a crash, a broker can register again only when its last session has expired.
-    let controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
-        spec.with_broker_session_timeout(Duration::from_secs(4))
+    let controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |mut spec| {
+        spec.config.broker_session_timeout = Duration::from_secs(4);
+        spec
     });
     let start_worker = |id, storage: &TestStorage| {
         start(&cluster, worker_spec(&cluster, id, data.path()).with_storage(storage.clone()))

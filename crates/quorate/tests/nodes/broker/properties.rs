@@ -1,6 +1,6 @@
 //! Brokers from properties files.
 
-use quorate::kafka::authorizer::{Action, AuthorizationResult, Authorizer};
+use quorate::metadata::authorizer::{Action, AuthorizationResult, Authorizer};
 use quorate::metadata::{AclOperation, MetadataImage};
 use quorate::protocol::messages::DescribeClusterRequest;
 use quorate::settings::SettingsError;

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate::manager::{ConfigKey, ConfigType, Plugins, Validator};
+use quorate::controller::{ConfigKey, ConfigType, Plugins, Validator};
 use quorate::protocol::messages::alter_client_quotas::{EntityData, OpData, RequestEntryData};
 use quorate::protocol::messages::describe_client_quotas::ComponentData;
 use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
@@ -238,8 +238,9 @@ fn a_users_topic_configuration_is_changed_and_described_through_a_broker() {
 
     let data = tempfile::tempdir().unwrap();
     let mut cluster = TcpQuorum::new(1);
-    let _controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
-        spec.with_plugins(Plugins::default().with_topic_config(ANALYZER))
+    let _controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |mut spec| {
+        spec.config.plugins = Plugins::default().with_topic_config(ANALYZER);
+        spec
     });
     let broker = start(&cluster, broker_spec(&cluster, 4, data.path()).with_topic_config(ANALYZER));
     let client = client_of(&broker);

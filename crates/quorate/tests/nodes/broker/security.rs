@@ -1,8 +1,10 @@
 //! TLS, SASL and ACLs between clients, brokers and controllers.
 
 use quorate::client::{ClientError, ConnectionConfig};
-use quorate::kafka::authorizer::{Action, AuthorizationResult, Authorizer, StandardAuthorizer};
-use quorate::kafka::{AuthorizerConfig, DelegationTokenConfig, Plugins, Principal};
+use quorate::controller::{DelegationTokenConfig, Plugins};
+use quorate::metadata::authorizer::{
+    Action, AuthorizationResult, Authorizer, AuthorizerConfig, Principal, StandardAuthorizer,
+};
 use quorate::metadata::{AclOperation, MetadataImage, ResourceType};
 use quorate::protocol::messages::alter_user_scram_credentials::ScramCredentialUpsertion;
 use quorate::protocol::messages::describe_configs::DescribeConfigsResource;
@@ -44,7 +46,9 @@ fn server_tls(client_auth: ClientAuth) -> ServerTls {
 pub(super) fn start_secure_controller() -> (TcpQuorum, RunningController) {
     let mut cluster = TcpQuorum::new(1);
     let controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
-        use_tls_and_sasl(spec).with_authorizer_config(authorizer())
+        let mut spec = use_tls_and_sasl(spec);
+        spec.config.authorizer = Some(authorizer());
+        spec
     });
     (cluster, controller)
 }
@@ -158,9 +162,10 @@ fn an_own_authorizer_decides_served_answered_and_forwarded_requests() {
     let data = tempfile::tempdir().unwrap();
     let mut cluster = TcpQuorum::new(1);
     let _controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
-        use_tls_and_sasl(spec)
-            .with_authorizer_config(authorizer())
-            .with_plugins(Plugins::default().with_authorizer(OwnerAuthorizer))
+        let mut spec = use_tls_and_sasl(spec);
+        spec.config.authorizer = Some(authorizer());
+        spec.config.plugins = Plugins::default().with_authorizer(OwnerAuthorizer);
+        spec
     });
 
     let faults = Arc::new(Mutex::new(Vec::new()));
@@ -387,9 +392,10 @@ fn a_token_is_described_to_its_owner_and_to_those_with_permission() {
     let data = tempfile::tempdir().unwrap();
     let mut cluster = TcpQuorum::new(1);
     let _controller = cluster.start_on_disk(1, Arc::new(MemVfs::new()), |spec| {
-        use_tls_and_sasl(spec)
-            .with_authorizer_config(authorizer())
-            .with_delegation_tokens(DelegationTokenConfig::new("key"))
+        let mut spec = use_tls_and_sasl(spec);
+        spec.config.authorizer = Some(authorizer());
+        spec.config.delegation_tokens = Some(DelegationTokenConfig::new("key"));
+        spec
     });
     let spec = secure_spec(&cluster, data.path()).with_delegation_token_key(Secret::new("key"));
     let broker = start_secure_broker(&cluster, spec);

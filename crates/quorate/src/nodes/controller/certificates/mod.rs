@@ -15,7 +15,7 @@
 //! Open connections are not affected.
 
 mod pem_files;
-#[cfg(feature = "properties")]
+#[cfg(feature = "key-stores")]
 mod settings;
 
 use std::fmt::{Debug, Display};
@@ -31,7 +31,7 @@ use quorate_types::WallTime;
 use tracing::{info, warn};
 
 use crate::loggers::CONNECTIONS;
-#[cfg(feature = "properties")]
+#[cfg(feature = "key-stores")]
 use crate::settings::ProcessRoles;
 
 /// How often the stores are read.
@@ -61,7 +61,7 @@ trait StoreSource: Debug + Send + Sync {
     fn fingerprint(&self) -> u64;
 
     /// The roles with which the node was started. New settings are validated for the same roles.
-    #[cfg(feature = "properties")]
+    #[cfg(feature = "key-stores")]
     fn roles(&self) -> ProcessRoles {
         ProcessRoles::Controller
     }
@@ -81,7 +81,7 @@ trait StoreSource: Debug + Send + Sync {
 #[derive(Clone)]
 pub(crate) struct WatchedStores {
     #[cfg_attr(
-        not(feature = "properties"),
+        not(feature = "key-stores"),
         allow(dead_code, reason = "it keeps the thread running")
     )]
     watcher: Arc<Mutex<StoreWatcher>>,
@@ -365,5 +365,5 @@ fn describe_own_certificates(certificates: &[LoadedCertificate]) -> String {
     own.join(", ")
 }
 
-#[cfg(all(test, feature = "properties"))]
+#[cfg(all(test, feature = "key-stores"))]
 mod tests;

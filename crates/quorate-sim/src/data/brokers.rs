@@ -279,8 +279,8 @@ impl<R: Replication> DataSimulation<R> {
         };
 
         let text = job.to_string();
+        process.has_recovered |= job.is_assignment();
         let result = job.run(&mut process.storage);
-        process.has_recovered |= text.contains("assign");
         process.log_ends = log_ends;
         self.nodes.note(Some(id), || format!("storage: {text}"));
         self.check_directories()?;

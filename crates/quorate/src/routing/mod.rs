@@ -1,4 +1,9 @@
 //! Finds the owners of shards and the leaders of replicated partitions, from any program.
+//!
+//! A client of your own protocol must send each request to the node that serves its partition, and
+//! that node changes at a failover. [`Routes`] follows the metadata, and returns the current [`Route`].
+
+mod status;
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,7 +18,7 @@ use quorate_types::{LeaderEpoch, NodeId, TopicId};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::RouterStatus;
+pub use self::status::RouterStatus;
 use crate::box_future::BoxFuture;
 use crate::nodes::observer_updates::CommittedMetadata;
 use crate::nodes::{ObserverError, ObserverSpec, RunningObserver};
@@ -30,24 +35,24 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Route {
-    /// The shard's topic.
+    /// The topic.
     pub topic: Arc<str>,
     /// The id of that topic.
     pub topic_id: TopicId,
-    /// The shard's index.
+    /// The index of the shard or partition.
     pub index: i32,
-    /// The number of shards that the topic has.
-    pub shard_count: i32,
+    /// The number of shards or partitions that the topic has.
+    pub partition_count: i32,
     /// The owner of the shard, or the leader of the partition.
-    pub worker: NodeId,
-    /// The address that this [worker](super::WorkerSpec::with_address) or
+    pub node: NodeId,
+    /// The address that this [worker](crate::shards::WorkerSpec::with_address) or
     /// [broker](crate::BrokerSpec::with_address) has advertised.
     pub address: String,
     /// The epoch of the owner's grant, or the leader epoch.
     pub epoch: LeaderEpoch,
     /// Whether the worker's session has ended, and the shard has no successor yet. The worker may
     /// be dead. If the worker is only cut off from the controllers, it can still
-    /// [confirm its grant](super::Grant::confirm) and serve the request.
+    /// [confirm its grant](crate::shards::Grant::confirm) and serve the request.
     pub is_last_owner: bool,
 }
 
@@ -60,9 +65,9 @@ impl Route {
     }
 
     /// The shard reference that a request carries to the worker, for
-    /// [`WorkerHandle::shard`](super::WorkerHandle::shard).
+    /// [`WorkerHandle::shard`](crate::shards::WorkerHandle::shard).
     pub fn shard(&self) -> ShardRef {
-        ShardRef { index: self.index, shard_count: self.shard_count, topic_id: self.topic_id }
+        ShardRef { index: self.index, shard_count: self.partition_count, topic_id: self.topic_id }
     }
 
     fn of(image: &MetadataImage, topic: Topic<'_>, index: i32, shard: &Partition) -> Option<Route> {
@@ -71,7 +76,7 @@ impl Route {
         } else {
             Some(shard.leader?)
         };
-        let (worker, epoch) = match owner {
+        let (node, epoch) = match owner {
             Some(owner) => (owner, shard.leader_epoch),
             None => {
                 let last = image.last_owner(PartitionId::new(topic.id(), index))?;
@@ -79,13 +84,13 @@ impl Route {
             }
         };
 
-        let address = image.advertised_address(worker)?.to_owned();
+        let address = image.advertised_address(node)?.to_owned();
         Some(Route {
             topic: topic.name().clone(),
             topic_id: topic.id(),
             index,
-            shard_count: shard_count(topic),
-            worker,
+            partition_count: partition_count(topic),
+            node,
             address,
             epoch,
             is_last_owner: owner.is_none(),
@@ -93,7 +98,7 @@ impl Route {
     }
 }
 
-/// Why a shard has no route.
+/// Why a shard or partition has no route.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RouteError {
@@ -103,9 +108,9 @@ pub enum RouteError {
         /// The topic.
         topic: String,
     },
-    /// The topic has fewer shards.
-    #[error("the topic {topic} has no shard {index}")]
-    UnknownShard {
+    /// The topic has fewer shards or partitions.
+    #[error("the topic {topic} has no partition {index}")]
+    UnknownPartition {
         /// The topic.
         topic: String,
         /// The index.
@@ -137,7 +142,8 @@ pub enum RouteError {
 /// route, which can name another shard:
 ///
 /// ```no_run
-/// # use quorate::shards::{RouteError, Routes, ShardRef};
+/// # use quorate::routing::{RouteError, Routes};
+/// # use quorate::shards::ShardRef;
 /// # async fn send(_: &str, _: ShardRef) -> Option<String> { None }
 /// # async fn get(routes: &Routes, hash_of_key: u64) -> Result<String, RouteError> {
 /// loop {
@@ -190,7 +196,7 @@ impl Routes {
         })
     }
 
-    /// The owner of a key, which is the owner of the shard with the index `hash % shard_count`. All
+    /// The owner of a key, which is the owner of the shard with the index `hash % partition_count`. All
     /// routers need the same hash function, in all their versions; the hashers of the standard
     /// library do not promise that.
     ///
@@ -202,7 +208,7 @@ impl Routes {
     /// topic is found as soon as its creation is acknowledged. The confirmation takes about half a
     /// second. If no controller responds, the call keeps waiting.
     pub async fn owner_of_hash(&self, topic: &str, hash: u64) -> Result<Route, RouteError> {
-        self.owner_with(topic, |shard_count| (hash % shard_count as u64) as i32).await
+        self.owner_with(topic, |partition_count| (hash % partition_count as u64) as i32).await
     }
 
     /// The owner of the shard with a fixed index. Do not compute the index from the number of
@@ -365,15 +371,15 @@ fn choose_shard(
         return Err(RouteError::UnknownTopic { topic: name.to_owned() });
     };
 
-    let index = choose_index(shard_count(topic));
+    let index = choose_index(partition_count(topic));
     match topic.partition(index) {
         Some(partition) if is_routable(image, topic, &partition) => Ok(index),
         Some(_) => Err(RouteError::NoAddress { topic: name.to_owned(), index }),
-        None => Err(RouteError::UnknownShard { topic: name.to_owned(), index }),
+        None => Err(RouteError::UnknownPartition { topic: name.to_owned(), index }),
     }
 }
 
-fn shard_count(topic: Topic<'_>) -> i32 {
+fn partition_count(topic: Topic<'_>) -> i32 {
     topic.partition_count().try_into().unwrap_or(i32::MAX)
 }
 

@@ -1,24 +1,14 @@
-//! Extends the controllers with your own request types and replicated tables.
-//!
-//! A control plane usually stores more than cluster membership, for example tenants, jobs or
-//! routes. A *manager* is the code that validates and applies changes to such state. It runs on the
-//! active controller, and its tables are replicated with the rest of the metadata.
-//!
-//! Implement [`Manager`], and pass your implementation to [`Plugins::with_manager`] on every
-//! controller. Test the manager with `ManagerHarness` (feature `test-util`), and send requests to
-//! it with [`ManagerClient`]. [`quorate_controller::manager`] has an example, the rules and the
-//! limits.
+//! Sends requests to the [manager](quorate_controller::manager) in the active controller.
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
 use quorate_client::{Client, ClientError};
-#[cfg(feature = "test-util")]
-pub use quorate_controller::manager::ManagerHarness;
-pub use quorate_controller::manager::{ErrorCode, Manager, RawManager, Table, TopicSpec, Tx};
-use quorate_controller::manager::{decode_response, encode_request, is_transient};
-pub use quorate_controller::{ApiError, ConfigKey, ConfigType, Plugins, Validator};
+use quorate_controller::ApiError;
+use quorate_controller::manager::{
+    ErrorCode, Manager, decode_response, encode_request, is_transient,
+};
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_runtime::ClientSecurity;
 
@@ -28,7 +18,9 @@ use crate::client_options::ConfiguredClient;
 /// A client of the manager `M` in a cluster's controllers. Clones share their connections.
 ///
 /// ```no_run
-/// # use quorate::manager::{ApiError, Manager, ManagerClient, Tx};
+/// # use quorate::ManagerClient;
+/// # use quorate::controller::ApiError;
+/// # use quorate::controller::manager::{Manager, Tx};
 /// # struct Search;
 /// # impl Manager for Search {
 /// #     type Request = String;
