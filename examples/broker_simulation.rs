@@ -25,7 +25,7 @@ use quorate_sim::kafka::{RunOptions, RunReport};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The faults in each history, unless `--steps` names another number.
+/// The default number of faults in each simulated run.
 const STEPS: u32 = 10;
 
 /// Runs the same [`Replicas`] that the broker's tasks use, with idempotent producers.
@@ -55,7 +55,7 @@ impl Replication for SimulatedReplicas {
         id: PartitionId,
         write: ClientWrite,
     ) -> Result<AppendedEntry, ErrorCode> {
-        // Each three batches have 1, 2 and 3 records.
+        // The batches cycle through 1, 2 and 3 records, so three batches use six sequence numbers.
         let turn = write.sequence % 3;
         let base_sequence = write.sequence / 3 * 6 + [0, 1, 3][turn as usize];
         let producer =

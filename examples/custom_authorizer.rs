@@ -1,5 +1,5 @@
-//! The `quorate` binary with an authorizer of your own: each team owns the names that begin with
-//! its own.
+//! The `quorate` binary with an authorizer of your own: each team owns the topics and groups whose
+//! names begin with the team's name and a dot.
 //!
 //! ```text
 //! cargo build --release --example custom_authorizer
@@ -19,8 +19,8 @@ fn main() -> ExitCode {
     quorate_cli::run(Plugins::default().with_authorizer(TeamAuthorizer))
 }
 
-/// `User:shop` may do everything with the topic or the group `shop.orders`. ACLs let other teams
-/// use them.
+/// Gives a team full access to its own topics and groups, such as `User:shop` to `shop.orders`.
+/// ACLs decide all other access.
 struct TeamAuthorizer;
 
 impl Authorizer for TeamAuthorizer {

@@ -46,8 +46,8 @@ impl CreateTopicPolicy for MinReplicasPolicy {
     }
 }
 
-/// Fills new brokers: places each replica on the broker with the fewest replicas of the topic, and
-/// among these on the one with the fewest replicas. Kafka's placer ignores existing replicas.
+/// Places each replica on the broker with the fewest replicas of the topic, and breaks ties by the
+/// total replica count. That fills new brokers, whereas Kafka's placer ignores existing replicas.
 struct FewestReplicasPlacer;
 
 /// A broker with the replicas and leaders that are already placed.
@@ -91,8 +91,8 @@ impl ReplicaPlacer for FewestReplicasPlacer {
 
 /// Chooses the replicas of one partition, in as many racks as possible.
 fn place_partition(rng: &mut Rng, loads: &mut [Load<'_>], factor: usize) -> Vec<NodeId> {
-    // Chance decides between equal brokers. Otherwise the same brokers would always share their
-    // partitions, and one of them would get all the load when another fails.
+    // Break ties randomly. Otherwise the same brokers would always share their partitions, and one
+    // broker would take all the load when another fails.
     rng.shuffle(loads);
 
     let mut chosen: Vec<usize> = Vec::new();

@@ -5,8 +5,8 @@
 //!
 //! The example `custom_controller` runs a controller with a placer.
 //!
-//! The placer declares its preference as a rule. So a rebalance keeps the leaders at home, and the
-//! conformance suite does not expect leaders in other racks.
+//! The placer declares its preference as a rule. So a rebalance keeps the leaders in the producers'
+//! rack, and the conformance suite does not expect leaders in other racks.
 
 use quorate_placement::conformance::{self, PlacerSuite};
 use quorate_placement::{
@@ -45,7 +45,7 @@ impl ReplicaPlacer for HomeRackPlacer {
 
         let mut placed = Vec::new();
         for _ in 0..spec.partitions {
-            // Chance decides between equal brokers, or they would always share their partitions.
+            // Break ties randomly, or the same brokers would always share their partitions.
             rng.shuffle(&mut loads);
             let mut chosen = self.place_partition(&mut loads, replicas);
 

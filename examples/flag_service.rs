@@ -99,7 +99,8 @@ impl Cluster {
                 return offset;
             }
 
-            // A rejection takes no time, so the client has to wait for the election to proceed.
+            // Rejections take no simulated time, so advance the cluster to let the election
+            // proceed.
             self.step();
         }
     }

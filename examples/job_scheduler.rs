@@ -5,7 +5,7 @@
 //!
 //! A job can run on two workers at once, because a worker that is cut off keeps working. The number
 //! of the attempt is therefore a fencing token: the manager ignores the result of an earlier
-//! attempt. Pass it to any other system that a job writes to.
+//! attempt. Pass the token to any other system that a job writes to.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ const JOBS: Table<String, Job> = Table::new("jobs");
 struct Job {
     seconds: u64,
     state: State,
-    /// How often it has been given to a worker.
+    /// How many times the job has been assigned to a worker.
     attempt: u32,
 }
 
@@ -144,7 +144,7 @@ async fn run_node(id: NodeId, directory: &Path) -> anyhow::Result<()> {
         () = run_jobs(worker.broker(), &client) => {}
     }
 
-    // The worker needs a controller to sign off.
+    // Stop the worker first, because it needs a controller for its graceful shutdown.
     worker.leave().await?;
     Ok(controller.shutdown().await?)
 }
@@ -169,7 +169,7 @@ async fn run_jobs(broker: &BrokerHandle, client: &ManagerClient<Scheduler>) {
         let worker = Worker { id: broker.id().0, epoch: epoch.0 };
         let Some((name, job)) = job_of(worker, &metadata.image) else { continue };
 
-        // The copy can be older than the last response.
+        // The local metadata can lag, and still show a job that this worker has finished.
         if finished == Some((name.clone(), job.attempt)) {
             continue;
         }

@@ -71,7 +71,7 @@ impl Log {
         let checkpoint = read_file(&*files, &path.with_extension("checkpoint"))?;
         let mut log = Log { files, path, start, entries, checkpoint, is_compacted };
 
-        // `recover` finds a replica by this file.
+        // Create the file now, because `recover` finds replicas by their files.
         log.sync()?;
         Ok(log)
     }
@@ -271,7 +271,8 @@ impl<const COMPACTS: bool> Replication for Store<COMPACTS> {
         Some(action(&mut store.partitions.get_mut(&id)?.replica))
     }
 
-    /// Each key gets three writes and then stays as it is, so that no later write hides a mistake.
+    /// Writes each key only three times, so that later writes cannot hide a lost or reordered
+    /// write.
     fn append(
         store: &mut Self,
         id: PartitionId,

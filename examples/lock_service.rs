@@ -10,14 +10,14 @@ use std::process::ExitCode;
 use clap::Parser;
 use quorate_service::prelude::*;
 
-/// The addresses of the nodes among themselves. Clients use the ports 7001 to 7003.
+/// The addresses for traffic between the nodes. Clients use the ports 7001 to 7003.
 const PEERS: &str = "1@localhost:7101,2@localhost:7102,3@localhost:7103";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Lease {
     owner: String,
     expires_at_ms: i64,
-    /// Larger than those of all earlier leases, so storage can reject writes of earlier owners.
+    /// The fencing token. It grows with each lease, so storage can reject writes of earlier owners.
     token: i64,
 }
 

@@ -32,7 +32,7 @@ pub(crate) mod v1 {
         pub(crate) quota: Option<u64>,
     }
 
-    /// Changes the settings that a request has, and responds with all.
+    /// Updates the settings that are present in a request, and responds with all settings.
     pub(crate) struct Service;
 
     impl Manager for Service {
@@ -65,7 +65,7 @@ pub(crate) mod v2 {
 
     /// Below level 2 the response has no owner, which tells the client that none was stored.
     pub(crate) struct Service {
-        /// The mistake that levels prevent.
+        /// Stores `owner` even below level 2, to demonstrate the data loss that levels prevent.
         pub(crate) ignores_level: bool,
     }
 

@@ -54,7 +54,8 @@ impl Log {
             log.file_bytes = (bytes.len() - rest.len()) as u64;
         }
 
-        // A crash can leave a partial record. Damage after a clean stop may cost committed blobs.
+        // A crash can leave a partial record, which is safe to remove. After a clean stop the
+        // controller trusts this replica, so removing damaged records could lose committed blobs.
         if log.file_bytes < bytes.len() as u64 {
             if dir.was_closed_cleanly() {
                 return Err(io::Error::other(format!("{} is damaged", log.path.display())));
@@ -62,14 +63,15 @@ impl Log {
             log.file.truncate(log.file_bytes)?;
         }
 
-        // A new file is durable only with its directory, and a killed process may not have synced.
+        // A killed process may not have synced its last write, and a new file is durable only after
+        // its directory is synced.
         log.sync()?;
         log.files.sync_dir(dir.path())?;
         Ok(log)
     }
 
-    /// The offset from which on the log has at least `retention_bytes` of blobs. Trimming copies
-    /// the file, so the result is `None` until the file is twice that large.
+    /// The highest offset at which trimming keeps at least `retention_bytes` of blobs. Trimming
+    /// copies the file, so the result is `None` until the file is twice that large.
     pub fn first_retained(&self, retention_bytes: u64) -> Option<Offset> {
         if self.file_bytes / 2 <= retention_bytes {
             return None;

@@ -19,7 +19,8 @@ use super::storage::{Replica, Storage};
 const PAUSE: Duration = Duration::from_millis(250);
 const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Few replicas catch up at once, or the commits of the others would wait behind their entries.
+/// Limits how many replicas catch up at once. Their large responses would otherwise delay the
+/// fetches of in-sync replicas, and therefore the commits.
 static CATCHING_UP: Semaphore = Semaphore::const_new(16);
 
 pub async fn start(spec: BrokerSpec, address: &str) -> anyhow::Result<RunningBroker> {

@@ -22,14 +22,14 @@ use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 /// How long a client waits for a node, which may be frozen.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a fetch waits for new entries. Each idle follower fetches once in this time.
+/// How long a fetch waits for new entries. An idle follower sends one fetch per interval.
 pub const MAX_FETCH_WAIT: Duration = Duration::from_secs(8);
 /// A connection on which nothing arrives for this long is closed, which fails all its calls.
 const MAX_SILENCE: Duration = Duration::from_secs(12);
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// A blob must fit into a frame, which the codec limits to 8 MiB.
 pub const MAX_BLOB_BYTES: usize = 1 << 20;
-/// The limit for one connection. A follower needs one call for each partition.
+/// The limit on concurrent calls per connection. A follower needs one call for each partition.
 const MAX_CALLS: usize = 100_000;
 
 /// A request to the leader of a partition.
@@ -37,7 +37,7 @@ const MAX_CALLS: usize = 100_000;
 pub enum Request {
     Put(Bytes),
     Get(Offset),
-    /// With the time for which the fetch may wait.
+    /// A follower's fetch, and how long the leader may wait for new entries.
     Fetch(ReplicaFetchRequest, Duration),
 }
 
@@ -60,7 +60,7 @@ fn receive<T: DeserializeOwned>(socket: OwnedReadHalf) -> impl Stream<Item = any
     })
 }
 
-/// Messages that are ready together leave in one write.
+/// Sends each message as a frame. Messages that are ready together share one write.
 async fn send(
     socket: OwnedWriteHalf,
     messages: impl Stream<Item = anyhow::Result<impl Serialize>>,
@@ -119,7 +119,8 @@ impl Peers {
                     tracing::info!("the connection to {address} has ended: {error}");
                 }
 
-                // Calls fail at once meanwhile, so thousands of retries cause one new connection.
+                // During this delay, calls to the address fail immediately. Thousands of retries
+                // therefore cause only one new connection.
                 sleep(RECONNECT_DELAY).await;
                 peers.0.lock().remove(&address);
             });

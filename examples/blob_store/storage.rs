@@ -16,7 +16,7 @@ use super::log::Log;
 
 pub type Replica = Arc<Mutex<PartitionReplica<Log>>>;
 
-/// Returns `None` in the simulator, which carries the fetches itself.
+/// Starts a replica's fetch task. Returns `None` in the simulator, which delivers fetches itself.
 type SpawnFetcher = Arc<dyn Fn(Replica) -> Option<JoinHandle<()>> + Send + Sync>;
 
 struct HostedReplica {
@@ -37,7 +37,7 @@ impl Drop for HostedReplica {
 pub struct Storage {
     files: Arc<dyn Vfs>,
     spawn_fetcher: SpawnFetcher,
-    /// Each request needs this lock, so nothing waits for the disk while holding it.
+    /// Every request needs this lock, so never wait for the disk while holding it.
     replicas: Arc<Mutex<BTreeMap<PartitionId, Arc<HostedReplica>>>>,
 }
 
@@ -110,7 +110,7 @@ impl ReplicaStorage for Storage {
         dir: &ReplicaDirectory,
         reason: RemovalReason,
     ) -> io::Result<()> {
-        // A task that still has the replica must not write its file again.
+        // Close the replica first, so that a task that still holds it cannot write its file again.
         let hosted = self.replicas.lock().remove(&id);
         if let Some(hosted) = hosted {
             hosted.replica.lock().close()?;

@@ -21,7 +21,8 @@ pub fn decompress(batch: &UserBatch) -> io::Result<Box<dyn BufRead + '_>> {
         GZIP => Box::new(BufReader::new(flate2::bufread::MultiGzDecoder::new(payload))),
         SNAPPY => Box::new(Cursor::new(decompress_snappy(payload)?)),
         LZ4 if has_independent_lz4_blocks(payload) => {
-            // The decoder accepts a frame without its end mark, unless other bytes follow.
+            // The decoder accepts a frame that lacks its end mark if the input ends there. The
+            // extra bytes make such a frame fail.
             let input = payload.chain(&[0xff; 4][..]);
             Box::new(BufReader::new(lz4_flex::frame::FrameDecoder::new(input)))
         }
@@ -30,12 +31,14 @@ pub fn decompress(batch: &UserBatch) -> io::Result<Box<dyn BufRead + '_>> {
     })
 }
 
-/// Kafka's Java consumer cannot read other frames, and would never get past the batch.
+/// Whether the blocks of an LZ4 frame are independent. Kafka's Java consumer cannot read linked
+/// blocks, and would never get past the batch.
 fn has_independent_lz4_blocks(payload: &[u8]) -> bool {
     matches!(payload, [0x04, 0x22, 0x4d, 0x18, flags, ..] if flags & 0x20 != 0)
 }
 
-/// Most clients send one block. Java's sends a header of 16 bytes, and blocks with their lengths.
+/// Most clients send one raw Snappy block. The Java client sends a 16-byte header, followed by
+/// length-prefixed blocks.
 fn decompress_snappy(payload: &[u8]) -> io::Result<Vec<u8>> {
     if !payload.starts_with(b"\x82SNAPPY\0") {
         return decompress_snappy_block(payload);
@@ -53,7 +56,8 @@ fn decompress_snappy(payload: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 fn decompress_snappy_block(block: &[u8]) -> io::Result<Vec<u8>> {
-    // The decoder allocates the size that the block claims. Three bytes can stand for 64 at most.
+    // The decoder allocates the size that the block claims, so reject an impossible size. Snappy
+    // expands three bytes to at most 64, which is a ratio below 22.
     if snap::raw::decompress_len(block)? > block.len() * 22 {
         return Err(io::ErrorKind::InvalidData.into());
     }

@@ -19,7 +19,7 @@ use quorate::types::{LeaderEpoch, Offset, WallTime};
 
 use super::producers::Producers;
 
-/// The distance between two entries of the index. It then takes 6 MB for each GB of records.
+/// The minimum distance between index entries. The index needs up to 8 MB per GB of records.
 const INDEX_INTERVAL_BYTES: u64 = 4096;
 
 /// The log of one replica.
@@ -73,7 +73,7 @@ impl Summary {
     }
 }
 
-/// Each batch is one entry.
+/// Converts a batch to one entry of the replicated log.
 pub fn log_entry(batch: &UserBatch) -> LogEntry {
     let header = batch.header();
     LogEntry {
@@ -116,7 +116,8 @@ impl ReplicaLog for PartitionLog {
             return Ok(());
         };
 
-        // Cutting at earlier damage would remove committed records from a member of the ISR.
+        // Fail if the part to keep is damaged. Truncating at the damage instead would remove
+        // committed records from a member of the ISR.
         let summary = self.summarize(position)?;
         if summary.size < position {
             return Err(self.damage_error(summary.size));
@@ -130,7 +131,7 @@ impl ReplicaLog for PartitionLog {
         self.file.as_ref().map_or(Ok(()), |file| file.sync())
     }
 
-    /// This broker compacts nothing, but a stock leader may have.
+    /// This broker never compacts, but it may copy a compacted log from an Apache Kafka leader.
     fn is_compacted(&self) -> bool {
         true
     }
@@ -139,8 +140,8 @@ impl ReplicaLog for PartitionLog {
 impl PartitionLog {
     /// Opens a log. After a crash it removes the first damaged batch and all later ones.
     ///
-    /// After a clean stop, damage is an error. The controller may elect this replica then, and the
-    /// others would truncate their logs to match it.
+    /// After a clean stop, damage is an error. The controller trusts such a replica and may elect
+    /// it, and the other replicas would then truncate their logs to match the shortened log.
     pub fn open(
         files: Arc<dyn Vfs>,
         path: PathBuf,
@@ -184,9 +185,9 @@ impl PartitionLog {
         &self.summary.producers
     }
 
-    /// The batches from the one that contains `from` up to `end`. The result may end within a batch
-    /// to fit into `max_bytes`. If not even the first batch fits, it is empty, unless
-    /// `needs_one_batch` is set.
+    /// Reads from the batch that contains `from` up to `end`. The last batch may be cut off to fit
+    /// into `max_bytes`. If the first batch alone is too large, the result is empty, unless
+    /// `needs_one_batch` is set: then that batch is returned whole.
     pub fn read_batches(
         &self,
         from: Offset,
@@ -257,7 +258,8 @@ impl PartitionLog {
         self.scan(entries, |batch| batch.end_offset() > offset)
     }
 
-    /// Finds a batch, starting at the last of the first `entries` entries of the index.
+    /// Finds the first wanted batch. The scan starts at index entry `entries - 1`, or at the start
+    /// of the file if `entries` is 0.
     fn scan(
         &self,
         entries: usize,
@@ -298,7 +300,8 @@ impl PartitionLog {
     }
 }
 
-/// Too many open files (ENFILE, EMFILE) are no fault of the disk, so the replica stays online.
+/// Reports too many open files (ENFILE, EMFILE) as `ResourceBusy`. The disk has not failed, so the
+/// replica should stay online.
 fn explain_open_error(error: io::Error) -> io::Error {
     if !matches!(error.raw_os_error(), Some(23 | 24)) {
         return error;

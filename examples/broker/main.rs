@@ -5,14 +5,14 @@
 //! cargo run --release --example broker -- broker.properties
 //! ```
 //!
-//! `mod.rs` beside this file says what it does, and what it leaves out.
+//! `mod.rs` beside this file describes what the broker does, and what it leaves out.
 
 use anyhow::Context;
 use quorate::BrokerSpec;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// After a flood of large requests, the allocator of glibc keeps several times the memory that is
-/// in use.
+/// Replaces glibc's allocator, which retains several times the memory in use after a burst of large
+/// requests.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

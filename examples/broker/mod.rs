@@ -16,11 +16,11 @@
 //! | `requests.rs` | Fetch, ListOffsets, OffsetForLeaderEpoch, InitProducerId and FindCoordinator |
 //! | `server.rs` | the start, and the tasks for connections and followers |
 //!
-//! The first four use no sockets, tasks or clocks, so the simulator runs them too.
+//! The first four files use no sockets, tasks or clocks, so the simulator runs them too.
 //!
-//! It has no consumer groups and no transactions, and says so to clients. It has no retention and
-//! no compaction either, so it cannot follow a stock leader that has deleted records which it still
-//! needs. `docs/compatibility.md` lists all differences from Kafka's broker.
+//! The broker rejects requests for consumer groups and transactions. It has no retention and no
+//! compaction either, so it cannot follow an Apache Kafka leader that has deleted records which
+//! this broker has not copied yet. `docs/compatibility.md` lists all differences from Kafka.
 
 mod compression;
 mod log;

@@ -40,16 +40,16 @@ pub struct AppendedBatch {
 /// The sender of a Fetch.
 #[derive(Debug, Clone, Copy)]
 pub enum FetchSender {
-    /// It reads up to the high watermark.
+    /// A consumer, which reads up to the high watermark.
     Consumer,
-    /// It reads up to the end of the log.
+    /// A follower, which reads up to the end of the log.
     Follower {
-        /// Its broker.
+        /// The follower's broker id.
         id: NodeId,
-        /// The epoch of its broker.
+        /// The follower's broker epoch.
         broker_epoch: BrokerEpoch,
-        /// When the request arrived. `None` if it has waited and is read again: it is then no
-        /// news about the follower, which may have crashed meanwhile.
+        /// When the request arrived, or `None` when it is handled again after waiting. An old
+        /// request must not count as progress, because the follower may have crashed meanwhile.
         received_at: Option<MonoTime>,
     },
 }
@@ -136,7 +136,7 @@ impl KafkaReplica {
             return Ok(last_epoch.and_then(|epoch| self.replica.find_divergence(offset, epoch)));
         };
 
-        // The library reads nothing, because our response has the bytes of the file as they are.
+        // A limit of 0 keeps the library from reading entries. `fetch` reads the file itself.
         let request = request_from_wire(id, follower, broker_epoch, wanted);
         match self.replica.handle_fetch(now, request, 0).result? {
             FetchedData::Entries { .. } => Ok(None),
@@ -167,7 +167,8 @@ impl KafkaReplica {
 
         let time = match (timestamp, version) {
             (EARLIEST, _) | (EARLIEST_LOCAL, 8..) => return Ok(listed(Offset::ZERO, first_epoch)),
-            // The previous leader may have reported a higher offset (KIP-207).
+            // Until the high watermark reaches this epoch, the previous leader may have reported a
+            // higher offset. Clients must not see offsets go backwards (KIP-207).
             _ if end < isr.epoch_start() => return Err(ErrorCode::OffsetNotAvailable),
             (LATEST, _) => return Ok(listed(end, isr.leader_epoch())),
             (0.., _) => Some(WallTime(timestamp)),
@@ -191,8 +192,8 @@ impl KafkaReplica {
             batch.scan_records(payload).flatten().find(|record| record.timestamp >= time)
         });
 
-        // A stock leader may have compacted the record away. A consumer that starts at the batch
-        // misses nothing.
+        // An Apache Kafka leader may have removed the record by compaction. Fall back to the start
+        // of the batch, so that the consumer misses nothing.
         let (offset, WallTime(timestamp)) = match record {
             Some(record) => (record.offset, record.timestamp),
             None => (header.base_offset, header.max_timestamp),
@@ -219,7 +220,7 @@ impl KafkaReplica {
     }
 }
 
-/// With the epoch, a consumer notices if its position is truncated later (KIP-320).
+/// A ListOffsets result. The epoch lets a consumer detect a later truncation (KIP-320).
 fn listed(offset: Offset, epoch: LeaderEpoch) -> ListOffsetsPartitionResponse {
     ListOffsetsPartitionResponse { offset: offset.0, leader_epoch: epoch.0, ..Default::default() }
 }

@@ -80,7 +80,7 @@ impl RecordService {
         }
         let replica = self.replicas.get(id)?;
 
-        // Decompression can take long, so it happens before the lock.
+        // Validation decompresses the batch, which can be slow, so do it before taking the lock.
         let found = client.metadata().topics().by_id(id.topic).ok_or(ErrorCode::UnknownTopicId)?;
         let config = TopicConfig::of(client, found.name());
         let bytes = partition.records.clone().unwrap_or_default();
@@ -135,10 +135,10 @@ fn partition_response(
     }
 }
 
-/// The batches of idempotent producers that a connection will send again, from its last requests.
+/// The batches of idempotent producers that recently got a retriable error on one connection.
 ///
 /// A producer's first batch may be refused just before this broker becomes the leader. Its second
-/// one is already on its way then, and must not take the place of the first.
+/// batch is already in flight, and must not be appended before the retry of the first.
 #[derive(Debug, Default)]
 pub struct RefusedBatches {
     /// The sequences of the refused batches in each request, newest request first.
@@ -149,7 +149,8 @@ pub struct RefusedBatches {
 type ProducerAndPartition = (i64, i16, String, Uuid, i32);
 
 impl RefusedBatches {
-    /// The producer has seen the response to an older request, and keeps the order by itself.
+    /// Starts tracking a request, and forgets requests that can no longer be in flight. The
+    /// producer has seen their responses, so it orders their retries itself.
     fn on_request(&mut self) {
         self.requests.push_front(BTreeMap::new());
         self.requests.truncate(IN_FLIGHT_MAX);
@@ -178,7 +179,7 @@ fn key_and_sequence(
 ) -> Option<(ProducerAndPartition, i32)> {
     let sent = UserBatchHeader::parse(partition.records.as_ref()?).ok()??.producer?;
 
-    // No topic has a longer name, and each partition of a request would cost a copy of it.
+    // The name is copied for each partition of a request, so cap it at the longest valid length.
     let name = topic.name.chars().take(249).collect();
     let key = (sent.producer_id, sent.producer_epoch, name, topic.topic_id, partition.index);
     Some((key, sent.base_sequence))

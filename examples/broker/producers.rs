@@ -11,7 +11,7 @@ use quorate::types::ErrorCode;
 
 /// A producer has at most five requests in flight, so it never retries an older batch.
 pub const IN_FLIGHT_MAX: usize = 5;
-/// With more producers, the one that has been idle for the longest time is forgotten.
+/// Beyond this number of producers, the producer that has been idle longest is forgotten.
 const PRODUCERS_MAX: usize = 10_000;
 
 /// The producers of one partition.
@@ -54,8 +54,9 @@ impl Producers {
                 return Err(ErrorCode::InvalidProducerEpoch);
             }
             Some(known) if sent.producer_epoch == known.epoch => known.next_sequence,
-            // The producer's earlier batches may be gone: with a deleted topic of the same name, or
-            // in an unclean election. Many clients do not recover from an error here.
+            // Accept any sequence from an unknown producer. A topic deletion or an unclean election
+            // may have removed its earlier batches, and many clients do not recover from an error
+            // here.
             None if !may_overtake => sent.base_sequence,
             _ => 0,
         };
@@ -68,7 +69,7 @@ impl Producers {
 
     /// Records a batch that was appended to the log.
     pub fn on_append(&mut self, batch: &UserBatchHeader) {
-        // The control batches of a stock leader have no sequence.
+        // Control batches, which only an Apache Kafka leader writes, have no sequence.
         let Some(sent) = batch.producer.filter(|_| !batch.is_control()) else {
             return;
         };
@@ -78,7 +79,7 @@ impl Producers {
             *producer = Producer { epoch: sent.producer_epoch, ..Producer::default() };
         }
 
-        // After `i32::MAX` comes 0.
+        // Sequence numbers wrap around to 0 after `i32::MAX`.
         let next_sequence = (i64::from(sent.base_sequence) + batch.offset_count) % (1 << 31);
         producer.next_sequence = next_sequence as i32;
         producer.batches.push_back(*batch);

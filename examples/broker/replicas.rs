@@ -26,7 +26,7 @@ use super::partition::{
     FetchSender, KafkaReplica, request_from_wire, request_to_wire, response_from_wire,
 };
 
-/// The most records in a response, whatever the request asks for.
+/// The limit on the bytes of records in a response, even if the request asks for more.
 const RESPONSE_BYTES_MAX: i32 = 16 << 20;
 /// How long a leader without new records delays its response to a follower.
 const FOLLOWER_WAIT_MS: i32 = 500;
@@ -52,7 +52,7 @@ impl ReplicaStorage for Replicas {
         let mut found = Vec::new();
         for entry in self.files.list(directory.path())? {
             if let Some(id) = parse_file_name(&entry.name) {
-                // An error of this method would cost the other replicas too.
+                // Fail only this replica. Returning the error would fail the whole directory.
                 if assigned.contains(&id)
                     && let Err(error) = self.open(id, directory)
                 {
@@ -60,7 +60,8 @@ impl ReplicaStorage for Replicas {
                 }
                 found.push(id);
             } else if entry.name == "replication-offset-checkpoint" {
-                // The controller would take us for the broker that has those records.
+                // This directory is Apache Kafka's. We cannot read its logs, but the controller
+                // would assume that we have their records.
                 return Err(io::Error::other("it belongs to a stock broker; format a new one"));
             }
         }
@@ -108,7 +109,7 @@ impl ReplicaStorage for Replicas {
 }
 
 impl Replicas {
-    /// No replicas yet. `on_assign` is called whenever there may be something new to fetch.
+    /// Creates an empty set. `on_assign` is called whenever there may be something new to fetch.
     pub fn new(files: Arc<dyn Vfs>, on_assign: impl Fn() + Send + Sync + 'static) -> Replicas {
         Replicas { files, by_id: Arc::default(), on_assign: Arc::new(on_assign) }
     }
@@ -220,7 +221,7 @@ impl Replicas {
             for data in &topic.partitions {
                 let id = PartitionId::new(TopicId(topic.topic_id), data.partition_index);
                 if let (Some(&request), Ok(replica)) = (requested.get(&id), self.get(id)) {
-                    // The replica logs an error, and the other partitions must not wait for it.
+                    // The replica logs any error itself. Continue with the other partitions.
                     let response =
                         ReplicaFetchResponse { request, result: response_from_wire(data) };
                     let _ = replica.lock().replica.handle_fetch_response(response);
@@ -229,7 +230,8 @@ impl Replicas {
         }
     }
 
-    /// The replica in this directory. It takes the place of a copy in another one.
+    /// Returns the replica in `directory`, opening it if needed. Closes a copy in another
+    /// directory.
     fn open(&self, id: PartitionId, directory: &ReplicaDirectory) -> io::Result<SharedReplica> {
         if let Ok(replica) = self.get(id) {
             let opened = &mut replica.lock().replica;
@@ -249,13 +251,14 @@ impl Replicas {
         Ok(replica)
     }
 
-    /// A copy of the list, so that nobody holds its lock while waiting for a replica's.
+    /// Copies the list of replicas, so that no caller holds the map's lock while locking a replica.
     fn all(&self) -> Vec<(PartitionId, SharedReplica)> {
         self.by_id.read().iter().map(|(id, replica)| (*id, replica.clone())).collect()
     }
 }
 
-/// The follower that has sent a Fetch; `None` for a consumer. Version 15 has moved the field.
+/// The follower that has sent a Fetch; `None` for a consumer. Since version 15, the id is in
+/// `replica_state` instead of `replica_id`.
 pub fn fetching_follower(request: &FetchRequest) -> Option<NodeId> {
     NodeId::from_wire(request.replica_state.replica_id.max(request.replica_id))
 }
@@ -265,7 +268,7 @@ fn fetch_error(error_code: ErrorCode) -> PartitionData {
     PartitionData { error_code, high_watermark: -1, records, ..Default::default() }
 }
 
-/// The name has the topic's id, because a topic that is deleted and created again is another one.
+/// Uses the topic id, so that a topic that is recreated under the same name gets new files.
 fn file_name(id: PartitionId) -> String {
     format!("topic-{}-{}{FILE_ENDING}", id.topic, id.index)
 }

@@ -1,4 +1,4 @@
-//! The requests that the library leaves to us, and their waits. Produce is in `produce.rs`.
+//! Handles the requests that the library passes on to this broker. Produce is in `produce.rs`.
 //!
 //! Files are read and written inside `block_in_place`. The broker's heartbeats use the same tokio
 //! runtime, and a slow disk must not occupy its threads.
@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::replicas::{Replicas, fetching_follower};
 
-/// The longest wait. We do not notice meanwhile that the client has gone.
+/// Limits how long a request may wait, because a client's disconnect goes unnoticed meanwhile.
 const WAIT_MS_MAX: i32 = 60_000;
 /// The pause between warnings about groups and transactions. Some clients retry many times a
 /// second.
@@ -44,7 +44,7 @@ const INSTEAD_OF_GROUPS: &str = ": run kafka-console-consumer.sh with `--partiti
 pub struct RecordService {
     /// The running broker.
     pub broker: BrokerHandle,
-    /// Its replicas.
+    /// The broker's replicas.
     pub replicas: Replicas,
     /// Wakes the waiting fetches of followers.
     pub appended: Arc<Notify>,
@@ -57,7 +57,8 @@ impl RecordService {
     pub async fn fetch(&self, client: &ClientRequest, request: &FetchRequest) -> FetchResponse {
         let deadline = deadline_in(request.max_wait_ms);
 
-        // Anybody can write a follower's id into a request, and would move the high watermark.
+        // A follower's fetch advances the high watermark, and any client can claim a follower's id.
+        // So such a fetch requires the permission to replicate.
         let is_follower = fetching_follower(request).is_some();
         let find = |topic: &FetchTopic, index| {
             resolve(client, &topic.topic, topic.topic_id, index, |name| {
@@ -114,7 +115,7 @@ impl RecordService {
         commits
     }
 
-    /// Finds the first offset, the next one, or the one of a time.
+    /// Handles ListOffsets: finds the earliest offset, the latest offset, or the offset at a time.
     pub fn list_offsets(
         &self,
         client: &ClientRequest,
@@ -133,7 +134,8 @@ impl RecordService {
                     replica.lock().list_offset(epoch, wanted.timestamp, version, is_follower)
                 });
 
-                // Older clients know neither this error nor leader epochs.
+                // Clients know `OffsetNotAvailable` since version 5, and leader epochs since
+                // version 4.
                 let error_code = match result.as_ref().err() {
                     Some(ErrorCode::OffsetNotAvailable) if version < 5 => {
                         ErrorCode::LeaderNotAvailable

@@ -19,21 +19,22 @@ use super::requests::RecordService;
 
 /// A follower's pause after an error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Further connections are closed at once. A process may often open only 1,024 files, and the logs
-/// need some of them.
+/// Connections beyond this limit are closed at once. A process is often limited to 1,024 file
+/// descriptors, and the logs need some of them.
 const MAX_CONNECTIONS: usize = 500;
-/// The most topics and partitions in a request. Each costs far more memory than its bytes.
+/// The limit on topics and partitions in a request. Each needs far more memory than its wire size.
 const ENTRIES_MAX: usize = 100_000;
 
-/// Starts a broker that stores records, on a multi-threaded tokio runtime. Returns when it is
-/// unfenced. The task serves it, and ends after the broker has stopped.
+/// Starts a broker that stores records, on a multi-threaded tokio runtime. Returns when the broker
+/// is unfenced. The returned task serves requests and replicates until the broker has stopped.
 pub async fn start(spec: BrokerSpec) -> Result<(RunningBroker, JoinHandle<()>), StartError> {
     let (assigned, assignments) = watch::channel(());
     let replicas = Replicas::new(Arc::new(OsVfs), move || assigned.send_replace(()));
 
     let broker = spec
         .with_storage(replicas.clone())
-        // As in Kafka, versions below 3 are only listed: librdkafka needs them to compress.
+        // As in Kafka, versions below 3 are advertised but not served. librdkafka disables
+        // compression unless it sees them.
         .with_served_api(ApiKey::Produce, 0..=13)
         .with_served_api(ApiKey::Fetch, 4..=18)
         .with_served_api(ApiKey::ListOffsets, 1..=11)
@@ -66,7 +67,7 @@ async fn accept_connections(service: &RecordService) {
     tasks.shutdown().await;
 }
 
-/// The library answers everything that is not about records inside `next_request`.
+/// Serves the APIs that `start` has declared. The library handles the others in `next_request`.
 async fn serve_connection(service: RecordService, mut connection: ClientConnection) {
     let mut refused = RefusedBatches::default();
     while let Some(client) = connection.next_request().await {
@@ -168,7 +169,7 @@ async fn fetch_from(
     let mut connection = None;
     let mut round = 0;
     while let Some(mut request) = block_in_place(|| replicas.fetch_request(leader)) {
-        // The first partitions can fill the response, so each one is first in turn.
+        // The first partitions can fill the response, so rotate the order to avoid starvation.
         round = (round + 1) % request.topics.len();
         request.topics.rotate_left(round);
 
@@ -179,7 +180,8 @@ async fn fetch_from(
         let response = connection.send(&request).await?;
         block_in_place(|| replicas.handle_fetch_response(&request, &response));
 
-        // A leader reports errors at once, for example until it has heard of its election.
+        // A leader returns errors without waiting, for example until it learns of its election.
+        // Back off to avoid a busy loop.
         if has_only_errors(&response) {
             sleep(RETRY_DELAY).await;
         }

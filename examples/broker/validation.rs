@@ -79,12 +79,12 @@ pub fn validate_batch(
         return Err(ErrorCode::InvalidTimestamp);
     }
 
-    // A search by time reads only the headers, and some producers do not fill in this field.
+    // A search by time relies on the header's maximum timestamp, which some producers leave unset.
     let max_timestamp = validate_records(&batch, config, now)?;
     Ok(batch.with_max_timestamp(max_timestamp))
 }
 
-/// Returns the largest timestamp.
+/// Checks every record of a batch, and returns the largest timestamp.
 fn validate_records(
     batch: &UserBatch,
     config: &TopicConfig,

@@ -21,7 +21,7 @@ use crate::output::Output;
 /// How long the start may take.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The topic of the commands to try.
+/// The topic in the example commands that are printed at the start.
 pub const TRY_TOPIC: &str = "greetings";
 
 /// A running cluster.
@@ -202,7 +202,7 @@ These brokers have no consumer groups. Without --partition, the console consumer
         if self.is_stopping() { Ok(()) } else { self.nodes.restart(leader) }
     }
 
-    /// Processes events for this time.
+    /// Processes events until `time` has elapsed.
     pub fn process_events(&mut self, time: Duration) {
         let deadline = Instant::now() + time;
         self.wait_until(deadline, |_| false);

@@ -1,7 +1,7 @@
 //! The state of the cluster, from the events of its nodes.
 //!
-//! Every node publishes the same metadata, one after the other. The newest one is that of the
-//! cluster, and the difference to the previous one is what has changed.
+//! Every node publishes the same metadata, but at different times. The newest image counts as the
+//! cluster's state, and comparing it with the previous image yields the changes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,13 +16,13 @@ use crate::nodes::ReportedEvent;
 /// A change of the cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
-    /// A controller is active, after this time without one.
+    /// A controller has become active. `took` is how long the cluster had no active controller.
     Active { id: NodeId, epoch: Epoch, took: Duration },
     /// A broker has registered.
     Registered { broker: NodeId },
     /// A broker is unfenced.
     Unfenced { broker: NodeId },
-    /// A broker is fenced, this time after its crash, if there was one.
+    /// A broker is fenced. If it has crashed, `took` is the time since the crash.
     Fenced { broker: NodeId, took: Option<Duration> },
     /// A broker was shut down.
     ShutDown { broker: NodeId },
@@ -115,7 +115,7 @@ impl ClusterState {
                 Vec::new()
             }
 
-            // Several nodes publish the same records. Only the first one counts.
+            // Several nodes publish the same records. Report each change only the first time.
             KafkaEvent::Published(new) if new.end > self.end => {
                 let before = std::mem::replace(&mut self.image, new.image.clone());
                 self.end = new.end;

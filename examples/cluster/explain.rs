@@ -88,7 +88,8 @@ fn relevant_steps(mut steps: Vec<(Instant, Step)>, broker: &str) -> Vec<(Instant
     steps.retain(|(_, step)| match (step.command, step.end) {
         (Some(command), _) => commands.contains(&command),
         (None, Some(_)) if step.name == "appended" => false,
-        // A step can cover many batches. Keep the first that covers the records of a command.
+        // A step can cover many batches. For each node and kind of step, keep the first step that
+        // covers the records of a command.
         (None, Some(end)) => {
             let previous = reached.insert((step.node.clone(), step.name.clone()), end);
             ends.iter().any(|wanted| previous < Some(*wanted) && *wanted <= end)

@@ -43,7 +43,7 @@ use crate::step_recorder::StepRecorder;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The events of the nodes are printed, so their loggers would only repeat them.
+/// The default log levels. They silence the loggers that would repeat the printed events.
 fn default_levels() -> Targets {
     let of_events = [BROKERS, CONNECTIONS, EVENTS, QUORUM].map(|logger| (logger, Level::ERROR));
     Targets::new().with_default(Level::WARN).with_targets(of_events)

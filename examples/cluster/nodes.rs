@@ -42,10 +42,10 @@ pub struct Nodes {
     /// The ids, ports and directories of the nodes.
     pub layout: Layout,
     controllers: BTreeMap<NodeId, RunningController>,
-    /// They outlive a crash of their controller, so that a page keeps its address.
+    /// Each server outlives a crash of its controller, so that the status page keeps its address.
     http_servers: BTreeMap<NodeId, HttpServer>,
     brokers: BTreeMap<NodeId, RecordBroker>,
-    /// The start of a broker ends when it is unfenced.
+    /// The tasks that start brokers. Each task ends when its broker is unfenced.
     starting_brokers: JoinSet<anyhow::Result<RecordBroker>>,
     start_error: Option<anyhow::Error>,
     event_sender: mpsc::Sender<ReportedEvent>,
@@ -110,7 +110,7 @@ impl Nodes {
         self.start_node(id, listener)
     }
 
-    /// Takes over the brokers whose start has ended.
+    /// Moves the brokers that have finished starting to `brokers`, and records any failed start.
     pub fn collect_started_brokers(&mut self) {
         while let Some(ended) = self.starting_brokers.try_join_next() {
             match ended.map_err(anyhow::Error::from).and_then(|started| started) {
@@ -141,7 +141,7 @@ impl Nodes {
         }
         if let Some((broker, task)) = self.brokers.remove(&id) {
             broker.crash();
-            // Nothing of the old broker may write to the files after a restart.
+            // Wait for the old broker's task, so that it cannot write to the files after a restart.
             let _ = self.runtime.block_on(task);
         }
     }
@@ -181,7 +181,7 @@ impl Nodes {
         self.runtime.handle()
     }
 
-    /// Whether a node is running. A broker is once it has been unfenced.
+    /// Whether a node is running. A broker counts as running once it has been unfenced.
     pub fn is_running(&self, id: NodeId) -> bool {
         self.controllers.contains_key(&id) || self.brokers.contains_key(&id)
     }

@@ -16,7 +16,7 @@ use quorate_protocol::messages::{FetchRequest, InitProducerIdRequest, ProduceReq
 use quorate_runtime::Clock;
 use quorate_types::ErrorCode;
 
-/// How long a request is retried. A crashed leader is replaced after about 10 s.
+/// How long a request is retried. Replacing a crashed leader can take up to about 10 s.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A client of one partition.
@@ -32,7 +32,7 @@ impl PartitionClient {
         Ok(PartitionClient { client: Client::connect(brokers)?, topic, id })
     }
 
-    /// Whether the partition has exactly the numbers from 0 to before `count`, in order.
+    /// Whether the partition contains exactly the numbers `0..count`, in order.
     pub fn has_numbers(&self, count: i32) -> anyhow::Result<bool> {
         let mut values = Vec::new();
         loop {
@@ -62,7 +62,7 @@ impl PartitionClient {
         Ok(response.producer_id)
     }
 
-    /// Writes a number with acks=all. The number is also its sequence, so it can be sent again.
+    /// Writes a number with acks=all. It doubles as the sequence number, so a retry is idempotent.
     fn produce(&self, producer_id: i64, number: i32) -> anyhow::Result<()> {
         let producer = ProducerSequence { producer_id, producer_epoch: 0, base_sequence: number };
         let values = [number.to_string().into()];

@@ -17,10 +17,10 @@ use crate::event_printer::{self, millis, pluralize};
 use crate::layout::NodeConfig;
 use crate::records::{NumberWriter, PartitionClient};
 
-/// A broker is fenced as soon as its process is gone. Its session would last longer than this.
+/// Shorter than the default session timeout, to check that a crashed broker is fenced early.
 const FENCING_TIMEOUT: Duration = Duration::from_secs(6);
-/// Within this time a new active controller has got a heartbeat and a fetch of each broker, so it
-/// notices a crash.
+/// How long to wait before crashing a broker. A new active controller detects the crash only after
+/// it has received a heartbeat and a fetch from that broker.
 const WATCH_DELAY: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -138,7 +138,8 @@ impl Tour {
         self.cluster.wait(TIMEOUT, |_| creator.acknowledged_count() >= acknowledged + 20);
         let created = creator.stop()?;
 
-        // The old controller may have committed a create that was sent earlier.
+        // Measure with a request sent after the crash, which the old controller cannot have
+        // handled.
         let next = created.iter().find(|create| create.sent_at > stopped);
         match next.map(|create| create.acknowledged_at.duration_since(killed)) {
             Some(gap) => {
@@ -157,7 +158,7 @@ impl Tour {
         Ok(())
     }
 
-    /// Returns the partition with the records, and their number.
+    /// Crashes a leader during writes. Returns the partition, and the number of records written.
     fn crash_a_broker(&mut self) -> anyhow::Result<(PartitionId, i32)> {
         self.print_heading("Crash a broker while records are being written to it");
         let (id, _) = self.broker(1);

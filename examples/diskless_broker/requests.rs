@@ -26,7 +26,8 @@ type Shard = OpenShard<Mutex<SharedLog>>;
 
 /// The pause before a response without records, so that consumers at the end do not spin.
 const EMPTY_FETCH_DELAY: Duration = Duration::from_millis(50);
-/// A request can name a partition many times, so its own limit is not enough.
+/// Caps the client's `max_bytes`. A request that repeats a partition could otherwise exhaust
+/// memory.
 const FETCH_BYTES_MAX: i32 = 8 << 20;
 
 /// The timestamps with which ListOffsets asks for the end and for the start of a log.
@@ -72,8 +73,8 @@ fn find_shard(
     if !is_allowed {
         return Err(ErrorCode::TopicAuthorizationFailed);
     }
-    // Consumers read every partition, so a record is found whichever one its producer has chosen.
-    // After this error a client asks for the leader again.
+    // No route check is needed: consumers read every partition, so they find a record wherever its
+    // producer has put it. `NotLeaderOrFollower` makes the client look up the leader again.
     worker.shard_without_route_check(topic, index).map_err(|_| ErrorCode::NotLeaderOrFollower)
 }
 

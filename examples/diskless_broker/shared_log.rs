@@ -1,7 +1,7 @@
 //! A partition in a directory that all brokers reach. It stands for a bucket of an object store.
 //!
-//! The log is a row of objects named 0, 1, 2 and so on. Each has the epoch of its writer, and then
-//! one batch or nothing. An object is created only if its name is free, and never changes.
+//! The log is a sequence of objects named 0, 1, 2 and so on. Each object holds its writer's epoch
+//! and at most one batch. An object is created only if its name is free, and never changes.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -27,8 +27,9 @@ impl SharedLog {
         sync_directory(&directory.join(".."))?;
         let mut log = SharedLog { directory, epoch, next_object: 0, batches: Vec::new() };
 
-        // An empty object takes the name that the previous owner would write next, so that owner
-        // can never append again. If it was faster, read its object too.
+        // An object without a batch takes the name that the previous owner would write next, so
+        // that owner can never append again. If that owner wins the race, read its object and
+        // retry.
         loop {
             log.read_new_objects()?;
             match log.create_object(&[]) {
@@ -72,7 +73,7 @@ impl SharedLog {
             };
             let (epoch, batch) = object.split_first_chunk().ok_or("an object has no epoch")?;
 
-            // This broker was paused, and must not fence its successor.
+            // A higher epoch means that this broker was replaced. It must not fence its successor.
             if LeaderEpoch(i32::from_be_bytes(*epoch)) > self.epoch {
                 return Err("a later owner has opened the log".into());
             }

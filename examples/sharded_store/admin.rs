@@ -13,11 +13,12 @@ use super::storage::{
     Description, Directory, ID_FILE, Log, Storage, read_first, to_line, tombstone_of,
 };
 
-/// Exceeds the epoch of any grant, including one whose worker has not written its fence yet.
+/// Added to the newest stored epoch when a store is adopted. The margin exceeds the epoch of any
+/// grant, so it also fences an old worker that has not written its epoch to the file yet.
 const EPOCH_MARGIN: i64 = 1 << 31;
 
-/// Fails unless the cluster uses this storage, or has none yet. In a mistyped directory, every
-/// shard would look new.
+/// Binds the cluster to this storage, and fails if the cluster already uses another storage. In a
+/// mistyped directory, every shard would look new.
 pub(super) async fn bind_storage(
     catalog: &ManagerClient<Catalog>,
     storage: &Directory,
@@ -61,7 +62,8 @@ pub(super) async fn delete(
     let Some(topic) = image.topics().by_name(name) else { return Ok(()) };
     catalog.call(&Request::Delete { topic: topic.id(), force }).await?;
 
-    // The workers may never get to write the tombstones, and `adopt` must not undo the deletion.
+    // Write the tombstones here too, because the workers may be down. Without tombstones, `adopt`
+    // would bring the store back.
     if let Some(storage) = bound_directory(image)? {
         let prefix = files_of(image, topic)?.prefix;
         for index in 0..topic.partition_count() {
@@ -128,7 +130,7 @@ async fn read_descriptions(storage: &Directory) -> anyhow::Result<BTreeMap<Strin
     Ok(stores)
 }
 
-/// One tombstone is enough, because the disaster may have interrupted the deletion.
+/// Whether a store was deleted. One shard's tombstone is enough, as a deletion can be interrupted.
 async fn is_deleted(storage: &Directory, prefix: &str, shards: i32) -> anyhow::Result<bool> {
     for index in 0..shards {
         if storage.exists(&tombstone_of(&format!("{prefix}-{index}"))).await? {

@@ -20,14 +20,14 @@ pub(super) const STORAGE: Table<(), StorageIdentity> = Table::new("storage");
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub struct StorageIdentity {
     pub(super) id: String,
-    /// It tells the directory from a copy, whose data may be outdated.
+    /// Distinguishes the directory from a copy, which has the same id but may have outdated data.
     pub(super) path: PathBuf,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Files {
     pub(super) prefix: String,
-    /// It is added to the epoch of each grant. The grants of an adopted store start again at zero.
+    /// Added to the epoch of each grant, because the grants of an adopted store restart at zero.
     pub(super) first_epoch: i64,
 }
 
@@ -42,7 +42,7 @@ pub enum Request {
         shard: i32,
         address: String,
     },
-    /// With a name instead of the id, a late retry would delete the next store of that name.
+    /// Deletes a store by id. By name, a late retry could delete a newer store of the same name.
     Delete {
         topic: TopicId,
         force: bool,
@@ -100,7 +100,7 @@ fn create_store(tx: &mut Tx<'_>, name: &str, shards: i32) -> Result<(), ApiError
         return Ok(());
     }
 
-    // A name can be used again, so the files have the id too.
+    // A store's name can be reused after a deletion, so the file names include the topic id.
     let id = tx.create_topic(&TopicSpec::single_owner(name, shards))?;
     let files = Files { prefix: format!("{name:.100}-{id}"), first_epoch: 0 };
     tx.put_for_topic(FILES, id, name, &files)

@@ -14,7 +14,8 @@ use tokio::time::timeout;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Loads the routes. On a slow link that can take any time, so it gives up only without a leader.
+/// Loads the routes. That can take long on a slow link, so this function keeps waiting as long as
+/// an active controller responds.
 pub(super) async fn follow(controllers: &str) -> anyhow::Result<Routes> {
     let mut loading = pin!(Routes::follow(controllers));
     loop {

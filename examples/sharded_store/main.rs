@@ -1,9 +1,9 @@
 //! A key-value store whose shards move between workers: the program of `docs/shards.md`, which
 //! explains it.
 //!
-//! Workers serve from memory, and append each write to a file in a directory that they share.
-//! Sessions, leases, the handover and the placement are the library's. A store keeps its number of
-//! shards: nothing here moves keys between them.
+//! Workers serve from memory, and append each write to a file in a directory that they share. The
+//! library handles sessions, leases, handover and placement. A store keeps its number of shards,
+//! because this program never moves keys between shards.
 //!
 //! While the controllers are down, a worker confirms with the file that it still owns a shard, and
 //! keeps serving.
@@ -48,7 +48,7 @@ pub use self::storage::{Directory, Storage};
 
 // The worker.
 
-/// How long a worker without a lease waits for the storage to confirm it.
+/// How long a worker without a lease waits for the storage to confirm that it owns a shard.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of a worker, with variants to try what each costs.
@@ -126,8 +126,8 @@ impl<S: Storage> ShardOwner for Store<S> {
             return Err("a later owner has opened it".into());
         }
 
-        // The description follows the fence, so a crash between the two leaves a shard that is
-        // still new.
+        // Write the description after the fence. In the opposite order, a crash between the two
+        // writes would make a new shard look as if it had lost its data.
         if needs_description {
             let shards = topic_of(shard)?.partition_count() as i32;
             let store =
@@ -135,8 +135,8 @@ impl<S: Storage> ShardOwner for Store<S> {
             self.storage.append(&description_of(&file), to_line(&store)?.into()).await?;
         }
 
-        // The description can be lost together with the data. So the controllers commit that the
-        // shard is no longer new, before it acknowledges its first write.
+        // The description can be lost together with the data, and the shard would then look new. So
+        // record in the controllers that the shard was opened, before acknowledging any write.
         if !was_opened && let Some(catalog) = &self.options.catalog {
             catalog
                 .call(&Request::MarkOpened { topic: shard.topic_id(), file: file.clone() })
@@ -152,14 +152,14 @@ impl<S: Storage> ShardOwner for Store<S> {
         let buffer = std::mem::take(&mut *shard.buffer.lock().await);
         let tombstone = tombstone_of(&shard.file);
         if reason == CloseReason::Deleted {
-            // The fence disappears with the file, so the tombstone takes its place first.
+            // Removing the file removes its fence, so first write a tombstone to stop old owners.
             self.storage.append(&tombstone, Vec::new()).await?;
         } else if !buffer.is_empty() && !self.storage.exists(&tombstone).await? {
             self.storage.append(&shard.file, buffer.into()).await?;
         }
 
-        // If another worker has deleted the shard, a late append of this one may have created the
-        // file again.
+        // Remove the files also if another worker has deleted the shard, because a late append by
+        // this worker may have created the data file again.
         if self.storage.exists(&tombstone).await? {
             self.storage.remove(&shard.file).await?;
             self.storage.remove(&description_of(&shard.file)).await?;
@@ -215,19 +215,19 @@ impl<S: Storage> Store<S> {
             log.catch_up(storage, file).await?;
         }
         if !log.has_fence {
-            // A worker would open a file that is only half copied.
+            // Advise a rename, because a worker could open a file that is only half copied.
             let remedy = "restore it under another name, and then rename it";
             return Err(format!("the data in {file} is missing; {remedy}").into());
         }
         Ok(description.is_none())
     }
 
-    /// Returns the response. `NOT_OWNER` means that the client has to ask the new owner.
+    /// Reads a key, and returns the response. `NOT_OWNER` tells the client to ask the new owner.
     pub async fn get(&self, shard: &OpenShard<Shard>, key: &str) -> String {
         let value = shard.log.lock().await.values.get(key).cloned();
 
-        // The confirmation follows the read, because the process can be frozen between the two.
-        // "None" needs it too.
+        // Confirm ownership after the read, because the process could be paused and lose the shard
+        // after an earlier check. A missing key needs the confirmation too: `NONE` can be stale.
         match (self.confirm(shard).await, value) {
             (Err(_), _) => "NOT_OWNER".to_owned(),
             (Ok(()), Some(value)) => format!("VALUE {value}"),
@@ -235,7 +235,7 @@ impl<S: Storage> Store<S> {
         }
     }
 
-    /// Returns the response. After an error it is not known whether the write has happened.
+    /// Writes a key, and returns the response. After an error, the write's outcome is unknown.
     pub async fn put(
         &self,
         shard: &OpenShard<Shard>,
@@ -245,7 +245,8 @@ impl<S: Storage> Store<S> {
         let key_and_value = Some((key.to_owned(), value.to_owned()));
         let entry = Entry { epoch: shard.epoch, key_and_value };
 
-        // Only now can the write still be refused. It would also create a deleted file again.
+        // Confirm ownership first, while the write can still be refused without any effect. A
+        // former owner's append could also recreate the file of a deleted shard.
         if self.confirm(shard).await.is_err() {
             return Ok("NOT_OWNER".to_owned());
         }
@@ -268,8 +269,8 @@ impl<S: Storage> Store<S> {
 
         match written {
             Ok(true) => {
-                // The write is in the file, and a next owner may have read it. So a failure is no
-                // refusal.
+                // The write is in the file, and the next owner may have read it. So a failed
+                // confirmation means an unknown outcome, and must not return `NOT_OWNER`.
                 self.confirm(shard).await.map_err(io::Error::other)?;
                 Ok("OK".to_owned())
             }
@@ -282,8 +283,8 @@ impl<S: Storage> Store<S> {
         }
     }
 
-    /// Checks that no other worker has served the shard yet: by the lease, or else with the
-    /// storage.
+    /// Checks that no other worker has taken over the shard. A valid lease proves that; without a
+    /// lease, the storage is checked for a newer fence.
     async fn confirm(&self, shard: &OpenShard<Shard>) -> Result<(), ConfirmError> {
         if self.options.without_confirmation {
             return Ok(());
@@ -305,8 +306,8 @@ impl<S: Storage> Store<S> {
             _ => return Ok(false),
         }
 
-        // A deletion writes the tombstone first. If there is none now, the file above was not one
-        // that a late append has created again.
+        // A late append can recreate a deleted file with this worker's epoch. A deletion writes its
+        // tombstone first, so checking for the tombstone last detects that case.
         Ok(!self.storage.exists(&tombstone_of(&shard.file)).await?)
     }
 }
@@ -337,7 +338,7 @@ async fn serve<S: Storage>(worker: WorkerHandle<Store<S>>, socket: TcpStream) ->
     Ok(())
 }
 
-/// `shard` is the text of the client's `route.shard()`. The error is the response.
+/// Finds a shard by the text of the client's `route.shard()`. `Err` holds the response to send.
 fn find_shard<S: Storage>(
     worker: &WorkerHandle<Store<S>>,
     name: &str,
@@ -361,7 +362,7 @@ pub async fn run_worker(
         stop = &mut stop => return stop,
     };
 
-    // It keeps serving while it leaves.
+    // A separate task accepts connections, so that the worker keeps serving during `leave`.
     let handle = worker.handle();
     tokio::spawn(async move {
         loop {
@@ -502,8 +503,8 @@ async fn main() -> anyhow::Result<()> {
             run_controller(spec).await?;
         }
         Command::Worker { address, shared_directory, max_shards, memory_mib, mut options } => {
-            // Fixed shares also hold after a failover, when a worker opens the shards of several
-            // others.
+            // Each shard gets a fixed share of the memory. The total then stays within the limit
+            // even after a failover, when this worker opens the shards of several other workers.
             let spec = WorkerSpec::new(&controllers)?.with_max_shards(max_shards.get());
             options.max_shard_bytes = Some((memory_mib << 20) / max_shards);
             options.catalog = Some(catalog.clone());

@@ -12,8 +12,8 @@ use tokio::task::spawn_blocking;
 /// The file with the random id of the storage.
 pub(super) const ID_FILE: &str = "storage-id";
 
-/// A file also has every overwritten value, so it can be much larger than the memory, and is read
-/// in parts.
+/// The size of one read. A file keeps every overwritten value, so it can be much larger than the
+/// available memory.
 const READ_BYTES: usize = 256 << 10;
 
 /// An estimate of the memory that an entry of a map needs besides its key and its value.
@@ -23,21 +23,22 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// one. A read uses no cache, and fails with `NotFound` if there is no such file.
 pub trait Storage: Send + Sync + 'static {
     fn append(&self, file: &str, bytes: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
-    /// May stop at the end of any line after `READ_BYTES`.
+    /// Reads from byte `from`. After `READ_BYTES`, the read may stop at the end of any line.
     fn read(&self, file: &str, from: usize) -> impl Future<Output = io::Result<Vec<u8>>> + Send;
     fn exists(&self, file: &str) -> impl Future<Output = io::Result<bool>> + Send;
     /// Also succeeds if there is no such file.
     fn remove(&self, file: &str) -> impl Future<Output = io::Result<()>> + Send;
 }
 
-/// A line in the file of a shard. An owner begins with one that has no key.
+/// A line in the file of a shard. Each new owner first appends an entry without a key, the *fence*,
+/// which invalidates later writes of earlier owners.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) epoch: i64,
     pub(super) key_and_value: Option<(String, String)>,
 }
 
-/// Says whose data a file is, in case the controllers are restored from an older backup.
+/// Names the store that a file belongs to, in case the controllers are restored from an old backup.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Description {
     pub(super) name: String,
@@ -50,7 +51,7 @@ pub(super) fn description_of(file: &str) -> String {
     format!("{file}.description")
 }
 
-/// The file that outlives the deletion of a shard.
+/// The name of the tombstone: a permanent file that marks a shard as deleted.
 pub(super) fn tombstone_of(file: &str) -> String {
     format!("{file}.deleted")
 }
@@ -59,7 +60,8 @@ pub(super) fn to_line(value: &impl Serialize) -> io::Result<String> {
     Ok(format!("\n{}\n", serde_json::to_string(value)?))
 }
 
-/// The first complete line of a file. If several workers have appended one, all agree on this one.
+/// Reads the first complete line of a file. Workers that append concurrently all agree on that
+/// line.
 pub(super) async fn read_first<T: DeserializeOwned>(
     storage: &impl Storage,
     file: &str,
@@ -79,7 +81,7 @@ pub(super) struct Log {
     end: usize,
     /// The largest epoch in the file.
     pub(super) epoch: i64,
-    /// A file that was lost, and that a late append has created again, has no fence.
+    /// Whether the file contains a fence. A lost file that a late append has recreated does not.
     pub(super) has_fence: bool,
     pub(super) values: BTreeMap<String, String>,
     /// The memory that the values need.
@@ -87,7 +89,8 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Applies the new entries of the file, and returns the epoch of the first one that counts.
+    /// Applies the new entries of the file. Returns the epoch of the first entry that is not
+    /// fenced.
     pub(super) async fn catch_up(
         &mut self,
         storage: &impl Storage,
@@ -118,7 +121,7 @@ impl Log {
             // write.
             let Ok(entry) = serde_json::from_slice::<Entry>(line) else { continue };
 
-            // This is the fence: an entry that follows one of a later owner does not count.
+            // Fencing: ignore an entry if a later owner has already written to the file.
             if entry.epoch >= self.epoch {
                 first_epoch.get_or_insert(entry.epoch);
                 self.epoch = entry.epoch;
@@ -144,7 +147,8 @@ impl Log {
         }
     }
 
-    /// Appends an entry, and reads it back. Returns whether it is the first new one that counts.
+    /// Appends an entry, and reads the file to its end. Returns whether the first newly applied
+    /// entry has the same epoch, which is false if a later owner has fenced this writer.
     pub(super) async fn write(
         &mut self,
         storage: &impl Storage,

@@ -37,7 +37,8 @@ impl Disk {
             Err(error) => return Err(error.into()),
         };
 
-        // Raft treats all of this as durable, but the last process may have died before its sync.
+        // Raft treats the loaded state as durable, but the previous process may have died between
+        // renaming the file and syncing the directory.
         File::open(directory)?.sync_all()?;
         Ok(disk)
     }

@@ -127,7 +127,8 @@ impl Node {
                 let base = self.raft.log_end();
                 let batch = RaftBatch::data(base, 1, epoch, number.to_be_bytes().to_vec());
 
-                // Only the leader can append. The client of another node tries the next one.
+                // Only the leader can append. Any other node drops the responder, which makes the
+                // client try the next node.
                 if self.raft.append(self.now(), epoch, base, vec![batch]).is_ok() {
                     self.pending_inserts.insert(self.raft.end_offset_and_epoch(), responder);
                 }

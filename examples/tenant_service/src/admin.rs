@@ -210,8 +210,8 @@ impl Admin {
         Ok(())
     }
 
-    /// Creates a topic for stored data. The epochs of its grants start again at zero. That is safe
-    /// here, because the fence is SlateDB's own epoch, which continues from the stored one.
+    /// Creates a topic for stored data. The epochs of the topic's grants restart at zero. That is
+    /// safe because fencing uses SlateDB's writer epoch, which continues from its stored value.
     async fn register(&self, name: &str, tenant: Tenant) -> anyhow::Result<()> {
         let request = Request::Create { name: name.to_owned(), tenant };
         let deadline = Instant::now() + DELETION_TIMEOUT;

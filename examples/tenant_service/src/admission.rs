@@ -1,8 +1,8 @@
 //! Limits the memory of the requests that a router or a worker handles at a time.
 //!
-//! A request reserves its tenant's largest value before its body is read. One tenant can reserve
-//! only a part of the total, so its backlog does not delay the other tenants. The flushes of a
-//! worker have a second limit of the same kind.
+//! Before its body is read, a request reserves memory for the largest value that its tenant allows.
+//! One tenant can reserve only a part of the total, so its backlog does not delay the other
+//! tenants. A worker limits its flushes with a second `Admission`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -58,7 +58,7 @@ impl Admission {
     }
 }
 
-/// The size of a tenant's largest value. A tenant that is too new for `image` may have any limit.
+/// A tenant's limit on the size of a value, or the global limit if `image` lacks the tenant.
 pub fn max_value_bytes(image: &MetadataImage, tenant: &str) -> usize {
     match TENANTS.get(image, tenant) {
         Ok(Some(tenant)) => tenant.settings.value_bytes_max,

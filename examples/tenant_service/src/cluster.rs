@@ -11,7 +11,7 @@ use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::{ClientSecurity, ObserverSpec};
 
-/// The files in the directory of `--tls`. The second has the key and the certificate of this
+/// The files in the directory of `--tls`. `KEY_FILE` contains the key and the certificate of this
 /// process.
 pub const AUTHORITY_FILE: &str = "ca.pem";
 pub const KEY_FILE: &str = "key.pem";
@@ -49,8 +49,8 @@ impl Cluster {
         Ok(spec)
     }
 
-    /// Returns the cluster's id, and its metadata with every change that was acknowledged before.
-    /// It waits for the controllers without a limit.
+    /// Returns the cluster's id, and metadata that includes every change acknowledged before this
+    /// call. Waits for the controllers without a timeout.
     pub async fn read_metadata(&self) -> anyhow::Result<(String, MetadataImage)> {
         let mut observer = self.observer()?.start().await?;
         let update = observer.next().await.context("the observer has stopped")??;

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// The memory that these permits protect is that of the whole process.
+/// Limits concurrent compactions. It is global because all databases share the process's memory.
 static PERMITS: Semaphore = Semaphore::const_new(2);
 
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -77,14 +77,15 @@ async fn execute_scheduled(admin: &Admin, stop: CancellationToken) -> Result<(),
     worker.await
 }
 
-/// Answers from memory, so that most idle databases send no request.
+/// Checks only the manifest in memory, so that most idle databases send no request to the storage.
 fn may_need_compaction(db: &Db) -> bool {
     let manifest = db.manifest();
     let min_inputs = SizeTieredCompactionSchedulerOptions::default().min_compaction_sources;
     manifest.l0().len() >= min_inputs || manifest.compacted().len() >= min_inputs
 }
 
-/// An error counts as no compaction. The watchdog reports a storage that fails.
+/// Whether a compaction has one of `statuses`. Returns `false` after a read error, because the
+/// watchdog handles storage failures.
 async fn has_compaction(admin: &Admin, statuses: &[CompactionStatus]) -> bool {
     let Ok(Some(compactions)) = admin.read_compactions(None).await else {
         return false;

@@ -27,8 +27,8 @@ use crate::storage::Storage;
 /// An estimate of the memory that a buffered write needs besides its key and its value.
 const WRITE_OVERHEAD_BYTES: usize = 256;
 
-/// The shards of a busy tenant fill up together. If all of them flushed at once on a slow link,
-/// every upload would time out and start again, and none would ever finish.
+/// Limits concurrent flushes. The shards of a busy tenant fill up together. If all of them flushed
+/// at once on a slow link, every upload would time out and restart, and none would ever finish.
 static FLUSHES: LazyLock<Admission> = LazyLock::new(Admission::new);
 
 /// Where the database of a shard is.
@@ -37,7 +37,7 @@ pub struct Location {
     storage: Storage,
     data_id: Uuid,
     path: Path,
-    /// It is outside `path`, so that a restore of the database does not remove it.
+    /// The marker is outside `path`, so that a restore of the database does not remove it.
     damage_marker: Path,
 }
 
@@ -66,8 +66,8 @@ impl Location {
     pub async fn read_fence(&self) -> anyhow::Result<Fence> {
         let manifest = self.admin().read_manifest(None).await?;
 
-        // After a deletion, an old writer can store its manifest again. The tombstone is older than
-        // such a manifest, so it is read second.
+        // After a deletion, an old writer can store its manifest again. The tombstone already
+        // exists by then, so reading the tombstone after the manifest always detects the deletion.
         if self.is_deleted().await? {
             return Ok(Fence::Deleted);
         }
@@ -85,7 +85,8 @@ impl Location {
 
     /// The epoch that the next writer has to claim. Fails if the database is damaged or deleted.
     pub async fn read_next_epoch(&self) -> anyhow::Result<u64> {
-        // A deletion removes files too, so its tombstone is read second.
+        // Look for missing files before reading the tombstone. In the opposite order, a concurrent
+        // deletion would look like damage.
         let missing = find_missing_file(&self.storage, &self.path).await?;
         let epoch = match (self.read_fence().await?, missing) {
             (Fence::Epoch(epoch), None) => epoch,
@@ -144,9 +145,10 @@ impl Location {
                 commit_compacted_interval: Duration::from_secs(5),
                 ..Default::default()
             }),
-            // Without a filter, a read would fetch a large value from each small file.
+            // Without a Bloom filter, a read would fetch a large value from each small file.
             min_filter_keys: 1,
-            // A worker has many databases, and does not rely on this poll to notice a successor.
+            // Poll rarely: a worker has many databases, and does not need the poll to detect a
+            // successor.
             manifest_poll_interval: Duration::from_secs(5),
             ..Settings::default()
         };
@@ -154,7 +156,7 @@ impl Location {
         Ok(builder.with_settings(settings).with_expected_epoch(epoch - 1).build().await?)
     }
 
-    /// Deletes the data. That erases the fence, so a tombstone takes its place first, and stays.
+    /// Deletes the data. That erases the fence, so a permanent tombstone is written first.
     pub async fn delete(&self) -> anyhow::Result<()> {
         self.storage.write_tombstone(self.data_id).await?;
         self.storage.remove_all(&self.path).await
@@ -174,15 +176,15 @@ impl Location {
     }
 }
 
-/// An open database. Unlike a `Db`, it also closes when it is dropped, as it is if a call times
-/// out.
+/// An open database. Unlike a `Db`, it also closes when it is dropped, for example because the call
+/// that holds it has timed out.
 pub struct Database {
     pub db: Db,
     pub location: Location,
     /// The writer epoch that this worker has claimed.
     pub epoch: u64,
-    /// An upper bound of the writes that SlateDB keeps in memory, and that the next owner would
-    /// replay.
+    /// An upper bound on the bytes of writes that SlateDB keeps in memory, and that the next owner
+    /// would replay.
     buffered_bytes: Arc<Mutex<usize>>,
     max_buffered_bytes: usize,
     stop: DropGuard,
@@ -196,8 +198,8 @@ impl Database {
         epoch: u64,
         max_buffered_bytes: usize,
     ) -> anyhow::Result<Database> {
-        // A claim that is dropped halfway would leave SlateDB's tasks running. So it has its own
-        // task.
+        // Run the claim in its own task, so that the caller cannot cancel it. A claim that is
+        // dropped halfway would leave SlateDB's tasks running.
         let opening = tokio::spawn(async move {
             let db = match location.claim(epoch).await {
                 Ok(db) => db,
@@ -250,14 +252,14 @@ impl Database {
         self.flush_buffer(self.buffered_bytes.clone().lock_owned().await).await.map(drop)
     }
 
-    /// Waits for the other flushes of the tenant, and for the compactions if they are behind.
+    /// Flushes the buffer. May wait for other flushes, and for compactions that are behind.
     async fn flush_buffer(
         &self,
         mut buffered_bytes: OwnedMutexGuard<usize>,
     ) -> anyhow::Result<OwnedMutexGuard<usize>> {
         let permits = FLUSHES.admit(&self.location.data_id.to_string(), *buffered_bytes).await;
 
-        // The upload goes on if the caller gives up, so a task keeps the permits until its end.
+        // The upload continues if the caller gives up, so a separate task holds the permits.
         let db = self.db.clone();
         let flush = tokio::spawn(async move {
             db.flush_with_options(FlushOptions { flush_type: FlushType::MemTable }).await?;
@@ -268,7 +270,7 @@ impl Database {
         flush.await?
     }
 
-    /// `Db::status` would not do: it is only as new as SlateDB's last poll.
+    /// Reads the writer epoch from the storage. `Db::status` is only as new as SlateDB's last poll.
     pub async fn is_newest_writer(&self) -> anyhow::Result<bool> {
         Ok(self.location.read_fence().await? == Fence::Epoch(self.epoch))
     }

@@ -1,7 +1,7 @@
 //! Finds the files that a database has lost, or that a restore has not copied yet.
 //!
-//! SlateDB takes a missing file of its log for the end of the log. It would open such a database
-//! without the later writes, and reuse the names of their files.
+//! SlateDB treats a missing file of its write-ahead log as the end of the log. It would open such a
+//! database without the later writes, and reuse the names of their files.
 
 use std::collections::HashSet;
 
@@ -15,8 +15,8 @@ use crate::storage::Storage;
 /// Returns a file that the database at `root` needs and lacks, or `root` if there is no database.
 /// Nothing refers to the newest files of the log, so their loss goes unnoticed.
 pub async fn find_missing_file(storage: &Storage, root: &Path) -> anyhow::Result<Option<Path>> {
-    // This request comes first, because it returns a denial at once. SlateDB would retry without a
-    // limit.
+    // List the files first, because the listing fails at once if access is denied. SlateDB would
+    // retry a denied request forever.
     let listing = storage.store.list(Some(root)).map_ok(|object| object.location);
     let listed: HashSet<Path> = listing.try_collect().await?;
 

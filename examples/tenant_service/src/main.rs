@@ -184,7 +184,7 @@ async fn run_local(
     let router = router::Options { cluster, listen };
     tokio::try_join!(worker::run(worker, shutdown.clone()), router::run(router, shutdown))?;
 
-    // The worker has needed the controller to leave.
+    // The controller stops last, because the worker needs it for a graceful shutdown.
     Ok(controller.shutdown().await?)
 }
 
@@ -212,8 +212,8 @@ impl Shutdown {
         let _ = self.0.clone().wait_for(|is_requested| *is_requested).await;
     }
 
-    /// Runs a future until a shutdown is requested. A start needs this, because it waits for the
-    /// controllers without a limit.
+    /// Runs a future, or returns `None` if a shutdown is requested first. Starting a node needs
+    /// this, because the start waits for the controllers without a timeout.
     async fn interrupt<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             output = future => Some(output),

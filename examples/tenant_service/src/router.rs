@@ -137,17 +137,18 @@ impl Forwarder {
         self.forward(&KeyRequest { method, tenant, key, value }, topic, deadline).await
     }
 
-    /// `topic` is the tenant's topic when the request arrived, if the router knew one.
+    /// Sends a request to the owner of its key, and retries while that is safe. `topic` is the
+    /// tenant's topic when the request arrived, if the router knew the tenant.
     async fn forward(
         &self,
         request: &KeyRequest,
         mut topic: Option<TopicId>,
         deadline: Instant,
     ) -> Response {
-        // This function can never change: it decides which database has a key.
+        // Never change this hash function: it decides which database stores a key.
         let hash = crc32c::crc32c(request.key.as_bytes());
 
-        // A client of Kafka's can add partitions to the topic, but the keys stay where they are.
+        // Use the tenant's shard count: a Kafka client can add partitions, but the keys never move.
         let choose_shard = |partitions: i32| {
             let tenant = TENANTS.get(&self.routes.image(), &request.tenant).ok().flatten();
             let shards = tenant.map_or(partitions, |tenant| tenant.settings.shards);
@@ -166,13 +167,14 @@ impl Forwarder {
                     Ok(Err(_)) | Err(_) => break,
                 };
 
-            // A request that has waited for one tenant must not reach the next tenant of that name.
+            // A request for a deleted tenant must not reach a new tenant of the same name.
             let routed_topic = route.shard().topic_id;
             if *topic.get_or_insert(routed_topic) != routed_topic {
                 return unavailable("the tenant was deleted and created again meanwhile");
             }
 
-            // Only now is the metadata known to be new enough to have the tenant.
+            // Check the size again: the metadata may have lacked the tenant when the request
+            // arrived.
             let max_bytes = max_value_bytes(&self.routes.image(), &request.tenant);
             if request.value.len() > max_bytes {
                 return too_large(max_bytes);

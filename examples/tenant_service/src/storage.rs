@@ -44,7 +44,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 struct Identity {
     storage_id: Uuid,
     cluster_id: String,
-    /// It tells the storage from a copy, whose data may be outdated.
+    /// Distinguishes the storage from a copy, which has the same ids but may have outdated data.
     location: String,
 }
 
@@ -94,7 +94,7 @@ impl Storage {
         Ok(!self.read_tenants(Some(name)).await?.is_empty())
     }
 
-    /// The identity is written together with the first tenant.
+    /// Skips the check for a new storage, whose identity is written only with the first tenant.
     async fn check_identity_unless_new(&self, image: &MetadataImage) -> anyhow::Result<()> {
         let has_tenants = TENANTS.iter(image).next().is_some();
         if has_tenants || self.exists(&IDENTITY_PATH.into()).await? {
@@ -269,8 +269,8 @@ fn open_bucket(url: &str) -> object_store::Result<AmazonS3> {
     builder.with_config(key, read_timeout).build()
 }
 
-/// Some servers accept `If-None-Match` and ignore it. Two owners of a shard would then overwrite
-/// each other's writes.
+/// Checks that the store enforces `If-None-Match`. Some servers silently ignore the header, and two
+/// owners of a shard would then overwrite each other's writes.
 async fn check_conditional_writes(store: &dyn ObjectStore) -> anyhow::Result<()> {
     let path = Path::from("conditional-write-check");
     for _ in 0..2 {

@@ -10,13 +10,15 @@ use uuid::Uuid;
 /// The tenants, by name.
 pub const TENANTS: Table<String, Tenant> = Table::new("tenants");
 
-/// The random id of the storage. Two clusters from the same manifest differ in nothing else.
+/// The random id of the storage. It distinguishes clusters that have the same cluster id, for
+/// example because they were deployed from the same Kubernetes manifest.
 pub const STORAGE_ID: Table<(), Uuid> = Table::new("storage-id");
 
 /// The largest value of any tenant.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Each shard is a database with its own background tasks and requests to the object store.
+/// The limit per tenant. Each shard is a database with its own background tasks and storage
+/// requests.
 const SHARDS_MAX: i32 = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -60,7 +62,7 @@ pub enum Request {
         name: String,
         tenant: Tenant,
     },
-    /// With a name instead of the id, a late retry would delete the next tenant of that name.
+    /// Deletes a tenant by id. By name, a late retry could delete a newer tenant of the same name.
     Delete {
         topic: TopicId,
         force: bool,

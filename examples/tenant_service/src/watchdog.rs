@@ -25,11 +25,12 @@ const FENCE_INTERVAL: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A worker cannot tell its own fault from an outage of the whole storage, in which moving shards
-/// only delays the recovery. So it waits out short outages.
+/// How long the storage may stall before a shard is released. A worker cannot distinguish a local
+/// fault from an outage of the whole storage, in which moving shards only delays the recovery.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The active controller normally responds at least once a second.
+/// After this long without a response, the controllers count as unreachable. The active controller
+/// normally responds at least once a second.
 const MAX_CONTACT_AGE: Duration = Duration::from_secs(2);
 
 /// Keeps publishing whether a controller could give a released shard to another worker.
@@ -38,7 +39,8 @@ pub async fn watch_cluster(
     can_hand_over: watch::Sender<bool>,
 ) {
     loop {
-        // The lease would not do, because it outlives the controllers by almost a session.
+        // Use the last contact, not the lease: a lease stays valid for almost a session timeout
+        // after the controllers have failed.
         let contact_age = worker.status().await.since_controller_contact;
         let has_controller = contact_age.is_some_and(|age| age < MAX_CONTACT_AGE);
 
@@ -60,7 +62,8 @@ pub async fn watch_shard(
     can_hand_over: watch::Receiver<bool>,
 ) {
     tokio::select! {
-        // A regular close also closes the database.
+        // Check the grant first: a regular close of the shard also closes the database, and must
+        // not be reported as a fault.
         biased;
         () = grant.closing() => {}
         Some(reason) = wait_for_close(&db) => {
@@ -87,7 +90,7 @@ async fn wait_for_fault(
     loop {
         sleep(CHECK_INTERVAL).await;
 
-        // The flush waits for the pending writes, and the reads cover a shard that has none.
+        // The flush tests the storage if writes are pending. The reads test it for an idle shard.
         let try_check = || async {
             db.flush().await?;
             if location.is_deleted().await? || fence_read_at.elapsed() >= FENCE_INTERVAL {

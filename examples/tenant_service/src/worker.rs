@@ -34,15 +34,15 @@ use crate::tenants::{TENANTS, VALUE_BYTES_MAX, is_valid_key};
 use crate::watchdog::{watch_cluster, watch_shard};
 use crate::{Shutdown, probe, serve};
 
-/// Kubernetes kills a process 30 seconds after SIGTERM.
+/// The default time for a graceful shutdown. Kubernetes kills a process 30 seconds after SIGTERM.
 pub const LEAVE_SECONDS: u64 = 25;
 
 /// The default limits, which suit a worker with 2 GiB of memory.
 pub const MAX_SHARDS: usize = 100;
 pub const WRITE_BUFFER_MIB: usize = 512;
 
-/// Each `open` replays a buffer. If a restarted worker opened all its shards at once, all could
-/// time out.
+/// Limits concurrent calls such as `open`, which replays a write-ahead log. If a restarted worker
+/// opened all its shards at once, every call could time out.
 const CONCURRENT_CALLS: usize = 16;
 
 /// How long a request may wait for memory. The router must get the refusal before it gives up.
@@ -90,7 +90,8 @@ pub struct Options {
 }
 
 pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
-    // Fixed shares also hold after a failover, when a worker replays the buffers of several others.
+    // Each shard gets a fixed share of the memory. The total then stays within the limit even after
+    // a failover, when this worker replays the writes of several other workers.
     let buffer_bytes_per_shard = (options.write_buffer_mib << 20) / options.max_shards.max(1);
     ensure!(
         buffer_bytes_per_shard >= VALUE_BYTES_MAX,
@@ -142,7 +143,8 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
         shutdown.interrupt(worker.stopped()).await;
         let left = worker.leave().await;
 
-        // A router that lags can retry a write after a refusal, but not after a broken connection.
+        // Keep refusing requests for a moment. A router with stale routes can retry a write after a
+        // refusal, but not after a broken connection.
         sleep(DRAIN_TIMEOUT).await;
         left
     };
@@ -176,7 +178,8 @@ struct Shard {
 impl ShardOwner for Databases {
     type Shard = Shard;
 
-    /// A worker whose storage hangs looks idle. This keeps the balancer from moving shards to it.
+    /// Checks the storage before a shard moves here. A worker whose storage hangs looks idle, so
+    /// the balancer would otherwise move shards to it.
     async fn prepare(&self, shard: &ShardInfo) -> Result<(), ShardError> {
         Ok(self.storage.check(shard.image()).await?)
     }
@@ -196,19 +199,19 @@ impl ShardOwner for Databases {
         };
         let location = Location::new(self.storage.clone(), tenant.data_id, shard.index());
 
-        // An earlier attempt may have deleted half of the files, so SlateDB could not open them.
+        // Delete without opening the database: an earlier attempt may have removed half its files.
         if is_being_deleted {
             location.delete().await?;
             return Ok(Shard::default());
         }
 
-        // The command `create` may have died before it stored the name. No data may exist without
-        // one.
+        // The command `create` may have died before it stored the tenant's name. Store the name
+        // before any write, because `adopt` cannot find the data without it.
         self.storage.write_tenant(shard.topic(), &tenant).await?;
 
-        // The order matters. A worker can be frozen at any point, and must not fence its successor
-        // when it wakes. If it was frozen before the check, the check fails. If it was frozen after
-        // it, the successor has taken this epoch.
+        // Read the epoch, check the grant, and only then claim the epoch, so that a paused worker
+        // cannot fence its successor. After a pause before the check, the check fails. After a
+        // later pause, the claim fails if the successor has already claimed this epoch.
         let epoch = location.read_next_epoch().await?;
         grant.check()?;
         let database = Database::open(location.clone(), epoch, self.buffer_bytes_per_shard).await?;
@@ -229,7 +232,7 @@ impl ShardOwner for Databases {
         }
 
         // Every acknowledged write is durable already. The flush only shortens the next owner's
-        // replay of the log, so that owner does not wait long for it.
+        // replay of the log, so a timeout keeps a slow flush from delaying the handover.
         let closing = async {
             if reason != CloseReason::Lost
                 && let Err(error) = database.flush().await
@@ -280,8 +283,8 @@ async fn handle(
         return (StatusCode::BAD_REQUEST, "the shard or the key is invalid").into_response();
     };
 
-    // A write goes on if the router disconnects. In a task of its own, it keeps counting against
-    // the limits.
+    // SlateDB continues a write even if the router disconnects. A separate task is not cancelled by
+    // the disconnect, so the write keeps counting against the memory limits.
     let response = tokio::spawn(respond(worker, method, tenant, routed, key, body)).await;
     response.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
@@ -332,7 +335,8 @@ async fn respond(
         operation = Operation::Write(reservation, (method == Method::PUT).then_some(value));
     }
 
-    // The shard cannot close while this request holds it, and nobody else serves it meanwhile.
+    // The shard cannot close while this request holds it, and no other worker serves it meanwhile.
+    // So abort the request if it delays the close for too long.
     let closing = async {
         shard.grant().closing().await;
         sleep(CLOSING_GRACE).await;
@@ -373,8 +377,8 @@ async fn execute(
             reservation.write(key, value).await?.await_durable().await?
         }
         Operation::Read => {
-            // By default a read sees writes that are only in memory, and that a crash would take
-            // back.
+            // Read only durable writes. By default a read also sees writes that are only in memory,
+            // and that a crash would lose.
             let durable = ReadOptions {
                 durability_filter: DurabilityLevel::Remote,
                 ..ReadOptions::default()
@@ -387,8 +391,8 @@ async fn execute(
     Ok(found)
 }
 
-/// Checks that this worker still owns the shard. With a valid lease it returns at once. Without one
-/// the store decides, so the controllers can be down.
+/// Checks that this worker still owns the shard. A valid lease proves that at once. Without a
+/// lease, the writer epoch in the storage decides, which works even while the controllers are down.
 async fn confirm(database: &Database, grant: &Grant) -> anyhow::Result<()> {
     let is_newest_fence = || async { timeout(CONFIRM_TIMEOUT, database.is_newest_writer()).await? };
     Ok(grant.confirm(is_newest_fence).await?)
