@@ -39,29 +39,7 @@
 //! Every struct with flexible versions has a field named `unknown_tags`, which holds the unknown
 //! tagged fields.
 //!
-//! ```
-//! use quorate_protocol::codec::{Message, UnknownTags};
-//!
-//! /// A record of two versions.
-//! #[derive(Debug, Clone, PartialEq, Message)]
-//! #[message(key = 4, versions = 0..=1, flexible = 0)]
-//! pub struct SwitchRecord {
-//!     /// The name of the switch.
-//!     pub name: String,
-//!     /// Whether it is on.
-//!     #[field(default = true)]
-//!     pub on: bool,
-//!     /// The owner of the switch; null if it has none.
-//!     #[field(since = 1, tag = 0)]
-//!     pub owner: Option<String>,
-//!     /// Unknown tagged fields.
-//!     pub unknown_tags: UnknownTags,
-//! }
-//!
-//! assert!(SwitchRecord::default().on);
-//! assert_eq!(SwitchRecord::default().to_bytes(1)?, &b"\x01\x01\x00"[..]);
-//! # Ok::<(), quorate_protocol::codec::EncodeError>(())
-//! ```
+//! The module `quorate_protocol::codec` has an example.
 #![forbid(unsafe_code)]
 
 mod attributes;

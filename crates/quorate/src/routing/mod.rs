@@ -1,7 +1,8 @@
 //! Finds the owners of shards and the leaders of replicated partitions, from any program.
 //!
 //! A client of your own protocol must send each request to the node that serves its partition, and
-//! that node changes at a failover. [`Routes`] follows the metadata, and returns the current [`Route`].
+//! that node changes at a failover. [`Routes`] follows the metadata, and returns the current
+//! [`Route`].
 
 mod status;
 
@@ -196,8 +197,8 @@ impl Routes {
         })
     }
 
-    /// The owner of a key, which is the owner of the shard with the index `hash % partition_count`. All
-    /// routers need the same hash function, in all their versions; the hashers of the standard
+    /// The owner of a key, which is the owner of the shard with the index `hash % partition_count`.
+    /// All routers need the same hash function, in all their versions; the hashers of the standard
     /// library do not promise that.
     ///
     /// The call waits while the shard moves, or has neither an owner nor a

@@ -1,5 +1,5 @@
-//! Without the feature `key-stores`, settings that ask for TLS are an error. A node never falls back to
-//! plaintext.
+//! Without the feature `key-stores`, settings that ask for TLS are an error. A node never falls
+//! back to plaintext.
 
 use quorate_runtime::tls::{ClientTls, ServerTls};
 

@@ -30,8 +30,8 @@
 //! ```
 //!
 //! To test your own manager and storage, begin with [`TestCluster::formatted`], and use
-//! [`set_controller_config`](TestCluster::set_controller_config), [`set_storage`](TestCluster::set_storage) and
-//! [`call_manager`](TestCluster::call_manager).
+//! [`set_controller_config`](TestCluster::set_controller_config),
+//! [`set_storage`](TestCluster::set_storage) and [`call_manager`](TestCluster::call_manager).
 
 mod client;
 mod config;
