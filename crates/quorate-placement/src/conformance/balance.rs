@@ -206,6 +206,13 @@ impl<'a> Distribution<'a> {
             return self.find_uneven_followers(pool, true);
         }
 
+        // Uneven replicas also make the leaders uneven, and name the fault better.
+        if property == PlacerProperty::LeaderBalance
+            && self.find_imbalance_at_any_load(PlacerProperty::ReplicaBalance, pool).is_some()
+        {
+            return None;
+        }
+
         let load = |at: usize| (self.brokers[at].replica_count, self.brokers[at].leader_count);
 
         // The other brokers of a rack may explain a difference between two racks. Brokers that are
@@ -249,11 +256,10 @@ impl<'a> Distribution<'a> {
             ))
         };
 
-        // Uneven replicas also make the leaders uneven, and name the fault better.
         let of_replicas = compare("replicas", &self.placed.replicas, -leader_gap, 1.0);
         let of_leaders = compare("leaders", &self.placed.leaders, -gap, self.run_length);
         match property {
-            PlacerProperty::LeaderBalance => of_leaders.filter(|_| of_replicas.is_none()),
+            PlacerProperty::LeaderBalance => of_leaders,
             PlacerProperty::ReplicaBalance => of_replicas,
             _ => of_replicas.or(of_leaders),
         }

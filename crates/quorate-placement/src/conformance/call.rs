@@ -1,5 +1,6 @@
 //! One call of a placer, and the properties that its result shows.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::{NodeId, Rng, Violation, catch_panic};
@@ -135,7 +136,9 @@ impl PlacerCall<'_> {
         property: PlacerProperty,
         placed: &[Vec<NodeId>],
     ) -> Checked {
-        let by_id = BTreeMap::from_iter(self.brokers.iter().map(|broker| (broker.id, broker)));
+        let by_id = LazyCell::new(|| {
+            BTreeMap::from_iter(self.brokers.iter().map(|broker| (broker.id, broker)))
+        });
         let to_brokers = |ids: &Vec<NodeId>| Vec::from_iter(ids.iter().map(|id| by_id[id]));
         let mut partitions = placed.iter().map(to_brokers);
 
