@@ -19,7 +19,7 @@ use quorate::storage::vfs::Vfs;
 use quorate::types::{ErrorCode, WallTime};
 use quorate_examples::broker::{AppendedBatch, PartitionLog, Replicas};
 use quorate_sim::data::{self, ClientWrite, DataStats, Disaster, Replication};
-use quorate_sim::kafka::{RunOptions, RunReport};
+use quorate_sim::{RunOptions, RunReport};
 
 /// Optimized for many small allocations.
 #[global_allocator]

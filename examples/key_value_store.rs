@@ -18,8 +18,8 @@ use quorate::broker::replicas::*;
 use quorate::metadata::PartitionId;
 use quorate::storage::vfs::{Vfs, replace_file};
 use quorate::types::{ErrorCode, LeaderEpoch, Offset, TopicId};
+use quorate_sim::RunOptions;
 use quorate_sim::data::{self, ClientWrite, LostWrites, Replication};
-use quorate_sim::kafka::RunOptions;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -11,8 +11,8 @@ use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::CreatableTopic;
 use quorate::storage::vfs::Vfs;
 use quorate::types::{NodeId, WallTime};
+use quorate_sim::RunOptions;
 use quorate_sim::data::{self, Replication};
-use quorate_sim::kafka::RunOptions;
 use quorate_sim::kafka::test_cluster::{TestCluster, broker};
 
 use super::control::{BUCKETS, BucketRequest, Buckets, plugins};

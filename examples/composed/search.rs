@@ -64,7 +64,8 @@ impl Manager for Search {
         }
 
         // Both changes are one batch, so no broker ever sees the topic without its schema.
-        let topic = tx.create_topic(&TopicSpec::new(&name, 3, 3))?;
+        // As in Kafka, -1 selects the configured replication factor.
+        let topic = tx.create_topic(&TopicSpec::new(&name, 3, -1))?;
         tx.put_for_topic(SCHEMAS, topic, &name, &schema)
     }
 }

@@ -42,7 +42,7 @@
 //! while broker.lifecycle().state() != BrokerState::Running {
 //!     controller.advance_time(Duration::from_millis(10));
 //!     let now = controller.now();
-//! #   assert!(now.since(quorate_types::MonoTime::ZERO).as_secs() < 60);
+//! #   assert!(controller.end().0 < 100, "the broker does not start");
 //!
 //!     // 1. Publish the metadata. In its own process, a broker receives it from a `Loader`.
 //!     broker.publish_image(now, controller.state().clone(), controller.end());

@@ -312,7 +312,7 @@ impl<R: Clone> InMemoryCluster<R> {
         self.raft(id).and_then(Raft::high_watermark).unwrap_or(Offset::ZERO)
     }
 
-    /// The batches that start at or after `from`, and that the node knows to be committed.
+    /// The committed batches from `from` on, except those that the node has compacted.
     pub fn committed_batches(&self, id: NodeId, from: Offset) -> Vec<RaftBatch<Vec<R>>> {
         let end = self.high_watermark(id);
         let within = |batch: &&RaftBatch<Vec<R>>| batch.base >= from && batch.end <= end;

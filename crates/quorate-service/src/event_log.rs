@@ -26,7 +26,7 @@ pub(crate) fn start(node: NodeId, clock: Clock) -> impl FnMut(NodeEvent) + Send 
             for (last, count) in suppressed {
                 let seconds = RATE_LIMIT_INTERVAL.as_secs();
                 let last = event_text(&last);
-                tracing::info!(node = node.0, "{count} more within {seconds} s, the last: {last}");
+                tracing::info!(target: "quorate.connections", "node {node}: {count} more within {seconds} s, the last: {last}");
             }
             tokio::time::sleep(SUPPRESSED_EVENTS_INTERVAL).await;
         }

@@ -22,7 +22,8 @@
 //!
 //! ```
 //! # #[cfg(feature = "kafka")] {
-//! use quorate_sim::kafka::{RunOptions, run};
+//! use quorate_sim::RunOptions;
+//! use quorate_sim::kafka::run;
 //!
 //! let mut options = RunOptions::default();
 //! options.steps = 2;
@@ -60,6 +61,8 @@ mod violation;
 
 pub use event_counts::EventCounts;
 pub use interruption::{Interruption, InterruptionKind, ParseInterruptionError};
+#[cfg(feature = "kafka")]
+pub use kafka::{driver::RunOptions, report::RunReport};
 pub use violation::{CheckResult, InvariantViolation};
 
 /// The engine of the simulator, for `quorate-service` and for our own binary and tests. It can

@@ -7,7 +7,6 @@ use quorate_protocol::batch::BatchError;
 use quorate_protocol::snapshot::SnapshotError;
 use quorate_types::OffsetAndEpoch;
 
-/// How a node gets its data back from the quorum.
 /// Why an operation on a node's files has failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

@@ -8,10 +8,10 @@ mod search;
 use std::net::TcpListener;
 
 use quorate::controller::manager::ManagerHarness;
-use quorate::types::Endpoint;
+use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
+use quorate::types::{Endpoint, ErrorCode};
 use quorate::{BrokerSpec, ControllerSpec, ManagerClient, NodeId};
 use quorate_placement::conformance::PlacerSuite;
-use quorate_sim::kafka::test_cluster::{TestCluster, broker};
 use search::{SCHEMAS, Search, SsdOnly};
 
 #[test]
@@ -32,7 +32,10 @@ fn the_same_configuration_runs_in_a_unit_test() {
 }
 
 #[test]
+#[cfg(feature = "simulator")]
 fn the_same_configuration_runs_in_the_simulator() {
+    use quorate_sim::kafka::test_cluster::{TestCluster, broker};
+
     let mut cluster = TestCluster::formatted(1, 4);
     cluster.set_controller_config(search::config());
     for id in (1..=3).map(broker) {
@@ -44,6 +47,19 @@ fn the_same_configuration_runs_in_the_simulator() {
     let topics = cluster.image(active).unwrap().topics();
     let replicas = |number| topics.broker_counts(broker(number)).replicas;
     assert_eq!([1, 2, 3, 4].map(replicas), [3, 3, 3, 0]);
+}
+
+#[test]
+fn an_authorizer_in_a_unit_test_checks_only_the_client() {
+    let mut config = search::config();
+    config.authorizer = Some(AuthorizerConfig::new([Principal::user("admin")]));
+    let mut harness = ManagerHarness::<Search>::with_config(config, 0);
+    (1..=3).for_each(|id| harness.add_broker(NodeId(id), None, &[("disk", "ssd")]));
+
+    let index = ("books".into(), "title".into());
+    assert_eq!(harness.call(&index).unwrap_err().code, ErrorCode::ClusterAuthorizationFailed);
+    harness.set_principal(Principal::user("admin"));
+    harness.call(&index).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,7 +21,7 @@ use quorate::protocol::messages::describe_quorum::RequestTopicData;
 use quorate::shards::{ShardError, ShardPhase};
 use quorate::types::TopicId;
 use quorate_examples::sharded_store::{Catalog, Request, Storage, Store, StoreOptions};
-use quorate_sim::kafka::RunOptions;
+use quorate_sim::RunOptions;
 use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};
 use tempfile::TempDir;
 use tokio::time::sleep;

@@ -285,7 +285,11 @@ fn every_file_has_a_module_doc_and_every_crate_an_example() {
                 tree::relative_path(&file)
             );
         }
-        let library = tree::read(&path.join("src/lib.rs"));
+
+        // A doctest in the macro's own crate would build the protocol a second time.
+        let is_macro = name == "quorate-protocol-derive";
+        let page = if is_macro { "../quorate-protocol/src/codec/mod.rs" } else { "src/lib.rs" };
+        let library = tree::read(&path.join(page));
         let has_example = library.lines().any(|line| line == "//! ```");
         assert!(has_example, "{name}: the documentation of the crate has no example");
     }

@@ -364,15 +364,17 @@ impl<M: Manager> ManagerHarness<M> {
     }
 
     fn execute(&mut self, request: impl Into<Request>) -> Result<Response, CommandError> {
-        let command = ControllerCommand::new(request, self.node.now());
+        // Only calls of the manager come from the test's client, so only they can be denied.
+        let mut command = ControllerCommand::new(request, self.node.now());
+        command.context.is_api_authorized = !matches!(command.request, Request::CallManager(_));
         self.node.execute(command.with_principal(self.principal.clone()))
     }
 }
 
 /// Upgrades and rollbacks of your program.
 impl<M: Manager> ManagerHarness<M> {
-    /// Activates a controller with these plugins, as a failover during a rolling upgrade or a
-    /// rollback does. The metadata stays.
+    /// Activates a controller with this configuration, as a failover during a rolling upgrade or
+    /// a rollback does. The metadata stays.
     ///
     /// Running workers keep their version, and workers that are [added](Self::add_worker) from now
     /// on run the new version. [`call`](Self::call) remains a client of the first version;

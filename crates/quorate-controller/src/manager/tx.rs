@@ -36,7 +36,7 @@ pub const MAX_TX_ENTRY_BYTES: usize = 4 << 20;
 pub struct TopicSpec(CreatableTopic);
 
 impl TopicSpec {
-    /// A topic with that many partitions, and that many replicas of each.
+    /// A topic with that many partitions, and that many replicas of each. -1 selects the default.
     pub fn new(name: impl Into<String>, partitions: i32, replication_factor: i16) -> TopicSpec {
         TopicSpec(CreatableTopic {
             name: name.into(),

@@ -37,10 +37,8 @@ pub struct ControllerConfig {
     /// The first records of a new log: feature levels and SCRAM credentials, or a whole snapshot of
     /// another cluster. Unless they enable tables, tables follow when all voters have registered.
     ///
-    /// If this is `None`, a full node fills in the records of its `bootstrap.checkpoint`. Any other
-    /// controller starts the log at
-    /// [`MetadataVersion::DEFAULT`](quorate_metadata::MetadataVersion), and, if it [supports
-    /// tables](Self::supports_tables), with tables at its highest program level.
+    /// With `None`, the log starts with the default features, and with tables if they are
+    /// [supported](Self::supports_tables). A full node sets this from its `bootstrap.checkpoint`.
     pub bootstrap_records: Option<Vec<VersionedRecord>>,
     /// `num.partitions`: the number of partitions of a new topic whose request names none.
     pub num_partitions: i32,

@@ -39,10 +39,6 @@
 //! }
 //!
 //! impl LogUnderTest for Careless {
-//!     fn node_id(&self) -> NodeId {
-//!         self.0.node_id()
-//!     }
-//!
 //!     type Record = u64;
 //!
 //!     fn log(&mut self) -> impl Log<u64> {

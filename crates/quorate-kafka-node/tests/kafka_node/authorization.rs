@@ -566,7 +566,7 @@ fn writers_of_a_chosen_topic_may_call_the_manager_and_nothing_else() {
         (plugins.clone().with_manager_acl_topic("other"), refused),
         (plugins.with_manager_acl_topic("api"), ErrorCode::None),
     ] {
-        cluster.set_controller_config(ControllerConfig::new(plugins));
+        cluster.config(id).controller.plugins = plugins;
         cluster.start(id);
         cluster.wait_until_ready();
         assert_eq!(error_codes(&cluster.call(id, &call).unwrap()), [expected]);
@@ -589,8 +589,9 @@ fn an_authorizer_that_panics_denies_every_api_and_the_controller_stays_active() 
     let (mut cluster, id) = cluster_with_authorizer(1);
     cluster.allow_faults();
     cluster.kill(id);
-    let settings = &mut cluster.config(id).controller;
-    settings.plugins = Plugins::default().with_authorizer(PanickingAuthorizer);
+    cluster.set_controller_config(ControllerConfig::new(
+        Plugins::default().with_authorizer(PanickingAuthorizer),
+    ));
     cluster.start(id);
     cluster.wait_until_ready();
 

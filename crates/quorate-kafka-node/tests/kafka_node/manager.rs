@@ -9,8 +9,7 @@ use quorate_broker::replicas::{
     AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
 };
 use quorate_controller::manager::*;
-use quorate_controller::{ApiError, ControllerConfig};
-use quorate_controller::{ConfigKey, ConfigType, Plugins};
+use quorate_controller::{ApiError, ConfigKey, ConfigType, ControllerConfig, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::PartitionId;
 use quorate_node::events::NodeEvent;

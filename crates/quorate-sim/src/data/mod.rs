@@ -4,7 +4,7 @@
 //! brokers also runs your storage through [`Replication`], with two log directories on a simulated
 //! disk. The topic has three replicas and a minimum ISR of 2. ELR is on, and unclean elections are
 //! off. The faults include a power failure of all nodes, and one disk that is replaced or emptied.
-//! [`RunOptions::has_unsafe_settings`](crate::kafka::RunOptions::has_unsafe_settings) varies all of
+//! [`RunOptions::has_unsafe_settings`](crate::RunOptions::has_unsafe_settings) varies all of
 //! this. Producers retry each write until it is committed, and consumers read. The replicas trim
 //! their logs at random times, and the power can fail while they do so or while they install a
 //! snapshot.

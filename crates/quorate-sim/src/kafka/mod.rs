@@ -23,14 +23,14 @@ mod node_configs;
 mod operator_errors;
 pub(crate) mod process;
 pub(crate) mod recovered_disk;
-mod report;
+pub(crate) mod report;
 #[cfg(feature = "shards")]
 pub mod shards;
 pub(crate) mod spec;
 pub mod test_cluster;
 
 pub(crate) use self::cluster::KafkaCluster;
-pub use self::driver::RunOptions;
+pub(crate) use self::driver::RunOptions;
 pub use self::metadata::{MetadataStats, run};
 pub use self::recovered_disk::SourceDisk;
-pub use self::report::RunReport;
+pub(crate) use self::report::RunReport;

@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use quorate_broker::replicas::*;
 use quorate_metadata::PartitionId;
-use quorate_sim::InvariantViolation;
 use quorate_sim::data::{self, Replication};
-use quorate_sim::kafka::RunOptions;
+use quorate_sim::{InvariantViolation, RunOptions};
 use quorate_storage::vfs::{OpenMode, Vfs, VfsFile};
 use quorate_types::{LeaderEpoch, Offset};
 

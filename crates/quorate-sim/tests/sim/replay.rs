@@ -1,7 +1,7 @@
 //! A run is determined by its seed.
 
-use quorate_sim::kafka::{RunOptions, run};
-use quorate_sim::{Interruption, InterruptionKind};
+use quorate_sim::kafka::run;
+use quorate_sim::{Interruption, InterruptionKind, RunOptions};
 
 fn check_same_history(last_seed: u64) {
     for seed in 900..=last_seed {

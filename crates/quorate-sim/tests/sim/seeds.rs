@@ -2,7 +2,8 @@
 //! `QUORATE_SIM_SEEDS=n` runs n seeds in each slow test, `QUORATE_SIM_FIRST=s` begins with another
 //! seed.
 
-use quorate_sim::kafka::{RunOptions, run};
+use quorate_sim::RunOptions;
+use quorate_sim::kafka::run;
 
 fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)

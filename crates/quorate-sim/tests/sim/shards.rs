@@ -8,7 +8,7 @@ use quorate_broker::shards::{CloseReason, Grant, ShardError, ShardInfo, ShardOwn
 use quorate_controller::manager::{Manager, Tx};
 use quorate_controller::{ApiError, Plugins};
 use quorate_sim::__private::Counters;
-use quorate_sim::kafka::RunOptions;
+use quorate_sim::RunOptions;
 use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};
 use quorate_types::NodeId;
 

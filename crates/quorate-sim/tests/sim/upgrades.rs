@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_broker::shards::ShardError;
 use quorate_controller::Plugins;
-use quorate_sim::kafka::RunOptions;
+use quorate_sim::RunOptions;
 use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};
 
 /// Workers that share one value. Version 2 writes it in a form that version 1 cannot read.

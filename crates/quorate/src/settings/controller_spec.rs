@@ -107,6 +107,7 @@ pub(super) fn controller_spec(
     spec.client_security = security.outgoing;
     spec.bootstrap_servers = controller.quorum.bootstrap_servers;
     spec.static_voters = controller.quorum.static_voters;
+    spec.requires_authorizer = controller.authorizer.is_some();
     spec.config.authorizer = controller.authorizer;
     spec.plugin_settings = read_plugin_settings(settings);
     spec.config.protected_topics = controller.protected_topics;
@@ -350,5 +351,15 @@ mod tests {
             "internal.metadata.log.segment.bytes=10240\nmetadata.log.segment.bytes=8388608\n",
         );
         assert_eq!(spec.log.segment_bytes, 10_240);
+    }
+
+    #[tokio::test]
+    async fn replacing_the_config_cannot_disable_the_authorizer_of_the_file() {
+        let mut spec = configured_spec(
+            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n",
+        );
+        spec.config = Default::default();
+        let error = spec.start().await.err().unwrap().to_string();
+        assert!(error.contains("enables an authorizer"), "{error}");
     }
 }

@@ -1,5 +1,5 @@
-//! Sharding with a single owner per shard: workers that open shards, and routers that find a
-//! shard's owner.
+//! Sharding with a single owner per shard: workers open the shards, and
+//! [`routing`](crate::routing) finds a shard's owner.
 //!
 //! Use this module if your service splits its data into shards, and each shard must be served by
 //! one process at a time. The controller assigns each shard of a *single-owner topic* to one

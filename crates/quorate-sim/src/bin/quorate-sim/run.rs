@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use parking_lot::Mutex;
 use quorate_sim::__private::Counters;
-use quorate_sim::kafka::{self, RunOptions, RunReport, shards};
-use quorate_sim::{EventCounts, Interruption, InterruptionKind};
+use quorate_sim::kafka::{self, shards};
+use quorate_sim::{EventCounts, Interruption, InterruptionKind, RunOptions, RunReport};
 use serde::Serialize;
 
 /// The number of histories between two lines of progress.

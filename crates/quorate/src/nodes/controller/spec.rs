@@ -99,8 +99,7 @@ impl ListenerSpec {
 #[non_exhaustive]
 pub struct ControllerSpec {
     /// The plugins, and the settings that the controller's decisions depend on. If the spec comes
-    /// from a properties file, change single fields: a new value would also replace the file's
-    /// authorizer.
+    /// from a properties file, change single fields: a new value replaces the file's settings.
     pub config: ControllerConfig,
     /// `metadata.log.dir`
     pub metadata_log_dir: PathBuf,
@@ -138,6 +137,8 @@ pub struct ControllerSpec {
     /// The sockets of the first listeners.
     pub(crate) sockets: Vec<TcpListener>,
     pub(crate) event_handler: EventHandler,
+    /// Whether a properties file has enabled an authorizer.
+    pub(crate) requires_authorizer: bool,
     pub(crate) plugin_settings: PluginSettings,
     #[cfg(feature = "http")]
     pub(crate) http: Option<HttpServer>,
@@ -237,6 +238,7 @@ impl ControllerSpec {
             is_from_addresses: false,
             sockets: Vec::new(),
             event_handler: EventHandler::default(),
+            requires_authorizer: false,
             plugin_settings: PluginSettings::default(),
             #[cfg(feature = "http")]
             http: None,

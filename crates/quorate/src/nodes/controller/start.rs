@@ -92,6 +92,18 @@ impl ControllerSpec {
         clock: Clock,
     ) -> Result<(RunningController, DirectoryLock), StartError> {
         check_derived_raft_fields(&self.raft, self.node)?;
+        if self.requires_authorizer && self.config.authorizer.is_none() {
+            return Err(StartError::invalid_config(
+                "the properties file enables an authorizer, but ControllerSpec::config has none; \
+                 change single fields of that value instead of replacing it",
+            ));
+        }
+        if self.config.bootstrap_records.is_some() {
+            return Err(StartError::invalid_config(
+                "leave ControllerConfig::bootstrap_records unset: this node reads bootstrap.checkpoint",
+            ));
+        }
+
         let sockets = self.open_listeners()?;
         self.start_on_sockets(sockets, tokio, clock)
     }
@@ -269,7 +281,7 @@ impl ControllerSpec {
             Some(records) => {
                 startup::check_bootstrap_records(path, &files.recovered_state, &records)
                     .map_err(invalid)?;
-                settings.bootstrap_records.get_or_insert(records);
+                settings.bootstrap_records = Some(records);
             }
             None if files.recovered_state.end == Offset::ZERO => tracing::warn!(
                 "{}/bootstrap.checkpoint is missing: if this controller starts the cluster, it starts with the \
