@@ -352,14 +352,4 @@ mod tests {
         );
         assert_eq!(spec.log.segment_bytes, 10_240);
     }
-
-    #[tokio::test]
-    async fn replacing_the_config_cannot_disable_the_authorizer_of_the_file() {
-        let mut spec = configured_spec(
-            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n",
-        );
-        spec.config = Default::default();
-        let error = spec.start().await.err().unwrap().to_string();
-        assert!(error.contains("enables an authorizer"), "{error}");
-    }
 }

@@ -1,8 +1,8 @@
 //! Specs whose settings contradict each other.
 
 use quorate::shards::WorkerSpec;
-use quorate::types::{Endpoint, NodeId};
-use quorate::{BrokerSpec, ControllerSpec, StartError};
+use quorate::types::{Endpoint, NodeId, WallTime};
+use quorate::{BrokerSpec, ControllerSpec, FormatOptions, StartError};
 
 use crate::common::TIMEOUT;
 
@@ -59,4 +59,24 @@ async fn a_worker_refuses_another_node_id_in_its_raft_config() {
 
     let reason = invalid_config_reason(spec.start(())).await;
     assert_eq!(reason, "raft.local names node 5, but the spec is for node 4; leave it unchanged");
+}
+
+#[tokio::test]
+async fn replacing_the_config_cannot_disable_the_authorizer_of_a_properties_file() {
+    let data = tempfile::tempdir().unwrap();
+    let directory = data.path().join("log");
+    FormatOptions::new(directory.clone(), "cluster", NodeId(1)).format(WallTime(0)).unwrap();
+    let text = format!(
+        "process.roles=controller\nnode.id=1\nlog.dirs={}\ncontroller.listener.names=CONTROLLER\n\
+         listeners=CONTROLLER://127.0.0.1:0\ncontroller.quorum.bootstrap.servers={NO_CONTROLLER}\n\
+         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n",
+        directory.display()
+    );
+    let file = data.path().join("controller.properties");
+    std::fs::write(&file, text).unwrap();
+
+    let mut spec = ControllerSpec::from_properties(file).unwrap();
+    spec.config = Default::default();
+    let reason = invalid_config_reason(spec.start()).await;
+    assert!(reason.contains("enables an authorizer"), "{reason}");
 }
