@@ -45,7 +45,7 @@ pub async fn run(options: Options, shutdown: Shutdown) -> anyhow::Result<()> {
     let cluster = options.cluster;
     let plugins =
         Plugins::default().with_manager(Tenants).with_manager_acl_topic("quorate:manager");
-    let spec = match options.standalone {
+    let mut spec = match options.standalone {
         true => ControllerSpec::standalone(options.directory, &cluster.controllers)?,
         false => ControllerSpec::new(NodeId(options.id), options.directory, &cluster.controllers)?,
     };
