@@ -17,7 +17,7 @@
 //! Placers may be random, so a difference counts only if it is both large and improbable.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use quorate_types::Violation;
 
@@ -31,8 +31,9 @@ const TOLERANCE: f64 = 0.25;
 /// A fair random placer exceeds this [`surprise`] about once in a billion comparisons.
 const MAX_SURPRISE: f64 = 18.0;
 
-/// Of the partitions of each leader, a broker may follow so many times more or less than its share.
-const FOLLOWER_TOLERANCE: f64 = 4.0;
+/// Of the partitions of each leader, a broker may follow this multiple of its share. The lower
+/// bound is generous, because two brokers on a sound hash ring can have few adjacent tokens.
+const FOLLOWER_TOLERANCE: RangeInclusive<f64> = 0.1..=4.0;
 
 /// The replicas of many partitions. A broker is an index into `brokers`.
 pub(super) struct Distribution<'a> {
@@ -406,7 +407,8 @@ impl<'a> Distribution<'a> {
             // In a large cluster the shares are so small that only an excess is improbable.
             let outlier = candidates.into_iter().zip(shares).find(|&(at, share)| {
                 let count = counts[at] as f64;
-                !(share / FOLLOWER_TOLERANCE..=share * FOLLOWER_TOLERANCE).contains(&count)
+                share > 0.0
+                    && !FOLLOWER_TOLERANCE.contains(&(count / share))
                     && surprise(count, share, led as f64) > MAX_SURPRISE * self.run_length
             });
             if let Some((at, share)) = outlier {
