@@ -68,10 +68,7 @@ impl Controllers {
             node.log.node.tick();
             messages.extend(node.run_raft()?);
             node.run_engine(now)?;
-
-            // The sender of a failed command retries after its timeout.
-            let responses = node.responses.drain(..);
-            self.responses.extend(responses.filter_map(|(id, result)| Some((id, result.ok()?))));
+            self.responses.extend(node.responses.drain(..));
         }
 
         for message in messages {

@@ -19,12 +19,12 @@ use anyhow::{Context, ensure};
 use quorate_controller::manager::encode_request;
 use quorate_controller::records::feature_level_record;
 use quorate_engine::conformance::log::{LogUnderTest, check};
-use quorate_engine::{CommandError, DecodedBatch, Log};
+use quorate_engine::{DecodedBatch, Log};
 use quorate_metadata::{ConfigKind, MetadataVersion};
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{Epoch, Offset};
+use quorate_types::{Epoch, ErrorCode, Offset};
 
-use crate::cluster::{set_config_request, upgrade_request};
+use crate::cluster::{error_code, set_config_request, upgrade_request};
 use crate::node::{Disk, Node};
 
 /// All nodes have the same seed, also after a restart.
@@ -80,7 +80,8 @@ fn main() -> anyhow::Result<()> {
     let request = encode_request::<search::Search>(&retry, std::time::Duration::MAX)?;
     let command = cluster.controllers.send(request.into());
     cluster.run_for(2)?;
-    ensure!(cluster.controllers.responses.remove(&command) == Some(Err(CommandError::NotActive)));
+    let response = cluster.controllers.responses.remove(&command).context("no response")?;
+    ensure!(error_code(&response) == ErrorCode::NotController);
     Ok(())
 }
 

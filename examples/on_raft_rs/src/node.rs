@@ -1,11 +1,12 @@
 //! One controller: a node of raft-rs, and the engine that it drives.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::mem;
 
 use anyhow::{Context, bail, ensure};
-use quorate_controller::{ControllerCommand, QuorumController};
-use quorate_engine::{CommandError, CommandId, DecodedBatch, Engine, EngineConfig, EngineOutput};
+use quorate_controller::{ControllerCommand, QuorumController, failure_response};
+use quorate_engine::{CommandId, DecodedBatch, Engine, EngineConfig, EngineOutput};
 use quorate_protocol::messages::{Request, Response};
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{Epoch, IncarnationId, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
@@ -46,7 +47,9 @@ pub struct Node {
     pub high_watermark: Offset,
     leader_epoch: Option<Epoch>,
     incarnation: IncarnationId,
-    pub responses: Vec<(CommandId, Result<Response, CommandError>)>,
+    /// The requests that wait in the engine, for the response to a command that fails.
+    submitted: BTreeMap<CommandId, Request>,
+    pub responses: Vec<(CommandId, Response)>,
 }
 
 impl Node {
@@ -76,6 +79,7 @@ impl Node {
             engine,
             leader_epoch: None,
             incarnation: IncarnationId(Rng::new(RandomState::new().hash_one(id)).uuid()),
+            submitted: BTreeMap::new(),
             responses: Vec::new(),
         })
     }
@@ -102,6 +106,7 @@ impl Node {
     }
 
     pub fn submit(&mut self, id: CommandId, command: ControllerCommand) {
+        self.submitted.insert(id, command.request.clone());
         let expires_at = command.expires_at();
         self.engine.submit(id, command.priority(), command, expires_at);
     }
@@ -140,7 +145,15 @@ impl Node {
 
         while let Some(output) = self.engine.poll() {
             match output {
-                EngineOutput::Response { id, result } => self.responses.push((id, result)),
+                EngineOutput::Response { id, result } => {
+                    let request = self.submitted.remove(&id).context("no request")?;
+                    let response = match result {
+                        Ok(response) => response,
+                        Err(error) => failure_response(&request, error, None)
+                            .context("not a request for a controller")?,
+                    };
+                    self.responses.push((id, response));
+                }
                 // In real time, give each job a thread of its own.
                 EngineOutput::Job(job) => job.run(),
                 EngineOutput::Active { .. } => {
