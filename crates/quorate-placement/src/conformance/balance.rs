@@ -28,6 +28,10 @@ use crate::placer::UsableBroker;
 /// A broker may differ from its share by this fraction.
 const TOLERANCE: f64 = 0.25;
 
+/// A sound placer may be off by this fraction on average, as a hash ring with 256 tokens for each
+/// broker is. Chance adds to that bias, so only the rest of a difference has to be improbable.
+const MAX_BIAS: f64 = 0.1;
+
 /// A fair random placer exceeds this [`surprise`] about once in a billion comparisons.
 const MAX_SURPRISE: f64 = 18.0;
 
@@ -345,8 +349,10 @@ impl<'a> Distribution<'a> {
         let total = self.partition_count;
         let distance = |(at, share): (&usize, &f64)| (counts[*at] as f64 - share).abs();
         let outliers = pool.iter().zip(shares).filter(|&(at, share)| {
+            let count = counts[*at] as f64;
+            let biased_share = share + (MAX_BIAS * share).copysign(count - share);
             distance((at, share)) > TOLERANCE * share
-                && surprise(counts[*at] as f64, *share, total as f64) > MAX_SURPRISE * run_length
+                && surprise(count, biased_share, total as f64) > MAX_SURPRISE * run_length
         });
 
         let (&at, share) =
