@@ -25,7 +25,7 @@ const ITERATIONS_MIN: i32 = 4096;
 
 /// Compares two keys in a time that does not depend on the difference.
 pub(crate) fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
-    subtle::ConstantTimeEq::ct_eq(one, other).into()
+    ctutils::CtEq::ct_eq(one, other).into()
 }
 
 fn xor(one: &[u8], other: &[u8]) -> Vec<u8> {
