@@ -17,7 +17,7 @@ use crate::placer::{InvalidPlacement, UsableBroker};
 /// alike. In a cluster with uneven racks or loads, the brokers must also have the same labels,
 /// weight and number of directories, and equal racks. A placer may ignore a difference in load or
 /// even it out, but not reverse it. A broker may differ from its share by 25 %, and by as much as
-/// chance explains.
+/// chance explains on top of a bias of 10 %.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum PlacerProperty {

@@ -118,10 +118,9 @@ impl Replay {
         }
     }
 
-    /// Returns a function that creates controllers with the recorded configuration and placement.
+    /// The configuration of the recorded controllers, with their placements.
     pub fn controller_config(&self) -> ControllerConfig {
         let mut settings = ControllerConfig::default();
-        // The configuration of the stock controllers.
         settings.authorizer.clone_from(&self.authorizer);
         settings.leader_imbalance_check_interval = Some(Duration::from_secs(20));
         settings.delegation_tokens = Some(DelegationTokenConfig::new("secret"));
