@@ -288,7 +288,9 @@ pub enum ParseError {
         value: String,
     },
     /// The file was written by newer software.
-    #[error("version {0} is not supported: the file was written by newer software")]
+    #[error(
+        "version {0} is not supported: the file was written by newer software; use that software"
+    )]
     Version(i64),
 }
 
@@ -304,9 +306,7 @@ impl StorageError {
     /// The end of the message about a damaged directory; empty for other errors.
     fn advice(&self) -> String {
         let missing = match self {
-            Self::Parse { error: ParseError::Version(_), .. } => {
-                return "; use that software".into();
-            }
+            Self::Parse { error: ParseError::Version(_), .. } => return String::new(),
             Self::CorruptLog { .. } | Self::Gap { .. } | Self::Parse { .. } => "the file",
             Self::MissingSnapshot { log_start, .. } => {
                 &format!("a snapshot that ends at or after {log_start}")
