@@ -10,6 +10,7 @@ use quorate_types::{Epoch, NodeId, OffsetAndEpoch};
 use tracing::{error, info, warn};
 
 use crate::io::Address;
+use crate::loggers::{CONNECTIONS, EVENTS, METADATA, QUORUM};
 
 /// An event of any node. Nodes may have more events of their own
 /// ([`Node::Event`](crate::io::Node::Event)).
@@ -100,10 +101,6 @@ impl NodeEvent {
     /// Logs this event with its level, its target and its fields, which are the same for every kind
     /// of node. `text` is the message, such as the event after the name of the node.
     pub fn log(&self, text: impl fmt::Display) {
-        const QUORUM: &str = "quorate.quorum";
-        const CONNECTIONS: &str = "quorate.connections";
-        const EVENTS: &str = "quorate.events";
-
         match self {
             NodeEvent::QuorumLeader { epoch, leader } => info!(
                 target: QUORUM, event = "quorum_leader",
@@ -146,7 +143,7 @@ impl NodeEvent {
 
             NodeEvent::Warning(_) => warn!(target: EVENTS, event = "warning", "{text}"),
             NodeEvent::Fault(_) => error!(target: EVENTS, event = "fault", "{text}"),
-            _ => info!(target: "quorate.metadata", "{text}"),
+            _ => info!(target: METADATA, "{text}"),
         }
     }
 }

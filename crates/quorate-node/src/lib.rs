@@ -89,6 +89,7 @@ pub mod disk;
 pub mod events;
 pub mod io;
 pub mod log_rate_limit;
+pub mod loggers;
 pub mod metrics;
 pub mod quorum;
 mod quorum_log;

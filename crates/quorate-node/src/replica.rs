@@ -183,7 +183,7 @@ pub enum ReplicaEvent<C: CommandHandler> {
     /// The controller has work for another thread.
     Job(BackgroundJob),
     /// The engine has reported an error.
-    EngineError(EngineError<C::Error>),
+    EngineError(EngineError<C::Error, C::Task>),
     /// An error that stops the node.
     Fatal(NodeFailure),
     /// The shutdown is complete.

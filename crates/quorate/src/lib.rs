@@ -32,9 +32,9 @@
 //! | customize replica placement, topic policies or authorization | [`placement`], [`controller::Plugins`] |
 //! | replicate a state machine that has no workers | the crate `quorate-service` |
 //!
-//! Every kind of node has the same life cycle: create a spec, configure the spec,
-//! await `start`, and finally await `shutdown`. A node runs partly on your tokio runtime
-//! and partly on its own threads, and [logs](loggers) with `tracing`.
+//! Every kind of node has the same life cycle: create a spec, configure the spec, await `start`,
+//! and finally await `shutdown`. A node runs partly on your tokio runtime and partly on its own
+//! threads, and [logs](loggers) with `tracing`.
 //!
 //! # A controller with a manager, and a worker
 //!
@@ -44,8 +44,9 @@
 //! arrives:
 //!
 //! ```
-//! use quorate::controller::manager::{Manager, Table, Tx};
+//! use quorate::controller::manager::{Manager, Tx};
 //! use quorate::controller::{ApiError, Plugins};
+//! use quorate::metadata::Table;
 //! use quorate::shards::WorkerSpec;
 //! use quorate::{ControllerSpec, ManagerClient};
 //!
@@ -139,7 +140,6 @@ pub mod backup;
 mod box_future;
 mod client_options;
 pub mod health;
-pub mod loggers;
 mod manager_client;
 mod nodes;
 pub mod routing;
@@ -177,6 +177,8 @@ pub use quorate_node::bootstrap::StartMode;
 pub use quorate_node::events::{ConnectionErrorKind, NodeEvent};
 #[doc(inline)]
 pub use quorate_node::io::{NodeFailure, Now};
+#[doc(inline)]
+pub use quorate_node::loggers;
 #[doc(inline)]
 pub use quorate_node::quorum::Divergence;
 #[doc(inline)]

@@ -24,8 +24,8 @@ pub const MANAGER: &str = "quorate.manager";
 /// Denied requests. Kafka uses the same logger name.
 pub const AUTHORIZER: &str = "kafka.authorizer.logger";
 
-/// All other events, such as warnings. In the binary
-/// this target inherits the level of the root logger.
+/// All other events, such as warnings. In the binary, this target inherits the level of the root
+/// logger.
 pub const EVENTS: &str = "quorate.events";
 
 /// The target of the audit lines of changes. Keep this target enabled. Whether a request is logged
