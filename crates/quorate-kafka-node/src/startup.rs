@@ -103,6 +103,12 @@ pub fn bootstrap_records(
     Ok((!records.is_empty()).then_some(records))
 }
 
+/// The bootstrap records for a directory that has none. They do not enable tables, because another
+/// voter may be one of Kafka's.
+pub fn default_bootstrap_records() -> Vec<VersionedRecord> {
+    quorate_controller::__private::bootstrap_records(MetadataVersion::DEFAULT)
+}
+
 /// Checks whether this controller could lead a new cluster that starts with the `bootstrap`
 /// records. They do not matter for a controller that joins a cluster.
 ///

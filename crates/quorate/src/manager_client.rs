@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use quorate_client::{Client, ClientError};
 use quorate_controller::ApiError;
-use quorate_controller::manager::{
-    ErrorCode, Manager, decode_response, encode_request, is_transient,
-};
+use quorate_controller::manager::{Manager, decode_response, encode_request, is_transient};
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse};
 use quorate_runtime::ClientSecurity;
+use quorate_types::ErrorCode;
 
 use crate::box_future::BoxFuture;
 use crate::client_options::ConfiguredClient;

@@ -11,7 +11,8 @@ use quorate_kafka_node::controller::{
     ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
 };
 use quorate_kafka_node::startup::{
-    BootstrapError, bootstrap_records, read_clean_shutdown, take_previous_broker_epoch,
+    BootstrapError, bootstrap_records, default_bootstrap_records, read_clean_shutdown,
+    take_previous_broker_epoch,
 };
 use quorate_metadata::{RegisteredListener, SecurityProtocol};
 use quorate_node::io::Address;
@@ -60,7 +61,8 @@ pub(super) fn new_controller(
     vfs: &MemVfs,
 ) -> Result<QuorumController, BootstrapError> {
     if config.bootstrap_records.is_none() {
-        config.bootstrap_records = bootstrap_records(vfs, Path::new(DIRECTORY))?;
+        let stored = bootstrap_records(vfs, Path::new(DIRECTORY))?;
+        config.bootstrap_records = Some(stored.unwrap_or_else(default_bootstrap_records));
     }
     Ok(QuorumController::new(&quorum.cluster_id, config))
 }

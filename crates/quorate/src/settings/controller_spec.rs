@@ -110,6 +110,7 @@ pub(super) fn controller_spec(
     spec.requires_authorizer = controller.authorizer.is_some();
     spec.config.authorizer = controller.authorizer;
     spec.plugin_settings = read_plugin_settings(settings);
+    spec.requires_protected_topics = controller.protected_topics.is_some();
     spec.config.protected_topics = controller.protected_topics;
     apply_settings_to_spec(&mut spec, settings);
     Ok(spec)

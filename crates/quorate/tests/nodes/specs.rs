@@ -62,21 +62,26 @@ async fn a_worker_refuses_another_node_id_in_its_raft_config() {
 }
 
 #[tokio::test]
-async fn replacing_the_config_cannot_disable_the_authorizer_of_a_properties_file() {
+async fn replacing_the_config_cannot_disable_the_protections_of_a_properties_file() {
     let data = tempfile::tempdir().unwrap();
     let directory = data.path().join("log");
     FormatOptions::new(directory.clone(), "cluster", NodeId(1)).format(WallTime(0)).unwrap();
     let text = format!(
         "process.roles=controller\nnode.id=1\nlog.dirs={}\ncontroller.listener.names=CONTROLLER\n\
-         listeners=CONTROLLER://127.0.0.1:0\ncontroller.quorum.bootstrap.servers={NO_CONTROLLER}\n\
-         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n",
+         listeners=CONTROLLER://127.0.0.1:0\ncontroller.quorum.bootstrap.servers={NO_CONTROLLER}\n",
         directory.display()
     );
     let file = data.path().join("controller.properties");
-    std::fs::write(&file, text).unwrap();
 
-    let mut spec = ControllerSpec::from_properties(file).unwrap();
-    spec.config = Default::default();
-    let reason = invalid_config_reason(spec.start()).await;
-    assert!(reason.contains("enables an authorizer"), "{reason}");
+    for protection in [
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "quorate.protected.topics=orders",
+    ] {
+        std::fs::write(&file, format!("{text}{protection}")).unwrap();
+
+        let mut spec = ControllerSpec::from_properties(&file).unwrap();
+        spec.config = Default::default();
+        let reason = invalid_config_reason(spec.start()).await;
+        assert!(reason.contains("enables an authorizer or protects topics"), "{reason}");
+    }
 }

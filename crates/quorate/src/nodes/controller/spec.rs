@@ -139,6 +139,8 @@ pub struct ControllerSpec {
     pub(crate) event_handler: EventHandler,
     /// Whether a properties file has enabled an authorizer.
     pub(crate) requires_authorizer: bool,
+    /// Whether a properties file has protected topics from deletion.
+    pub(crate) requires_protected_topics: bool,
     pub(crate) plugin_settings: PluginSettings,
     #[cfg(feature = "http")]
     pub(crate) http: Option<HttpServer>,
@@ -239,6 +241,7 @@ impl ControllerSpec {
             sockets: Vec::new(),
             event_handler: EventHandler::default(),
             requires_authorizer: false,
+            requires_protected_topics: false,
             plugin_settings: PluginSettings::default(),
             #[cfg(feature = "http")]
             http: None,

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use quorate_controller::__private::bootstrap_records;
 use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::EngineConfig;
 use quorate_kafka_node::controller::{
@@ -92,10 +91,12 @@ impl ControllerSpec {
         clock: Clock,
     ) -> Result<(RunningController, DirectoryLock), StartError> {
         check_derived_raft_fields(&self.raft, self.node)?;
-        if self.requires_authorizer && self.config.authorizer.is_none() {
+        if (self.requires_authorizer && self.config.authorizer.is_none())
+            || (self.requires_protected_topics && self.config.protected_topics.is_none())
+        {
             return Err(StartError::invalid_config(
-                "the properties file enables an authorizer, but ControllerSpec::config has none; \
-                 change single fields of that value instead of replacing it",
+                "the properties file enables an authorizer or protects topics, but \
+                 ControllerSpec::config does not; change its fields instead of replacing it",
             ));
         }
         if self.config.bootstrap_records.is_some() {
@@ -291,11 +292,7 @@ impl ControllerSpec {
             ),
             None => {}
         }
-
-        // Another voter may be one of Kafka's, so a new log must not start with tables.
-        settings
-            .bootstrap_records
-            .get_or_insert_with(|| bootstrap_records(MetadataVersion::DEFAULT));
+        settings.bootstrap_records.get_or_insert_with(startup::default_bootstrap_records);
 
         let mut state =
             initial_raft_state(&files.recovered_state, self.static_voters.clone(), true)?;
