@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser;
-use quorate::controller::manager::{ErrorCode, Manager, Table, Tx};
+use quorate::controller::manager::{Manager, Tx};
 use quorate::controller::{ApiError, ControllerConfig, Plugins};
-use quorate::metadata::MetadataImage;
+use quorate::metadata::{MetadataImage, Table};
 use quorate::shards::WorkerSpec;
-use quorate::types::NodeId;
+use quorate::types::{ErrorCode, NodeId};
 use quorate::{BrokerHandle, ControllerSpec, ManagerClient, ObserverSpec};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};

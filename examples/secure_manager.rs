@@ -5,14 +5,14 @@ use std::fs;
 
 use clap::{Parser, Subcommand};
 use quorate::client::Client;
-use quorate::controller::manager::{ErrorCode, Manager, Table, Tx};
+use quorate::controller::manager::{Manager, Tx};
 use quorate::controller::{ApiError, Plugins};
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
-use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType};
+use quorate::metadata::{AclOperation, AclPermission, PatternType, ResourceType, Table};
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
 use quorate::shards::WorkerSpec;
-use quorate::types::NodeId;
+use quorate::types::{ErrorCode, NodeId};
 use quorate::{ClientSecurity, ControllerSpec, ManagerClient, ObserverSpec};
 
 const AUTHORITY_FILE: &str = "tls/ca.pem";

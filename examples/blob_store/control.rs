@@ -1,7 +1,8 @@
 //! The store's code inside the controllers: a manager for buckets, and a placer.
 
-use quorate::controller::manager::{Manager, Table, TopicSpec, Tx};
+use quorate::controller::manager::{Manager, TopicSpec, Tx};
 use quorate::controller::{ApiError, Plugins};
+use quorate::metadata::Table;
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
     UsableBroker,

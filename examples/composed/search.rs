@@ -1,7 +1,8 @@
 //! Everything that is particular to this controller: a placer, a manager, and their composition.
 
-use quorate_controller::manager::{Manager, Table, TopicSpec, Tx};
+use quorate_controller::manager::{Manager, TopicSpec, Tx};
 use quorate_controller::{ApiError, ControllerConfig, Plugins};
+use quorate_metadata::Table;
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
     UsableBroker,

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use quorate::controller::ApiError;
-use quorate::controller::manager::{ErrorCode, Manager, Table, TopicSpec, Tx};
-use quorate::metadata::{MetadataImage, Topic};
-use quorate::types::TopicId;
+use quorate::controller::manager::{Manager, TopicSpec, Tx};
+use quorate::metadata::{MetadataImage, Table, Topic};
+use quorate::types::{ErrorCode, TopicId};
 use serde::{Deserialize, Serialize};
 
 /// The files of each store, by the store's name.

@@ -57,7 +57,7 @@ pub struct Engine<C: CommandHandler> {
     high_watermark: Offset,
     queue: CommandQueue<C::Command>,
     pending_responses: PendingResponses<C::Response>,
-    outputs: VecDeque<EngineOutput<C::Response, C::Error>>,
+    outputs: VecDeque<EngineOutput<C::Response, C::Error, C::Task>>,
     /// The end in the latest [`EngineOutput::Stable`].
     reported_stable_end: Offset,
     stats: EngineStats,
@@ -331,7 +331,7 @@ impl<C: CommandHandler> Engine<C> {
     }
 
     /// Takes the next output. After every input, call this until it returns `None`.
-    pub fn poll(&mut self) -> Option<EngineOutput<C::Response, C::Error>> {
+    pub fn poll(&mut self) -> Option<EngineOutput<C::Response, C::Error, C::Task>> {
         let output = self.outputs.pop_front();
         if output.is_none() {
             self.pending_responses.dropped.clear();
@@ -489,7 +489,7 @@ impl<C: CommandHandler> Engine<C> {
         }
     }
 
-    fn resign_with_error(&mut self, error: EngineError<C::Error>) {
+    fn resign_with_error(&mut self, error: EngineError<C::Error, C::Task>) {
         self.outputs.push_back(EngineOutput::Error(error));
         self.resign();
     }

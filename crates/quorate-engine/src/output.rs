@@ -9,13 +9,14 @@ use crate::state_machine::ApplyError;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CommandId(pub u64);
 
-/// An output of the engine. `R` is the controller's response, `E` the state machine's error.
+/// An output of the engine. `R` is the controller's response, `E` the state machine's error, and
+/// `T` the controller's task.
 ///
 /// The order of outputs matters: [`Stable`](EngineOutput::Stable) comes before the responses that
 /// depend on it. A caller that publishes the state before it takes the next output lets clients
 /// read their own writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum EngineOutput<R, E> {
+pub enum EngineOutput<R, E, T> {
     /// The stable state now holds everything before `end`: committed records outside an open
     /// transaction.
     Stable {
@@ -44,7 +45,7 @@ pub enum EngineOutput<R, E> {
     /// Work that you must run outside the event loop.
     Job(BackgroundJob),
     /// An error that an operator should see.
-    Error(EngineError<E>),
+    Error(EngineError<E, T>),
 }
 
 /// The reason why a command got no response from the controller.
@@ -76,10 +77,10 @@ pub enum CommandError {
     DuplicateId,
 }
 
-/// An error that should never happen.
+/// An error that should never happen. `E` and `T` are the controller's error and task types.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum EngineError<E> {
+pub enum EngineError<E, T> {
     /// A new leader could not bootstrap. Nothing was appended, and the leader resigned.
     #[error("cannot become active in epoch {epoch}: {cause}")]
     Bootstrap {
@@ -108,12 +109,12 @@ pub enum EngineError<E> {
         cause: ErrorCause<E>,
     },
     /// A periodic task failed. Nothing was appended; the task runs again later.
-    #[error("task {task} failed in epoch {epoch}: {cause}")]
+    #[error("task {task:?} failed in epoch {epoch}: {cause}")]
     Task {
         /// The epoch.
         epoch: Epoch,
-        /// The name of the task.
-        task: String,
+        /// The task.
+        task: T,
         /// The cause.
         cause: ErrorCause<E>,
     },

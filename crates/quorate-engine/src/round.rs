@@ -48,7 +48,7 @@ pub(crate) struct RoundContext<'a, C: CommandHandler> {
     pub stable_state: &'a C::State,
     pub queue: &'a mut CommandQueue<C::Command>,
     pub pending_responses: &'a mut PendingResponses<C::Response>,
-    pub outputs: &'a mut VecDeque<EngineOutput<C::Response, C::Error>>,
+    pub outputs: &'a mut VecDeque<EngineOutput<C::Response, C::Error, C::Task>>,
     pub log: &'a mut dyn Log<C::Record>,
     pub stats: &'a mut EngineStats,
     pub now: MonoTime,
@@ -482,7 +482,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 reverted.map_err(|panic| self.fail_soft_state(panic))
             }
             JobKind::Task(task) => {
-                self.report_error(EngineError::Task { epoch, task: format!("{task:?}"), cause });
+                self.report_error(EngineError::Task { epoch, task, cause });
 
                 let controller = self.controller;
                 let soft = &mut self.leader.soft;
@@ -661,7 +661,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         self.outputs.push_back(EngineOutput::Response { id, result });
     }
 
-    fn report_error(&mut self, error: EngineError<C::Error>) {
+    fn report_error(&mut self, error: EngineError<C::Error, C::Task>) {
         self.outputs.push_back(EngineOutput::Error(error));
     }
 }

@@ -76,7 +76,7 @@ pub struct SingleNode<C: CommandHandler> {
     last_id: u64,
     /// Responses that were not taken yet.
     responses: BTreeMap<CommandId, Result<C::Response, CommandError>>,
-    errors: Vec<EngineError<C::Error>>,
+    errors: Vec<EngineError<C::Error, C::Task>>,
     /// `None` while jobs run at once.
     held_jobs: Option<Vec<BackgroundJob>>,
 }
@@ -271,7 +271,7 @@ impl<C: CommandHandler> SingleNode<C> {
     }
 
     /// The errors so far.
-    pub fn errors(&self) -> &[EngineError<C::Error>] {
+    pub fn errors(&self) -> &[EngineError<C::Error, C::Task>] {
         &self.errors
     }
 

@@ -41,7 +41,7 @@ pub(crate) fn log_appended<C: CommandHandler>(
     );
 }
 
-pub(crate) fn log_output<R, E>(output: &EngineOutput<R, E>) {
+pub(crate) fn log_output<R, E, T>(output: &EngineOutput<R, E, T>) {
     match output {
         EngineOutput::Stable { end: Offset(end) } => {
             debug!(target: TARGET, step = "applied", end, "committed records before {end}");

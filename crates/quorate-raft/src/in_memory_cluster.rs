@@ -217,7 +217,8 @@ impl<R: Clone> InMemoryCluster<R> {
         self.deliver_input(id, RaftInput::LogStartMoved { log_start, earliest: snapshot });
     }
 
-    /// The bytes of a snapshot that any node has [written](Self::compact).
+    /// The bytes of a snapshot that any node has [written](Self::compact). The cluster keeps every
+    /// snapshot until it is dropped.
     pub fn snapshot(&self, id: OffsetAndEpoch) -> Option<&[u8]> {
         self.snapshots.get(&id).map(Vec::as_slice)
     }

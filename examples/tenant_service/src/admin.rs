@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
-use quorate::controller::manager::ErrorCode;
 use quorate::metadata::MetadataImage;
-use quorate::types::TopicId;
+use quorate::types::{ErrorCode, TopicId};
 use quorate::{ManagerCallError, ManagerClient};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use quorate::client::{Client, ConnectionConfig};
-use quorate::controller::manager::ErrorCode;
 use quorate::metadata::{AclOperation, AclPermission, MetadataImage, PatternType, ResourceType};
 use quorate::protocol::messages::CreateAclsRequest;
 use quorate::protocol::messages::create_acls::AclCreation;
+use quorate::types::ErrorCode;
 use quorate::{ClientSecurity, ObserverSpec};
 
 /// The files in the directory of `--tls`. `KEY_FILE` contains the key and the certificate of this

@@ -2,8 +2,9 @@
 //! table.
 
 use quorate::controller::ApiError;
-use quorate::controller::manager::{ErrorCode, Manager, Table, TopicSpec, Tx};
-use quorate::types::TopicId;
+use quorate::controller::manager::{Manager, TopicSpec, Tx};
+use quorate::metadata::Table;
+use quorate::types::{ErrorCode, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 

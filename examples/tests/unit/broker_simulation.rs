@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use quorate::broker::replicas::conformance::check_replica_storage;
-use quorate::controller::manager::{Manager, Table, TopicSpec, Tx};
+use quorate::controller::manager::{Manager, TopicSpec, Tx};
 use quorate::controller::{ApiError, Plugins};
-use quorate::metadata::MetadataImage;
+use quorate::metadata::{MetadataImage, Table};
 use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::CreatableTopic;
 use quorate::storage::vfs::{Crash, MemVfs, replace_file};

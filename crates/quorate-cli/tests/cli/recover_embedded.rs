@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use quorate::broker::replicas::{
     AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
 };
-use quorate::controller::manager::{Manager, Table, TopicSpec, Tx};
+use quorate::controller::manager::{Manager, TopicSpec, Tx};
 use quorate::controller::{ApiError, Plugins};
-use quorate::metadata::PartitionId;
+use quorate::metadata::{PartitionId, Table};
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
 };

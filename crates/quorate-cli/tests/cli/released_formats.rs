@@ -12,11 +12,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate::controller::manager::{Manager, Table, TopicSpec, Tx};
+use quorate::controller::manager::{Manager, TopicSpec, Tx};
 use quorate::controller::{ApiError, Plugins};
 use quorate::metadata::directory::{OsVfs, StoredMetadata};
 use quorate::metadata::shards::{EjectionCause, ShardPhase};
-use quorate::metadata::{Features, MetadataImage, PartitionId};
+use quorate::metadata::{Features, MetadataImage, PartitionId, Table};
 use quorate::shards::{
     CloseReason, Grant, RunningWorker, ShardError, ShardInfo, ShardOwner, WorkerSpec,
 };

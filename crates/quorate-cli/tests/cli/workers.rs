@@ -2,8 +2,9 @@
 //! listener.
 
 use quorate::ManagerClient;
-use quorate::controller::manager::{Manager, Table, Tx};
+use quorate::controller::manager::{Manager, Tx};
 use quorate::controller::{ApiError, Plugins};
+use quorate::metadata::Table;
 use quorate::shards::WorkerSpec;
 use quorate::types::NodeId;
 use serde_json::json;

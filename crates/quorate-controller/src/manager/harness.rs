@@ -25,7 +25,8 @@ use super::{Manager, decode_response, encode_request};
 use crate::features::feature_upgrade;
 use crate::quorum_controller::command::command_api_error;
 use crate::{
-    ApiError, BalancerStatus, ControllerCommand, ControllerConfig, Plugins, QuorumController,
+    ApiError, BalancerStatus, ControllerCommand, ControllerConfig, ControllerTask, Plugins,
+    QuorumController,
 };
 
 const CLUSTER_ID: &str = "harness";
@@ -44,7 +45,8 @@ const BALANCER_STEP: Duration = Duration::from_millis(50);
 ///
 /// ```
 /// use quorate_controller::ApiError;
-/// use quorate_controller::manager::{Manager, ManagerHarness, Table, TopicSpec, Tx};
+/// use quorate_controller::manager::{Manager, ManagerHarness, TopicSpec, Tx};
+/// use quorate_metadata::Table;
 ///
 /// const SCHEMAS: Table<String, String> = Table::new("schemas");
 ///
@@ -304,7 +306,7 @@ impl<M: Manager> ManagerHarness<M> {
     }
 
     /// What a controller would have logged: panics and failed ticks.
-    pub fn errors(&self) -> &[EngineError<InvalidRecord>] {
+    pub fn errors(&self) -> &[EngineError<InvalidRecord, ControllerTask>] {
         self.node.errors()
     }
 

@@ -11,11 +11,12 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use quorate_controller::manager::{Manager, Table, Tx, decode_response, encode_request};
+//! use quorate_controller::manager::{Manager, Tx, decode_response, encode_request};
 //! use quorate_controller::{
 //!     ApiError, ControllerCommand, ControllerConfig, Plugins, QuorumController,
 //! };
 //! use quorate_engine::SingleNode;
+//! use quorate_metadata::Table;
 //!
 //! const OWNERS: Table<String, String> = Table::new("owners");
 //!
@@ -85,8 +86,6 @@ mod tx;
 use std::time::Duration;
 
 use bytes::Bytes;
-pub use quorate_metadata::Table;
-pub use quorate_types::ErrorCode;
 use serde_core::Serialize;
 use serde_core::de::DeserializeOwned;
 

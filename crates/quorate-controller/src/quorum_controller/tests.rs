@@ -16,11 +16,11 @@ use quorate_protocol::messages::*;
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng};
 
 use super::*;
-use crate::Plugins;
 use crate::conformance::driver::Driver;
 use crate::conformance::{ContextSuite, ManagerRequest};
-use crate::manager::{Manager, Table, TopicSpec, Tx, decode_response, encode_request};
-use crate::{ApiError, ConfigKey, ConfigType, ControllerCommand, feature_upgrade};
+use crate::manager::{Manager, TopicSpec, Tx, decode_response, encode_request};
+use crate::{ApiError, ConfigKey, ConfigType, ControllerCommand, Plugins, feature_upgrade};
+use quorate_metadata::Table;
 
 const CLUSTER_ID: &str = "test";
 const TICKS: Table<String, u32> = Table::new("ticks");

@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use quorate_controller::ApiError;
-use quorate_controller::manager::{ErrorCode, Manager, ManagerHarness, Table, TopicSpec, Tx};
+use quorate_controller::manager::{Manager, ManagerHarness, TopicSpec, Tx};
 use quorate_controller::records::feature_level_record;
-use quorate_metadata::Features;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
+use quorate_metadata::{Features, Table};
 use quorate_protocol::messages::create_topics::CreatableTopic;
-use quorate_types::{NodeId, TopicId, Uuid};
+use quorate_types::{ErrorCode, NodeId, TopicId, Uuid};
 
 use crate::cluster::{TestController, placed_topic, topic_config};
 

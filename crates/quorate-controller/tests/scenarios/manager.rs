@@ -13,8 +13,8 @@ use quorate_controller::{
     AlterConfigPolicy, ApiError, ConfigKey, ConfigType, ControllerConfig, CreateTopicPolicy,
     NewTopic, Plugins, QuorumController, TopicConfigKeys, Validator,
 };
-use quorate_metadata::ConfigResource;
 use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_metadata::{ConfigResource, Table};
 use quorate_placement::{
     LabelPlacer, PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber,
     UsableBroker,
@@ -22,7 +22,7 @@ use quorate_placement::{
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::describe_configs::DescribeConfigsResource;
 use quorate_protocol::messages::{CallManagerRequest, CallManagerResponse, DescribeConfigsRequest};
-use quorate_types::{NodeId, Rng, TopicId};
+use quorate_types::{ErrorCode, NodeId, Rng, TopicId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::cluster::{CLUSTER_ID, *};

@@ -92,7 +92,7 @@ pub struct RaftEngine<C: CommandHandler> {
     started_read: u64,
     /// Whether the latest round has called Raft, whose outputs the driver has yet to take.
     has_called_raft: bool,
-    outputs: VecDeque<EngineOutput<C::Response, C::Error>>,
+    outputs: VecDeque<EngineOutput<C::Response, C::Error, C::Task>>,
 }
 
 /// Something that the driver has not passed on to the engine. For a moment that is normal.
@@ -302,7 +302,7 @@ impl<C: CommandHandler> RaftEngine<C> {
     }
 
     /// Takes the next output.
-    pub fn poll(&mut self) -> Option<EngineOutput<C::Response, C::Error>> {
+    pub fn poll(&mut self) -> Option<EngineOutput<C::Response, C::Error, C::Task>> {
         self.outputs.pop_front()
     }
 

@@ -110,7 +110,7 @@ impl CommandHandler for Sum {
     }
 }
 
-type TestOutput = EngineOutput<u64, Infallible>;
+type TestOutput = EngineOutput<u64, Infallible, ()>;
 
 struct Node {
     engine: Engine<Sum>,

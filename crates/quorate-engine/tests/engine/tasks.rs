@@ -157,7 +157,7 @@ fn a_failed_task_is_reported_and_retried_later() {
     assert!(node.errors().is_empty());
     node.advance_time(Duration::from_secs(299));
     assert_eq!(node.errors().len(), 1, "{:?}", node.errors());
-    assert!(matches!(&node.errors()[0], EngineError::Task { task, .. } if task == "\"count\""));
+    assert!(matches!(&node.errors()[0], EngineError::Task { task: "count", .. }));
     node.advance_time(Duration::from_secs(10));
     assert_eq!(node.errors().len(), 2, "not tried again");
     assert_eq!(*node.state(), 3);

@@ -6,9 +6,9 @@ use quorate_engine::{
 };
 use quorate_types::{Epoch, MonoTime, NodeId, Offset, Rng, WallTime};
 
-use crate::lease::{Command, LeaseError, LeaseService, Record, Response};
+use crate::lease::{Command, LeaseError, LeaseService, Record, Response, Task};
 
-pub type TestOutput = EngineOutput<Response, LeaseError>;
+pub type TestOutput = EngineOutput<Response, LeaseError, Task>;
 
 /// A log that counts flushes and can be full or lose the leadership.
 #[derive(Default)]

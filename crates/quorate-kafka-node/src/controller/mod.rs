@@ -336,11 +336,15 @@ impl ControllerNode {
         self.outputs.push_back(NodeOutput::Stopped { fault: Some(reason) });
     }
 
-    fn handle_engine_error(&mut self, error: &EngineError<InvalidRecord>) {
+    fn handle_engine_error(&mut self, error: &EngineError<InvalidRecord, ControllerTask>) {
         // The tick of a manager or a plan of the balancer has failed. That is no error in the
         // metadata: brokers may be down, for example.
-        if let EngineError::Task { cause: ErrorCause::Abandoned(_), .. } = error {
-            return self.events.push(NodeEvent::Warning(error.to_string()));
+        if let EngineError::Task { cause: ErrorCause::Abandoned(_), task, .. } = error {
+            // A failed plan has an event of its own.
+            if *task != ControllerTask::Balance {
+                self.events.push(NodeEvent::Warning(error.to_string()));
+            }
+            return;
         }
 
         self.events.counts.metadata_errors += 1;

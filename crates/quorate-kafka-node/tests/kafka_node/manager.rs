@@ -11,13 +11,13 @@ use quorate_broker::replicas::{
 use quorate_controller::manager::*;
 use quorate_controller::{ApiError, ConfigKey, ConfigType, ControllerConfig, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
-use quorate_metadata::PartitionId;
+use quorate_metadata::{PartitionId, Table};
 use quorate_node::events::NodeEvent;
 use quorate_placement::LabelPlacer;
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, CallManagerRequest, Response};
 use quorate_sim::__private::recover_with_plan;
 use quorate_sim::kafka::SourceDisk;
-use quorate_types::{NodeId, Offset, catch_panic};
+use quorate_types::{ErrorCode, NodeId, Offset, catch_panic};
 
 use crate::fixtures::*;
 

@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_controller::manager::{Manager, Table, Tx};
+use quorate_controller::manager::{Manager, Tx};
 use quorate_controller::{ApiError, ControllerConfig, Plugins, feature_upgrade};
 use quorate_kafka_node::health::version_notes;
-use quorate_metadata::Features;
+use quorate_metadata::{Features, Table};
 use quorate_protocol::messages::{
     ControllerRegistrationRequest, FetchSnapshotRequest, Request, Response, UpdateFeaturesRequest,
 };

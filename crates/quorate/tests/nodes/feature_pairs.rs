@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate::client::{Client, ConnectionConfig};
 use quorate::controller::manager::*;
 use quorate::controller::{ApiError, Plugins};
+use quorate::metadata::Table;
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
 };

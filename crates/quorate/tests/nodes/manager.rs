@@ -9,10 +9,10 @@ use quorate::client::ClientError;
 use quorate::controller::manager::*;
 use quorate::controller::{ApiError, Plugins};
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
-use quorate::metadata::{AclOperation, ResourceType};
+use quorate::metadata::{AclOperation, ResourceType, Table};
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig};
 use quorate::storage::vfs::MemVfs;
-use quorate::types::{Endpoint, NodeId, Secret};
+use quorate::types::{Endpoint, ErrorCode, NodeId, Secret};
 use quorate::{ListenerSecurity, ListenerSpec, ManagerCallError, ManagerClient};
 
 use crate::common::*;

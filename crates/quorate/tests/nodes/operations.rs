@@ -2,9 +2,10 @@
 
 use quorate::admin::AdminClient;
 use quorate::backup::TakeBackupError;
-use quorate::controller::manager::{Manager, Table, Tx};
+use quorate::controller::manager::{Manager, Tx};
 use quorate::controller::{ApiError, Plugins};
 use quorate::health::ProblemKind;
+use quorate::metadata::Table;
 use quorate::metadata::directory::StoredMetadata;
 use quorate::storage::LogSource;
 use quorate::storage::vfs::OsVfs;

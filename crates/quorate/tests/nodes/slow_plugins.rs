@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use quorate::admin::AdminClient;
 use quorate::client::{Client, RetryBudget, RetryPolicy};
-use quorate::controller::manager::{Manager, Table, Tx};
+use quorate::controller::manager::{Manager, Tx};
 use quorate::controller::{ApiError, CreateTopicPolicy, NewTopic, Plugins};
 use quorate::metadata::authorizer::{AuthorizerConfig, Principal};
-use quorate::metadata::{AclOperation, ResourceType};
+use quorate::metadata::{AclOperation, ResourceType, Table};
 use quorate::protocol::messages::CallManagerRequest;
 use quorate::sasl::{Credentials, Mechanism, MechanismConfig, SaslConfig};
 use quorate::storage::vfs::MemVfs;
