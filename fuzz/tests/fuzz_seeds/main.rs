@@ -43,7 +43,17 @@ fn no_prefix_of_an_exchange_authenticates() {
 }
 
 #[test]
-fn no_prefix_of_a_properties_file_causes_a_panic() {
+fn a_truncated_properties_file_causes_no_panic() {
+    for (_, data) in seeds("settings") {
+        for length in (0..data.len()).step_by(17) {
+            quorate_fuzz::settings::check(&data[..length]);
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_no_prefix_of_a_properties_file_causes_a_panic() {
     for (_, data) in seeds("settings") {
         check_all_prefixes(&data, quorate_fuzz::settings::check);
     }

@@ -135,6 +135,7 @@ fn creating_an_existing_acl_writes_no_record() {
 #[test]
 fn invalid_acls_are_rejected_independently_with_kafkas_messages() {
     let mut cluster = cluster_with_authorizer();
+
     type Case = (&'static str, fn(&mut AclCreation));
     let cases: [Case; 14] = [
         ("Invalid resourceType ANY", |it| it.resource_type = 1),
@@ -158,6 +159,7 @@ fn invalid_acls_are_rejected_independently_with_kafkas_messages() {
             it.resource_type = 4
         }),
     ];
+
     let mut creations = vec![topic_read_acl(LITERAL, "first")];
     for (_, change) in &cases {
         let mut creation = topic_read_acl(LITERAL, "orders");
@@ -165,6 +167,7 @@ fn invalid_acls_are_rejected_independently_with_kafkas_messages() {
         creations.push(creation);
     }
     creations.push(topic_read_acl(LITERAL, "last"));
+
     let mut results = create_acls(&mut cluster, creations);
     assert_eq!(results.remove(0), no_error());
     assert_eq!(results.pop(), Some(no_error()));
@@ -185,6 +188,7 @@ fn filters_match_by_name_and_pattern_type() {
         (PREFIXED, "orders-"),
         (PREFIXED, "other"),
     ];
+
     for (wanted, filter) in [
         (&["orders"][..], topic_acl_filter(LITERAL, Some("orders"))),
         (&[], topic_acl_filter(PREFIXED, Some("orders"))),
@@ -224,6 +228,7 @@ fn filters_match_by_name_and_pattern_type() {
     ] {
         let creations = patterns.iter().map(|(kind, name)| topic_read_acl(*kind, name));
         create_acls(&mut cluster, creations.collect());
+
         let results = delete_acls(&mut cluster, vec![filter.clone()]);
         assert_eq!(matched_resource_names(&results[0]), wanted, "{filter:?}");
         let left = patterns.len() - wanted.len();

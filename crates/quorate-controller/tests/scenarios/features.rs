@@ -51,6 +51,7 @@ fn invalid_levels_and_upgrade_types_are_rejected() {
     let mut cluster = TestController::at_metadata_version(22);
     cluster.start_brokers(1);
     let cluster = &mut cluster;
+
     let bad = ErrorCode::InvalidUpdateVersion;
     let steps = [
         (MV, 34, UPGRADE, bad),
@@ -72,6 +73,7 @@ fn invalid_levels_and_upgrade_types_are_rejected() {
         ("transaction.version", 2, UPGRADE, NoError),
         ("transaction.version", 0, SAFE_DOWNGRADE, NoError),
     ];
+
     for (feature, level, upgrade_type, expected) in steps {
         let end = cluster.node.end();
         assert_eq!(
@@ -81,6 +83,7 @@ fn invalid_levels_and_upgrade_types_are_rejected() {
         );
         assert_eq!(cluster.node.end() != end, expected.is_none(), "{feature} to {level}");
     }
+
     assert_eq!(cluster.image().features().metadata_version().level(), 24);
     assert_eq!(cluster.image().features().level("transaction.version"), 0);
 }

@@ -93,14 +93,15 @@ struct LimitedText(String);
 
 impl Write for LimitedText {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let left = STEP_CHARS.saturating_sub(self.0.chars().count());
-        match text.char_indices().nth(left) {
-            None => self.0.push_str(text),
-            Some((end, _)) => {
-                self.0.push_str(&text[..end]);
-                // The error stops the formatting of the rest.
-                return Err(fmt::Error);
-            }
+        self.0.push_str(text);
+
+        // A text has no more characters than bytes, and bytes are much faster to count.
+        if self.0.len() > STEP_CHARS
+            && let Some((end, _)) = self.0.char_indices().nth(STEP_CHARS)
+        {
+            // The error stops the formatting of the rest.
+            self.0.truncate(end);
+            return Err(fmt::Error);
         }
         Ok(())
     }

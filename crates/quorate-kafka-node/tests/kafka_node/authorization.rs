@@ -279,6 +279,7 @@ fn api_versions_and_authentication_need_no_permission() {
 fn resource_requests() -> Vec<(Request, ErrorCode)> {
     use messages::create_partitions::CreatePartitionsTopic;
     use messages::delete_topics::DeleteTopicState;
+
     let topic = ErrorCode::TopicAuthorizationFailed;
     let legacy = alter_configs::AlterConfigsResource {
         resource_type: 2,
@@ -297,6 +298,7 @@ fn resource_requests() -> Vec<(Request, ErrorCode)> {
     };
     let alter_configs =
         |resources| IncrementalAlterConfigsRequest { resources, ..Default::default() };
+
     vec![
         (create_topics_request(&["orders"]), topic),
         (

@@ -123,11 +123,13 @@ struct DebugParser<'a> {
 impl DebugParser<'_> {
     /// The next byte; 0 at the end.
     fn peek(&self) -> u8 {
-        self.text.get(self.at).copied().unwrap_or(0)
+        // The model checker spends most of its time in this parser. Without optimization, indexing
+        // and patterns are several times as fast as the methods of slices.
+        if self.at < self.text.len() { self.text[self.at] } else { 0 }
     }
 
     fn is_at(&self, text: &[u8]) -> bool {
-        self.text[self.at..].starts_with(text)
+        self.peek() == text[0] && self.text[self.at..].starts_with(text)
     }
 
     fn skip(&mut self, separators: &[u8]) {
@@ -204,8 +206,12 @@ impl DebugParser<'_> {
     /// A number, a variant, a tuple struct or a struct.
     fn hash_named_value(&mut self) -> u64 {
         let start = self.at;
-        while !b" ,(){}[]:\"\0".contains(&self.peek()) && !self.is_at(b"..") {
-            self.at += 1;
+        loop {
+            match self.peek() {
+                b' ' | b',' | b'(' | b')' | b'{' | b'}' | b'[' | b']' | b':' | b'"' | 0 => break,
+                b'.' if self.is_at(b"..") => break,
+                _ => self.at += 1,
+            }
         }
         let name = &self.text[start..self.at];
         assert!(!name.is_empty(), "Debug output that is not derived");
@@ -294,7 +300,7 @@ impl DebugParser<'_> {
 /// Whether the type has that name.
 fn is_type<T>(name: &[u8]) -> bool {
     let path = type_name::<T>().as_bytes();
-    path.strip_suffix(name).is_some_and(|module| module.ends_with(b":"))
+    path.len() > name.len() && path[path.len() - name.len() - 1] == b':' && path.ends_with(name)
 }
 
 fn hash_bytes(text: &[u8]) -> u64 {

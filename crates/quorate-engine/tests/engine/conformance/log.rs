@@ -96,6 +96,7 @@ impl Log<u64> for FaultyLog {
         batches: &[&[u64]],
     ) -> Result<(), LogAppendError> {
         self.uncommitted_appends += 1;
+
         let mut batches: Vec<Vec<u64>> = batches.iter().map(|batch| batch.to_vec()).collect();
         match self.fault {
             Fault::PanicsOnThreeBatches => assert_ne!(batches.len(), 3),
@@ -122,6 +123,7 @@ impl Log<u64> for FaultyLog {
             Fault::IgnoresTheEpoch => epoch = self.inner.epoch(),
             _ => {}
         }
+
         let slices: Vec<&[u64]> = batches.iter().map(Vec::as_slice).collect();
         let result = self.inner.append(epoch, base, &slices);
         self.has_refused |= result == Err(LogAppendError::TooLarge);

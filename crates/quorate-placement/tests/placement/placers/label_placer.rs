@@ -196,11 +196,11 @@ fn shards_that_are_placed_one_by_one_follow_the_weights() {
 fn suites() -> [PlacerSuite; 4] {
     let suite = |configs| PlacerSuite::new().topic("topic-*", configs);
     [
-        suite(&[]).weights(&[100, 200]),
         suite(&[(POOL, "disk=ssd")]).label("disk", &["ssd", "hdd"]).weights(&[100, 200]),
         suite(&[(SPREAD, "region:2,zone"), (LEADERS, "region=eu")])
             .label("region", &["eu", "us"])
             .label("zone", &["a", "b"]),
+        suite(&[]).weights(&[100, 200]),
         suite(&[(SPREAD, "rack:2")]),
     ]
 }
@@ -212,14 +212,19 @@ fn check_suites(suites: &[PlacerSuite]) {
 }
 
 #[test]
-fn it_conforms_with_weights_pools_spreads_and_leaders() {
-    check_suites(&suites()[1..3]);
+fn it_conforms_with_weights_and_pools() {
+    check_suites(&suites()[..1]);
+}
+
+#[test]
+fn it_conforms_with_spreads_and_leaders() {
+    check_suites(&suites()[1..2]);
 }
 
 #[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_it_conforms_with_weights_pools_spreads_and_leaders_in_more_combinations() {
-    check_suites(&suites());
+    check_suites(&suites()[2..]);
 }
 
 #[test]
