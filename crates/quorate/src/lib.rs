@@ -162,8 +162,6 @@ pub use quorate_client as client;
 #[doc(inline)]
 pub use quorate_controller as controller;
 #[doc(inline)]
-pub use quorate_controller::heartbeat::FenceReason;
-#[doc(inline)]
 pub use quorate_engine as engine;
 #[doc(inline)]
 pub use quorate_kafka_node::broker::routing::{ClientRequest, RouterConfig, SessionError};

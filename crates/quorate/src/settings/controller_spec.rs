@@ -107,10 +107,9 @@ pub(super) fn controller_spec(
     spec.client_security = security.outgoing;
     spec.bootstrap_servers = controller.quorum.bootstrap_servers;
     spec.static_voters = controller.quorum.static_voters;
-    spec.requires_authorizer = controller.authorizer.is_some();
+    spec.is_from_settings = true;
     spec.config.authorizer = controller.authorizer;
     spec.plugin_settings = read_plugin_settings(settings);
-    spec.requires_protected_topics = controller.protected_topics.is_some();
     spec.config.protected_topics = controller.protected_topics;
     apply_settings_to_spec(&mut spec, settings);
     Ok(spec)

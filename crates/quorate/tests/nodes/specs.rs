@@ -76,12 +76,13 @@ async fn replacing_the_config_cannot_disable_the_protections_of_a_properties_fil
     for protection in [
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "quorate.protected.topics=orders",
+        "delete.topic.enable=false",
     ] {
         std::fs::write(&file, format!("{text}{protection}")).unwrap();
 
         let mut spec = ControllerSpec::from_properties(&file).unwrap();
         spec.config = Default::default();
         let reason = invalid_config_reason(spec.start()).await;
-        assert!(reason.contains("enables an authorizer or protects topics"), "{reason}");
+        assert!(reason.contains("has lost the settings"), "{reason}");
     }
 }

@@ -137,10 +137,8 @@ pub struct ControllerSpec {
     /// The sockets of the first listeners.
     pub(crate) sockets: Vec<TcpListener>,
     pub(crate) event_handler: EventHandler,
-    /// Whether a properties file has enabled an authorizer.
-    pub(crate) requires_authorizer: bool,
-    /// Whether a properties file has protected topics from deletion.
-    pub(crate) requires_protected_topics: bool,
+    /// Whether `config` was read from a properties file or from environment variables.
+    pub(crate) is_from_settings: bool,
     pub(crate) plugin_settings: PluginSettings,
     #[cfg(feature = "http")]
     pub(crate) http: Option<HttpServer>,
@@ -240,8 +238,7 @@ impl ControllerSpec {
             is_from_addresses: false,
             sockets: Vec::new(),
             event_handler: EventHandler::default(),
-            requires_authorizer: false,
-            requires_protected_topics: false,
+            is_from_settings: false,
             plugin_settings: PluginSettings::default(),
             #[cfg(feature = "http")]
             http: None,

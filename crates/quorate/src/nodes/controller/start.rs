@@ -91,12 +91,12 @@ impl ControllerSpec {
         clock: Clock,
     ) -> Result<(RunningController, DirectoryLock), StartError> {
         check_derived_raft_fields(&self.raft, self.node)?;
-        if (self.requires_authorizer && self.config.authorizer.is_none())
-            || (self.requires_protected_topics && self.config.protected_topics.is_none())
-        {
+
+        // A new value would silently drop the file's protections, such as its authorizer.
+        if self.is_from_settings && self.config.described_settings.is_empty() {
             return Err(StartError::invalid_config(
-                "the properties file enables an authorizer or protects topics, but \
-                 ControllerSpec::config does not; change its fields instead of replacing it",
+                "ControllerSpec::config has lost the settings of the properties file; \
+                 change single fields of that value instead of replacing it",
             ));
         }
         if self.config.bootstrap_records.is_some() {
