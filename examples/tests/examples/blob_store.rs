@@ -251,7 +251,8 @@ async fn replace_a_node(processes: &mut Processes, clients: &Clients) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_acknowledged_blob_is_lost_in_faults_and_maintenance() {
+#[ignore = "slow, so CI runs it"]
+async fn slow_no_acknowledged_blob_is_lost_in_faults_and_maintenance() {
     let (mut processes, mut clients) = start_store().await;
     let position = processes.run("--controllers @ put photos hello");
     for (size, is_accepted) in [(MAX_BLOB_BYTES, true), (MAX_BLOB_BYTES + 1, false)] {
@@ -340,7 +341,8 @@ async fn a_killed_leader_that_returns_first_with_a_new_disk_erases_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_leader_that_returns_last_with_a_new_disk_erases_nothing() {
+#[ignore = "slow, so CI runs it"]
+async fn slow_a_killed_leader_that_returns_last_with_a_new_disk_erases_nothing() {
     check_loss_of_the_last_leaders_files(2, "KILL", true, [11, 12, 13]).await;
 }
 

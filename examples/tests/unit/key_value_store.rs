@@ -135,13 +135,13 @@ fn check_histories(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn the_replicas_have_equal_states_under_faults() {
-    check_histories(1..3);
+    check_histories(1..2);
 }
 
 #[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_the_replicas_have_equal_states_under_faults_with_more_seeds() {
-    check_histories(3..10);
+    check_histories(2..10);
 }
 
 #[test]
@@ -154,13 +154,15 @@ fn a_store_that_removes_entries_without_moving_its_start_is_found() {
 }
 
 #[test]
-fn a_store_that_compacts_deletions_is_found() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_store_that_compacts_deletions_is_found() {
     let violation = first_violation::<true, COMPACTS_DELETIONS>();
     assert!(violation.invariant.contains("the same state"), "{violation}");
 }
 
 #[test]
-fn a_store_that_never_rebuilds_its_state_is_found() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_store_that_never_rebuilds_its_state_is_found() {
     let violation = first_violation::<false, NEVER_REBUILDS>();
     assert!(violation.invariant.contains("the same state"), "{violation}");
 }

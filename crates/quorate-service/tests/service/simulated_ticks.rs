@@ -170,7 +170,8 @@ fn slow_a_condition_that_never_holds_is_found() {
 }
 
 #[test]
-fn a_bug_that_needs_an_id_from_the_state_is_found() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_bug_that_needs_an_id_from_the_state_is_found() {
     let closing = simulation(Bug::RenewalCloses).invariant(no_session_ends_early);
     let (failure, step) = first_run_fails(closing);
     assert!(step.contains(r#"the request {"Renew":"#), "{failure}");

@@ -298,7 +298,8 @@ fn records_follow_a_large_response_after_one_round_trip() {
 }
 
 #[test]
-fn readers_that_have_given_up_are_served_together_after_the_congestion() {
+#[ignore = "slow, so CI runs it"]
+fn slow_readers_that_have_given_up_are_served_together_after_the_congestion() {
     check_after_fault(
         Load { round_trip: 100 * MS, readers: 50, write_interval: 50 * MS, ..Load::PLAIN },
         Fault::Congestion,

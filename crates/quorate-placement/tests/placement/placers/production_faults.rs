@@ -66,7 +66,8 @@ fn storing_ids_in_16_bits() {
 }
 
 #[test]
-fn ignoring_racks_to_save_time_on_huge_topics() {
+#[ignore = "slow, so CI runs it"]
+fn slow_ignoring_racks_to_save_time_on_huge_topics() {
     assert_finds(PlacerProperty::RackSpread, |rng, spec, brokers| {
         let mut brokers = brokers.to_vec();
         if spec.partitions > 4_096 {
@@ -116,7 +117,8 @@ fn slow_recounting_the_leaders_for_each_partition() {
 }
 
 #[test]
-fn using_only_64_racks() {
+#[ignore = "slow, so CI runs it"]
+fn slow_using_only_64_racks() {
     assert_finds(PlacerProperty::AllRacksUsed, |rng, spec, brokers| {
         let used = racks(brokers).into_values().take(64).flatten();
         place_preferring(rng, spec, brokers, used.map(|broker| broker.id))
@@ -132,12 +134,14 @@ fn slow_using_only_256_brokers() {
 }
 
 #[test]
-fn letting_the_next_broker_of_another_rack_follow() {
+#[ignore = "slow, so CI runs it"]
+fn slow_letting_the_next_broker_of_another_rack_follow() {
     assert_finds(PlacerProperty::ReplicaBalance, place_on_next_brokers);
 }
 
 #[test]
-fn cutting_all_racks_to_the_size_of_the_smallest() {
+#[ignore = "slow, so CI runs it"]
+fn slow_cutting_all_racks_to_the_size_of_the_smallest() {
     assert_finds(PlacerProperty::ReplicaBalance, |rng, spec, brokers| {
         let racks = racks(brokers);
         let smallest = racks.values().map(Vec::len).min().unwrap_or(0);
@@ -147,7 +151,8 @@ fn cutting_all_racks_to_the_size_of_the_smallest() {
 }
 
 #[test]
-fn keying_brokers_by_a_float_of_their_id() {
+#[ignore = "slow, so CI runs it"]
+fn slow_keying_brokers_by_a_float_of_their_id() {
     assert_finds(PlacerProperty::ReplicaBalance, |rng, spec, brokers| {
         let keyed = sorted_ids(brokers).into_iter().map(|id| ((id.0 as f32).to_bits(), id));
         place_preferring(rng, spec, brokers, BTreeMap::from_iter(keyed).into_values())
@@ -155,7 +160,8 @@ fn keying_brokers_by_a_float_of_their_id() {
 }
 
 #[test]
-fn falling_back_to_the_first_broker_if_all_loads_exceed_16_bits() {
+#[ignore = "slow, so CI runs it"]
+fn slow_falling_back_to_the_first_broker_if_all_loads_exceed_16_bits() {
     assert_finds(PlacerProperty::ReplicaBalance, |rng, spec, brokers| {
         let is_full = |broker: &&UsableBroker| broker.replica_count > usize::from(u16::MAX);
         let full_racks = racks(brokers).into_values().filter(|rack| rack.iter().all(is_full));
@@ -164,7 +170,8 @@ fn falling_back_to_the_first_broker_if_all_loads_exceed_16_bits() {
 }
 
 #[test]
-fn filling_only_the_first_new_broker_of_each_rack() {
+#[ignore = "slow, so CI runs it"]
+fn slow_filling_only_the_first_new_broker_of_each_rack() {
     assert_finds(PlacerProperty::ReplicaBalance, |rng, spec, brokers| {
         let mut racks = racks(brokers);
         racks.retain(|_, rack| rack.iter().any(|broker| broker.replica_count > 1_000));
@@ -175,7 +182,8 @@ fn filling_only_the_first_new_broker_of_each_rack() {
 }
 
 #[test]
-fn skipping_one_of_the_most_loaded_brokers_for_a_whole_topic() {
+#[ignore = "slow, so CI runs it"]
+fn slow_skipping_one_of_the_most_loaded_brokers_for_a_whole_topic() {
     assert_finds(PlacerProperty::ReplicaBalance, |rng, spec, brokers| {
         let mut used = Vec::from_iter(brokers);
         used.sort_by_key(|broker| (broker.replica_count, broker.id));
@@ -195,7 +203,8 @@ fn slow_starting_small_topics_on_the_first_32_brokers() {
 }
 
 #[test]
-fn fixed_followers_in_clusters_without_racks() {
+#[ignore = "slow, so CI runs it"]
+fn slow_fixed_followers_in_clusters_without_racks() {
     assert_finds(PlacerProperty::FollowerSpread, |rng, spec, brokers| {
         if brokers.iter().all(|broker| broker.rack.is_none()) {
             return place_on_next_brokers(rng, spec, brokers);
@@ -205,7 +214,8 @@ fn fixed_followers_in_clusters_without_racks() {
 }
 
 #[test]
-fn fixed_followers_in_clusters_with_many_racks() {
+#[ignore = "slow, so CI runs it"]
+fn slow_fixed_followers_in_clusters_with_many_racks() {
     assert_finds(PlacerProperty::FollowerSpread, |rng, spec, brokers| {
         if racks(brokers).len() > 32 {
             return place_on_next_brokers(rng, spec, brokers);
@@ -215,7 +225,8 @@ fn fixed_followers_in_clusters_with_many_racks() {
 }
 
 #[test]
-fn not_updating_the_loads_within_a_call() {
+#[ignore = "slow, so CI runs it"]
+fn slow_not_updating_the_loads_within_a_call() {
     assert_finds(PlacerProperty::ReplicaBalance, |rng, spec, brokers| {
         let loads =
             BTreeMap::from_iter(brokers.iter().map(|broker| (broker.id, broker.replica_count)));
@@ -226,7 +237,8 @@ fn not_updating_the_loads_within_a_call() {
 }
 
 #[test]
-fn giving_up_on_racks_after_50_draws() {
+#[ignore = "slow, so CI runs it"]
+fn slow_giving_up_on_racks_after_50_draws() {
     let placer = FnPlacer(|rng, spec, brokers| {
         // Only three racks with three replicas have the fault, so few random cases can show it.
         let all = racks(brokers).into_values().collect::<Vec<_>>();
@@ -256,7 +268,8 @@ fn giving_up_on_racks_after_50_draws() {
 }
 
 #[test]
-fn sorting_the_followers_by_id() {
+#[ignore = "slow, so CI runs it"]
+fn slow_sorting_the_followers_by_id() {
     assert_finds(PlacerProperty::FollowerSpread, |rng, spec, brokers| {
         place_modified(rng, spec, brokers, |_, replicas| replicas[1..].sort())
     });

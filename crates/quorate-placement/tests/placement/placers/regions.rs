@@ -96,12 +96,14 @@ fn suite() -> PlacerSuite {
 }
 
 #[test]
-fn it_conforms() {
+#[ignore = "slow, so CI runs it"]
+fn slow_it_conforms() {
     suite().check(&PLACER).unwrap();
 }
 
 #[test]
-fn a_neglected_zone_violates_the_balance() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_neglected_zone_violates_the_balance() {
     let placer = RegionPlacer { neglected_zone: Some("b") };
     let violation = suite().check_property(PlacerProperty::ReplicaBalance, &placer).unwrap_err();
     assert_eq!(violation.property, PlacerProperty::ReplicaBalance, "{violation}");

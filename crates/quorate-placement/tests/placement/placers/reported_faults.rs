@@ -54,7 +54,8 @@ fn assuming_consecutive_ids() {
 
 /// clohfink/RendezvousHash#1: of two nodes with the same hash, the first in the list won.
 #[test]
-fn resolving_hash_collisions_by_the_order_of_the_input() {
+#[ignore = "slow, so CI runs it"]
+fn slow_resolving_hash_collisions_by_the_order_of_the_input() {
     assert_finds(PlacerProperty::Deterministic, |rng, spec, brokers| {
         let positions = BTreeMap::from_iter(brokers.iter().map(|broker| broker.id).zip(0..));
         place_by_score(spec, brokers, |Candidate { broker, .. }| {
@@ -119,7 +120,8 @@ fn sorting_the_replicas_by_id() {
 
 /// antirez/disque#36: the first version of a Fisher-Yates shuffle drew from the wrong range.
 #[test]
-fn a_shuffle_that_is_off_by_one() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_shuffle_that_is_off_by_one() {
     assert_finds(PlacerProperty::LeaderBalance, |rng, spec, brokers| {
         let mut placed = place_striped(rng, spec, brokers)?;
         for replicas in &mut placed {
@@ -135,7 +137,8 @@ fn a_shuffle_that_is_off_by_one() {
 
 /// golang/groupcache#29: three points for each node divided a hash ring unevenly.
 #[test]
-fn a_hash_ring_with_three_points_for_each_broker() {
+#[ignore = "slow, so CI runs it"]
+fn slow_a_hash_ring_with_three_points_for_each_broker() {
     assert_finds(PlacerProperty::LeaderBalance, |rng, spec, brokers| {
         let topic = rng.next_u64();
         place_by_score(spec, brokers, |Candidate { broker, partition, .. }| {
@@ -158,7 +161,8 @@ fn giving_the_remainder_to_the_first_brokers() {
 
 /// vespa-engine/vespa#13612: with only two nodes, a tie always went to the first.
 #[test]
-fn no_randomness_with_two_brokers() {
+#[ignore = "slow, so CI runs it"]
+fn slow_no_randomness_with_two_brokers() {
     assert_finds(PlacerProperty::TopicBalance, |rng, spec, brokers| match brokers.len() {
         2 => place_striped(&mut Rng::new(0), spec, brokers),
         _ => place_striped(rng, spec, brokers),
