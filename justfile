@@ -10,11 +10,11 @@ default:
 quick:
     .ci/run quick
 
-# What CI runs for every change, also against stock Kafka. It takes 30 to 65 minutes on two cores.
+# What CI runs for every change, also against stock Kafka. It takes about 47 minutes on two cores.
 ci:
     .ci/run
 
-# The long checks, which run every night. They take 50 to 75 minutes on two cores, with their builds.
+# The long checks, which run every night. They take 50 to 90 minutes on two cores, with their builds.
 long:
     .ci/run long
 
