@@ -334,3 +334,14 @@ impl<T> IoContext<T> for io::Result<T> {
         self.map_err(|error| StorageError::Io { operation, path: path.to_path_buf(), error })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_to_use_newer_software_also_holds_after_a_disaster() {
+        let error = StorageError::Parse { path: "file".into(), error: ParseError::Version(9) };
+        assert!(error.without_advice().ends_with("use that software"));
+    }
+}

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_engine::{CommandError, EngineConfig, Priority};
 use quorate_metadata::authorizer::AuthorizerConfig;
-use quorate_metadata::{MetadataVersion, Partition};
+use quorate_metadata::{MetadataVersion, Partition, Table};
 use quorate_placement::{
     PlacementError, PlacementSpec, RuleViolations, TopicDescriber, UsableBroker,
 };
@@ -20,7 +20,6 @@ use crate::conformance::driver::Driver;
 use crate::conformance::{ContextSuite, ManagerRequest};
 use crate::manager::{Manager, TopicSpec, Tx, decode_response, encode_request};
 use crate::{ApiError, ConfigKey, ConfigType, ControllerCommand, Plugins, feature_upgrade};
-use quorate_metadata::Table;
 
 const CLUSTER_ID: &str = "test";
 const TICKS: Table<String, u32> = Table::new("ticks");

@@ -2,9 +2,14 @@
 
 use std::time::Duration;
 
+use quorate_controller::{ControllerConfig, Plugins};
 use quorate_kafka_node::events::KafkaEvent;
+use quorate_placement::balancer::{Balancer, BalancerPlan, ClusterView, MoveLimits};
 use quorate_protocol::messages::delete_topics::DeleteTopicState;
-use quorate_protocol::messages::{DeleteTopicsRequest, Request};
+use quorate_protocol::messages::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig,
+};
+use quorate_protocol::messages::{DeleteTopicsRequest, IncrementalAlterConfigsRequest, Request};
 use quorate_types::{ErrorCode, NodeId};
 
 use crate::fixtures::*;
@@ -170,4 +175,42 @@ fn a_restarted_node_reports_only_new_changes() {
         let expected = format!("topic new-{node} created, 1 partitions");
         assert_eq!(topic_events(&mut cluster, node), [expected]);
     }
+}
+
+struct PanickingBalancer;
+
+impl Balancer for PanickingBalancer {
+    fn next_moves(&self, _: &ClusterView<'_>, _: &MoveLimits) -> BalancerPlan {
+        panic!("a bug")
+    }
+}
+
+#[test]
+fn a_failed_plan_of_the_balancer_is_reported_once() {
+    let mut cluster = TestCluster::formatted(1, 2);
+    let plugins = Plugins::default().with_balancer(PanickingBalancer);
+    cluster.set_controller_config(ControllerConfig::new(plugins));
+    cluster.start_all();
+    cluster.wait_until_ready();
+    let active = controller(1);
+    let leader = create_replicated_topic(&mut cluster, active, "orders");
+
+    // The balancer only plans if it has something to move.
+    let mark = AlterableConfig {
+        name: "quorate.mark".into(),
+        value: Some("demote".into()),
+        ..Default::default()
+    };
+    let broker = AlterConfigsResource {
+        resource_type: 4,
+        resource_name: leader.to_string(),
+        configs: vec![mark],
+        ..Default::default()
+    };
+    let request = IncrementalAlterConfigsRequest { resources: vec![broker], ..Default::default() };
+    cluster.call(active, &request.into()).unwrap();
+    cluster.run_for(Duration::from_secs(10));
+
+    let events = take_events(&mut cluster, active);
+    assert_eq!(events.iter().filter(|event| event.contains("a bug")).count(), 1, "{events:?}");
 }
