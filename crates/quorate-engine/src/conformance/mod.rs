@@ -101,6 +101,7 @@ impl Write for LimitedText {
         {
             // The error stops the formatting of the rest.
             self.0.truncate(end);
+            self.0.shrink_to_fit();
             return Err(fmt::Error);
         }
         Ok(())
