@@ -178,6 +178,7 @@ pub mod __private {
         error_response, no_authorizer_error, response_if_empty,
     };
     pub use crate::replication::election_reasons::{MissingLeader, explain_missing_leader};
+    pub use crate::replication::log_epochs::LogEpochs;
     pub use crate::shards::candidates::{NoOwner, OwnerCandidates};
     pub use crate::shards::health::worker::WorkerRank;
     pub use crate::shards::successors::{SuccessorSearch, describe_topic};

@@ -10,8 +10,8 @@ use quorate_types::{BrokerEpoch, MonoTime, NodeId, Offset};
 use crate::heartbeat::{BrokerHeartbeatManager, BrokerSessionConfig};
 use crate::partitions::isr_removals::IsrRemovals;
 use crate::rejection_log::RejectionLog;
-use crate::replication::ReportedLogs;
 use crate::replication::election_reasons::UncleanElectionLog;
+use crate::replication::{AssignmentSenders, ReportedLogs};
 use crate::shards::{ReportedLoads, ShardLeaderState, WorkerRank, is_revocation};
 
 /// The state of the managers that only the active controller has. The state is lost when the
@@ -28,6 +28,7 @@ pub struct ManagerState {
     /// The logs of the partitions that have no leader.
     pub(crate) reported_logs: ReportedLogs,
     pub(crate) unclean_elections: UncleanElectionLog,
+    pub(crate) assignment_senders: AssignmentSenders,
     /// The loads of shards.
     pub(crate) loads: ReportedLoads,
     pub(crate) shards: ShardLeaderState,
@@ -42,6 +43,7 @@ impl ManagerState {
             rejections: RejectionLog::default(),
             reported_logs: ReportedLogs::new(now, config.timeout),
             unclean_elections: UncleanElectionLog::default(),
+            assignment_senders: AssignmentSenders::default(),
             loads: ReportedLoads::default(),
             shards: ShardLeaderState::new(image, now),
         }
@@ -73,6 +75,7 @@ impl ManagerState {
     /// still be dropped then.
     pub fn on_record_appended(&mut self, record: &VersionedRecord, now: MonoTime) {
         self.reported_logs.on_record_appended(&record.data, now);
+        self.assignment_senders.on_record_appended(&record.data);
 
         match &record.data {
             MetadataRecord::RegisterBroker(record) => {

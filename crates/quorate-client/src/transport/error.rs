@@ -181,6 +181,9 @@ fn unsupported_api_hint(api: ApiKey) -> &'static str {
         ApiKey::Metadata => ", as controllers do not; use the address of a broker",
         ApiKey::CallManager => "; use the addresses of controllers that have a manager",
         ApiKey::TransferLeader => "; only a controller of quorate can transfer its leadership",
+        ApiKey::DescribeOfflinePartitions | ApiKey::ElectReplicas => {
+            "; only an active controller of quorate can elect a chosen replica"
+        }
         _ => "",
     }
 }

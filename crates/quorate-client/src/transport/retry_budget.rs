@@ -98,6 +98,7 @@ fn is_limited(api: ApiKey) -> bool {
             | ApiKey::CreatePartitions
             | ApiKey::AlterPartitionReassignments
             | ApiKey::ElectLeaders
+            | ApiKey::ElectReplicas
             | ApiKey::AlterConfigs
             | ApiKey::IncrementalAlterConfigs
             | ApiKey::AlterClientQuotas

@@ -36,6 +36,8 @@ pub fn required_cluster_operation(api: ApiKey) -> Option<AclOperation> {
         ApiKey::CreateAcls
         | ApiKey::DeleteAcls
         | ApiKey::ElectLeaders
+        | ApiKey::DescribeOfflinePartitions
+        | ApiKey::ElectReplicas
         | ApiKey::AlterPartitionReassignments
         | ApiKey::AlterUserScramCredentials
         | ApiKey::UpdateFeatures

@@ -134,6 +134,7 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
             None => {
                 let applied = Offset::from_wire(request.current_metadata_offset);
                 proposal.managers_mut().sessions.record_heartbeat(id, epoch, received_at, applied);
+                proposal.managers_mut().assignment_senders.on_heartbeat(request);
                 push_corrected_settings(proposal, request)?;
                 self.replication.handle_log_reports(proposal, request, was_fenced)?;
                 start_state_change(proposal, request, was_fenced)?

@@ -54,6 +54,13 @@ impl<C: ControllerContext> ClusterControlManager<'_, C> {
         proposal.allow_split();
         let id = NodeId(request.broker_id);
 
+        if request.cluster_id == self.cluster_id
+            && let Some(registered) = proposal.image().broker(id)
+            && registered.incarnation != IncarnationId(request.incarnation_id)
+        {
+            proposal.managers_mut().assignment_senders.on_new_process(id);
+        }
+
         // Every step checks the request, because the previous process may have returned meanwhile.
         if let Err(error) = self.check_broker_registration(proposal, request, kraft_version) {
             let error_code = reject_registration(proposal, request, error);

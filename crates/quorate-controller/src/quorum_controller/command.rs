@@ -164,6 +164,8 @@ pub fn is_command(api: ApiKey) -> bool {
             | ApiKey::DeleteTopics
             | ApiKey::CreatePartitions
             | ApiKey::ElectLeaders
+            | ApiKey::DescribeOfflinePartitions
+            | ApiKey::ElectReplicas
             | ApiKey::AlterPartitionReassignments
             | ApiKey::ListPartitionReassignments
             | ApiKey::AlterConfigs

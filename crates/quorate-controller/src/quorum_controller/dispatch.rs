@@ -44,6 +44,12 @@ pub(super) fn handle_request(
         Request::ElectLeaders(request) => {
             replication.handle_elect_leaders(proposal, request)?.into()
         }
+        Request::DescribeOfflinePartitions(request) => {
+            replication.handle_describe_offline_partitions(proposal, request).into()
+        }
+        Request::ElectReplicas(request) => {
+            replication.handle_elect_replicas(proposal, request)?.into()
+        }
         Request::AlterPartitionReassignments(request) => {
             replication.handle_alter_partition_reassignments(proposal, request)?.into()
         }

@@ -61,6 +61,10 @@ pub fn error_response(request: &Request, error: &ApiError) -> Option<Response> {
             create_partitions_error_response(request, error).into()
         }
         Request::ElectLeaders(request) => elect_leaders_error_response(request, error).into(),
+        Request::DescribeOfflinePartitions(_) => {
+            with_message!(error, DescribeOfflinePartitionsResponse).into()
+        }
+        Request::ElectReplicas(_) => with_message!(error, ElectReplicasResponse).into(),
         Request::AlterPartitionReassignments(request) => {
             reassignments_error_response(request, error).into()
         }

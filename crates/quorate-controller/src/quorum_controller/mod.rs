@@ -55,7 +55,7 @@ pub(crate) type Proposal<'a> = quorate_engine::Proposal<'a, QuorumController>;
 /// |---|---|
 /// | brokers and workers | BrokerRegistration, BrokerHeartbeat, AlterPartition, AssignReplicasToDirs, AllocateProducerIds |
 /// | controllers | ControllerRegistration |
-/// | administrators, for topics | CreateTopics, DeleteTopics, CreatePartitions, ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments |
+/// | administrators, for topics | CreateTopics, DeleteTopics, CreatePartitions, ElectLeaders, DescribeOfflinePartitions, ElectReplicas, AlterPartitionReassignments, ListPartitionReassignments |
 /// | administrators, for the cluster | AlterConfigs, IncrementalAlterConfigs, UpdateFeatures, UnregisterBroker, UnregisterController |
 /// | administrators, for security | CreateAcls, DeleteAcls, DescribeAcls, AlterClientQuotas, AlterUserScramCredentials, CreateDelegationToken, RenewDelegationToken, ExpireDelegationToken |
 /// | clients of your [manager](crate::manager) | CallManager |
@@ -309,6 +309,7 @@ impl CommandHandler for QuorumController {
     fn response_size(response: &Response) -> usize {
         match response {
             Response::CallManager(response) => response.payload.len(),
+            Response::DescribeOfflinePartitions(_) => response.size(0).unwrap_or_default(),
             _ => 0,
         }
     }

@@ -280,7 +280,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         debug_assert!(recovery.is_available(leader), "the unavailable replica {leader} is elected");
         debug_assert!(
             !elected.unclean
-                || rules.election == Election::Unclean
+                || matches!(rules.election, Election::Unclean | Election::Named(_))
                 || last_known == Some(leader)
                 || recovery.complete_replicas().next().is_none(),
             "replica {leader} is elected uncleanly without permission"

@@ -16,9 +16,8 @@ use quorate_types::{ErrorCode, TopicId};
 use super::ReplicationControlManager;
 use super::change_builder::PartitionChangeBuilder;
 use super::election::Election;
-use super::election_reasons::name_brokers;
+use super::election_reasons::explain_forced_wait;
 use super::multi_step_requests::handle_each_in_steps;
-use super::unclean_recovery::{FORCED_ELECTION_TIMEOUT, RecoveryDecision};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError, error_code_and_message};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -133,7 +132,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         // Partitions that need no election are not in the response, so they are not selected.
         let selection = match mode {
             Election::Preferred => Selection::NotPreferred,
-            Election::Unclean | Election::Online => Selection::Leaderless,
+            _ => Selection::Leaderless,
         };
         let mut found = Vec::new();
         let next = for_each_selected(proposal, selection, from, |proposal, id, _| {
@@ -187,7 +186,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let is_needed = match mode {
             Election::Preferred => !partition.has_preferred_leader(),
-            Election::Unclean | Election::Online => partition.leader.is_none(),
+            _ => partition.leader.is_none(),
         };
         if !is_needed {
             return Err(ApiError::with_default_message(ErrorCode::ElectionNotNeeded).into());
@@ -207,21 +206,15 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         }
 
         if mode == Election::Unclean
-            && let RecoveryDecision::WaitFor(nodes) =
-                self.unclean_recovery(proposal, id, &partition).decide(true)
-            && !nodes.is_empty()
+            && let Some(message) =
+                explain_forced_wait(self.unclean_recovery(proposal, id, &partition))
         {
-            let message = format!(
-                "The election waits for {}, to compare the logs. Try again in {} seconds.",
-                name_brokers(&nodes, "and"),
-                FORCED_ELECTION_TIMEOUT.as_secs()
-            );
             return Err(ApiError::new(ErrorCode::EligibleLeadersNotAvailable, message).into());
         }
 
         let code = match mode {
             Election::Preferred => ErrorCode::PreferredLeaderNotAvailable,
-            Election::Unclean | Election::Online => ErrorCode::EligibleLeadersNotAvailable,
+            _ => ErrorCode::EligibleLeadersNotAvailable,
         };
         Err(ApiError::with_default_message(code).into())
     }

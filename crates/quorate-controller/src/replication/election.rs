@@ -9,6 +9,7 @@
 //! | [`Election::Online`] | the current leader, the first valid replica, the last known leader |
 //! | [`Election::Unclean`] | the same, then the first acceptable replica |
 //! | [`Election::Preferred`] | the first replica, the current leader, the first valid one of the others, the last known leader |
+//! | [`Election::Named`] | the named replica, even if it is presumed empty |
 //!
 //! The last known leader is a candidate only if ISR and ELR are both empty. It may lack
 //! acknowledged records, so its election counts as unclean.
@@ -32,6 +33,8 @@ pub(super) enum Election {
     Unclean,
     /// Moves the leadership to the first replica if that is valid.
     Preferred,
+    /// Takes this replica, uncleanly if necessary, or none.
+    Named(NodeId),
 }
 
 /// The state that an election depends on, including the pending changes of the partition.
@@ -67,13 +70,18 @@ pub(super) fn elect_leader(
 ) -> ElectionResult {
     let valid = |node: NodeId| candidates.has_all_acknowledged_records(node) && acceptable(node);
 
+    if let Election::Named(node) = mode {
+        let leader = Some(node).filter(|node| valid(*node));
+        return ElectionResult { leader, unclean: false };
+    }
+
     // A valid leader is kept, because every change of the leader interrupts its clients.
     let current = candidates.current_leader.filter(|node| valid(*node));
     let preferred = match mode {
         Election::Preferred => {
             candidates.replicas.first().copied().filter(|node| valid(*node) && !is_marked(*node))
         }
-        Election::Online | Election::Unclean => None,
+        Election::Online | Election::Unclean | Election::Named(_) => None,
     };
     let clean =
         preferred.or(current).or_else(|| first_unmarked(candidates.replicas, valid, &is_marked));
@@ -87,7 +95,7 @@ pub(super) fn elect_leader(
         .filter(|node| candidates.isr.is_empty() && candidates.elr.is_empty() && acceptable(*node));
     let any = || match mode {
         Election::Unclean => first_unmarked(candidates.replicas, &acceptable, &is_marked),
-        Election::Online | Election::Preferred => None,
+        Election::Online | Election::Preferred | Election::Named(_) => None,
     };
     let leader = last_known.or_else(any);
     ElectionResult { leader, unclean: leader.is_some() }
@@ -101,6 +109,10 @@ pub(super) fn choose_unclean_leader(
     kafka_choice: Option<NodeId>,
     recovery: UncleanRecovery<'_>,
 ) -> Option<NodeId> {
+    if let Election::Named(node) = mode {
+        return Some(node).filter(|node| replicas.contains(node) && recovery.is_available(*node));
+    }
+
     let is_forced = mode == Election::Unclean;
     let leader = match recovery.decide(is_forced) {
         RecoveryDecision::Elect(winner) => Some(winner),
@@ -117,6 +129,11 @@ pub(super) fn choose_unclean_leader(
 fn choose_presumed_empty(is_forced: bool, recovery: UncleanRecovery<'_>) -> Option<NodeId> {
     // The other replicas would truncate their logs to nothing.
     if !is_forced && !recovery.replicas().all(|node| recovery.partition.is_presumed_empty(node)) {
+        return None;
+    }
+
+    // Brokers often start together, and a broker without logs to recover is unfenced first.
+    if recovery.replicas().any(|node| recovery.may_return_with_data(node)) {
         return None;
     }
 

@@ -8,7 +8,7 @@ use quorate_protocol::records::PartitionChangeRecord;
 use quorate_types::{MonoTime, NodeId};
 
 use super::ReplicationControlManager;
-use super::unclean_recovery::{RecoveryDecision, UncleanRecovery};
+use super::unclean_recovery::{FORCED_ELECTION_TIMEOUT, RecoveryDecision, UncleanRecovery};
 use crate::ManagerState;
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -28,8 +28,8 @@ pub struct MissingLeader {
     pub needs_operator: bool,
 }
 
-/// Explains what a partition waits for. Returns `None` if the partition has a leader, or is about
-/// to get one. `timeout` is the [timeout of a
+/// Explains what a partition waits for. Returns `None` if the partition is a shard, has a leader,
+/// or is about to get one. `timeout` is the [timeout of a
 /// recovery](ControllerContext::unclean_recovery_timeout).
 pub fn explain_missing_leader(
     image: &MetadataImage,
@@ -38,6 +38,10 @@ pub fn explain_missing_leader(
     timeout: Duration,
     id: PartitionId,
 ) -> Option<MissingLeader> {
+    if is_single_owner(image, id.topic) {
+        return None;
+    }
+
     let partition = &image.topics().partition(id).filter(|partition| partition.leader.is_none())?;
     let active = ActiveBrokers::new(image, managers, now);
     let recovery = UncleanRecovery { active, id, partition, timeout };
@@ -56,7 +60,8 @@ pub fn explain_missing_leader(
         }
         (RecoveryDecision::WaitFor(nodes), _) if nodes.is_empty() => wait("any replica".to_owned()),
         (RecoveryDecision::WaitFor(nodes), _) => {
-            wait(format!("{}, to compare the logs", name_brokers(&nodes, "and")))
+            let limit = if recovery.is_last_leader_intact() { "" } else { ", without a timeout" };
+            wait(format!("{}, to compare the logs{limit}", name_brokers(&nodes, "and")))
         }
         (RecoveryDecision::Diverged, _) => refer("the logs have diverged"),
         (_, None) => refer("its last leader is unknown"),
@@ -70,7 +75,28 @@ pub fn explain_missing_leader(
     Some(MissingLeader { reason, needs_operator })
 }
 
-pub(super) fn name_brokers(nodes: &[NodeId], conjunction: &str) -> String {
+/// Explains why a forced election has no winner yet, if that is about to change.
+pub(super) fn explain_forced_wait(recovery: UncleanRecovery<'_>) -> Option<String> {
+    let has_candidate = recovery.replicas().any(|node| recovery.is_available(node));
+    let nodes = match recovery.decide(true) {
+        RecoveryDecision::WaitFor(nodes) => nodes,
+        RecoveryDecision::CannotCompare if has_candidate => {
+            recovery.replicas().filter(|node| recovery.may_return_with_data(*node)).collect()
+        }
+        _ => return None,
+    };
+    if nodes.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "The election waits for {}, whose log may be the best. Try again in {} seconds.",
+        name_brokers(&nodes, "and"),
+        FORCED_ELECTION_TIMEOUT.as_secs()
+    ))
+}
+
+fn name_brokers(nodes: &[NodeId], conjunction: &str) -> String {
     let names = Vec::from_iter(nodes.iter().map(|node| format!("broker {node}")));
     names.join(&format!(" {conjunction} "))
 }
@@ -150,7 +176,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let recovery = self.unclean_recovery(proposal, id, partition);
         let reason = match recovery.decide(false) {
-            RecoveryDecision::Elect(_) => "it has the most complete of the reported logs",
+            RecoveryDecision::Elect(best) if best == leader => {
+                "it has the most complete of the reported logs"
+            }
             _ if recovery.replicas().all(|node| partition.is_presumed_empty(node)) => {
                 "all replicas are presumed empty"
             }

@@ -116,6 +116,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ) -> Result<bool, EarlyReturn> {
         let now = proposal.now();
         proposal.managers_mut().unclean_elections.tick(now);
+        proposal.managers_mut().reported_logs.schedule_check_after_silence(now);
 
         let logs = &proposal.managers().reported_logs;
         if logs.next_check.is_none() && !logs.has_reports() {

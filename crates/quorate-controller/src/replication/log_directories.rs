@@ -14,7 +14,7 @@
 
 use quorate_engine::{EarlyReturn, Proposal};
 use quorate_metadata::__private::SelectionPosition;
-use quorate_metadata::{MetadataImage, Partition, PartitionId, Selection};
+use quorate_metadata::{Partition, PartitionId, Selection};
 use quorate_protocol::messages::ApiKey;
 use quorate_protocol::messages::assign_replicas_to_dirs::{
     AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, RequestTopicData,
@@ -25,7 +25,7 @@ use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, TopicId, Uuid};
 use super::ReplicationControlManager;
 use super::change_builder::{PartitionChangeBuilder, assign_directory_record};
 use super::leader_and_isr::{BrokerToRemove, PartitionChangeCache};
-use super::multi_step_requests::handle_each_in_steps;
+use super::multi_step_requests::{handle_each_in_steps, results_of_earlier_steps};
 use crate::context::{ControllerContext, ManagerProposal, check_broker_epoch};
 use crate::error::{ApiError, ItemError};
 use crate::partitions::push_partition_change;
@@ -45,6 +45,9 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     ///
     /// A replica that moved to an offline directory leaves the ISR. A replica whose previous
     /// directory is gone starts empty in the new directory.
+    ///
+    /// A request that may come from a new process with its predecessor's epoch fails with
+    /// STALE_BROKER_EPOCH, and changes nothing.
     pub fn handle_assign_replicas_to_dirs(
         &self,
         proposal: &mut Proposal<'_, C>,
@@ -54,7 +57,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
         let broker = NodeId(request.broker_id);
         let api = ApiKey::AssignReplicasToDirs;
-        if let Err(error) = check_assignment_request(proposal.image(), request) {
+        if let Err(error) = check_assignment_request(proposal, request) {
             let error_code = proposal.reject(api, broker, error);
             return Ok(AssignReplicasToDirsResponse { error_code, ..Default::default() });
         }
@@ -195,18 +198,25 @@ fn directory_to_record(
     if is_replaced { previous.placeholder() } else { assigned }
 }
 
-fn check_assignment_request(
-    image: &MetadataImage,
+fn check_assignment_request<C: ControllerContext>(
+    proposal: &Proposal<'_, C>,
     request: &AssignReplicasToDirsRequest,
 ) -> Result<(), ApiError> {
+    let image = proposal.image();
     let version = image.features().metadata_version();
     if !version.has_directories() {
         let message = format!("metadata.version {version} does not record log directories");
         return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
     }
 
-    check_broker_epoch(image, NodeId(request.broker_id), BrokerEpoch(request.broker_epoch))?;
-    Ok(())
+    let broker =
+        check_broker_epoch(image, NodeId(request.broker_id), BrokerEpoch(request.broker_epoch))?;
+
+    // The sender is judged once, so that its refusal never follows a step with records.
+    if results_of_earlier_steps::<C, ResponsePartitionData>(proposal).next().is_some() {
+        return Ok(());
+    }
+    proposal.managers().assignment_senders.check(image, broker, assigned_replicas(request))
 }
 
 /// The replicas that a request names, in its order, each with its new directory.

@@ -32,7 +32,7 @@
 //! - **An unclean election takes the most complete log,** if all replicas can report their logs.
 //!   The followers truncate whatever the winner lacks.
 //! - **A replica on a replaced disk is presumed empty.** Without reports, it does not lead while
-//!   another replica may have data, unless an election is forced and no other replica is available.
+//!   another replica may have data, unless an election is forced and no other replica is running.
 //! - **A broker that is leaving the ISRs is not elected,** although it is fenced only in the last
 //!   step. Otherwise it could get back partitions that the earlier steps have taken from it.
 //! - **A change of the ISR must name the current leader epoch and partition epoch.** A leader that
@@ -47,6 +47,7 @@
 //!   reassignment would undo what the placer has decided.
 
 mod alter_partition;
+mod assignment_senders;
 mod balancer_moves;
 mod change_builder;
 mod create_partitions;
@@ -56,7 +57,9 @@ pub(crate) mod election_reasons;
 mod elr;
 mod leader_and_isr;
 mod log_directories;
+pub(crate) mod log_epochs;
 mod multi_step_requests;
+mod offline_partitions;
 mod reassign;
 pub(crate) mod replica_assignment;
 #[cfg(test)]
@@ -64,6 +67,7 @@ mod tests;
 mod topics;
 mod unclean_recovery;
 
+pub(crate) use assignment_senders::AssignmentSenders;
 pub(crate) use create_partitions::count_new_partitions;
 pub(crate) use elect_leaders::elect_leaders_error_response;
 pub(crate) use leader_and_isr::{IsrRemovalCursor, IsrRemovalReason};

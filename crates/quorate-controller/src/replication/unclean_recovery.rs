@@ -15,16 +15,16 @@
 //! 2. **The controller waits for the last leader and for all registered replicas,** because any of
 //!    them may hold the only copy of a committed record.
 //! 3. **After a timeout, replicas that are down are skipped,** if the last leader has reported and
-//!    nothing suggests that it has lost its log.
+//!    nothing suggests that it has lost entries.
 //! 4. **An operator chooses between diverged logs if rule 1 has no reliable basis:** the last
 //!    leader is unknown, or its log may have been restored from an outdated copy.
 //! 5. **A forced election waits only briefly, and only for running replicas.** An operator or the
-//!    topic has put availability first.
+//!    topic has put availability first. But a replica that is presumed empty waits for as long as
+//!    another replica is starting.
 //! 6. **If a replica cannot report, no logs are compared.** The [election](super::election) then
 //!    follows Kafka's rules, except for replicas that are presumed empty.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use quorate_metadata::__private::SelectionPosition;
@@ -32,9 +32,10 @@ use quorate_metadata::{MetadataImage, NodeList, Partition, PartitionId};
 use quorate_protocol::extensions::{Extension, LogReport, LogReports, WorkerRegistration};
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_protocol::records::MetadataRecord;
-use quorate_types::{BrokerEpoch, LeaderEpoch, MonoTime, NodeId, Offset, TopicId};
+use quorate_types::{BrokerEpoch, LeaderEpoch, MonoTime, NodeId, TopicId};
 
 use super::change_builder::LEADER_UNCHANGED;
+use super::log_epochs::LogEpochs;
 use crate::partitions::active_brokers::ActiveBrokers;
 
 /// The default timeout of rule 3.
@@ -57,6 +58,7 @@ pub(crate) struct ReportedLogs {
     partitions: BTreeMap<PartitionId, Vec<ReceivedReport>>,
     /// Where the next periodic check of the leaderless partitions continues, if a check is due.
     pub(super) next_check: Option<SelectionPosition>,
+    last_silence_check: MonoTime,
 }
 
 /// The latest process of a broker.
@@ -80,49 +82,6 @@ struct ReceivedReport {
     log: Option<LogEpochs>,
 }
 
-/// A log as its broker has described it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct LogEpochs {
-    start: Offset,
-    /// The last epochs with their ends, newest first.
-    ends: Vec<(LeaderEpoch, Offset)>,
-}
-
-impl LogEpochs {
-    fn from_report(report: &LogReport) -> Option<LogEpochs> {
-        let newest = report.epochs.as_ref()?.iter().take(LogReport::MAX_EPOCHS);
-        let ends = newest.map(|data| (LeaderEpoch(data.epoch), Offset(data.end))).collect();
-        Some(LogEpochs { start: Offset(report.start), ends })
-    }
-
-    fn last_entry(&self) -> Option<(LeaderEpoch, Offset)> {
-        self.ends.first().copied()
-    }
-
-    /// Whether this log has the last entry of `other`, and therefore all its entries (KIP-101).
-    fn contains(&self, other: &LogEpochs) -> bool {
-        let Some((epoch, end)) = other.last_entry() else {
-            return true;
-        };
-
-        match self.ends.iter().find(|(own_epoch, _)| *own_epoch <= epoch) {
-            Some(&(own_epoch, own_end)) => own_epoch == epoch && own_end >= end,
-            // The report does not reach back that far. A log is no abandoned branch if it has
-            // committed and trimmed that offset, or if so many later leaders have extended it.
-            None => end <= self.start || self.ends.len() == LogReport::MAX_EPOCHS,
-        }
-    }
-}
-
-impl fmt::Display for LogEpochs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.last_entry() {
-            Some((epoch, end)) => write!(f, "ends at offset {end} in epoch {epoch}"),
-            None => f.write_str("is empty"),
-        }
-    }
-}
-
 impl ReportedLogs {
     pub(crate) fn new(now: MonoTime, session_timeout: Duration) -> ReportedLogs {
         ReportedLogs {
@@ -131,11 +90,28 @@ impl ReportedLogs {
             brokers: BTreeMap::new(),
             partitions: BTreeMap::new(),
             next_check: None,
+            last_silence_check: now,
         }
     }
 
     pub(super) fn has_reports(&self) -> bool {
         !self.partitions.is_empty()
+    }
+
+    /// Makes a check due if a broker has come to count as down since the last call. A broker that
+    /// dies while it starts is fenced already, so no record ends the wait for it.
+    pub(super) fn schedule_check_after_silence(&mut self, now: MonoTime) {
+        // A check that has begun must reach its end.
+        if self.next_check.is_some() {
+            return;
+        }
+
+        let elapsed = std::mem::replace(&mut self.last_silence_check, now)..now;
+        let contacts = self.brokers.values().map(|broker| broker.last_contact);
+        let mut deadlines = contacts.chain([self.active_since]).map(|at| at + self.session_timeout);
+        if deadlines.any(|deadline| elapsed.contains(&deadline)) {
+            self.next_check = Some(SelectionPosition::default());
+        }
     }
 
     /// Stores the `reports` of a valid heartbeat, or notes that its sender cannot report.
@@ -153,7 +129,8 @@ impl ReportedLogs {
 
         // After a failover, elections may have waited for this broker's reports in vain.
         let was_awaited = std::mem::replace(&mut sender.can_report, reports.is_some());
-        if was_awaited && reports.is_none() && !is_fenced {
+        let has_aborted_start = is_fenced && request.want_shut_down;
+        if (was_awaited && reports.is_none() && !is_fenced) || has_aborted_start {
             self.next_check = Some(SelectionPosition::default());
         }
 
@@ -165,7 +142,10 @@ impl ReportedLogs {
                 broker_epoch,
                 leader_epoch: LeaderEpoch(report.leader_epoch),
                 received_at: now,
-                log: LogEpochs::from_report(report),
+                log: report
+                    .epochs
+                    .as_ref()
+                    .map(|epochs| LogEpochs::from_wire(report.start, epochs)),
             });
         }
     }
@@ -314,7 +294,22 @@ impl<'a> UncleanRecovery<'a> {
 
     /// The reported log of a replica that can lead now.
     pub fn candidate_log(self, node: NodeId) -> Option<&'a LogEpochs> {
-        self.report(node)?.log.as_ref().filter(|_| self.is_available(node))
+        self.reported_log(node).filter(|_| self.is_available(node))
+    }
+
+    pub fn reported_log(self, node: NodeId) -> Option<&'a LogEpochs> {
+        self.report(node)?.log.as_ref()
+    }
+
+    /// Whether the replica is not presumed empty, and may be able to lead soon.
+    pub fn may_return_with_data(self, node: NodeId) -> bool {
+        // A new active controller learns only from the next heartbeat that a broker is starting.
+        let logs = self.logs();
+        let is_unheard = !logs.brokers.contains_key(&node)
+            && self.active.image.broker(node).is_some_and(|broker| broker.fenced)
+            && self.active.now.since(logs.active_since) <= logs.session_timeout;
+
+        !self.partition.is_presumed_empty(node) && (self.is_running(node) || is_unheard)
     }
 
     /// Whether the replica could lead, regardless of what its log contains.
@@ -331,13 +326,10 @@ impl<'a> UncleanRecovery<'a> {
 
     /// Rule 1. Among equal logs, the first replica on an unmarked broker wins.
     fn most_complete_log(self) -> Option<(NodeId, &'a LogEpochs)> {
-        let of_last_leader =
-            self.last_leader().and_then(|leader| self.report(leader)?.log.as_ref());
-
-        self.candidates().rev().max_by_key(|(node, log)| {
-            let extends_last_leader = of_last_leader.is_none_or(|last| log.contains(last));
-            (extends_last_leader, log.last_entry(), !self.active.is_marked(*node))
-        })
+        let of_last_leader = self.last_leader().and_then(|leader| self.reported_log(leader));
+        self.candidates()
+            .rev()
+            .max_by_key(|(node, log)| log.rank(of_last_leader, self.active.is_marked(*node)))
     }
 
     /// Rules 2 and 3.
@@ -363,13 +355,20 @@ impl<'a> UncleanRecovery<'a> {
         since.is_some_and(|since| self.active.now.since(since) >= self.timeout)
     }
 
-    /// Whether the last leader has reported a log that lacks at most its unsynced end, as far as
-    /// the controller can tell.
-    fn is_last_leader_intact(self) -> bool {
+    /// Whether the last leader has reported a complete log, as far as the controller can tell.
+    pub fn is_last_leader_intact(self) -> bool {
         let Some(leader) = self.last_leader() else {
             return false;
         };
-        if self.candidate_log(leader).is_none() {
+        let Some(of_leader) = self.candidate_log(leader) else {
+            return false;
+        };
+
+        // A follower with more entries shows that the leader has lost some, but not how many. A
+        // replica that is down may have the rest. The report of an earlier process proves that too.
+        let reports = self.logs().partitions.get(&self.id).into_iter().flatten();
+        let mut logs = reports.filter_map(|report| report.log.as_ref());
+        if logs.any(|log| log.extends(of_leader) && log.end() > of_leader.end()) {
             return false;
         }
 
@@ -385,7 +384,7 @@ impl<'a> UncleanRecovery<'a> {
     /// Rule 4.
     fn needs_operator(self, winner: &LogEpochs) -> bool {
         match self.last_leader() {
-            None => self.candidates().any(|(_, log)| !winner.contains(log)),
+            None => self.candidates().any(|(_, log)| !winner.extends(log)),
             Some(leader) => {
                 self.partition.is_presumed_empty(leader)
                     && self.candidates().any(|(_, log)| log.last_entry() > winner.last_entry())
@@ -395,6 +394,12 @@ impl<'a> UncleanRecovery<'a> {
 
     /// Rule 5.
     fn delays_forced_election(self, node: NodeId) -> bool {
+        let are_all_empty =
+            self.candidates().all(|(node, _)| self.partition.is_presumed_empty(node));
+        if are_all_empty && self.candidates().next().is_some() && self.may_return_with_data(node) {
+            return true;
+        }
+
         if !self.is_running(node) {
             return false;
         }
@@ -419,7 +424,7 @@ impl<'a> UncleanRecovery<'a> {
         })
     }
 
-    fn can_report(self, node: NodeId) -> bool {
+    pub fn can_report(self, node: NodeId) -> bool {
         self.logs().brokers.get(&node).is_none_or(|broker| broker.can_report)
             && self.report(node).is_none_or(|report| report.log.is_some())
     }

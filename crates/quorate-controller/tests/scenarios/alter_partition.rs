@@ -299,6 +299,10 @@ fn a_replica_that_starts_empty_in_another_directory_leaves_the_elr() {
 fn a_replica_in_an_offline_directory_leaves_the_isr() {
     let mut cluster = TestController::with_brokers(2);
     let topic = cluster.create_assigned_topic("t", &[&[1, 2]]);
+    let mut heartbeat = cluster.heartbeat_request(1);
+    heartbeat.offline_log_dirs = vec![fixed_uuid(0x0d, 101)];
+    cluster.send_heartbeat(heartbeat);
+
     let names = cluster.record_names_written_by(|cluster| {
         assert_eq!(assign_directory(cluster, 1, fixed_uuid(0x0d, 101), topic, 0), NoError);
     });

@@ -1,13 +1,17 @@
 //! Elections when no replica is known to be complete: replaced disks, and the comparison of logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_controller::__private::explain_missing_leader;
 use quorate_metadata::{Features, PartitionId};
 use quorate_protocol::extensions::{EpochEndData, Extension, LogReport, LogReports};
+use quorate_protocol::messages::elect_replicas::ReplicaElection;
 use quorate_protocol::messages::update_features::FeatureUpdateKey;
-use quorate_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
+use quorate_protocol::messages::{
+    DescribeOfflinePartitionsRequest, DescribeOfflinePartitionsResponse, ElectReplicasRequest,
+    ElectReplicasResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
+};
 use quorate_types::{DirectoryId, ErrorCode, TopicId, Uuid};
 
 use self::Process::{Recovering, Reports, Stock, Trimmed, WithoutLog};
@@ -76,9 +80,7 @@ impl Outage {
     }
 
     fn start_in(&mut self, broker: i32, process: Process, directory: Uuid) {
-        let mut registration = self.cluster.registration_request(broker);
-        registration.log_dirs = vec![directory];
-        assert_eq!(self.cluster.send_registration(&registration).error_code, ErrorCode::None);
+        assert_eq!(self.register(broker, &[directory]), ErrorCode::None);
         self.running.insert(broker, process);
         self.run(1);
 
@@ -89,10 +91,35 @@ impl Outage {
     }
 
     fn assign(&mut self, broker: i32, directory: Uuid) {
-        assert_eq!(
-            assign_directory(&mut self.cluster, broker, directory, self.topic, 0),
-            ErrorCode::None
-        );
+        assert_eq!(self.try_assign(broker, directory), ErrorCode::None);
+    }
+
+    /// Uses the registered epoch, as a stock broker does even before its own registration.
+    fn try_assign(&mut self, broker: i32, directory: Uuid) -> ErrorCode {
+        assign_directory(&mut self.cluster, broker, directory, self.topic, 0)
+    }
+
+    #[track_caller]
+    fn assert_assignment_is_refused(&mut self, broker: i32, directory: Uuid) {
+        let before = self.cluster.partition("t", 0);
+        assert_eq!(self.try_assign(broker, directory), ErrorCode::StaleBrokerEpoch);
+        assert_eq!(self.cluster.partition("t", 0), before);
+    }
+
+    fn register(&mut self, broker: i32, directories: &[Uuid]) -> ErrorCode {
+        let mut registration = self.cluster.registration_request(broker);
+        registration.log_dirs = directories.to_vec();
+        self.cluster.send_registration(&registration).error_code
+    }
+
+    /// The stock broker is registered, but still recovers its logs.
+    fn run_while_starting(&mut self, broker: i32, seconds: u32) {
+        for _ in 0..seconds {
+            self.run(1);
+            let mut request = self.cluster.heartbeat_request(broker);
+            request.want_fence = true;
+            self.cluster.send_heartbeat(request);
+        }
     }
 
     fn kill(&mut self, broker: i32) {
@@ -142,6 +169,23 @@ impl Outage {
         let error = self.cluster.elect_leaders(1, Some(("t", 0)))[0].2;
         assert_eq!(error.is_none(), self.leader().is_some(), "{error}");
         self.leader()
+    }
+
+    fn election_of(&self, broker_id: i32) -> ReplicaElection {
+        ReplicaElection {
+            topic_id: self.topic.0,
+            leader_epoch: self.cluster.partition("t", 0).leader_epoch.0,
+            broker_id,
+            broker_epoch: self.cluster.broker_epoch(broker_id),
+            ..Default::default()
+        }
+    }
+
+    fn elect(&mut self, election: &ReplicaElection) -> ErrorCode {
+        let request =
+            ElectReplicasRequest { elections: vec![election.clone()], ..Default::default() };
+        let response: ElectReplicasResponse = self.cluster.send_request(request);
+        response.results[0].error_code
     }
 
     fn leader(&self) -> Option<i32> {
@@ -312,13 +356,13 @@ fn without_a_last_leader_only_a_log_that_contains_all_others_wins() {
 #[test]
 fn a_broker_that_is_down_is_skipped_after_a_minute() {
     let mut outage = Outage::new();
-    outage.start(1, SHORT);
-    outage.start(2, LONG);
+    outage.start(1, LONG);
+    outage.start(2, SHORT);
     outage.run(58);
     outage.assert_offline("waits for broker 3, to compare the logs");
 
     outage.run(63);
-    assert_eq!(outage.leader(), Some(2));
+    assert_eq!(outage.leader(), Some(1));
 }
 
 #[test]
@@ -384,14 +428,14 @@ fn only_a_forced_election_gives_up_an_unregistered_last_leader() {
 #[test]
 fn an_offline_replica_is_awaited_for_a_minute() {
     let mut outage = Outage::new();
-    outage.start(2, LONG);
-    outage.start(1, SHORT);
+    outage.start(2, SHORT);
+    outage.start(1, LONG);
     outage.start_with_new_disk(3, Recovering);
     outage.run(50);
     assert_eq!(outage.leader(), None);
 
     outage.run(63);
-    assert_eq!(outage.leader(), Some(2));
+    assert_eq!(outage.leader(), Some(1));
 }
 
 #[test]
@@ -454,4 +498,199 @@ fn an_election_without_elr_leaves_no_outdated_last_leader_behind() {
 
     outage.cluster.unfence_broker(2);
     assert_eq!(outage.cluster.partition_state("t"), "2 [2]");
+}
+
+#[test]
+fn a_new_process_cannot_assign_replicas_with_the_epoch_of_its_predecessor() {
+    let [second, replacement] = [new_directory(8), new_directory(9)];
+
+    // The new process has lost the first of two disks, and creates the log in another directory.
+    for target in [replacement, second] {
+        for has_failover in [false, true] {
+            let mut outage = Outage::new();
+            outage.register(1, &[broker_directory(1), second]);
+            outage.send_heartbeat(1, Stock);
+            assert_eq!(outage.leader(), Some(1));
+
+            assert_eq!(outage.register(1, &[target]), ErrorCode::DuplicateBrokerRegistration);
+            if has_failover {
+                outage.cluster.node.fail_over();
+            }
+            for _ in 0..11 {
+                outage.assert_assignment_is_refused(1, target);
+                outage.run(1);
+            }
+
+            outage.start_in(1, Stock, target);
+            outage.start(2, Stock);
+            outage.assert_offline("1 is presumed empty");
+        }
+    }
+}
+
+#[test]
+fn an_assignment_that_overtakes_the_registration_is_refused() {
+    let mut outage = Outage::new();
+    outage.register(1, &[broker_directory(1), new_directory(8)]);
+    outage.send_heartbeat(1, Stock);
+    outage.assert_assignment_is_refused(1, new_directory(1));
+
+    outage.kill(1);
+    outage.assert_assignment_is_refused(1, new_directory(8));
+}
+
+#[test]
+fn an_old_disk_that_returns_within_the_session_ends_the_presumption() {
+    let mut outage = Outage::new();
+    outage.start_with_new_disk(1, Stock);
+
+    // A broker does not repeat an assignment that has succeeded.
+    outage.assert_assignment_is_refused(1, broker_directory(1));
+    outage.kill(1);
+    outage.start(1, Stock);
+    assert_eq!(outage.leader(), Some(1));
+}
+
+#[test]
+fn a_running_broker_assigns_again_after_its_next_heartbeat() {
+    let failed = new_directory(8);
+    let mut outage = Outage::new();
+    outage.start(1, Stock);
+    assert_eq!(outage.register(1, &[new_directory(1)]), ErrorCode::DuplicateBrokerRegistration);
+    outage.assert_assignment_is_refused(1, DirectoryId::LOST.0);
+
+    let mut request = outage.cluster.heartbeat_request(1);
+    request.offline_log_dirs = vec![failed];
+    outage.cluster.send_heartbeat(request);
+    outage.assign(1, failed);
+    assert_eq!(outage.leader(), None);
+}
+
+#[test]
+fn a_forced_election_takes_a_new_disk_only_when_no_other_replica_is_starting() {
+    for (does_start, has_failover) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut outage = Outage::new();
+        outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "true");
+        outage.register(2, &[broker_directory(2)]);
+        outage.start_with_new_disk(1, Stock);
+        if has_failover {
+            outage.cluster.node.fail_over();
+            outage.run(2);
+        }
+        outage.run_while_starting(2, 30);
+        assert_eq!(outage.force(), None);
+
+        if does_start {
+            outage.send_heartbeat(2, Stock);
+            assert_eq!(outage.leader(), Some(2));
+        } else {
+            outage.run(12);
+            assert_eq!(outage.leader(), Some(1));
+        }
+    }
+}
+
+#[test]
+fn a_forced_election_also_waits_if_the_only_report_is_of_a_new_disk() {
+    let mut outage = Outage::new();
+    outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "true");
+    outage.start(2, Recovering);
+    outage.start_with_new_disk(1, EMPTY);
+    outage.run(30);
+    assert_eq!(outage.leader(), None);
+
+    outage.send_heartbeat(2, LONG);
+    assert_eq!(outage.leader(), Some(2));
+}
+
+#[test]
+fn the_timeout_skips_nobody_if_the_last_leader_has_lost_entries() {
+    for (of_leader, does_witness_stop) in [(EMPTY, false), (Reports(&[(0, 5)]), true)] {
+        let mut outage = Outage::new();
+        outage.start(1, of_leader);
+        outage.start(3, SHORT);
+        if does_witness_stop {
+            outage.kill(3);
+        }
+        outage.run(130);
+        outage.assert_offline("without a timeout");
+
+        if does_witness_stop {
+            outage.start(3, SHORT);
+        }
+        outage.start(2, LONG);
+        assert_eq!(outage.leader(), Some(2));
+    }
+}
+
+#[test]
+fn a_named_winner_overrides_every_wait_and_keeps_the_order_of_the_replicas() {
+    for (has_elr, winner) in [(true, 2), (true, 3), (false, 2), (false, 3)] {
+        let mut outage = Outage::with(has_elr, "1");
+        outage.start(2, Recovering);
+        outage.start_with_new_disk(3, EMPTY);
+        let before = outage.cluster.partition("t", 0);
+
+        let election = outage.election_of(winner);
+        assert_eq!(outage.elect(&election), ErrorCode::None);
+        assert_eq!(outage.elect(&election), ErrorCode::ElectionNotNeeded);
+
+        let after = outage.cluster.partition("t", 0);
+        assert_eq!(outage.leader(), Some(winner));
+        assert_eq!(after.isr.as_slice(), after.leader.as_slice());
+        assert_eq!(after.leader_recovery, quorate_metadata::LeaderRecovery::Recovering);
+        assert_eq!(after.partition_epoch.0, before.partition_epoch.0 + 1);
+        assert_eq!(after.replicas, before.replicas);
+        assert_eq!(after.directories[2].0, new_directory(3));
+    }
+}
+
+#[test]
+fn an_outdated_or_unavailable_winner_is_refused() {
+    let mut outage = Outage::new();
+    outage.cluster.unfence_broker(4);
+    for broker in [2, 4] {
+        assert_eq!(
+            outage.elect(&outage.election_of(broker)),
+            ErrorCode::EligibleLeadersNotAvailable
+        );
+    }
+
+    let before_restart = outage.election_of(2);
+    outage.start(2, Stock);
+    assert_eq!(outage.elect(&before_restart), ErrorCode::StaleBrokerEpoch);
+
+    let before_other_leader = outage.election_of(2);
+    outage.start(1, Stock);
+    assert_eq!(outage.elect(&outage.election_of(2)), ErrorCode::FencedLeaderEpoch);
+    outage.kill(1);
+    assert_eq!(outage.elect(&before_other_leader), ErrorCode::FencedLeaderEpoch);
+    assert_eq!(outage.leader(), None);
+}
+
+#[test]
+fn the_pages_of_offline_partitions_are_complete_across_a_failover() {
+    let mut cluster = TestController::with_brokers(2);
+    cluster.create_topic_with_configs("online", &[&[2]], &[]);
+    cluster.create_topic_with_configs("offline", &[&[1][..]; 1200], &[]);
+    cluster.fence_broker(1);
+
+    let mut request = DescribeOfflinePartitionsRequest::default();
+    let mut found = BTreeSet::new();
+    for number in 0..10 {
+        let page: DescribeOfflinePartitionsResponse = cluster.send_request(request.clone());
+        assert!(page.partitions.len() < 1200);
+        found.extend(
+            page.partitions.into_iter().map(|partition| (partition.topic, partition.index)),
+        );
+
+        request.cursor = page.next_cursor;
+        if request.cursor == -1 {
+            break;
+        }
+        if number == 0 {
+            cluster.node.fail_over();
+        }
+    }
+    assert_eq!((found.len(), request.cursor), (1200, -1));
 }

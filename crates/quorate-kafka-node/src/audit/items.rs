@@ -133,6 +133,9 @@ pub(super) fn list_items(
         (Request::ElectLeaders(request), Response::ElectLeaders(response)) => {
             elections(filter, request, response)
         }
+        (Request::ElectReplicas(request), Response::ElectReplicas(response)) => {
+            elected_replicas(filter, request, response)
+        }
         (
             Request::AlterPartitionReassignments(request),
             Response::AlterPartitionReassignments(response),
@@ -456,6 +459,11 @@ fn scram_credentials(
     with_details(filter, results, deleted.chain(set))
 }
 
+/// Kafka's name for the type of an ACL's resource, such as `Topic`.
+pub fn resource_type_name(code: i8) -> &'static str {
+    name_of(code, &RESOURCE_TYPES)
+}
+
 /// An ACL or a filter, in which `None` matches everything.
 struct AclFields<'a> {
     resource: (i8, Option<&'a str>),
@@ -469,7 +477,7 @@ struct AclFields<'a> {
 impl<'a> AclFields<'a> {
     fn to_item(&self, code: ErrorCode) -> Item {
         let (kind, name) = self.resource;
-        let resource = format!("{}:{}", name_of(kind, &RESOURCE_TYPES), name.unwrap_or("<any>"));
+        let resource = format!("{}:{}", resource_type_name(kind), name.unwrap_or("<any>"));
 
         let or_any = |text: Option<&'a str>| text.map_or("<any>".into(), quote_name);
         let details = format!(
@@ -482,6 +490,27 @@ impl<'a> AclFields<'a> {
         );
         Item::new(resource, details, code)
     }
+}
+
+fn elected_replicas(
+    filter: &ItemFilter<'_>,
+    request: &ElectReplicasRequest,
+    response: &ElectReplicasResponse,
+) -> Vec<Item> {
+    let mut grouped: BTreeMap<(&str, i32, ErrorCode), Vec<i32>> = BTreeMap::new();
+    for (election, result) in request.elections.iter().zip(&response.results) {
+        let key = (result.topic.as_str(), election.broker_id, result.error_code);
+        grouped.entry(key).or_default().push(election.index);
+    }
+
+    let mut items = Vec::new();
+    for ((name, winner, code), partitions) in grouped {
+        for line in partitions.chunks(PARTITIONS_PER_LINE).filter(|_| filter.accepts(code)) {
+            let details = format!("election of broker {winner} in partitions {}", join(line));
+            items.push(Item::new(topic(name), details, code));
+        }
+    }
+    items
 }
 
 fn created_acls(

@@ -40,6 +40,7 @@ use quorate_protocol::codec::Reader;
 use quorate_protocol::messages::{ApiKey, Request, Response};
 use quorate_types::{ErrorCode, Secret};
 
+pub use self::items::resource_type_name;
 use self::items::{Item, ItemFilter};
 pub use self::rate_limit::{RejectionLimiter, SuppressedLines};
 pub use self::results::AuditResult;
@@ -70,6 +71,7 @@ pub fn is_administrative(api: ApiKey) -> bool {
             | ApiKey::DescribeCluster
             | ApiKey::DescribeConfigs
             | ApiKey::DescribeDelegationToken
+            | ApiKey::DescribeOfflinePartitions
             | ApiKey::DescribeQuorum
             | ApiKey::DescribeUserScramCredentials
             | ApiKey::ListPartitionReassignments

@@ -52,12 +52,16 @@ pub const APIS: [ApiKey; 42] = [
     ApiKey::UnregisterController,
 ];
 
+/// The APIs that only quorate's tools use.
+const OWN_APIS: [ApiKey; 3] =
+    [ApiKey::TransferLeader, ApiKey::DescribeOfflinePartitions, ApiKey::ElectReplicas];
+
 /// The APIs of this controller. Without a manager it offers exactly Kafka's to the clients of
 /// others.
 fn offered_apis(config: &ControllerConfig, is_own_client: bool) -> impl Iterator<Item = ApiKey> {
     APIS.into_iter()
         .chain(config.plugins.has_manager().then_some(ApiKey::CallManager))
-        .chain(is_own_client.then_some(ApiKey::TransferLeader))
+        .chain(OWN_APIS.into_iter().filter(move |_| is_own_client))
 }
 
 /// Whether the listener accepts that version of the API.

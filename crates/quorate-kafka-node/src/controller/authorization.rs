@@ -77,9 +77,11 @@ impl<'a> Permissions<'a> {
             }
         } else {
             let reason = "only super users are allowed until the metadata is loaded";
-            // The client of a manager should try again, here or at the active controller.
+            // Our own clients should try again, here or at the active controller.
             let code = match api {
-                ApiKey::CallManager => ErrorCode::NotController,
+                ApiKey::CallManager | ApiKey::DescribeOfflinePartitions | ApiKey::ElectReplicas => {
+                    ErrorCode::NotController
+                }
                 _ => ErrorCode::UnknownServerError,
             };
             (code.into(), reason.to_owned())

@@ -15,10 +15,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_controller::__private::{
-    OwnerCandidates, SuccessorSearch, WorkerRank, explain_missing_leader, worker_rank,
+    MissingLeader, OwnerCandidates, SuccessorSearch, WorkerRank, explain_missing_leader,
+    worker_rank,
 };
 use quorate_controller::RequestContext;
-use quorate_metadata::{AclOperation, MetadataImage, PartitionId};
+use quorate_metadata::__private::{SelectionPosition, select_chunk};
+use quorate_metadata::{AclOperation, MetadataImage, PartitionId, Selection};
 use quorate_node::accepted_connections::AcceptedConnections;
 use quorate_node::certificates::CertificateStatus;
 use quorate_node::io::{Address, ConnId, Now};
@@ -35,10 +37,10 @@ use super::split_brain::SplitBrainDetector;
 use crate::codec::KafkaCodec;
 use crate::health::{
     HealthReport, HealthRequest, MAX_EXAMPLES, MIN_INSYNC_REPLICAS, MetadataReport, Outage,
-    PartitionList, PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes,
-    balancer_problem, broker_problems, certificate_problems, default_min_isr, format_count,
-    lookup_problem, quorum_problems, slow_controller_problems, split_brain_problem,
-    storage_problems, unknown_voters_problem, version_notes, wrong_address_problem,
+    PartitionScan, Problem, ProblemData, VoterAddress, balancer_notes, balancer_problem,
+    broker_problems, certificate_problems, default_min_isr, format_count, lookup_problem,
+    quorum_problems, slow_controller_problems, split_brain_problem, storage_problems,
+    unknown_voters_problem, version_notes, wrong_address_problem,
 };
 
 /// About 0.3 ms of work, or 3 ms if each partition is a topic with its own configuration.
@@ -50,16 +52,8 @@ const CHECKS_MAX: usize = 16;
 /// One client must not use up the checks of all others.
 const MAX_CHECKS_PER_CONNECTION: usize = 4;
 
-/// The remedy for partitions whose logs the controller cannot rank.
-const MANUAL_ELECTION_NOTES: [&str; 4] = [
-    "If a partition needs an operator, choose its leader as follows. The other replicas lose whatever that leader lacks, so copy their files first.",
-    "1. Compare the logs. On each stock broker, run `kafka-dump-log --files` on the partition's last .log file that is not empty. \
-     Prefer the highest partitionLeaderEpoch, and then the highest lastOffset. If the last leader has \
-     its latest files, consider only the logs that contain its last batch.",
-    "2. Make the best replica the first one with `kafka-reassign-partitions`, and keep all replicas in the list. \
-     If that replica is presumed empty, if a broker is down, draining or demoted, or if the logs have diverged, stop the brokers of the other replicas instead.",
-    "3. While the best replica's broker runs, use `kafka-leader-election --election-type unclean --topic TOPIC --partition N`.",
-];
+/// Explaining an offline partition takes several times as long as checking a partition.
+const OFFLINE_PARTITIONS_PER_ROUND: usize = 500;
 
 type CertificateSource = Box<dyn Fn() -> CertificateStatus + Send>;
 
@@ -101,6 +95,9 @@ struct Scan {
     end: Offset,
     /// The result without the partitions.
     report: MetadataReport,
+    /// Where the search for partitions that need an operator continues.
+    next_offline: Option<SelectionPosition>,
+    needing_operator: usize,
 }
 
 impl HealthChecks {
@@ -204,7 +201,7 @@ impl HealthChecks {
         if let Some(oldest) =
             self.pending.iter().position(|it| matches!(it.stage, Stage::Scanning(_)))
             && let Stage::Scanning(scan) = &mut self.pending[oldest].stage
-            && scan.partitions.run_step(PARTITIONS_PER_ROUND)
+            && node.run_scan_step(now, scan)
             && let HealthCheck { to, request, context, stage: Stage::Scanning(scan) } =
                 self.pending.remove(oldest)
         {
@@ -285,7 +282,13 @@ impl CheckedNode<'_> {
 
         let overdue = self.published.shard_timers.overdue(now.mono);
         let partitions = PartitionScan::new(image.clone(), default_min_isr, overdue, outage);
-        Stage::Scanning(Box::new(Scan { partitions, end: self.published_end(), report }))
+        Stage::Scanning(Box::new(Scan {
+            partitions,
+            end: self.published_end(),
+            report,
+            next_offline: Some(SelectionPosition::default()),
+            needing_operator: 0,
+        }))
     }
 
     /// Only the active controller knows which workers are not trusted.
@@ -312,27 +315,24 @@ impl CheckedNode<'_> {
         probing.take(MAX_EXAMPLES).map(|it| note(it.id)).collect()
     }
 
-    /// Adds to each example what the partition waits for, if this controller is active. Returns
-    /// whether one of the examples needs an operator.
-    fn explain_offline_partitions(&self, now: Now, offline: &mut PartitionList) -> bool {
-        let Some(soft_state) = self.replica.engine.soft_state() else {
-            return false;
-        };
-        let image = &self.published.image;
+    /// What an offline partition waits for, if this controller is active.
+    fn explain(&self, now: Now, id: PartitionId) -> Option<MissingLeader> {
+        let managers = &self.replica.engine.soft_state()?.managers;
         let timeout = self.view().config().unclean_recovery_timeout;
+        explain_missing_leader(&self.published.image, managers, now.mono, timeout, id)
+    }
 
-        let mut needs_operator = false;
-        for example in &mut offline.examples {
-            if let Some(topic) = image.topics().by_name(&example.topic)
-                && let id = PartitionId::new(topic.id(), example.index)
-                && let Some(missing) =
-                    explain_missing_leader(image, &soft_state.managers, now.mono, timeout, id)
-            {
-                needs_operator |= missing.needs_operator;
-                example.offline_reason = Some(missing.reason);
-            }
+    /// Runs a step of a scan, and returns whether the scan is complete.
+    fn run_scan_step(&self, now: Now, scan: &mut Scan) -> bool {
+        if let Some(from) = scan.next_offline {
+            let topics = self.published.image.topics();
+            let chunk =
+                select_chunk(topics, Selection::Leaderless, from, OFFLINE_PARTITIONS_PER_ROUND);
+            let missing = chunk.partitions.iter().filter_map(|(id, _)| self.explain(now, *id));
+            scan.needing_operator += missing.filter(|missing| missing.needs_operator).count();
+            scan.next_offline = chunk.next;
         }
-        needs_operator
+        scan.partitions.run_step(PARTITIONS_PER_ROUND) && scan.next_offline.is_none()
     }
 
     fn finish_scan(
@@ -342,9 +342,20 @@ impl CheckedNode<'_> {
         request: &HealthRequest,
         context: &RequestContext,
     ) -> MetadataReport {
-        let Scan { mut partitions, mut report, .. } = scan;
-        if self.explain_offline_partitions(now, &mut partitions.health.offline) {
-            report.notes.extend(MANUAL_ELECTION_NOTES.map(str::to_owned));
+        let Scan { mut partitions, mut report, needing_operator, .. } = scan;
+        for example in &mut partitions.health.offline.examples {
+            if let Some(topic) = self.published.image.topics().by_name(&example.topic) {
+                let missing = self.explain(now, PartitionId::new(topic.id(), example.index));
+                example.offline_reason = missing.map(|missing| missing.reason);
+            }
+        }
+        if needing_operator > 0 {
+            let subject = format_count(
+                needing_operator,
+                "offline partition needs",
+                "offline partitions need",
+            );
+            report.notes.push(format!("{subject} an operator, who runs `quorate topics elect`."));
         }
 
         let mut problems = match request.without() {

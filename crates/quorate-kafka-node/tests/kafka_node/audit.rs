@@ -264,6 +264,10 @@ fn every_administrative_api_has_an_entry() {
     let directory = voter_directory(&cluster, active, voter);
     let removed = format!("succeeded Controller:{voter} directory {directory}");
     for (request, expected) in [
+        (
+            new!(ElectReplicasRequest { elections: vec![Default::default()] }).into(),
+            "failed Topic: election of broker 0 in partitions 0".to_owned(),
+        ),
         (remove_voter(voter, directory), removed.clone()),
         (add_voter(voter, directory, true), format!("{removed} at {}", address(voter))),
         (

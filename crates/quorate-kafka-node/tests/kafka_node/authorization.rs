@@ -103,7 +103,8 @@ pub fn error_codes(response: &Response) -> Vec<ErrorCode> {
             RemoveRaftVoter DescribeQuorum DescribeCluster BrokerRegistration BrokerHeartbeat
             ControllerRegistration AlterPartition AssignReplicasToDirs AllocateProducerIds
             UnregisterBroker UnregisterController UpdateFeatures ElectLeaders AlterPartitionReassignments
-            ListPartitionReassignments DescribeAcls ApiVersions Envelope CallManager TransferLeader;
+            ListPartitionReassignments DescribeAcls ApiVersions Envelope CallManager TransferLeader
+            DescribeOfflinePartitions ElectReplicas;
         each: CreateAcls results DeleteAcls filter_results AlterUserScramCredentials results
             AlterClientQuotas entries CreateTopics topics DeleteTopics responses
             CreatePartitions results AlterConfigs responses IncrementalAlterConfigs responses
@@ -140,6 +141,8 @@ pub fn cluster_requests() -> Vec<(i8, Request)> {
             .into(),
         ),
         (ALTER, TransferLeaderRequest::default().into()),
+        (ALTER, DescribeOfflinePartitionsRequest::default().into()),
+        (ALTER, ElectReplicasRequest::default().into()),
         (ALTER, DescribeClusterRequest { endpoint_type: 2, ..Default::default() }.into()),
     ]);
     requests

@@ -38,7 +38,7 @@ pub enum Selection {
 
 /// The position at which [`select_chunk`] continues. The default is the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct SelectionPosition(u32);
+pub struct SelectionPosition(pub u32);
 
 /// The result of one call of [`select_chunk`].
 #[derive(Debug, Clone, PartialEq, Eq)]

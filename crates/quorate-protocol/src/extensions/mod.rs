@@ -27,7 +27,9 @@
 //!
 //! The Envelope of a service contains a [`ServiceRequestData`]. Our own APIs and records are beside
 //! Kafka's, because the same code dispatches them: [CallManager](crate::messages::call_manager),
-//! [TransferLeader](crate::messages::transfer_leader) and
+//! [TransferLeader](crate::messages::transfer_leader),
+//! [DescribeOfflinePartitions](crate::messages::describe_offline_partitions),
+//! [ElectReplicas](crate::messages::elect_replicas) and
 //! [`TableEntryRecord`](crate::records::TableEntryRecord).
 //!
 //! ```

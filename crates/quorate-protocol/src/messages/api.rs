@@ -279,6 +279,8 @@ apis! {
     UnregisterController(UnregisterControllerRequest, UnregisterControllerResponse) = 94,
     CallManager(CallManagerRequest, CallManagerResponse) = 10000,
     TransferLeader(TransferLeaderRequest, TransferLeaderResponse) = 10001,
+    DescribeOfflinePartitions(DescribeOfflinePartitionsRequest, DescribeOfflinePartitionsResponse) = 10002,
+    ElectReplicas(ElectReplicasRequest, ElectReplicasResponse) = 10003,
 }
 
 /// A request of one API, or a [`Request`] of any.

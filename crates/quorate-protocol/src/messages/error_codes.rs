@@ -38,6 +38,9 @@ impl Response {
                 let topics = &response.replica_election_results;
                 visit_each!(topics.iter().flat_map(|topic| &topic.partition_result));
             }
+            Response::ElectReplicas(response) if response.error_code.is_none() => {
+                visit_each!(&response.results);
+            }
             Response::AlterPartitionReassignments(response) if response.error_code.is_none() => {
                 visit_each!(response.responses.iter().flat_map(|topic| &topic.partitions));
             }
@@ -47,6 +50,8 @@ impl Response {
 
             Response::ElectLeaders(response) => visit(response.error_code),
             Response::AlterPartitionReassignments(response) => visit(response.error_code),
+            Response::ElectReplicas(response) => visit(response.error_code),
+            Response::DescribeOfflinePartitions(response) => visit(response.error_code),
             Response::UpdateFeatures(response) => visit(response.error_code),
             Response::UnregisterBroker(response) => visit(response.error_code),
             Response::UnregisterController(response) => visit(response.error_code),

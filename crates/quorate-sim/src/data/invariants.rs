@@ -137,6 +137,10 @@ impl DataInvariants {
         self.partitions.get(&id).is_some_and(|history| !history.losses.pending.is_empty())
     }
 
+    pub(super) fn is_leaderless(&self, id: PartitionId) -> bool {
+        self.partitions.get(&id).is_some_and(|history| history.state.leader.is_none())
+    }
+
     pub(super) fn on_election_forced(&mut self) {
         self.partitions.values_mut().for_each(|history| history.is_election_forced = true);
     }
@@ -408,7 +412,12 @@ impl PartitionHistory {
         let Some((leader, since)) = last_leader(&self.state).zip(self.leaderless_since) else {
             return false;
         };
-        let is_empty = self.losses.logs.get(&leader).is_none_or(Vec::is_empty);
+        let of_leader = self.losses.logs.get(&leader).map_or(&[][..], Vec::as_slice);
+        let is_behind_follower = self.losses.logs.iter().any(|(node, log)| {
+            !self.unavailable.contains(node)
+                && log.len() > of_leader.len()
+                && log.starts_with(of_leader)
+        });
         let is_alone = self
             .state
             .replicas
@@ -416,7 +425,8 @@ impl PartitionHistory {
             .all(|node| *node == leader || self.unavailable.contains(node));
         let has_lost_log = self.replaced.contains(&leader)
             || self.state.is_presumed_empty(leader)
-            || (is_empty && is_alone);
+            || is_behind_follower
+            || (of_leader.is_empty() && is_alone);
 
         // The controller's clock may be fast.
         !has_lost_log && now.since(since) >= settings.recovery_timeout * 9 / 10
@@ -604,6 +614,20 @@ mod tests {
         assert_eq!(consume(entry(0, 0), 1), None);
         assert_eq!(consume(entry(1, 1), 1), Some(BELOW_HIGH_WATERMARK));
         assert_eq!(consume(entry(0, 1), 1), Some(NOT_LOST));
+    }
+
+    #[test]
+    fn no_timeout_applies_if_a_follower_shows_that_the_last_leader_has_lost_entries() {
+        for (of_leader, may_skip) in [(&[0, 1][..], true), (&[0], false), (&[], false)] {
+            let mut invariants = invariants();
+            invariants.remember_log(ID, &log(1, of_leader));
+            invariants.remember_log(ID, &log(3, &[0, 1]));
+
+            let mut history = invariants.partitions.remove(&ID).unwrap();
+            history.leaderless_since = Some(MonoTime::ZERO);
+            let later = MonoTime::ZERO + DurabilitySettings::SAFE.recovery_timeout;
+            assert_eq!(history.has_timed_out(later, DurabilitySettings::SAFE), may_skip);
+        }
     }
 
     #[test]

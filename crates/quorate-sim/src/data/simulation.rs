@@ -171,6 +171,13 @@ impl<R: Replication> DataSimulation<R> {
             workload.check_image(&image)?;
         }
 
+        // An election is judged by the logs as they are now, after any power failure.
+        for id in self.partitions.clone() {
+            if self.invariants.is_leaderless(id) {
+                self.read_logs(id)?.iter().for_each(|log| self.invariants.remember_log(id, log));
+            }
+        }
+
         for change in self.invariants.on_metadata(self.nodes.now, &image)? {
             let id = change.id;
             let partition = &change.partition;

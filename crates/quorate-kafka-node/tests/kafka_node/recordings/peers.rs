@@ -126,7 +126,7 @@ pub fn normalize_response(request: &Bytes, response: &Bytes) -> Bytes {
         Response::ApiVersions(response) => {
             reduce_offset_to_sign(&mut response.finalized_features_epoch);
             // Only peers and tools of quorate are offered this API.
-            response.api_keys.retain(|api| api.api_key != ApiKey::TransferLeader.code());
+            response.api_keys.retain(|api| api.api_key < ApiKey::TransferLeader.code());
             kafka_4_4::update_api_versions(response);
         }
         _ => {}

@@ -1,0 +1,85 @@
+//! Compares the logs of replicas by their leader epochs, for the controller's [unclean
+//! recovery](super::unclean_recovery) and for `quorate topics elect`.
+
+use std::fmt;
+
+use quorate_protocol::extensions::{EpochEndData, LogReport};
+use quorate_types::{LeaderEpoch, Offset};
+
+/// A log as its broker has described it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LogEpochs {
+    /// All earlier entries were committed, and are trimmed.
+    pub start: Offset,
+    /// The last epochs with their ends, newest first. A stock broker may know no epoch of a log
+    /// whose records have all expired.
+    pub ends: Vec<(LeaderEpoch, Offset)>,
+}
+
+impl LogEpochs {
+    /// Reads the fields of a [`LogReport`].
+    pub fn from_wire(start: i64, epochs: &[EpochEndData]) -> LogEpochs {
+        let newest = epochs.iter().take(LogReport::MAX_EPOCHS);
+        let ends = newest.map(|data| (LeaderEpoch(data.epoch), Offset(data.end))).collect();
+        LogEpochs { start: Offset(start), ends }
+    }
+
+    pub(super) fn epochs_to_wire(&self) -> Vec<EpochEndData> {
+        let to_wire = |(epoch, end): &(LeaderEpoch, Offset)| EpochEndData {
+            epoch: epoch.0,
+            end: end.0,
+            ..Default::default()
+        };
+        self.ends.iter().map(to_wire).collect()
+    }
+
+    /// The epoch and the end of the last entry.
+    pub fn last_entry(&self) -> Option<(LeaderEpoch, Offset)> {
+        self.ends.first().copied()
+    }
+
+    /// The offset after the last entry.
+    pub fn end(&self) -> Offset {
+        self.last_entry().map_or(self.start, |(_, end)| end)
+    }
+
+    /// Whether this log has the last entry of `other`, and therefore all its entries (KIP-101).
+    /// `None` if the description of this log does not reach back that far.
+    pub fn contains(&self, other: &LogEpochs) -> Option<bool> {
+        let Some((epoch, end)) = other.last_entry() else {
+            return Some(self.end() >= other.end());
+        };
+
+        match self.ends.iter().find(|(own_epoch, _)| *own_epoch <= epoch) {
+            Some(&(own_epoch, own_end)) => Some(own_epoch == epoch && own_end >= end),
+            // This log has committed and trimmed that offset.
+            None if end <= self.start => Some(true),
+            None if self.ends.len() == LogReport::MAX_EPOCHS => None,
+            None => Some(false),
+        }
+    }
+
+    /// Like [`contains`](Self::contains), but assumes that a log is no abandoned branch if so many
+    /// later leaders have extended it.
+    pub(super) fn extends(&self, other: &LogEpochs) -> bool {
+        self.contains(other) != Some(false)
+    }
+
+    /// The key by which an election orders this log: rule 1 of the unclean recovery. Among equal
+    /// logs, a replica on an unmarked broker wins.
+    pub fn rank(&self, of_last_leader: Option<&LogEpochs>, is_marked: bool) -> impl Ord + use<> {
+        (of_last_leader.is_none_or(|last| self.extends(last)), self.last_entry(), !is_marked)
+    }
+}
+
+impl fmt::Display for LogEpochs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.last_entry() {
+            Some((epoch, end)) => write!(f, "ends at offset {end} in epoch {epoch}"),
+            None if self.start > Offset::ZERO => {
+                write!(f, "has expired up to offset {}", self.start)
+            }
+            None => f.write_str("is empty"),
+        }
+    }
+}
