@@ -1,18 +1,30 @@
 """The last leader of a partition returns with a new disk, while other stock brokers have its records."""
 
-import json
 import re
+import shlex
 import shutil
+import time
 
 from harness import procs
+from harness.certs import Authority
 from harness.clusters import StockBroker
 from harness.controllers import Controller, StandaloneController, in_parallel
-from harness.procs import wait_until
+from harness.procs import free_ports, wait_until
 from harness.steps import Skipped, check, step
+from harness.stock import write_properties
 from harness.topic_admin import TopicAdmin
+
+from .security import PLAIN
 
 LEADER, BEHIND, COMPLETE = REPLICAS = [4, 5, 6]
 RECORDS = 20
+
+# A broker can be formatted and started again within one session.
+SESSION_SECONDS = 20
+
+
+def terminate(server):
+    server.terminate(60)
 
 
 class LostDisksSuite:
@@ -30,45 +42,127 @@ class LostDisksSuite:
 
     @step("a controller and three stock brokers", setup=True)
     def start(self):
-        timing = {"broker.heartbeat.interval.ms": 500, "broker.session.timeout.ms": 4000}
-        self.quorum = StandaloneController(self.context, 1, self.context.kind, timing).start()
-        self.brokers = {n: StockBroker(self.context, self.quorum, n, entries=timing) for n in REPLICAS}
+        self.authority = Authority(self.context.directory("tls"), "ca")
+        common = {
+            "broker.heartbeat.interval.ms": 500,
+            "broker.session.timeout.ms": SESSION_SECONDS * 1000,
+            "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "super.users": "User:ANONYMOUS",
+            "listener.security.protocol.map": "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SASL:SASL_SSL",
+            "listener.name.sasl.ssl.keystore.type": "PEM",
+            "listener.name.sasl.ssl.keystore.location": self.authority.server(),
+            "listener.name.sasl.sasl.enabled.mechanisms": "PLAIN",
+            "listener.name.sasl.plain.sasl.jaas.config": f'{PLAIN} required user_operator="pw" user_reader="pw";',
+        }
+        port = free_ports(2)
+        address, self.secure_address = f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"
+        listeners = {
+            "controller.listener.names": "CONTROLLER,SASL",
+            "listeners": f"CONTROLLER://{address},SASL://{self.secure_address}",
+        }
+
+        self.quorum = StandaloneController(self.context, 1, self.context.kind, common | listeners, address).start()
+        self.brokers = {
+            n: StockBroker(self.context, self.quorum, n, 2 if n == LEADER else 1, sasl=True, entries=common)
+            for n in REPLICAS
+        }
         in_parallel(*[broker.format for broker in self.brokers.values()])
         self.start_brokers(*REPLICAS)
         self.admin = TopicAdmin(self.context.kafka, self.brokers)
         return self.quorum.bootstrap_controllers
 
-    @step("the brokers are killed in turn, and the new disk returns last", needs=["start"])
+    @step("one of two disks is replaced, and the broker restarts within its session", needs=["start"])
+    def one_disk_replaced(self):
+        self.lose_disk("replaced", 1)
+        self.restart_within_session()
+        return self.recover("replaced")
+
+    @step("one of two disks is removed, and the killed broker restarts within its session", needs=["start"])
+    def one_disk_removed(self):
+        self.stop_followers("removed", 1)
+        leader = self.brokers[LEADER]
+        leader.server.kill()
+
+        leader.log_dirs.remove(self.log_dir("removed", LEADER))
+        leader.properties.write_text(f"{leader.properties.read_text()}\nlog.dirs={leader.log_dirs[0]}\n")
+        self.restart_within_session()
+        return self.recover("removed")
+
+    @step("the brokers are killed in turn, and the new disk returns last, after its session", needs=["start"])
     def killed(self):
         self.lose_disk("killed", 2, lambda server: server.kill())
         self.start_brokers(BEHIND, COMPLETE)
+        self.admin.wait_for("killed", lambda state: state.leader == -1, "end of the session")
         self.start_brokers(LEADER)
         return self.recover("killed")
 
-    @step("with a minimum ISR of 1, the brokers stop cleanly, and the new disk returns first", needs=["start"])
+    @step("the brokers stop cleanly, and the new disk returns first, within its session", needs=["start"])
     def stopped(self):
-        self.lose_disk("stopped", 1, lambda server: server.terminate(60))
-        self.start_brokers(LEADER)
-        self.start_brokers(BEHIND, COMPLETE)
+        self.lose_disk("stopped", 1)
+        self.restart_within_session()
         return self.recover("stopped")
+
+    @step("with unclean elections, the new disk is unfenced while another broker still starts", needs=["start"])
+    def unclean(self):
+        self.skip_with_kafkas_controller()
+        self.lose_disk("unclean", 1)
+        self.quorate(0, "configs --topic unclean --set unclean.leader.election.enable=true")
+
+        for n in (LEADER, COMPLETE):
+            server = self.brokers[n].server
+            server.start()
+            wait_until(lambda log=server.text: "Successfully registered" in log(), 90, "registration", every=0.01)
+            server.pause()
+        self.brokers[LEADER].server.resume()
+        self.wait_for_advice()
+        time.sleep(3)
+
+        self.brokers[COMPLETE].server.resume()
+        self.brokers[COMPLETE].wait_until_started()
+        self.start_brokers(BEHIND)
+        return self.check_logs("unclean", RECORDS)
+
+    @step("a deposed leader's longer tail does not win, with TLS, ACLs and a new controller", needs=["start"])
+    def diverged(self):
+        self.skip_with_kafkas_controller()
+        self.leave_uncommitted_tail("diverged")
+        self.produce("diverged", RECORDS // 2)
+        for n in (COMPLETE, LEADER):
+            self.brokers[n].server.terminate(60)
+        self.replace_disk("diverged")
+        self.start_brokers(*REPLICAS)
+        self.wait_for_advice()
+
+        elect = f"topics elect --execute --command-config {self.login('operator')}"
+        self.quorate(1, elect, "CLUSTER_AUTHORIZATION_FAILED", self.secure_address)
+        self.quorate(0, "acls add --principal User:operator --operation Alter --cluster")
+        self.quorate(0, "acls add --principal User:reader --operation Read --topic diverged")
+        self.quorate(1, f"{elect} --accept-loss", "TOPIC_AUTHORIZATION_FAILED", self.secure_address)
+
+        self.quorum.node.server.kill()
+        self.quorum.start()
+        elect += f" --broker-listener SASL --broker-config {self.login('reader')}"
+        loss = f"offset 60 in epoch 0; its records from offset {RECORDS // 2} on would be lost"
+        self.quorate(1, elect, loss, self.secure_address)
+        self.quorate(0, f"{elect} --accept-loss", f"broker {COMPLETE} wins", self.secure_address)
+        return self.check_logs("diverged", RECORDS)
 
     @step(
         "Kafka's controller takes over while the partition waits, and elects without the empty broker", needs=["start"]
     )
     def return_to_kafka(self):
-        if self.context.kind == "jvm":
-            raise Skipped("the controller is Kafka's already")
-
-        self.lose_disk("returned", 1, lambda server: server.terminate(60))
+        self.skip_with_kafkas_controller()
+        self.lose_disk("returned", 1)
         self.start_brokers(*REPLICAS)
         self.wait_for_advice()
 
         # Kafka would accept this broker's next assignment, and then elect the empty replica.
         self.brokers[LEADER].server.terminate(60)
         self.quorum.node.server.terminate(30)
-        Controller(self.quorum, 1, self.quorum.node.address, "jvm", log_name="kafka").start()
+        Controller(self.quorum, 1, self.quorum.node.address, "jvm", log_name="kafka").start().wait_until_ready_for_tools()
+        self.quorate(1, "topics elect --execute --timeout 60", "only an active controller of quorate")
 
-        # kafka-reassign-partitions refuses a list with a stopped broker, so only the best replica keeps running.
+        # Kafka's election cannot name a winner, so only the best replica keeps running.
         self.brokers[BEHIND].server.terminate(60)
         self.force_election("returned")
 
@@ -82,22 +176,73 @@ class LostDisksSuite:
         for n in ids:
             self.brokers[n].wait_until_started()
 
-    def tool(self, name, *args, **kwargs):
-        return self.context.kafka.tool(name, "--bootstrap-server", self.brokers[COMPLETE].address, *args, **kwargs)
+    def tool(self, name, *args, through=COMPLETE, **kwargs):
+        return self.context.kafka.tool(name, "--bootstrap-server", self.brokers[through].address, *args, **kwargs)
 
-    def lose_disk(self, topic, min_isr, stop):
-        """Leaves half of the records on one follower, all on the other, and none on the last leader."""
+    def quorate(self, expected_code, command, expected_text="", address=None):
+        servers = ["--bootstrap-controller", address or self.quorum.bootstrap_controllers]
+        code, out = procs.run([str(self.context.quorate), *command.split(), *servers], seconds=90)
+        check(code == expected_code and expected_text in out, f"{command} ended with {code}: {out}")
+
+    def login(self, user):
+        entries = {
+            "security.protocol": "SASL_SSL",
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": self.authority.trust,
+            "sasl.mechanism": "PLAIN",
+            "sasl.jaas.config": f'{PLAIN} required username="{user}" password="pw";',
+        }
+        return write_properties(self.context.directory("users") / f"{user}.properties", entries)
+
+    def skip_with_kafkas_controller(self):
+        if self.context.kind == "jvm":
+            raise Skipped("the step needs quorate's controller")
+
+    def produce(self, topic, count, *args, **kwargs):
+        self.tool("kafka-console-producer", "--topic", topic, *args, stdin="record\n" * count, **kwargs)
+
+    def stop_followers(self, topic, min_isr, stop=terminate):
+        """Leaves half of the records on one follower, and all on the other."""
         self.admin.create(topic, REPLICAS, min_isr)
         for follower in (BEHIND, COMPLETE):
-            self.tool("kafka-console-producer", "--topic", topic, stdin="record\n" * (RECORDS // 2))
+            self.produce(topic, RECORDS // 2)
             stop(self.brokers[follower].server)
             self.admin.wait_for(topic, lambda state, gone=follower: gone not in state.isr, "smaller ISR")
         check(self.admin.high_watermark(topic) == RECORDS, "not all records are committed")
 
-        leader = self.brokers[LEADER]
-        stop(leader.server)
-        shutil.rmtree(leader.log_dirs[0])
-        leader.format()
+    def lose_disk(self, topic, min_isr, stop=terminate):
+        self.stop_followers(topic, min_isr, stop)
+        stop(self.brokers[LEADER].server)
+        self.replace_disk(topic)
+
+    def replace_disk(self, topic):
+        shutil.rmtree(self.log_dir(topic, LEADER))
+        self.brokers[LEADER].format("--ignore-formatted")
+
+    def log_dir(self, topic, n):
+        return next(path for path in self.brokers[n].log_dirs if (path / f"{topic}-0").exists())
+
+    def restart_within_session(self):
+        self.start_brokers(LEADER)
+        log = self.brokers[LEADER].server.text()
+        check("DUPLICATE_BROKER_REGISTRATION" in log, "the old session had ended before the restart")
+        self.start_brokers(BEHIND, COMPLETE)
+
+    def leave_uncommitted_tail(self, topic):
+        """The first leader dies with half of the records, and 50 more that no follower has."""
+        self.admin.create(topic, [BEHIND, LEADER, COMPLETE], 1)
+        self.produce(topic, RECORDS // 2)
+
+        # The followers' pending fetches must expire first.
+        for n in (LEADER, COMPLETE):
+            self.brokers[n].server.pause()
+        time.sleep(1)
+        self.produce(topic, 50, "--request-required-acks", "1", through=BEHIND)
+        self.brokers[BEHIND].server.kill()
+
+        for n in (LEADER, COMPLETE):
+            self.brokers[n].server.resume()
+        self.admin.wait_for(topic, lambda state: state.leader == LEADER, "next leader")
 
     def recover(self, topic):
         if self.context.kind == "jvm":
@@ -106,32 +251,28 @@ class LostDisksSuite:
             self.start_brokers(BEHIND)
             return self.check_logs(topic, 0)
 
-        self.wait_for_advice()
-        self.elect_longest_log(topic)
+        command = self.wait_for_advice()
+        for arguments, expected in [([], 1), (["--execute"], 0), (["--execute"], 0)]:
+            code, out = procs.run([str(self.context.quorate), *command, *arguments])
+            check(code == expected, out)
         self.quorum.node.server.wait_for(f"unclean election of {topic}-0: broker {COMPLETE} leads", 10)
         self.admin.elect(topic, REPLICAS)
         return self.check_logs(topic, RECORDS)
 
     def wait_for_advice(self):
+        """Returns the arguments of the command that `quorate health` prints."""
         health = [str(self.context.quorate), "health", "--bootstrap-controller", self.quorum.bootstrap_controllers]
         wait_until(lambda: f"broker {LEADER}, has a new disk" in procs.run(health)[1], 30, "advice of health")
         code, out = procs.run(health)
-        check(code == 1 and "kafka-dump-log" in out, out)
-
-    def elect_longest_log(self, topic):
-        """The steps that `quorate health` prints."""
-        order = sorted(REPLICAS, key=lambda n: self.last_batch(topic, n), reverse=True)
-        plan = self.context.directory("plans") / f"{topic}.json"
-        plan.write_text(json.dumps({"version": 1, "partitions": [{"topic": topic, "partition": 0, "replicas": order}]}))
-        self.tool("kafka-reassign-partitions", "--reassignment-json-file", plan, "--execute")
-        self.force_election(topic)
+        check(code == 1 and "1 offline partition needs an operator" in out, out)
+        return shlex.split(re.search(r"run: quorate (.*)", out)[1])
 
     def force_election(self, topic):
         self.tool("kafka-leader-election", "--election-type", "unclean", "--topic", topic, "--partition", "0")
 
     def last_batch(self, topic, n):
         """The leader epoch and the end of a broker's log."""
-        segment = max((self.brokers[n].log_dirs[0] / f"{topic}-0").glob("*.log"))
+        segment = max((self.log_dir(topic, n) / f"{topic}-0").glob("*.log"))
         dump = self.context.kafka.tool("kafka-dump-log", "--files", segment)
         batches = re.findall(r"lastOffset: (\d+) .*partitionLeaderEpoch: (\d+)", dump)
         return max(((int(epoch), int(last) + 1) for last, epoch in batches), default=(-1, 0))

@@ -5,7 +5,7 @@
 //!
 //! | Function | Line breaks in its argument |
 //! |---|---|
-//! | [`print_line`], [`print_progress`], [`print_error`] | are escaped |
+//! | [`print_line`], [`print_progress`], [`print_status`], [`print_error`] | are escaped |
 //! | [`print_text`], [`print_report`] | stay, so pass each foreign value through [`escape_invisible`] |
 
 use std::borrow::Cow;
@@ -135,6 +135,11 @@ pub fn print_progress(text: impl Display) {
 pub fn print_report(text: impl Display) {
     let text = escape_invisible_lines(&format!("{text}\n"));
     let _ = io::stdout().lock().write_all(text.as_bytes());
+}
+
+/// Prints a line of progress on stderr, for a command whose result is on stdout.
+pub fn print_status(text: impl Display) {
+    let _ = writeln!(io::stderr().lock(), "{}", escape_invisible(&text.to_string()));
 }
 
 /// Prints the JSON of a command whose exit code is its verdict. A reader that stops early does not

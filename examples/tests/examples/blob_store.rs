@@ -80,10 +80,14 @@ impl Processes {
 
     /// Runs a command, in which `@` stands for the controllers, and returns what it prints.
     fn run(&self, arguments: &str) -> String {
+        self.run_with_exit_code(arguments, 0)
+    }
+
+    fn run_with_exit_code(&self, arguments: &str, code: i32) -> String {
         let arguments = arguments.replace('@', &self.controllers);
         let mut command = Command::new(program("blob_store"));
         let output = command.args(arguments.split_whitespace()).output().unwrap();
-        assert!(output.status.success(), "{arguments}: {output:?}");
+        assert_eq!(output.status.code(), Some(code), "{arguments}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
@@ -356,6 +360,34 @@ async fn files_that_are_deleted_after_a_clean_stop_are_copied_again() {
     for min_isr in [2, 1] {
         check_loss_of_the_last_leaders_files(min_isr, "TERM", false, [13, 11, 12]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_gives_up_a_last_leader_that_never_returns() {
+    let (mut processes, clients) = start_with_blobs(30, 2).await;
+    stop_in_turn(&mut processes, &clients, "KILL").await;
+    processes.start(11);
+    processes.start(12);
+    wait_until("the nodes run", || clients.is_active(11) && clients.is_active(12)).await;
+
+    let health = processes.run_with_exit_code("health --bootstrap-controller @", 1);
+    let (_, advice) = health.split_once("run: quorate ").expect(&health);
+    let elect = advice.trim().replace('\'', "");
+    for options in ["--execute", "--give-up 13", "t --execute --winner 13"] {
+        let report = processes.run_with_exit_code(&format!("{elect} {options}"), 1);
+        assert!(report.contains("Elected: 0, still offline: 30."), "{report}");
+    }
+    for unknown in ["u", "t --partition 30"] {
+        processes.run_with_exit_code(&format!("{elect} {unknown}"), 1);
+    }
+
+    processes.run(&format!("{elect} t --partition 0 --give-up 13 --execute"));
+    assert_eq!(processes.run("--controllers @ get t 0 19"), "blob\n");
+
+    processes.run("brokers unregister 13 --bootstrap-controller @");
+    let health = processes.run_with_exit_code("health --bootstrap-controller @", 1);
+    assert!(health.contains("29 offline partitions need an operator"), "{health}");
+    assert!(processes.run(&format!("{elect} --execute")).contains("Elected: 29"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

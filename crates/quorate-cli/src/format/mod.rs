@@ -5,7 +5,7 @@
 //!    node.
 //! 3. Format the directories.
 
-mod scram;
+pub mod scram;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

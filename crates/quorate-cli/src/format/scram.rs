@@ -7,7 +7,7 @@ use base64::alphabet;
 use base64::engine::{DecodePaddingMode, Engine, GeneralPurpose, GeneralPurposeConfig};
 use quorate::metadata::MetadataVersion;
 use quorate::protocol::records::{UserScramCredentialRecord, VersionedRecord};
-use quorate::sasl::Mechanism;
+use quorate::sasl::{Mechanism, ScramHash};
 use quorate_runtime::os_seeded_rng;
 
 /// The default number of iterations and the allowed range.
@@ -35,11 +35,31 @@ pub fn scram_records(
 }
 
 fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecord> {
+    let SaltedPassword { user, hash, iterations, salt, salted } = parse_salted_password(text)?;
+    let credential = hash.credential_from_salted_password(&salted, &salt, iterations);
+    Ok(UserScramCredentialRecord::new(user, hash.into(), &credential))
+}
+
+/// A user's password after the expensive step of SCRAM.
+pub struct SaltedPassword<'a> {
+    pub user: &'a str,
+    pub hash: ScramHash,
+    pub iterations: i32,
+    pub salt: Vec<u8>,
+    pub salted: Vec<u8>,
+}
+
+pub fn parse_mechanism(name: &str) -> anyhow::Result<ScramHash> {
+    match Mechanism::from_name(name) {
+        Some(Mechanism::Scram(hash)) => Ok(hash),
+        _ => bail!("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512"),
+    }
+}
+
+pub fn parse_salted_password(text: &str) -> anyhow::Result<SaltedPassword<'_>> {
     let (name, fields) =
         text.split_once('=').context("expected MECHANISM=[name=USER,password=PASSWORD]")?;
-    let Some(Mechanism::Scram(hash)) = Mechanism::from_name(name) else {
-        bail!("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512");
-    };
+    let hash = parse_mechanism(name)?;
     let list = fields
         .strip_prefix('[')
         .and_then(|fields| fields.strip_suffix(']'))
@@ -78,9 +98,7 @@ fn parse_scram_credential(text: &str) -> anyhow::Result<UserScramCredentialRecor
         bail!("unknown field {unknown}");
     }
 
-    let credential = hash.credential_from_salted_password(&salted, &salt, iterations);
-    let record = UserScramCredentialRecord::new(user, hash.into(), &credential);
-    Ok(record)
+    Ok(SaltedPassword { user, hash, iterations, salt, salted })
 }
 
 /// The fields by name. Trailing commas are ignored, as in Kafka.

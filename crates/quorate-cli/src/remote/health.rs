@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate::health::{CERTIFICATE_WARNING_PERIOD, ClusterHealth, PartitionExample, Problem};
-use quorate::types::NodeId;
+use quorate::health::{
+    CERTIFICATE_WARNING_PERIOD, ClusterHealth, PartitionExample, Problem, ProblemKind,
+};
+use quorate::types::{NodeId, Uuid};
 use serde::Serialize;
 
 use super::block_on;
@@ -56,12 +58,24 @@ impl Health {
             .health_check()?
             .with_certificate_warning_period(DAY * self.certificate_days.into())
             .with_non_redundant_ignored(self.ignore_non_redundant);
-        let health = block_on(async {
+        let mut health = block_on(async {
             match self.without {
                 Some(id) => check.without_node(NodeId(id)).await,
                 None => check.cluster().await,
             }
         })?;
+
+        let is_offline = |problem: &Problem| problem.kind == ProblemKind::OfflinePartitions;
+        if self.without.is_none() && health.problems.iter().any(is_offline) {
+            let mut command =
+                format!("quorate topics elect {}", self.controllers.to_client().shell_arguments());
+            if let Some(id) = health.cluster_id.as_ref().and_then(|id| id.parse::<Uuid>().ok()) {
+                command += &format!(" --cluster-id={id}");
+            }
+            health.notes.push(format!(
+                "To compare the logs of offline partitions and elect the best copies, run: {command}"
+            ));
+        }
 
         if self.json {
             output::print_verdict_json(&self.to_json(&health));

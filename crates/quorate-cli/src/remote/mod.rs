@@ -5,9 +5,12 @@
 //! as the address of a controller instead of a broker, are reported at once.
 #![allow(clippy::disallowed_methods)] // It waits and reads the clock.
 
+pub mod acls;
 pub mod backup;
 pub mod brokers;
+pub mod configs;
 mod controller_args;
+mod elect;
 mod expected_cluster;
 pub mod features;
 pub mod health;
@@ -18,6 +21,7 @@ pub mod table;
 mod topic_image;
 pub mod topics;
 mod transfer_leader;
+pub mod users;
 mod voters;
 
 use std::cell::OnceCell;
@@ -44,6 +48,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The error of a command that needs the leader.
 const NO_LEADER: &str = "no leader was found; `quorate health` says why";
+
+const NO_RESULT: &str = "the response lacks a result";
 
 /// The servers to connect to, and how.
 #[derive(Debug, Args)]
@@ -101,11 +107,11 @@ impl ClientArgs {
         !self.bootstrap_controller.is_empty()
     }
 
-    /// The arguments with which a tool of Kafka connects to the same brokers, for a shell.
-    pub fn kafka_tool_arguments(&self) -> String {
+    /// The arguments with which another command connects to the same servers, for a shell.
+    pub fn shell_arguments(&self) -> String {
         let quote = |word: &str| format!("'{}'", word.replace('\'', r"'\''"));
-        let mut arguments =
-            format!("--bootstrap-server {}", quote(&self.bootstrap_server.join(",")));
+        let kind = if self.uses_controllers() { "controller" } else { "server" };
+        let mut arguments = format!("--bootstrap-{kind} {}", quote(&self.servers()));
         if let Some(file) = &self.command_config {
             arguments += &format!(" --command-config {}", quote(&file.to_string_lossy()));
         }
@@ -314,6 +320,22 @@ fn block_on<T>(future: impl Future<Output = T>) -> anyhow::Result<T> {
 /// Reads `host:port`.
 fn parse_server(text: &str) -> Result<String, settings::AddressError> {
     settings::parse_address(text).map(|_| text.trim().to_owned())
+}
+
+/// Reads `NAME=VALUE`.
+fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.trim().to_owned(), value.to_owned()))
+}
+
+/// Turns the error code of a response into a result.
+fn check_error(code: ErrorCode, message: &Option<String>) -> anyhow::Result<()> {
+    if code.is_none() { Ok(()) } else { Err(anyhow!(error_text(code, message))) }
+}
+
+/// The first error code that requires another attempt.
+fn first_retriable_error(mut codes: impl Iterator<Item = ErrorCode>) -> ErrorCode {
+    codes.find(|code| is_retriable(*code)).unwrap_or(ErrorCode::None)
 }
 
 /// Returns an error if the request has to be retried.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, bail};
-use clap::{ArgAction, Args, Subcommand};
+use anyhow::bail;
+use clap::{Args, Subcommand};
 use quorate::broker::cache::is_internal_topic;
 use quorate::metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate::protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
@@ -19,14 +19,16 @@ use quorate::types::{ErrorCode, Uuid};
 use serde::Serialize;
 use serde_json::to_value;
 
+use super::elect::Elect;
 use super::topic_image::{ShardedTopic, describe_replicas};
-use super::{ClientArgs, error_text, format_table, is_retriable};
+use super::{ClientArgs, error_text, first_retriable_error, format_table, parse_setting};
 use crate::output;
 
-/// List, describe, create and delete topics.
+/// List, describe, create and delete topics, and bring offline partitions back.
 ///
 /// With --bootstrap-controller, `list`, `describe` and `delete` fetch all metadata. With ACLs, the
-/// principal then needs Read on the topic quorate:observer.
+/// principal then needs Read on the topic quorate:observer. To show or change the settings of a
+/// topic, use `quorate configs`.
 #[derive(Debug, Args)]
 pub struct Topics {
     #[command(subcommand)]
@@ -44,6 +46,7 @@ enum Command {
     Create(CreateTopics),
     /// Delete topics and their data.
     Delete(DeleteTopics),
+    Elect(Elect),
 }
 
 #[derive(Debug, Args)]
@@ -88,8 +91,8 @@ struct CreateTopics {
     #[arg(long, conflicts_with = "replication_factor")]
     single_owner: bool,
     /// A setting of the topics; may be repeated.
-    #[arg(short, long, value_name = "NAME=VALUE", action = ArgAction::Append)]
-    config: Vec<String>,
+    #[arg(short, long, value_name = "NAME=VALUE", value_parser = parse_setting)]
+    config: Vec<(String, String)>,
     /// Ignore topics that exist.
     #[arg(long)]
     if_not_exists: bool,
@@ -124,6 +127,7 @@ impl Topics {
             Command::Describe(describe) => describe.run(),
             Command::Create(create) => create.run(),
             Command::Delete(delete) => delete.run(),
+            Command::Elect(elect) => elect.run(),
         }
     }
 }
@@ -375,29 +379,15 @@ fn print_topic_outcomes(outcomes: &[TopicOutcome], as_json: bool) -> bool {
     outcomes.iter().all(|it| it.result.is_ok())
 }
 
-/// The first error code that requires another attempt.
-fn first_retriable_error(mut codes: impl Iterator<Item = ErrorCode>) -> ErrorCode {
-    codes.find(|code| is_retriable(*code)).unwrap_or(ErrorCode::None)
-}
-
 impl CreateTopics {
     fn run(&self) -> anyhow::Result<bool> {
-        let single_owner = self.single_owner.then(|| format!("{SINGLE_OWNER_CONFIG}=true"));
-        let configs = self
-            .config
-            .iter()
-            .chain(&single_owner)
-            .map(|text| {
-                let (name, value) = text
-                    .split_once('=')
-                    .with_context(|| format!("--config {text}: expected NAME=VALUE"))?;
-                Ok(CreatableTopicConfig {
-                    name: name.trim().to_owned(),
-                    value: Some(value.to_owned()),
-                    ..Default::default()
-                })
-            })
-            .collect::<anyhow::Result<Vec<_>>>()?;
+        let single_owner = self.single_owner.then(|| (SINGLE_OWNER_CONFIG.into(), "true".into()));
+        let settings = self.config.iter().cloned().chain(single_owner);
+        let configs = Vec::from_iter(settings.map(|(name, value)| CreatableTopicConfig {
+            name,
+            value: Some(value),
+            ..Default::default()
+        }));
 
         let topics = self.topics.iter().map(|name| CreatableTopic {
             name: name.clone(),

@@ -14,7 +14,7 @@ use crate::cluster::start_broker;
 use crate::process::{TIMEOUT, run_quorate, wait_until};
 use crate::process_cluster::ProcessCluster;
 
-fn add_settings(cluster: &ProcessCluster, settings: &str) {
+pub fn add_settings(cluster: &ProcessCluster, settings: &str) {
     for id in 1..=3 {
         let file = cluster.path().join(format!("c{id}.properties"));
         fs::write(&file, fs::read_to_string(&file).unwrap() + settings).unwrap();

@@ -1,5 +1,6 @@
 //! Runs the `quorate` binary as operators do.
 
+mod administration;
 mod audit;
 mod backup;
 mod cluster;

@@ -269,7 +269,7 @@ fn check_no_foreign_rates(client: &ClientArgs, cluster: &ClusterLayout) -> anyho
                 .collect();
             commands.push(format!(
                 "  kafka-configs {} --entity-type brokers --entity-name {id} --alter --delete-config {}",
-                client.kafka_tool_arguments(),
+                client.shell_arguments(),
                 keys.join(",")
             ));
         }

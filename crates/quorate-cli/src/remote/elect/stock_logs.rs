@@ -1,0 +1,360 @@
+//! Asks stock brokers for the logs of partitions that have no leader. No records are transferred.
+//!
+//! 1. ListOffsets with the replica id of a debugging client returns the start and the end of a log.
+//! 2. A Fetch beyond that end, with a `LastFetchedEpoch`, returns the highest epoch up to that one
+//!    and the epoch's end (KIP-595). The fetch fails if the log has neither that epoch nor a later
+//!    one, so a binary search finds the epoch of the last record.
+//! 3. Further fetches walk back through the earlier epochs.
+//!
+//! Every request names the current leader epoch. A broker that accepts this epoch knows that the
+//! partition has no leader, so its log no longer changes.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Instant;
+
+use anyhow::{anyhow, bail};
+use quorate::client::ConnectionConfig;
+use quorate::client::blocking::Connection;
+use quorate::protocol::extensions::LogReport;
+use quorate::protocol::messages::describe_offline_partitions::{ActiveBroker, OfflinePartition};
+use quorate::protocol::messages::fetch::{FetchPartition, FetchTopic};
+use quorate::protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsTopic};
+use quorate::protocol::messages::{FetchRequest, ListOffsetsRequest};
+use quorate::types::{Address, ErrorCode, LeaderEpoch, Offset, SecurityProtocol};
+use quorate_controller::__private::LogEpochs;
+
+use super::proposal::ComparedPartition;
+use super::{POLL_INTERVAL, check_error};
+use crate::output;
+
+const PARTITIONS_PER_REQUEST: usize = 1_000;
+
+/// With this replica id, ListOffsets needs no leader, and ignores the high watermark.
+const DEBUGGING_REPLICA_ID: i32 = -2;
+const LATEST_TIMESTAMP: i64 = -1;
+const EARLIEST_TIMESTAMP: i64 = -2;
+
+/// A partition, and the place for one replica's log.
+type WantedLog<'a> = (&'a OfflinePartition, &'a mut Result<LogEpochs, String>);
+
+/// Reads the unreported logs from the active brokers that have a Kafka listener.
+pub fn read_missing_logs(
+    partitions: &mut [ComparedPartition],
+    brokers: &BTreeMap<i32, ActiveBroker>,
+    listener: Option<&str>,
+    config: &ConnectionConfig,
+) {
+    let mut by_broker: BTreeMap<i32, Vec<WantedLog<'_>>> = BTreeMap::new();
+    for ComparedPartition { state, replicas } in partitions {
+        for replica in replicas.iter_mut().filter(|replica| replica.log.is_err()) {
+            by_broker.entry(replica.id()).or_default().push((state, &mut replica.log));
+        }
+    }
+
+    // All frozen brokers together cost one timeout.
+    std::thread::scope(|scope| {
+        for (id, mut wanted) in by_broker {
+            let Some(broker) = brokers.get(&id).filter(|broker| !broker.listeners.is_empty())
+            else {
+                continue;
+            };
+            scope.spawn(move || {
+                if let Err(error) = read_broker(broker, listener, config, &mut wanted) {
+                    let reason =
+                        format!("the request failed: {}", output::error_with_causes(&error));
+                    for (_, log) in wanted.into_iter().filter(|(_, log)| log.is_err()) {
+                        *log = Err(reason.clone());
+                    }
+                }
+            });
+        }
+    });
+}
+
+fn read_broker(
+    broker: &ActiveBroker,
+    listener: Option<&str>,
+    config: &ConnectionConfig,
+    wanted: &mut [WantedLog<'_>],
+) -> anyhow::Result<()> {
+    let total = wanted.len();
+    let show_progress = |done: usize| {
+        output::print_status(format_args!(
+            "broker {}: read {done} of {total} logs",
+            broker.broker_id
+        ));
+    };
+    show_progress(0);
+    let connection = connect(broker, listener, config)?;
+
+    let began = Instant::now();
+    let mut done = 0;
+    for batch in wanted.chunks_mut(PARTITIONS_PER_REQUEST) {
+        // A broker applies the metadata a moment after the controller.
+        let mut ends = list_offsets(&connection, batch, LATEST_TIMESTAMP)?;
+        while ends.contains(&Err(ErrorCode::UnknownLeaderEpoch))
+            && began.elapsed() < config.request_timeout
+        {
+            std::thread::sleep(POLL_INTERVAL);
+            ends = list_offsets(&connection, batch, LATEST_TIMESTAMP)?;
+        }
+        let starts = list_offsets(&connection, batch, EARLIEST_TIMESTAMP)?;
+
+        let mut searches = Vec::new();
+        for (((partition, _), start), end) in batch.iter().zip(starts).zip(ends) {
+            searches.push(
+                start.and_then(|start| Ok(EpochSearch::new(start, end?.1, partition.leader_epoch))),
+            );
+        }
+        while fetch_next_epochs(&connection, batch, &mut searches)? {}
+
+        for ((_, log), search) in batch.iter_mut().zip(searches) {
+            **log = search
+                .map_err(|code| format!("the broker returned {code}"))
+                .and_then(EpochSearch::finish);
+        }
+        done += batch.len();
+        show_progress(done);
+    }
+    Ok(())
+}
+
+fn connect(
+    broker: &ActiveBroker,
+    name: Option<&str>,
+    config: &ConnectionConfig,
+) -> anyhow::Result<Connection> {
+    let mut failure = None;
+    for listener in &broker.listeners {
+        let protocol = SecurityProtocol(listener.security_protocol);
+        let has_same_protocol = protocol.has_tls() == config.tls.is_some()
+            && protocol.has_sasl() == config.credentials.is_some();
+        if !name.map_or(has_same_protocol, |name| name.eq_ignore_ascii_case(&listener.name)) {
+            continue;
+        }
+
+        let address = Address::new(listener.host.clone(), listener.port);
+        match Connection::open(&address.to_string(), config) {
+            Ok(connection) => return Ok(connection),
+            Err(error) => {
+                failure = Some(anyhow!(error).context(format!("listener {}", listener.name)))
+            }
+        }
+    }
+
+    let names = Vec::from_iter(broker.listeners.iter().map(|listener| &*listener.name)).join(", ");
+    Err(failure.unwrap_or_else(|| match name {
+        Some(name) => anyhow!("the broker has no listener {name}, only {names}"),
+        None => anyhow!("the listeners {names} need another security.protocol"),
+    }))
+}
+
+/// Returns the offsets with their epochs, in the order of `wanted`.
+fn list_offsets(
+    connection: &Connection,
+    wanted: &[WantedLog<'_>],
+    timestamp: i64,
+) -> anyhow::Result<Vec<Result<(LeaderEpoch, Offset), ErrorCode>>> {
+    let topics = wanted.chunk_by(|(a, _), (b, _)| a.topic == b.topic).map(|of_topic| {
+        let partitions = of_topic.iter().map(|(partition, _)| ListOffsetsPartition {
+            partition_index: partition.index,
+            current_leader_epoch: partition.leader_epoch,
+            timestamp,
+            ..Default::default()
+        });
+        let name = of_topic[0].0.topic.clone();
+        ListOffsetsTopic { name, partitions: partitions.collect(), ..Default::default() }
+    });
+    let response = connection.send(&ListOffsetsRequest {
+        replica_id: DEBUGGING_REPLICA_ID,
+        topics: topics.collect(),
+        ..Default::default()
+    })?;
+
+    let mut results = BTreeMap::new();
+    for topic in &response.topics {
+        results.extend(
+            topic.partitions.iter().map(|found| ((&topic.name, found.partition_index), found)),
+        );
+    }
+    let offsets = wanted.iter().map(|(partition, _)| {
+        match results.get(&(&partition.topic, partition.index)) {
+            Some(found) if !found.error_code.is_none() => Ok(Err(found.error_code)),
+            Some(found) if found.offset >= 0 => {
+                Ok(Ok((LeaderEpoch(found.leader_epoch), Offset(found.offset))))
+            }
+            _ => bail!("the response to ListOffsets lacks an offset"),
+        }
+    });
+    offsets.collect()
+}
+
+/// Advances each unfinished search by one fetch. Returns whether there was such a search.
+fn fetch_next_epochs(
+    connection: &Connection,
+    wanted: &[WantedLog<'_>],
+    searches: &mut [Result<EpochSearch, ErrorCode>],
+) -> anyhow::Result<bool> {
+    let mut topics = BTreeMap::new();
+    let mut pending = BTreeMap::new();
+    for ((partition, _), search) in wanted.iter().zip(searches) {
+        let Some(epoch) = search.as_ref().ok().and_then(EpochSearch::next_epoch) else {
+            continue;
+        };
+        let topic_id = partition.topic_id;
+        let topic = topics.entry(topic_id).or_insert(FetchTopic { topic_id, ..Default::default() });
+        topic.partitions.push(FetchPartition {
+            partition: partition.index,
+            current_leader_epoch: partition.leader_epoch,
+            fetch_offset: i64::MAX,
+            last_fetched_epoch: epoch,
+            ..Default::default()
+        });
+        pending.insert((topic_id, partition.index), (epoch, search));
+    }
+    if pending.is_empty() {
+        return Ok(false);
+    }
+
+    let request = FetchRequest { topics: topics.into_values().collect(), ..Default::default() };
+    let response = connection.send(&request)?;
+    check_error(response.error_code, &None)?;
+
+    for topic in response.responses {
+        for found in topic.partitions {
+            let Some((requested, result)) =
+                pending.remove(&(topic.topic_id, found.partition_index))
+            else {
+                continue;
+            };
+            let epoch = found.diverging_epoch.epoch;
+            let end = Offset(found.diverging_epoch.end_offset);
+            match (found.error_code, &mut *result) {
+                (ErrorCode::None, Ok(search)) if (0..=requested).contains(&epoch) => {
+                    search.on_response(requested, Some((LeaderEpoch(epoch), end)));
+                }
+                (ErrorCode::None, _) => bail!("the response to Fetch lacks the end of an epoch"),
+                (ErrorCode::OffsetOutOfRange, Ok(search)) => search.on_response(requested, None),
+                (code, _) => *result = Err(code),
+            }
+        }
+    }
+    if !pending.is_empty() {
+        bail!("the response to Fetch lacks a partition");
+    }
+    Ok(true)
+}
+
+/// Steps 2 and 3 for one log.
+struct EpochSearch {
+    log: LogEpochs,
+    end: Offset,
+    /// The epochs that step 2 has not ruled out yet.
+    untested: RangeInclusive<i32>,
+    has_reached_start: bool,
+}
+
+impl EpochSearch {
+    fn new(
+        (first_epoch, start): (LeaderEpoch, Offset),
+        end: Offset,
+        leader_epoch: i32,
+    ) -> EpochSearch {
+        let mut log = LogEpochs { start, ends: Vec::new() };
+
+        // Without its epoch, an expired log would seem to contain a shorter log of a later epoch.
+        if start == end && end > Offset::ZERO && first_epoch.0 >= 0 {
+            log.ends.push((first_epoch, end));
+        }
+        EpochSearch { log, end, untested: 0..=leader_epoch, has_reached_start: start == end }
+    }
+
+    fn next_epoch(&self) -> Option<i32> {
+        if self.has_reached_start || self.log.ends.len() == LogReport::MAX_EPOCHS {
+            return None;
+        }
+        if !self.untested.is_empty() {
+            return Some(self.untested.start().midpoint(*self.untested.end()));
+        }
+        self.log.ends.last().map(|(oldest, _)| oldest.0 - 1).filter(|epoch| *epoch >= 0)
+    }
+
+    fn on_response(&mut self, requested: i32, found: Option<(LeaderEpoch, Offset)>) {
+        if self.untested.is_empty() {
+            return self.add_earlier_epoch(found);
+        }
+
+        // The lowest epoch that reaches the end has the last record. A later epoch is that of a
+        // leader which has written nothing.
+        let (low, high) = self.untested.clone().into_inner();
+        self.untested = match found {
+            Some((_, end)) if end < self.end => {
+                requested.saturating_add(1)..=high.min(i32::MAX - 1)
+            }
+            Some((epoch, _)) => {
+                self.log.ends = vec![(epoch, self.end)];
+                low..=epoch.0 - 1
+            }
+            None => low..=requested - 1,
+        };
+    }
+
+    fn add_earlier_epoch(&mut self, found: Option<(LeaderEpoch, Offset)>) {
+        match found.filter(|(_, end)| *end > self.log.start) {
+            // Below its first epoch, Kafka echoes each requested epoch with the same offset.
+            Some((_, end)) if self.log.ends.last().is_some_and(|(_, later)| end >= *later) => {
+                self.log.ends.pop();
+                self.has_reached_start = true;
+            }
+            Some(epoch) => self.log.ends.push(epoch),
+            None => self.has_reached_start = true,
+        }
+    }
+
+    fn finish(self) -> Result<LogEpochs, String> {
+        if self.log.end() != self.end {
+            return Err(format!("its records up to offset {} have no leader epoch", self.end));
+        }
+        Ok(self.log)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Searches a log that ends at offset 100. `starts` is Kafka's leader-epoch-checkpoint.
+    fn search(start: i64, starts: &[(i32, i64)]) -> Option<Vec<(i32, i64)>> {
+        let first_epoch = LeaderEpoch(starts.first().map_or(-1, |(epoch, _)| *epoch));
+        let mut search = EpochSearch::new((first_epoch, Offset(start)), Offset(100), 1000);
+        while let Some(requested) = search.next_epoch() {
+            let floor = starts.iter().map(|(epoch, _)| *epoch).rfind(|epoch| *epoch <= requested);
+            let end = match starts.iter().find(|(epoch, _)| *epoch > requested) {
+                Some((_, next_start)) => Some(*next_start),
+                None => (floor == Some(requested)).then_some(100),
+            };
+            let epoch = LeaderEpoch(floor.unwrap_or(requested));
+            search.on_response(requested, end.map(|end| (epoch, Offset(end))));
+        }
+        Some(search.finish().ok()?.ends.iter().map(|(epoch, end)| (epoch.0, end.0)).collect())
+    }
+
+    #[test]
+    fn the_search_finds_the_epochs_that_have_records() {
+        assert_eq!(search(0, &[(0, 0)]).unwrap(), [(0, 100)]);
+        assert_eq!(
+            search(0, &[(0, 0), (7, 30), (999, 60)]).unwrap(),
+            [(999, 100), (7, 60), (0, 30)]
+        );
+        assert_eq!(search(0, &[(3, 0), (800, 100)]).unwrap(), [(3, 100)]);
+        assert_eq!(search(40, &[(7, 40), (8, 60)]).unwrap(), [(8, 100), (7, 60)]);
+        assert_eq!(search(0, &[(7, 40)]).unwrap(), [(7, 100)]);
+        assert_eq!(search(100, &[(7, 100)]).unwrap(), [(7, 100)]);
+    }
+
+    #[test]
+    fn a_log_without_epochs_does_not_count_as_empty() {
+        assert_eq!(search(0, &[]), None);
+    }
+}
