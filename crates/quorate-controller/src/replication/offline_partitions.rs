@@ -87,7 +87,14 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
 
             let topic = proposal.image().topics().by_id(TopicId(election.topic_id));
             let topic = topic.map(|topic| topic.name().to_string()).unwrap_or_default();
-            Ok(ElectReplicaResult { topic, error_code, error_message, ..Default::default() })
+            Ok(ElectReplicaResult {
+                topic_id: election.topic_id,
+                index: election.index,
+                topic,
+                error_code,
+                error_message,
+                ..Default::default()
+            })
         })?;
         Ok(ElectReplicasResponse { results, ..Default::default() })
     }

@@ -50,6 +50,10 @@ pub struct ElectReplicasResponse {
 /// The result of one [`ReplicaElection`].
 #[derive(Debug, Clone, PartialEq, Eq, Fields)]
 pub struct ElectReplicaResult {
+    /// The ID of the topic, as in the request.
+    pub topic_id: Uuid,
+    /// The index of the partition, as in the request.
+    pub index: i32,
     /// The name of the topic; empty if the topic does not exist.
     pub topic: String,
     /// ELECTION_NOT_NEEDED if the winner leads already, as after a retry. FENCED_LEADER_EPOCH or
@@ -59,4 +63,20 @@ pub struct ElectReplicaResult {
     pub error_message: Option<String>,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::Reader;
+
+    /// The decoder refuses a frame that takes much more room in memory than on the wire.
+    #[test]
+    fn many_results_of_the_smallest_size_can_be_decoded() {
+        let results = vec![ElectReplicaResult::default(); 10_000];
+        let response = ElectReplicasResponse { results, ..Default::default() };
+
+        let bytes = response.to_bytes(0).unwrap();
+        assert_eq!(ElectReplicasResponse::decode(0, &mut Reader::new(&bytes)), Ok(response));
+    }
 }
