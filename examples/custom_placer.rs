@@ -61,7 +61,7 @@ impl ReplicaPlacer for HomeRackPlacer {
         _topic: &dyn TopicDescriber,
         replicas: &[&UsableBroker],
     ) -> Option<RuleViolations> {
-        let mut violations = RuleViolations::with_rack_spread();
+        let mut violations = RuleViolations::default();
         if let Some(leader) = replicas.first()
             && leader.rack.as_deref() != Some(self.home)
         {

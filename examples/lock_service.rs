@@ -22,6 +22,7 @@ struct Lease {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 enum Change {
     Held(String, Lease),
     Freed(String),

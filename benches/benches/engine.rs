@@ -1,18 +1,24 @@
 //! Creating topics with the engine and Kafka's controller, on a log in memory that commits at once.
-#![allow(missing_docs)]
+#![allow(missing_docs, clippy::disallowed_methods)]
 
-use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use std::time::{Duration, Instant};
+
+use criterion::{
+    BatchSize, BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group, criterion_main,
+};
 use quorate_benches::group;
 use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::{CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority};
 use quorate_metadata::Features;
+use quorate_placement::LabelPlacer;
+use quorate_protocol::extensions::{BrokerLabels, Extension};
 use quorate_protocol::messages::broker_registration::{Feature, Listener};
-use quorate_protocol::messages::create_topics::CreatableTopic;
+use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use quorate_protocol::messages::{
     BrokerHeartbeatRequest, BrokerRegistrationRequest, CreateTopicsRequest, Request, Response,
 };
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{ErrorCode, MonoTime, Rng, Uuid, WallTime};
+use quorate_types::{ErrorCode, MonoTime, Rng, WallTime};
 
 const CLUSTER_ID: &str = "benches";
 /// The time is constant, so no session expires.
@@ -120,10 +126,11 @@ impl ActiveController {
 
 fn registration(id: i32) -> BrokerRegistrationRequest {
     let features = Features::supported().into_iter();
-    BrokerRegistrationRequest {
+    let mut rng = Rng::new(id as u64);
+    let mut request = BrokerRegistrationRequest {
         broker_id: id,
         cluster_id: CLUSTER_ID.into(),
-        incarnation_id: Uuid::from_bytes([id as u8 + 1; 16]),
+        incarnation_id: rng.uuid(),
         listeners: vec![Listener {
             name: "PLAINTEXT".into(),
             host: "broker.example.org".into(),
@@ -131,9 +138,13 @@ fn registration(id: i32) -> BrokerRegistrationRequest {
             ..Default::default()
         }],
         features: features.map(|(name, levels)| Feature::new(&name, levels)).collect(),
-        log_dirs: vec![Uuid::from_bytes([id as u8 + 101; 16])],
+        log_dirs: vec![rng.uuid()],
         ..Default::default()
-    }
+    };
+
+    let labels = Some(format!("region={},zone={}", id % 3, id % 9));
+    BrokerLabels { labels, ..Default::default() }.add_to(&mut request.unknown_tags);
+    request
 }
 
 fn bench_create_topics(criterion: &mut Criterion) {
@@ -156,5 +167,52 @@ fn bench_create_topics(criterion: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, bench_create_topics);
+/// The longest round of a large request to a cluster of 1,000 brokers. Raft waits that long.
+fn longest_round(topics: usize, num_partitions: i32, spread: &str) -> Duration {
+    let mut active = ActiveController::with_brokers(1_000);
+    let config = CreatableTopicConfig {
+        name: LabelPlacer::SPREAD_CONFIG.into(),
+        value: Some(spread.into()),
+        ..Default::default()
+    };
+    let topic = |index| CreatableTopic {
+        name: format!("topic-{index}"),
+        num_partitions,
+        replication_factor: 3,
+        configs: if spread.is_empty() { Vec::new() } else { vec![config.clone()] },
+        ..Default::default()
+    };
+    active.submit(
+        CreateTopicsRequest { topics: (0..topics).map(topic).collect(), ..Default::default() }
+            .into(),
+    );
+
+    let mut longest = Duration::ZERO;
+    while active.engine.deadline().is_some_and(|due| due <= NOW) {
+        let began = Instant::now();
+        active.process();
+        longest = longest.max(began.elapsed());
+    }
+    assert_eq!(active.engine.state().topics().len(), topics, "all topics were created");
+    longest
+}
+
+fn bench_large_requests(criterion: &mut Criterion) {
+    let mut group = group(criterion, "longest-round");
+    group.sample_size(10).sampling_mode(SamplingMode::Flat);
+
+    for (placer, spread, topics, partitions) in [
+        ("striped", "", 5_000, 1),
+        ("labels", "region,zone", 3_000, 1),
+        ("labels", "region,zone", 100, 90),
+    ] {
+        group.bench_function(format!("{placer}-{topics}x{partitions}"), |bencher| {
+            bencher.iter_custom(|runs| {
+                (0..runs).map(|_| longest_round(topics, partitions, spread)).sum()
+            });
+        });
+    }
+}
+
+criterion_group!(benches, bench_create_topics, bench_large_requests);
 criterion_main!(benches);

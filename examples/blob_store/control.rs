@@ -95,7 +95,7 @@ impl ReplicaPlacer for SsdOnly {
         _: &dyn TopicDescriber,
         replicas: &[&UsableBroker],
     ) -> Option<RuleViolations> {
-        let mut violations = RuleViolations::with_rack_spread();
+        let mut violations = RuleViolations::default();
         for node in replicas.iter().filter(|node| node.label("disk") != Some("ssd")) {
             violations.add(format_args!("Node {} has no SSD.", node.id));
         }

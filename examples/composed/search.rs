@@ -35,7 +35,7 @@ impl ReplicaPlacer for SsdOnly {
         _: &dyn TopicDescriber,
         replicas: &[&UsableBroker],
     ) -> Option<RuleViolations> {
-        let mut violations = RuleViolations::with_rack_spread();
+        let mut violations = RuleViolations::default();
         for broker in replicas.iter().filter(|broker| !has_ssd(broker)) {
             violations.add(format_args!("Broker {} has no SSD.", broker.id));
         }

@@ -112,9 +112,7 @@ pub use outbound_requests::RequestNumber;
 #[doc(hidden)]
 pub mod __private {
     pub use crate::broker::worker::FIRST_WORKER_HEARTBEAT_INTERVAL;
-    pub use crate::cache::api_versions::{
-        FORWARDABLE_API_KEYS, api_versions_response, unsupported_version_response,
-    };
+    pub use crate::cache::api_versions::{api_versions_response, unsupported_version_response};
     pub use crate::shards::call::{ShardCall, ShardCallResult};
     pub use crate::shards::config::WorkerConfig;
     pub use crate::shards::lease::LeaseClock;

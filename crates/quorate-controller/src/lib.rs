@@ -141,7 +141,7 @@ pub use quorate_config::{
 };
 pub use quorum_controller::QuorumController;
 pub use quorum_controller::command::{ControllerCommand, RequestContext, failure_response};
-pub use quorum_controller::config::{ControllerConfig, DelegationTokenConfig};
+pub use quorum_controller::config::{ControllerConfig, DelegationTokenConfig, IntervalTooShort};
 pub use quorum_controller::soft_state::ControllerSoftState;
 pub use quorum_controller::tasks::ControllerTask;
 pub use quorum_controller::topics::protected_topics::ProtectedTopics;
@@ -172,7 +172,7 @@ pub mod __private {
     };
     pub use crate::manager_state::worker_rank;
     pub use crate::quorum_controller::command::{
-        command_api_error, is_command, not_controller_error, queue_deadline,
+        command_api_error, not_controller_error, queue_deadline,
     };
     pub use crate::quorum_controller::error_responses::{
         error_response, no_authorizer_error, response_if_empty,

@@ -25,7 +25,8 @@ pub struct EngineConfig {
     /// responses, after which a round starts no further command. The default is 1 MiB.
     pub max_round_bytes: usize,
     /// The number of records, or units of other work, after which a long command
-    /// [pauses](crate::Proposal::pause). The default is 2,000.
+    /// [pauses](crate::Proposal::pause). So much other work also ends a round. The default is
+    /// 2,000.
     pub max_step_records: usize,
     /// The maximum number of uncommitted steps of long commands. The default is 32.
     ///

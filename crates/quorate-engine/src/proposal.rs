@@ -77,7 +77,7 @@ pub(crate) struct ProposalContext<'a, C: CommandHandler> {
 pub(crate) struct ProposalResult<R, E> {
     pub records: Vec<R>,
     /// Work of this step other than records.
-    non_record_work: usize,
+    pub non_record_work: usize,
     pub allow_split: bool,
     pub dry_run: bool,
     /// Whether the response need not wait for earlier records.
@@ -203,6 +203,13 @@ impl<'a, C: CommandHandler> Proposal<'a, C> {
             self.result.early_return_reason =
                 Some(EarlyReturnReason::Abandoned(reason.to_string()));
         }
+        EARLY_RETURN
+    }
+
+    /// Fails the command with [`TooLarge`](crate::CommandError::TooLarge), as a push beyond the
+    /// size of a batch does: return the result as `Err`. The records of this step are dropped.
+    pub fn reject_as_too_large(&mut self) -> EarlyReturn {
+        self.result.early_return_reason.get_or_insert(EarlyReturnReason::TooLarge);
         EARLY_RETURN
     }
 

@@ -100,6 +100,10 @@ struct RoundProgress<C: CommandHandler> {
     task_records: usize,
     /// The records of dry runs. They are not appended, but take as long to make.
     dry_run_records: usize,
+    /// The budget that commands have spent without records.
+    command_work: usize,
+    /// Whether a task has asked to run again at once.
+    has_repeating_task: bool,
     /// The total size of the commands, their records and their responses.
     bytes: usize,
     /// Whether the latest proposal has records with a size.
@@ -151,6 +155,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             records: 0,
             task_records: 0,
             dry_run_records: 0,
+            command_work: 0,
+            has_repeating_task: false,
             bytes: 0,
             has_sized_records: false,
             is_over: false,
@@ -232,6 +238,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             || round.jobs >= self.config.max_round_commands
             || round.records - round.task_records + round.dry_run_records
                 >= self.config.max_round_records
+            || round.command_work >= self.config.max_step_records
             || round.bytes >= self.config.max_round_bytes
             || self.pending_responses.len() >= self.config.max_pending_responses
         {
@@ -242,7 +249,10 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         // steady stream of heartbeats must not delay the task for ever.
         let can_run_task = self.queue.is_priority_empty(Priority::Heartbeat)
             || self.leader.is_task_overdue(self.now);
-        let has_room_for_task = round.records < self.config.max_round_records;
+
+        // A task without a delay is always due, and would starve the commands.
+        let has_room_for_task = round.records < self.config.max_round_records
+            && (!round.has_repeating_task || self.queue.is_empty());
         if can_run_task
             && has_room_for_task
             && let Some(task) = self.leader.take_due_task(self.now)
@@ -322,7 +332,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 #[cfg(feature = "tracing")]
                 crate::trace::log_appended(&job.kind, base, self.leader.speculative.end());
 
-                if matches!(outcome, JobOutcome::TaskDone(_)) {
+                if let JobOutcome::TaskDone(delay) = outcome {
+                    round.has_repeating_task |= delay == Some(Duration::ZERO);
                     round.task_records += proposal.records.len();
                 }
                 let finished = self.finish_job(base, job, outcome, &proposal);
@@ -392,6 +403,9 @@ impl<C: CommandHandler> RoundContext<'_, C> {
 
         self.outputs.extend(result.background_jobs.drain(..).map(EngineOutput::Job));
         round.add_result_sizes(&job.kind, &result.records, outcome.as_ref().ok());
+        if matches!(job.kind, JobKind::Command(_)) {
+            round.command_work = round.command_work.saturating_add(result.non_record_work);
+        }
 
         // The proposal's reason overrides the result, because the controller may have ignored a
         // failed push.

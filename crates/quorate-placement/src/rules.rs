@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 /// How often the replicas of a partition violate a placer's rules, and why. The default has no
-/// violation and allocates nothing.
+/// violation, keeps the replicas spread over the racks, and allocates nothing.
 ///
 /// ```
 /// use quorate_placement::{RuleViolations, UsableBroker};
@@ -16,7 +16,7 @@ use std::fmt::Display;
 /// }
 /// assert_eq!((violations.count, violations.reason.as_str()), (2, "Broker 1 has no SSD."));
 /// ```
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RuleViolations {
     /// The number of violations; 0 if the rules hold.
@@ -24,8 +24,8 @@ pub struct RuleViolations {
     /// A sentence for the client about the first violation; empty if the rules hold.
     pub reason: String,
     /// Whether the planner also spreads the replicas over the racks of the brokers that the rules
-    /// allow. If not, the rules replace the planner's rule about racks. The value must be the same
-    /// for all partitions of a topic.
+    /// allow. Set this to `false` only if your rules have failure domains of their own. The value
+    /// must be the same for all partitions of a topic.
     pub keeps_rack_spread: bool,
     /// For each level of failure domains, such as regions and zones, the number of domains that
     /// have a replica. The planner lowers none of these numbers merely for a better balance.
@@ -33,13 +33,18 @@ pub struct RuleViolations {
     pub domain_counts: Vec<usize>,
 }
 
-impl RuleViolations {
-    /// No violations, for rules that say nothing about failure domains: the planner keeps its own
-    /// rule about racks.
-    pub fn with_rack_spread() -> RuleViolations {
-        RuleViolations { keeps_rack_spread: true, ..RuleViolations::default() }
+impl Default for RuleViolations {
+    fn default() -> RuleViolations {
+        RuleViolations {
+            count: 0,
+            reason: String::new(),
+            keeps_rack_spread: true,
+            domain_counts: Vec::new(),
+        }
     }
+}
 
+impl RuleViolations {
     /// Counts a violation. Only the first reason is formatted and kept.
     pub fn add(&mut self, reason: impl Display) {
         if self.count == 0 {

@@ -13,11 +13,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_client::{ClientError, ConnectionConfig, HedgedAttempts, hedging_delay};
 use quorate_runtime::ClientSecurity;
+use quorate_types::ErrorCode;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::client_connections::{ClientConnections, ConnectionInUse, SharedConnection};
 use crate::client_request::{
-    ClientRequest, RequestAttempts, decode_read_response, forward_timeout, is_forwarded,
+    ANY_EPOCH, ClientRequest, RequestAttempts, decode_read_response, forward_timeout, is_forwarded,
 };
 use crate::completed_requests::ServiceRequestId;
 use crate::state_machine::{EncodingError, StateMachine};
@@ -46,9 +47,11 @@ pub enum RequestError {
         /// The nodes that were tried.
         addresses: String,
     },
-    /// The request was sent, but there was no response in time. It may have taken effect, or may
-    /// still do so.
-    #[error("there was no response in time; the request may have taken effect, or may still do so")]
+    /// The request was sent, but there was no response in time, or three leaders in a row have
+    /// failed before they responded. It may have taken effect, or may still do so.
+    #[error(
+        "there was no response in time, or from three leaders in a row; the request may have taken effect, or may still do so"
+    )]
     OutcomeUnknown,
     /// The request was not sent, because it has waited for half of its timeout behind other
     /// requests of the same client, which sends 512 at a time. The service is too slow for this
@@ -213,6 +216,7 @@ impl<S: StateMachine> Client<S> {
         let request = ClientRequest::Submit {
             id,
             is_retry,
+            max_epoch: ANY_EPOCH,
             request: request.map_err(incompatible_versions)?.into(),
         };
         S::decode(&self.send(request).await?).map_err(incompatible_versions)
@@ -360,12 +364,20 @@ impl<S: StateMachine> Client<S> {
                 Ok(connection) => connection,
                 Err(error) => return self.final_error(node, &error, &mut attempts.lock()).map(Err),
             };
-            let (attempt, request) = attempts.lock().next_attempt();
-            let response = connection.send(&request).await.ok()?;
-            if is_forwarded(&response) {
-                self.connections.on_request_forwarded(node);
+            loop {
+                let (attempt, request) = attempts.lock().next_attempt();
+                let response = connection.send(&request).await.ok()?;
+                if is_forwarded(&response) {
+                    self.connections.on_request_forwarded(node);
+                }
+
+                // This node reaches the new leader, while the next node may be frozen.
+                let has_found_leader = response.error_code == ErrorCode::FencedLeaderEpoch;
+                let result = attempts.lock().on_response(attempt, response).transpose();
+                if result.is_some() || !has_found_leader {
+                    return result;
+                }
             }
-            attempts.lock().on_response(attempt, response).transpose()
         };
 
         if let Some(response) = send.await {

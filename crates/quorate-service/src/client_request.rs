@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use quorate_protocol::codec::{Message, Reader};
 use quorate_protocol::extensions::{
     AttemptTimeout, Extension, ForwardedResponse, ServiceReadResponse, ServiceRequestData,
 };
 use quorate_protocol::messages::{EnvelopeRequest, EnvelopeResponse};
-use quorate_types::{ErrorCode, Offset, Uuid};
+use quorate_types::{Epoch, ErrorCode, Offset, Uuid};
 
 use crate::client::{ATTEMPT_TIMEOUT, REQUEST_TIMEOUT_MAX, RequestError};
 use crate::completed_requests::ServiceRequestId;
@@ -21,7 +21,7 @@ use crate::completed_requests::ServiceRequestId;
 pub(crate) const MAX_REQUEST_BYTES: usize = 8 * 1024 * 1024;
 
 /// The bytes of a [`ServiceRequestData`] besides the largest payload.
-const SUBMIT_OVERHEAD_BYTES: usize = 27;
+const SUBMIT_OVERHEAD_BYTES: usize = 33;
 
 /// The unknown tagged fields that a request may have. Each costs time on the event loop.
 const UNKNOWN_TAGS_MAX: usize = 100;
@@ -32,6 +32,12 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 30 * 1024 * 1024;
 /// The error code of [`RequestError::ResponseLost`].
 pub(crate) const RESPONSE_LOST: ErrorCode = ErrorCode::DuplicateSequenceNumber;
 
+/// As for the calls of a manager: one or two leaders can fail by coincidence.
+const MAX_LEADERS: usize = 3;
+
+/// The `max_epoch` of a first attempt.
+pub(crate) const ANY_EPOCH: Epoch = Epoch(i32::MAX);
+
 /// A request to the leader. Other nodes forward it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClientRequest {
@@ -40,6 +46,8 @@ pub(crate) enum ClientRequest {
         id: ServiceRequestId,
         /// Whether there was an attempt before, which may still arrive.
         is_retry: bool,
+        /// The latest epoch whose leader may run the request.
+        max_epoch: Epoch,
         /// The encoded request.
         request: Bytes,
     },
@@ -56,7 +64,8 @@ pub(crate) enum ClientRequest {
 impl ClientRequest {
     pub(crate) fn encode(&self) -> Bytes {
         let data = match self {
-            ClientRequest::Submit { id, is_retry, request } => ServiceRequestData {
+            ClientRequest::Submit { id, is_retry, max_epoch, request } => ServiceRequestData {
+                max_epoch: max_epoch.0,
                 kind: ServiceRequestData::SUBMIT,
                 request_id: Uuid::from_bytes(id.0.to_be_bytes()),
                 is_retry: *is_retry,
@@ -86,6 +95,7 @@ impl ClientRequest {
             ServiceRequestData::SUBMIT => Some(ClientRequest::Submit {
                 id: ServiceRequestId(u128::from_be_bytes(*data.request_id.as_bytes())),
                 is_retry: data.is_retry,
+                max_epoch: Epoch(data.max_epoch),
                 request: data.payload,
             }),
             ServiceRequestData::READ => Some(ClientRequest::Read),
@@ -110,11 +120,19 @@ pub(crate) fn decode_read_response(bytes: &[u8]) -> Option<i64> {
 
 /// The attempts of a client to get a response to a request, without I/O. Several may be open at a
 /// time.
+///
+/// A request that blocks its leader causes an election, and so would each retry. The client cannot
+/// see which leader an attempt reaches, because nodes forward it. So a leader runs a retry only
+/// after the client has counted its epoch.
 #[derive(Debug)]
 pub(crate) struct RequestAttempts {
     request: ClientRequest,
     /// The number of attempts that were sent and not refused.
     possibly_effective_count: usize,
+    /// The leaders that may have run the request, including that of the first attempt.
+    leader_count: usize,
+    /// The latest epoch that is counted.
+    counted_epoch: Epoch,
     attempt_timeout: Duration,
     /// The indexes of the addresses that belong to another deployment.
     pub(crate) foreign_nodes: BTreeSet<usize>,
@@ -136,6 +154,8 @@ impl RequestAttempts {
             _ => Ok(RequestAttempts {
                 request,
                 possibly_effective_count: 0,
+                leader_count: 1,
+                counted_epoch: Epoch(0),
                 attempt_timeout: ATTEMPT_TIMEOUT,
                 foreign_nodes: BTreeSet::new(),
             }),
@@ -177,6 +197,9 @@ impl RequestAttempts {
             *is_retry |= has_other_attempts;
             attempt.claims_to_be_alone = !*is_retry;
         }
+        if let ClientRequest::Submit { max_epoch, .. } = &mut self.request {
+            *max_epoch = if has_other_attempts { self.counted_epoch } else { ANY_EPOCH };
+        }
         self.possibly_effective_count += 1;
 
         let mut envelope = request_envelope(self.request.encode());
@@ -196,6 +219,13 @@ impl RequestAttempts {
         match response.error_code {
             ErrorCode::NotController | ErrorCode::ThrottlingQuotaExceeded => {
                 self.possibly_effective_count -= 1;
+                Ok(None)
+            }
+
+            ErrorCode::FencedLeaderEpoch => {
+                self.possibly_effective_count -= 1;
+                let epoch = response.response_data.unwrap_or_default().try_get_i32();
+                self.count_leader(Epoch(epoch.map_err(|_| RequestError::OutcomeUnknown)?))?;
                 Ok(None)
             }
 
@@ -222,6 +252,14 @@ impl RequestAttempts {
             }
             _ => Err(RequestError::Failed),
         }
+    }
+
+    fn count_leader(&mut self, epoch: Epoch) -> Result<(), RequestError> {
+        if epoch > self.counted_epoch && self.may_take_effect() {
+            self.counted_epoch = epoch;
+            self.leader_count += 1;
+        }
+        if self.leader_count > MAX_LEADERS { Err(RequestError::OutcomeUnknown) } else { Ok(()) }
     }
 
     /// The error for a rejected attempt to remove a voter. The rejection says nothing about another
@@ -333,6 +371,12 @@ pub(crate) fn response_envelope(result: Result<Bytes, ErrorCode>) -> EnvelopeRes
     EnvelopeResponse { response_data, error_code, ..Default::default() }
 }
 
+/// Tells the client the epoch that it has to count.
+pub(crate) fn new_leader_envelope(epoch: Epoch) -> EnvelopeResponse {
+    let epoch = Bytes::copy_from_slice(&epoch.0.to_be_bytes());
+    EnvelopeResponse { error_code: ErrorCode::FencedLeaderEpoch, ..response_envelope(Ok(epoch)) }
+}
+
 /// Tells the client that it does not talk to the leader.
 pub(crate) fn mark_as_forwarded(mut response: EnvelopeResponse) -> EnvelopeResponse {
     ForwardedResponse::default().add_to(&mut response.unknown_tags);
@@ -352,6 +396,7 @@ mod tests {
         let submit = ClientRequest::Submit {
             id: ServiceRequestId(7),
             is_retry: true,
+            max_epoch: Epoch(3),
             request: Bytes::from_static(b"add 1"),
         };
         for request in
@@ -368,7 +413,8 @@ mod tests {
         for (length, expected) in [(MAX_REQUEST_BYTES, false), (MAX_REQUEST_BYTES + 1, true)] {
             let id = ServiceRequestId(7);
             let request = vec![0; length].into();
-            let submit = ClientRequest::Submit { id, is_retry: false, request };
+            let submit =
+                ClientRequest::Submit { id, is_retry: false, max_epoch: Epoch(3), request };
             assert_eq!(is_too_large(&request_envelope(submit.encode())), expected);
         }
     }
@@ -382,6 +428,25 @@ mod tests {
             attempts.on_attempt_timeout();
         }
         assert_eq!(forward_timeout(Duration::ZERO), Duration::from_secs(1));
+    }
+
+    #[test]
+    fn a_request_is_given_up_at_its_fourth_leader() {
+        let id = ServiceRequestId(7);
+        let submit = ClientRequest::Submit {
+            id,
+            is_retry: false,
+            max_epoch: ANY_EPOCH,
+            request: Bytes::new(),
+        };
+        let mut attempts = RequestAttempts::new(submit).unwrap();
+        attempts.next_attempt();
+
+        for (epoch, is_given_up) in [(5, false), (5, false), (9, false), (5, false), (10, true)] {
+            let (attempt, _) = attempts.next_attempt();
+            let result = attempts.on_response(attempt, new_leader_envelope(Epoch(epoch)));
+            assert_eq!(result.is_err(), is_given_up);
+        }
     }
 
     #[test]
@@ -406,6 +471,7 @@ mod tests {
         let submit = ClientRequest::Submit {
             id: ServiceRequestId(7),
             is_retry: false,
+            max_epoch: ANY_EPOCH,
             request: Bytes::new(),
         };
         let done = || response_envelope(Ok(Bytes::new()));

@@ -170,13 +170,16 @@ pub(crate) fn apply_change<S: StateMachine>(
     state: &mut S::State,
     change: &[u8],
 ) -> Result<(), CodecError> {
-    let record = S::decode_record(change).map_err(|error| {
+    S::apply(state, &decode_change::<S>(change)?);
+    Ok(())
+}
+
+fn decode_change<S: StateMachine>(change: &[u8]) -> Result<S::Record, CodecError> {
+    S::decode_record(change).map_err(|error| {
         let name = S::name();
         let text = String::from_utf8_lossy(&change[..change.len().min(200)]);
         CodecError::new(format!("this version of {name} cannot read the record {text}: {error}"))
-    })?;
-    S::apply(state, &record);
-    Ok(())
+    })
 }
 
 /// Decodes the data batches of a snapshot in their order, and joins fragments.
@@ -274,13 +277,18 @@ impl SnapshotEncoder {
         now: WallTime,
     ) -> Result<SnapshotEncoder, CodecError> {
         let (writer, first) = SnapshotWriter::new(epoch, header, now).map_err(CodecError::new)?;
-        let changes = catch_panic(|| S::snapshot(full.state)).map_err(CodecError::new)?;
 
         let completed = full.completed_requests.into_iter().map(|(request, completion, at_ms)| {
             LogRecord::Completed { request, at_ms, completion }
         });
-        let changes =
-            changes.map(|change| Ok(LogRecord::Change(S::encode_record(&change)?.into())));
+
+        // This runs on the event loop, so the service is called only for the first batch.
+        let changes = std::iter::once(full.state).flat_map(S::snapshot).map(|change| {
+            // The snapshot replaces the log, so an unreadable record would lose the whole state.
+            let encoded = S::encode_record(&change)?;
+            decode_change::<S>(&encoded)?;
+            Ok(LogRecord::Change(encoded.into()))
+        });
 
         Ok(SnapshotEncoder {
             header_batch: Some(first),

@@ -1,5 +1,6 @@
 //! Logs the events of a node. Those that any client can cause are limited, as on a controller.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +9,13 @@ use quorate_node::events::NodeEvent;
 use quorate_node::log_rate_limit::{EventKind, EventRateLimiter, RATE_LIMIT_INTERVAL};
 use quorate_runtime::Clock;
 use quorate_types::NodeId;
+use tokio::time::Instant;
 
 use crate::service::event_text;
+use crate::state_machine::StateMachine;
+
+/// A tenth of the fetch timeout, so that warnings precede the first election.
+const SLOW_CALL_TIME: Duration = Duration::from_millis(200);
 
 /// How often the numbers of suppressed events are checked.
 const SUPPRESSED_EVENTS_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,6 +44,26 @@ pub(crate) fn start(node: NodeId, clock: Clock) -> impl FnMut(NodeEvent) + Send 
             event.log(format_args!("node {node}: {}", event_text(&event)));
         }
     }
+}
+
+/// Runs a method of the service on the event loop, and names it in a warning if it was slow. The
+/// other nodes can report only that this node was silent.
+pub(crate) fn log_if_slow<S: StateMachine, T>(method: impl Display, call: impl FnOnce() -> T) -> T {
+    let began = Instant::now();
+    let result = call();
+
+    let time = began.elapsed();
+    if time >= SLOW_CALL_TIME {
+        tracing::warn!(
+            target: "quorate.events",
+            event = "slow_plugin",
+            duration_ms = time.as_millis() as u64,
+            "{}::{method} has taken {time:.1?}; Raft waits meanwhile, which can cause an election, \
+             so move slow work out of this call",
+            S::name()
+        );
+    }
+    result
 }
 
 #[cfg(test)]

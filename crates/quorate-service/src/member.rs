@@ -29,6 +29,7 @@ use tokio::sync::watch;
 
 use crate::client::REQUEST_TIMEOUT_MAX;
 use crate::client_request::{self, ClientRequest, RequestOrigin};
+use crate::event_log::log_if_slow;
 use crate::forwarder::RequestForwarder;
 use crate::service::CommittedVersion;
 use crate::state_dropper::StateDropper;
@@ -158,7 +159,13 @@ impl<S: StateMachine> ServiceMember<S> {
     }
 
     fn respond_to_client(&mut self, to: &Responder, result: Result<Bytes, ErrorCode>) {
-        self.send_response(to, client_request::response_envelope(result));
+        let response = match result {
+            Err(ErrorCode::FencedLeaderEpoch) => {
+                client_request::new_leader_envelope(self.replica.quorum.raft().epoch())
+            }
+            result => client_request::response_envelope(result),
+        };
+        self.send_response(to, response);
     }
 
     /// Handles a request. One that cannot be decoded closes its connection.
@@ -257,9 +264,9 @@ impl<S: StateMachine> ServiceMember<S> {
         }
 
         match ClientRequest::decode(envelope.request_data) {
-            Some(ClientRequest::Submit { id, is_retry, request }) => {
+            Some(ClientRequest::Submit { id, is_retry, max_epoch, request }) => {
                 let command = CommandId(self.add_pending_request(to));
-                let request = Command { id, request, is_retry };
+                let request = Command { id, request, is_retry, max_epoch };
                 // A retry that waits for longer than its client could find its first attempt
                 // forgotten.
                 let expires_at = now.mono + REQUEST_TIMEOUT_MAX;
@@ -340,7 +347,9 @@ impl<S: StateMachine> ServiceMember<S> {
                     }
                 }
 
-                ReplicaEvent::Published { state, end } => self.publish_state(state, end),
+                ReplicaEvent::Published { state, end } => {
+                    log_if_slow::<S, _>("apply", || self.publish_state(state, end))
+                }
 
                 ReplicaEvent::ReadConfirmed { upto, end } => {
                     let later = self.pending_reads.split_off(&ReadId(upto.0 + 1));

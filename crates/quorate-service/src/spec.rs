@@ -7,10 +7,9 @@ use std::sync::Arc;
 use quorate_node::bootstrap::StartMode;
 use quorate_node::disk::DiskWorker;
 use quorate_node::io::Address;
-use quorate_node::quorum::QuorumConfig;
+use quorate_node::quorum::{QuorumConfig, default_raft_config};
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup;
-use quorate_raft::Config;
 #[cfg(feature = "http")]
 use quorate_runtime::http::{HttpServer, serve_node};
 use quorate_runtime::{
@@ -31,7 +30,7 @@ use crate::peers::{self, PEER_LISTENER_NAME, Peers};
 use crate::service::{CommittedVersion, ConnectionSecurity, RunningService};
 use crate::service_node::ServiceParts;
 use crate::state_dropper::StateDropper;
-use crate::state_machine::StateMachine;
+use crate::state_machine::{MIN_TICK_INTERVAL, StateMachine};
 use crate::{event_log, listeners};
 
 /// The log grows to this many times the last snapshot before the next one. So snapshots are a fifth
@@ -125,6 +124,12 @@ impl<S: StateMachine> ServiceSpec<S> {
     }
 
     fn start_threads(self) -> Result<RunningService<S>, StartError> {
+        if self.state_machine.tick_interval().is_some_and(|interval| interval < MIN_TICK_INTERVAL) {
+            return Err(StartError::invalid_config(
+                "StateMachine::tick_interval must be at least 1 ms; return None for no ticks",
+            ));
+        }
+
         let id = self.node;
         let path = &self.directory;
         let mode = self.start_mode;
@@ -213,7 +218,7 @@ fn limits() -> Limits {
 pub(crate) fn quorum_config(local: ReplicaKey, address: &Address, peers: &Peers) -> QuorumConfig {
     let mut snapshots = SnapshotConfig::default();
     snapshots.expansion_factor = SNAPSHOT_EXPANSION_FACTOR;
-    let mut raft = Config::new(local);
+    let mut raft = default_raft_config(local);
     raft.endpoints = vec![peers::peer_endpoint(address)];
     raft.auto_join = true;
     QuorumConfig {

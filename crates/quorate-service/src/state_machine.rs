@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use crate::client_request::{self, RESPONSE_BYTES_MAX, RESPONSE_LOST};
 use crate::completed_requests::{CompletedRequests, Completion, ServiceClock, ServiceRequestId};
 use crate::encoding::apply_change;
+use crate::event_log::log_if_slow;
 use crate::state_dropper::StateDropper;
 use crate::state_versions::{SpeculativeState, StateVersion};
 
@@ -22,6 +23,8 @@ const STORED_READ_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// About the memory that a waiting response takes besides its bytes.
 const RESPONSE_OVERHEAD_BYTES: usize = 128;
+
+pub(crate) const MIN_TICK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The reason why a value cannot be encoded or decoded.
 pub type EncodingError = Box<dyn std::error::Error + Send + Sync>;
@@ -36,7 +39,13 @@ pub trait StateMachine: Sized + Send + 'static {
     /// be cheap, like those of [`OrdMap`](crate::OrdMap).
     type State: Clone + Default + Send + Sync + 'static;
     /// One change of the state. Records stay in the log, so later versions of the service must be
-    /// able to read them: add fields with `#[serde(default)]`, and new variants at any place.
+    /// able to read them.
+    ///
+    /// Give every type in a record `#[serde(deny_unknown_fields)]`. Otherwise an old node drops a
+    /// new field, and its state differs for good. A new variant or field takes two releases: the
+    /// first reads it, and only the second pushes it. A new field is therefore an `Option` with
+    /// `#[serde(default, skip_serializing_if = "Option::is_none")]`. To retire a field, make it
+    /// such an `Option` in one release, and stop setting it in the next. Keep its declaration.
     type Record: Serialize + DeserializeOwned + Clone + Send + Sync + 'static;
     /// A request of a client.
     type Request: Serialize + DeserializeOwned + Send + 'static;
@@ -61,6 +70,10 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// The records that lead from the empty state to `state`. Unlike the records of a request, they
     /// may have any size.
+    ///
+    /// This function runs on a background thread, which also reads the log for lagging nodes. So
+    /// create the records lazily if the state is large. If a record cannot be decoded again, the
+    /// snapshot or backup fails, and the node keeps its log.
     fn snapshot(state: Self::State) -> impl Iterator<Item = Self::Record> + Send + 'static;
 
     /// Handles a request: pushes records, which are applied at once, and returns the response. The
@@ -68,6 +81,9 @@ pub trait StateMachine: Sized + Send + 'static {
     /// request are committed together.
     ///
     /// A panic fails this request only, and its records are dropped.
+    ///
+    /// Raft waits for this call, so a call of two seconds causes an election. A call of 200 ms is
+    /// logged, and a client gives a request up after three leaders.
     ///
     /// # Errors
     /// Return what [`Changes::push`] returned.
@@ -77,7 +93,7 @@ pub trait StateMachine: Sized + Send + 'static {
         request: &Self::Request,
     ) -> Result<Self::Response, EarlyReturn>;
 
-    /// The interval of [`tick`](Self::tick). By default `tick` is never called.
+    /// The interval of [`tick`](Self::tick), at least 1 ms. By default `tick` is never called.
     fn tick_interval(&self) -> Option<Duration> {
         None
     }
@@ -349,6 +365,7 @@ pub(crate) struct Command {
     /// memory.
     pub(crate) request: Bytes,
     pub(crate) is_retry: bool,
+    pub(crate) max_epoch: Epoch,
 }
 
 /// What only the leader has.
@@ -458,6 +475,11 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
             None => false,
         };
 
+        // This request may be what has made the earlier leaders fail, so its client counts them.
+        if proposal.epoch() > command.max_epoch {
+            return Ok(Err(ErrorCode::FencedLeaderEpoch));
+        }
+
         if command.request.len() > S::MAX_REQUEST_BYTES {
             return Ok(Err(ErrorCode::MessageTooLarge));
         }
@@ -465,7 +487,14 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
             return Ok(Err(ErrorCode::InvalidRequest));
         };
 
-        let response = self.service.handle(&mut self.begin_changes(proposal), &request)?;
+        let response = log_if_slow::<S, _>(
+            format_args!(
+                "handle for the request {:x} of {} bytes",
+                command.id.0,
+                command.request.len()
+            ),
+            || self.service.handle(&mut self.begin_changes(proposal), &request),
+        )?;
         let has_effect = !proposal.records().is_empty();
         if is_completed && has_effect {
             // The client may have the earlier response, which says that nothing has changed.
@@ -524,8 +553,8 @@ impl<S: StateMachine> CommandHandler for ServiceController<S> {
         (): (),
     ) -> Result<Option<Duration>, EarlyReturn> {
         proposal.allow_split();
-        self.service.tick(&mut self.begin_changes(proposal))?;
+        log_if_slow::<S, _>("tick", || self.service.tick(&mut self.begin_changes(proposal)))?;
         self.report_call(proposal, None);
-        Ok(self.service.tick_interval())
+        Ok(self.service.tick_interval().map(|interval| interval.max(MIN_TICK_INTERVAL)))
     }
 }

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quorate::NodeId;
 use quorate::client::Client;
-use quorate::controller::Plugins;
 use quorate::controller::manager::ManagerHarness;
+use quorate::controller::{ControllerConfig, Plugins};
 use quorate::protocol::messages::DescribeQuorumRequest;
 use quorate::protocol::messages::describe_quorum::RequestTopicData;
 use quorate::shards::{ShardError, ShardPhase};
@@ -151,8 +151,8 @@ impl ShardWorkload for Workload {
         Ok(())
     }
 
-    fn plugins(&self) -> Plugins {
-        Plugins::default().with_manager(Catalog)
+    fn controller_config(&self) -> ControllerConfig {
+        ControllerConfig::new(Plugins::default().with_manager(Catalog))
     }
 }
 

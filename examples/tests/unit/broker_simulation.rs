@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use quorate::broker::replicas::conformance::check_replica_storage;
 use quorate::controller::manager::{Manager, TopicSpec, Tx};
-use quorate::controller::{ApiError, Plugins};
+use quorate::controller::{ApiError, ControllerConfig, Plugins};
 use quorate::metadata::{MetadataImage, Table};
 use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::CreatableTopic;
@@ -114,7 +114,11 @@ impl Manager for Toggle {
         if tx.get(SCHEMAS, &name)?.is_some() {
             return tx.delete_topic(tx.image().topics().by_name(&name).unwrap().id());
         }
-        let topic = tx.create_topic(&TopicSpec::new(&name, 1, 2))?;
+        let topic = tx.create_topic(&TopicSpec::new(&name, 1, -1))?;
+        assert_eq!(
+            tx.image().topics().by_id(topic).unwrap().partition(0).unwrap().replicas.len(),
+            2
+        );
         tx.put_for_topic(SCHEMAS, topic, &name, &"schema".to_owned())
     }
 }
@@ -126,8 +130,10 @@ struct Toggling {
 impl data::ManagerWorkload for Toggling {
     type Manager = Toggle;
 
-    fn plugins(&self) -> Plugins {
-        Plugins::default().with_manager(Toggle)
+    fn controller_config(&self) -> ControllerConfig {
+        let mut config = ControllerConfig::new(Plugins::default().with_manager(Toggle));
+        config.default_replication_factor = 2;
+        config
     }
 
     fn next_request(&mut self, rng: &mut Rng, _: &MetadataImage) -> String {

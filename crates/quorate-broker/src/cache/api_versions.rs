@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use quorate_metadata::Features;
+use quorate_protocol::messages::api_properties::is_forwardable;
 use quorate_protocol::messages::api_versions::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
 };
@@ -14,11 +15,6 @@ use quorate_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use quorate_types::{ErrorCode, KRaftVersion, NodeId, VersionRange};
 
 use super::MetadataCache;
-
-/// The keys of the APIs that a broker forwards to the active controller, because they change
-/// metadata or need the controller's state.
-pub const FORWARDABLE_API_KEYS: [i16; 21] =
-    [19, 20, 30, 31, 33, 37, 38, 39, 40, 43, 44, 45, 46, 49, 51, 55, 57, 64, 80, 81, 94];
 
 const API_VERSIONS_KEY: i16 = 18;
 const API_VERSIONS_MAX_VERSION: i16 = 5;
@@ -68,7 +64,7 @@ impl ApiVersionManager {
     pub fn offered_versions(&self, key: i16) -> Option<VersionRange> {
         let own = *self.broker_apis.get(&key)?;
         match &self.controller_apis {
-            Some(controller) if FORWARDABLE_API_KEYS.contains(&key) => {
+            Some(controller) if is_forwardable(key) => {
                 let controller = controller.get(&key)?;
                 let common = VersionRange {
                     min: own.min.max(controller.min),

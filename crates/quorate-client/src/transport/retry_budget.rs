@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_protocol::messages::ApiKey;
+use quorate_protocol::messages::api_properties::api_properties;
 use quorate_types::Address;
 
 use super::ClientError;
@@ -80,41 +81,13 @@ impl RetryBudget {
     /// Fails if the request must not be sent again.
     pub(super) fn check(&self, api: ApiKey) -> Result<(), ClientError> {
         let leaders = &self.0.lock().leaders;
-        if is_limited(api) && leaders.len() >= MAX_FAILED_LEADERS {
+
+        // Reads run no manager, placer or policy, and a broker cannot work without its responses.
+        if api_properties(api).is_administrative && leaders.len() >= MAX_FAILED_LEADERS {
             return Err(ClientError::OutcomeUnknown { api, leaders: leaders.clone() });
         }
         Ok(())
     }
-}
-
-/// Whether the API calls a manager or makes an administrator's change. Reads run no manager, placer
-/// or policy, and a broker cannot work without the responses to its requests.
-fn is_limited(api: ApiKey) -> bool {
-    matches!(
-        api,
-        ApiKey::CallManager
-            | ApiKey::CreateTopics
-            | ApiKey::DeleteTopics
-            | ApiKey::CreatePartitions
-            | ApiKey::AlterPartitionReassignments
-            | ApiKey::ElectLeaders
-            | ApiKey::ElectReplicas
-            | ApiKey::AlterConfigs
-            | ApiKey::IncrementalAlterConfigs
-            | ApiKey::AlterClientQuotas
-            | ApiKey::CreateAcls
-            | ApiKey::DeleteAcls
-            | ApiKey::AlterUserScramCredentials
-            | ApiKey::CreateDelegationToken
-            | ApiKey::RenewDelegationToken
-            | ApiKey::ExpireDelegationToken
-            | ApiKey::UpdateFeatures
-            | ApiKey::UnregisterBroker
-            | ApiKey::UnregisterController
-            | ApiKey::AddRaftVoter
-            | ApiKey::RemoveRaftVoter
-            | ApiKey::TransferLeader
-    )
 }
 
 #[cfg(test)]

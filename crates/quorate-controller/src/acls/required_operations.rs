@@ -3,6 +3,7 @@
 use quorate_metadata::AclOperation;
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_protocol::messages::ApiKey;
+use quorate_protocol::messages::api_properties::{ApiPermission, api_properties};
 use quorate_types::ErrorCode;
 
 use crate::{ApiError, Plugins};
@@ -16,44 +17,15 @@ use crate::{ApiError, Plugins};
 /// For some requests of nodes, a controller also accepts the permission of an
 /// [observer](quorate_metadata::authorizer::ClientAuthorizer::allows_observer) or a worker.
 pub fn required_cluster_operation(api: ApiKey) -> Option<AclOperation> {
-    Some(match api {
-        // The requests that nodes send to controllers.
-        ApiKey::Fetch
-        | ApiKey::FetchSnapshot
-        | ApiKey::Vote
-        | ApiKey::BeginQuorumEpoch
-        | ApiKey::EndQuorumEpoch
-        | ApiKey::UpdateRaftVoter
-        | ApiKey::Envelope
-        | ApiKey::BrokerRegistration
-        | ApiKey::BrokerHeartbeat
-        | ApiKey::ControllerRegistration
-        | ApiKey::AlterPartition
-        | ApiKey::AssignReplicasToDirs
-        | ApiKey::AllocateProducerIds => AclOperation::CLUSTER_ACTION,
-
-        // The requests of administrators.
-        ApiKey::CreateAcls
-        | ApiKey::DeleteAcls
-        | ApiKey::ElectLeaders
-        | ApiKey::DescribeOfflinePartitions
-        | ApiKey::ElectReplicas
-        | ApiKey::AlterPartitionReassignments
-        | ApiKey::AlterUserScramCredentials
-        | ApiKey::UpdateFeatures
-        | ApiKey::UnregisterBroker
-        | ApiKey::UnregisterController
-        | ApiKey::AddRaftVoter
-        | ApiKey::RemoveRaftVoter
-        | ApiKey::TransferLeader
-        | ApiKey::CallManager => AclOperation::ALTER,
-        ApiKey::AlterClientQuotas => AclOperation::ALTER_CONFIGS,
-        ApiKey::DescribeAcls | ApiKey::DescribeQuorum | ApiKey::ListPartitionReassignments => {
-            AclOperation::DESCRIBE
+    match api_properties(api).permission {
+        ApiPermission::Anyone | ApiPermission::PerResource => None,
+        ApiPermission::Describe => Some(AclOperation::DESCRIBE),
+        ApiPermission::Alter => Some(AclOperation::ALTER),
+        ApiPermission::AlterConfigs => Some(AclOperation::ALTER_CONFIGS),
+        ApiPermission::ClusterAction | ApiPermission::Observer | ApiPermission::Worker => {
+            Some(AclOperation::CLUSTER_ACTION)
         }
-
-        _ => return None,
-    })
+    }
 }
 
 /// Returns the cluster operation that the API requires, if the client lacks permission for that

@@ -135,11 +135,13 @@ impl ControllerMutationQuotaManager {
 }
 
 /// The quota of one request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ControllerMutationQuota {
     applicable_quota: Option<(BucketOwner, f64)>,
     is_strict: bool,
     throttle_time: Duration,
+    /// In a dry run, the tokens that the request would have taken.
+    dry_run_tokens: Option<f64>,
 }
 
 impl ControllerMutationQuota {
@@ -158,7 +160,13 @@ impl ControllerMutationQuota {
             ),
             is_strict: context.api_version >= strict_since,
             throttle_time: Duration::ZERO,
+            dry_run_tokens: None,
         }
+    }
+
+    /// A copy that makes the same decisions, but leaves the bucket unchanged.
+    pub(crate) fn to_dry_run(&self) -> ControllerMutationQuota {
+        ControllerMutationQuota { dry_run_tokens: Some(0.0), ..self.clone() }
     }
 
     /// Takes a token for each partition.
@@ -174,6 +182,7 @@ impl ControllerMutationQuota {
         let now = proposal.now();
         let quota = &mut proposal.soft_state_mut().mutation_quota;
         let mut bucket = quota.refilled_bucket(owner, *rate, now);
+        bucket.tokens -= self.dry_run_tokens.unwrap_or_default();
         let owes = |bucket: &TokenBucket| bucket.tokens < 0.0;
 
         // Only an existing debt rejects a request. Otherwise a request that is larger than the
@@ -188,7 +197,10 @@ impl ControllerMutationQuota {
         if !self.is_strict && owes(&bucket) {
             self.throttle_time = throttle_time(&bucket);
         }
-        quota.set_bucket(owner, bucket);
+        match &mut self.dry_run_tokens {
+            Some(tokens) => *tokens += partitions as f64,
+            None => quota.set_bucket(owner, bucket),
+        }
         Ok(())
     }
 

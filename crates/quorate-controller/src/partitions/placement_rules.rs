@@ -20,6 +20,9 @@ use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::ApiError;
 use crate::records::NewPartition;
 
+/// The budget of one call of the user's placer. By default a step then makes at most 250 calls.
+pub(crate) const PLACER_CALL_BUDGET: usize = 8;
+
 /// Describes a broker or worker as the input of a placer or balancer, together with its drain or
 /// demotion mark. An unregistered broker is described as fenced.
 pub(crate) fn describe_broker(
@@ -62,7 +65,7 @@ pub(crate) fn check_placer_result(
 /// Checks the replicas that a request lists for the new partitions from `start` on.
 pub(crate) fn check_rules_of_new_partitions<C: ControllerContext>(
     controller: &C,
-    proposal: &Proposal<'_, C>,
+    proposal: &mut Proposal<'_, C>,
     placer: &dyn ReplicaPlacer,
     (topic, new_configs): (&str, &BTreeMap<String, String>),
     start: i32,
@@ -84,13 +87,15 @@ pub(crate) fn check_rules_of_new_partitions<C: ControllerContext>(
             return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
         }
     }
+
+    proposal.spend_budget(partitions.len() * PLACER_CALL_BUDGET);
     Ok(())
 }
 
 /// Checks a move of a partition or a shard from `current` to `target`.
 pub(crate) fn check_rules_of_move<C: ControllerContext>(
     controller: &C,
-    proposal: &Proposal<'_, C>,
+    proposal: &mut Proposal<'_, C>,
     id: PartitionId,
     current: &[NodeId],
     target: &[NodeId],
@@ -101,7 +106,10 @@ pub(crate) fn check_rules_of_move<C: ControllerContext>(
     };
 
     let after = rules.check(target);
-    if after.count > 0 && after.count > rules.check(current).count {
+    let is_worse = after.count > 0 && after.count > rules.check(current).count;
+    proposal.spend_budget(2 * PLACER_CALL_BUDGET);
+
+    if is_worse {
         let message = format!("The move violates a placement rule: {}", after.reason);
         return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
     }

@@ -32,6 +32,9 @@ pub(crate) fn push_bootstrap_records(
     }
 
     let config = controller.config();
+    config.validate().map_err(|error| proposal.abandon(error))?;
+    controller.warn_if_min_isr_is_overridden(proposal.state());
+
     if proposal.state().features().has_metadata_version() {
         let supported = features::check_finalized_levels(config, proposal.state(), true)
             .and_then(|()| features::check_finalized_tables(config, proposal.state()));

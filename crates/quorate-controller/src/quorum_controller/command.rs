@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_engine::{CommandError, Priority};
 use quorate_metadata::authorizer::Principal;
+use quorate_protocol::messages::api_properties::{ApiPermission, api_properties};
 use quorate_protocol::messages::{ApiKey, Request, Response};
 use quorate_types::{ErrorCode, KRaftVersion, MonoTime, NodeId};
 
@@ -103,13 +104,10 @@ impl ControllerCommand {
     /// Heartbeats go first, so that a busy controller does not fence live brokers. The other
     /// requests of brokers follow, and then those of clients.
     pub fn priority(&self) -> Priority {
-        match self.request.key() {
-            ApiKey::BrokerHeartbeat => Priority::Heartbeat,
-            ApiKey::BrokerRegistration
-            | ApiKey::ControllerRegistration
-            | ApiKey::AlterPartition
-            | ApiKey::AssignReplicasToDirs
-            | ApiKey::AllocateProducerIds => Priority::Cluster,
+        let api = self.request.key();
+        match api_properties(api).permission {
+            _ if api == ApiKey::BrokerHeartbeat => Priority::Heartbeat,
+            ApiPermission::Worker | ApiPermission::ClusterAction => Priority::Cluster,
             _ => Priority::Admin,
         }
     }
@@ -146,41 +144,6 @@ fn request_timeout(request: &Request) -> Option<Duration> {
         _ => return None,
     };
     Some(Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)))
-}
-
-/// Whether the controller handles the requests of an API as commands.
-pub fn is_command(api: ApiKey) -> bool {
-    matches!(
-        api,
-        ApiKey::BrokerHeartbeat
-            | ApiKey::BrokerRegistration
-            | ApiKey::ControllerRegistration
-            | ApiKey::UnregisterBroker
-            | ApiKey::UnregisterController
-            | ApiKey::AlterPartition
-            | ApiKey::AssignReplicasToDirs
-            | ApiKey::AllocateProducerIds
-            | ApiKey::CreateTopics
-            | ApiKey::DeleteTopics
-            | ApiKey::CreatePartitions
-            | ApiKey::ElectLeaders
-            | ApiKey::DescribeOfflinePartitions
-            | ApiKey::ElectReplicas
-            | ApiKey::AlterPartitionReassignments
-            | ApiKey::ListPartitionReassignments
-            | ApiKey::AlterConfigs
-            | ApiKey::IncrementalAlterConfigs
-            | ApiKey::UpdateFeatures
-            | ApiKey::AlterClientQuotas
-            | ApiKey::AlterUserScramCredentials
-            | ApiKey::DescribeAcls
-            | ApiKey::CreateAcls
-            | ApiKey::DeleteAcls
-            | ApiKey::CreateDelegationToken
-            | ApiKey::RenewDelegationToken
-            | ApiKey::ExpireDelegationToken
-            | ApiKey::CallManager
-    )
 }
 
 /// The error for clients of a controller that is not active. `active` is the active controller.

@@ -63,7 +63,7 @@ pub struct ControllerConfig {
     /// brokers, and fences a broker whose process is gone before its session ends. This needs
     /// sockets, so only the full node does it.
     pub fence_crashed_brokers: bool,
-    /// `metadata.max.idle.interval.ms`: the interval of NoOp records; `None` for never.
+    /// `metadata.max.idle.interval.ms`: the interval of NoOp records; `None` or zero for never.
     pub max_idle_interval: Option<Duration>,
     /// `leader.imbalance.check.interval.seconds` if `auto.leader.rebalance.enable`, else `None`.
     pub leader_imbalance_check_interval: Option<Duration>,
@@ -130,6 +130,36 @@ impl ControllerConfig {
         }
     }
 
+    /// Checks that no interval or timeout is zero, except where zero means never. A full node
+    /// refuses to start with such a value, and any other controller refuses to become active.
+    ///
+    /// # Errors
+    /// The first field that is below one millisecond.
+    pub fn validate(&self) -> Result<(), IntervalTooShort> {
+        let tokens = self.delegation_tokens.as_ref();
+        let intervals = [
+            ("broker_session_timeout", Some(self.broker_session_timeout)),
+            ("broker_heartbeat_interval", Some(self.broker_heartbeat_interval)),
+            ("max_idle_interval", self.no_op_interval()),
+            ("leader_imbalance_check_interval", self.leader_imbalance_check_interval),
+            ("unclean_election_interval", Some(self.unclean_election_interval)),
+            ("unclean_recovery_timeout", Some(self.unclean_recovery_timeout)),
+            ("mutation_quota_window", Some(self.mutation_quota_window)),
+            ("delegation_tokens.check_interval", tokens.map(|tokens| tokens.check_interval)),
+        ];
+
+        for (field, interval) in intervals {
+            if interval.is_some_and(|interval| interval.as_millis() == 0) {
+                return Err(IntervalTooShort { field });
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn no_op_interval(&self) -> Option<Duration> {
+        self.max_idle_interval.filter(|interval| !interval.is_zero())
+    }
+
     /// Whether requests are authorized, by the ACLs or by a plugin.
     pub fn has_authorizer(&self) -> bool {
         self.authorizer.is_some() || self.plugins.authorizer().is_some()
@@ -166,6 +196,15 @@ impl ControllerConfig {
     pub(crate) fn session_config(&self) -> BrokerSessionConfig {
         BrokerSessionConfig::new(self.broker_session_timeout, self.broker_heartbeat_interval)
     }
+}
+
+/// The error of [`ControllerConfig::validate`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("ControllerConfig::{field} must be at least 1 ms")]
+#[non_exhaustive]
+pub struct IntervalTooShort {
+    /// The name of the field.
+    pub field: &'static str,
 }
 
 /// The settings of delegation tokens.

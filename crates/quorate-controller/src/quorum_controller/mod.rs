@@ -13,9 +13,10 @@ pub(crate) mod topics;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use quorate_config::MIN_INSYNC_REPLICAS;
 use quorate_engine::{CommandHandler, EarlyReturn, ReplicatedState, TransactionMarker};
 use quorate_metadata::authorizer::ClientAuthorizer;
 use quorate_metadata::{Features, InvalidRecord, MetadataImage, MetadataStateMachine};
@@ -94,6 +95,7 @@ pub struct QuorumController {
     /// The reference count is the number of running plans, plus one. Each plan holds a clone, even
     /// if it began in an earlier leadership.
     pub(crate) running_plans: Arc<()>,
+    min_isr_warning: Once,
 }
 
 impl QuorumController {
@@ -110,7 +112,15 @@ impl QuorumController {
         let timer = Arc::new(PluginTimer::new(clock));
         let placer = TimedPlacer { placer: config.plugins.placer.clone(), timer: timer.clone() };
         let running_plans = Arc::new(());
-        QuorumController { cluster_id, node_id: NodeId(-1), config, placer, timer, running_plans }
+        QuorumController {
+            cluster_id,
+            node_id: NodeId(-1),
+            config,
+            placer,
+            timer,
+            running_plans,
+            min_isr_warning: Once::new(),
+        }
     }
 
     /// Measures the placer, the manager and the policies with `clock`, such as
@@ -168,6 +178,27 @@ impl QuorumController {
         let config = self.config.authorizer.as_ref();
         let plugin = self.config.plugins.authorizer();
         ClientAuthorizer::new(config, plugin, image, &context.principal, &context.host)
+    }
+
+    /// The first controller stores its own minimum ISR as the cluster's default, which then
+    /// overrides all files. An operator who raises the value in the files would not notice that.
+    fn warn_if_min_isr_is_overridden(&self, image: &MetadataImage) {
+        let parse = |value: &str| value.trim().parse::<i32>().ok();
+        if let Some(own) =
+            self.config.static_configs.get(MIN_INSYNC_REPLICAS).and_then(|own| parse(own))
+            && let Some(stored) =
+                image.configs().cluster_config(MIN_INSYNC_REPLICAS).and_then(parse)
+            && stored < own
+        {
+            self.min_isr_warning.call_once(|| {
+                tracing::warn!(
+                    target: "quorate.events",
+                    "this controller's settings have {MIN_INSYNC_REPLICAS}={own}, but the cluster's \
+                     stored default of {stored} overrides all properties files; to correct it, run \
+                     `quorate configs --cluster --set {MIN_INSYNC_REPLICAS}={own}`"
+                );
+            });
+        }
     }
 
     /// Checks the permission on the cluster that the API needs, unless the server has done that.

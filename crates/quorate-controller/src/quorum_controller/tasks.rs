@@ -52,7 +52,7 @@ pub(super) fn first_runs(config: &ControllerConfig) -> Vec<(ControllerTask, Dura
     if let Some(manager) = &config.plugins.manager {
         tasks.push((ControllerTask::ManagerTick, manager.tick_interval));
     }
-    if let Some(interval) = config.max_idle_interval {
+    if let Some(interval) = config.no_op_interval() {
         tasks.push((ControllerTask::WriteNoOp, interval));
     }
     if let Some(tokens) = &config.delegation_tokens {
@@ -105,7 +105,7 @@ pub(super) fn run(
 
         ControllerTask::WriteNoOp => {
             proposal.push(version_0_record(NoOpRecord::default()))?;
-            Ok(config.max_idle_interval)
+            Ok(config.no_op_interval())
         }
 
         ControllerTask::MaintainShards => {

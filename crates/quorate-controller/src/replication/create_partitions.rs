@@ -9,7 +9,7 @@ use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_types::{ErrorCode, LeaderEpoch, TopicId};
 
 use super::ReplicationControlManager;
-use super::replica_assignment::{InitialReplicaStates, check_partition_count};
+use super::replica_assignment::{InitialReplicaStates, PlacementCache, check_partition_count};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -40,6 +40,16 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     pub fn create_partitions(
         &self,
         proposal: &mut Proposal<'_, C>,
+        request: &CreatePartitionsTopic,
+    ) -> Result<(), ItemError> {
+        self.add_partitions(proposal, &mut PlacementCache::default(), request)
+    }
+
+    /// Like [`create_partitions`](Self::create_partitions), for one of many topics.
+    pub(crate) fn add_partitions(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        cache: &mut PlacementCache,
         request: &CreatePartitionsTopic,
     ) -> Result<(), ItemError> {
         let added = added_partitions(proposal.image(), request)?;
@@ -77,7 +87,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
                 if added.is_single_owner {
                     self.shards().place_new_shards(proposal, name, &configs, spec)?
                 } else {
-                    self.place_partitions(proposal, placer, name, &configs, spec)?
+                    self.place_partitions(proposal, cache, name, &configs, spec)?
                 }
             }
         };

@@ -73,6 +73,7 @@ pub(crate) use elect_leaders::elect_leaders_error_response;
 pub(crate) use leader_and_isr::{IsrRemovalCursor, IsrRemovalReason};
 pub(crate) use log_directories::FailedDirectoriesCursor;
 pub use reassign::list_reassignments;
+pub(crate) use replica_assignment::PlacementCache;
 pub(crate) use topics::{TopicPlan, check_new_topic_name, new_topic_configs};
 pub(crate) use unclean_recovery::{DEFAULT_RECOVERY_TIMEOUT, ReportedLogs};
 

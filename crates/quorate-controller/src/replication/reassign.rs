@@ -140,7 +140,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     /// The record of a reassignment; `None` if it changes nothing.
     fn reassignment_record(
         &self,
-        proposal: &Proposal<'_, C>,
+        proposal: &mut Proposal<'_, C>,
         topic: &str,
         target: &ReassignablePartition,
         may_resize: bool,
@@ -166,8 +166,8 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         }
 
         let rules = self.change_rules(proposal, id.topic).ok_or_else(unknown_topic)?;
-        let active = ActiveBrokers::from_proposal(proposal);
         let Some(replicas) = &target.replicas else {
+            let active = ActiveBrokers::from_proposal(proposal);
             return Ok(cancel_reassignment(id, &before, &rules)?.build(active, &rules));
         };
 
@@ -179,6 +179,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         check_rules_of_move(self.controller, proposal, id, &current, &replicas)?;
 
         // A move must not lose records, even if the topic allows unclean elections.
+        let active = ActiveBrokers::from_proposal(proposal);
         Ok(change.build(active, &rules.with_election(Election::Online)))
     }
 }

@@ -1,12 +1,13 @@
 //! The replicas of new partitions, which the request lists or the placer chooses.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use quorate_engine::Proposal;
 use quorate_metadata::balancing::BrokerMark;
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{LeaderRecovery, MetadataImage};
-use quorate_placement::{PlacementSpec, ReplicaPlacer, UsableBroker};
+use quorate_placement::{PlacementSpec, UsableBroker};
 use quorate_types::{DirectoryId, ErrorCode, NodeId};
 
 use super::change_builder::{directory_ids_to_wire, node_ids_from_wire, node_ids_to_wire};
@@ -111,7 +112,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     pub(super) fn place_partitions(
         &self,
         proposal: &mut Proposal<'_, C>,
-        placer: &dyn ReplicaPlacer,
+        cache: &mut PlacementCache,
         topic: &str,
         new_configs: &BTreeMap<String, String>,
         spec: PlacementSpec,
@@ -121,11 +122,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             let message = format!("Unable to replicate the partition {factor} time(s): {why}");
             ApiError::new(ErrorCode::InvalidReplicationFactor, message)
         };
-        let active = ActiveBrokers::from_proposal(proposal);
-        let OfferedBrokers { mut brokers, demoted, cordoned, draining } =
-            OfferedBrokers::new(active.image, |id| {
-                active.managers.isr_removals.is_leaving_isrs(id)
-            });
+        let placer = self.controller.placer();
+        let offered = cache.offered_brokers(ActiveBrokers::from_proposal(proposal));
+        let OfferedBrokers { ref demoted, cordoned, draining, .. } = *offered;
+        let mut brokers = Cow::Borrowed(&offered.brokers[..]);
 
         let (rng, state) = proposal.rng_and_state();
         let described = TopicToPlace::new(self.controller, state, topic, new_configs);
@@ -137,9 +137,10 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             // Offer the demoted brokers as fenced, so that they do not lead, unless no other broker
             // can lead.
             let has_leader = brokers.iter().any(|broker| !broker.fenced);
-            brokers.extend(
+            brokers.to_mut().extend(
                 demoted
-                    .into_iter()
+                    .iter()
+                    .cloned()
                     .map(|broker| UsableBroker { fenced: broker.fenced || has_leader, ..broker }),
             );
             placed = placer.place(rng, &described, spec, &brokers);
@@ -168,6 +169,26 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             states.new_partition(replicas).ok_or_else(|| reject(why.to_owned()))
         };
         placed.iter().map(new_partition).collect()
+    }
+}
+
+/// What consecutive placements have in common. The cache is valid while only topics change.
+#[derive(Default)]
+pub(crate) struct PlacementCache(Option<OfferedBrokers>);
+
+impl PlacementCache {
+    fn offered_brokers(&mut self, active: ActiveBrokers<'_>) -> &OfferedBrokers {
+        // The previous topic has changed the loads.
+        if let Some(OfferedBrokers { brokers, demoted, .. }) = &mut self.0 {
+            for broker in brokers.iter_mut().chain(demoted) {
+                let counts = active.image.topics().broker_counts(broker.id);
+                broker.replica_count = counts.replicas;
+                broker.leader_count = counts.leaders;
+            }
+        }
+
+        let is_leaving = |id| active.managers.isr_removals.is_leaving_isrs(id);
+        self.0.get_or_insert_with(|| OfferedBrokers::new(active.image, is_leaving))
     }
 }
 

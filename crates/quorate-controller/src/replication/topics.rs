@@ -12,7 +12,7 @@ use quorate_types::{ErrorCode, LeaderEpoch, METADATA_TOPIC, NodeId, TopicId};
 
 use super::ReplicationControlManager;
 use super::change_builder::node_ids_from_wire;
-use super::replica_assignment::{InitialReplicaStates, check_partition_count};
+use super::replica_assignment::{InitialReplicaStates, PlacementCache, check_partition_count};
 use crate::context::{ControllerContext, ManagerProposal};
 use crate::error::{ApiError, ItemError};
 use crate::partitions::active_brokers::ActiveBrokers;
@@ -81,7 +81,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
         topic: &CreatableTopic,
     ) -> Result<TopicId, ItemError> {
         check_new_topic_name(proposal.image(), &topic.name)?;
-        let plan = self.plan_topic(proposal, topic)?;
+        let plan = self.plan_topic(proposal, &mut PlacementCache::default(), topic)?;
         Ok(self.write_topic(proposal, plan)?)
     }
 
@@ -92,6 +92,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
     pub(crate) fn plan_topic(
         &self,
         proposal: &mut Proposal<'_, C>,
+        cache: &mut PlacementCache,
         topic: &CreatableTopic,
     ) -> Result<TopicPlan, ApiError> {
         check_name_is_available(proposal.image(), &topic.name)?;
@@ -105,7 +106,7 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             self.shards().place_new_shards(proposal, &topic.name, &configs, spec)?
         } else if topic.assignments.is_empty() {
             let spec = self.placement_spec(topic)?;
-            self.place_partitions(proposal, placer, &topic.name, &configs, spec)?
+            self.place_partitions(proposal, cache, &topic.name, &configs, spec)?
         } else {
             let listed =
                 manually_assigned_partitions(ActiveBrokers::from_proposal(proposal), topic)?;

@@ -24,7 +24,7 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
     /// which makes the request idempotent.
     pub(crate) fn shard_move_record(
         &self,
-        proposal: &Proposal<'_, C>,
+        proposal: &mut Proposal<'_, C>,
         id: PartitionId,
         phase: ShardPhase,
         replicas: Option<&[i32]>,
@@ -59,13 +59,13 @@ impl<C: ControllerContext> ShardControlManager<'_, C> {
                 return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message));
             }
         };
-        Ok(shard_event_record(image, id, phase, event))
+        Ok(shard_event_record(proposal.image(), id, phase, event))
     }
 
     /// The record that starts a balancer's move, if both the shard and the target are eligible.
     pub(crate) fn balancer_move_record(
         &self,
-        proposal: &Proposal<'_, C>,
+        proposal: &mut Proposal<'_, C>,
         id: PartitionId,
         shard: &Partition,
         target: NodeId,

@@ -6,7 +6,9 @@
 use std::io::{Read, Seek};
 use std::time::Duration;
 
-use quorate_controller::{ApiError, ControllerCommand, QuorumController, RejectionLog};
+use quorate_controller::{
+    ApiError, ControllerCommand, ControllerConfig, QuorumController, RejectionLog,
+};
 use quorate_engine::SingleNode;
 use quorate_metadata::Features;
 use quorate_protocol::messages::alter_partition::{RequestPartitionData, RequestTopicData};
@@ -210,4 +212,21 @@ fn unclean_elections_are_logged_with_their_reason_at_a_limited_rate() {
     expected[0] = "unclean election of a-0";
     expected.push("5 more unclean elections were not logged");
     assert_lines_contain(&lines, &expected);
+}
+
+#[test]
+fn a_minimum_isr_that_the_stored_default_overrides_is_reported_once() {
+    let with_minimum = |minimum: &str| {
+        let mut config = ControllerConfig::default();
+        config.static_configs.insert("min.insync.replicas".into(), minimum.into());
+        QuorumController::new("test", config)
+    };
+    let lines = log_lines(|| {
+        let mut node = SingleNode::new(with_minimum("2"), 1);
+        for minimum in ["1", "2", "3"] {
+            node.fail_over_to(with_minimum(minimum));
+            node.advance_time(Duration::from_secs(2));
+        }
+    });
+    assert_lines_contain(&lines, &["quorate configs --cluster --set min.insync.replicas=3"]);
 }

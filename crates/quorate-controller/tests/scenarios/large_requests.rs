@@ -1,6 +1,13 @@
 //! Large requests do not end the leadership.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_controller::Plugins;
 use quorate_engine::CommandError;
+use quorate_placement::{
+    PlacementError, PlacementSpec, ReplicaPlacer, TopicDescriber, UsableBroker,
+};
 use quorate_protocol::messages::alter_partition_reassignments::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -9,9 +16,9 @@ use quorate_protocol::messages::{
     AlterClientQuotasRequest, AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse, CreateAclsRequest, CreatePartitionsRequest,
     CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse, DescribeAclsRequest,
-    DescribeAclsResponse,
+    DescribeAclsResponse, Request,
 };
-use quorate_types::{ErrorCode, NodeId, Offset};
+use quorate_types::{ErrorCode, NodeId, Offset, Rng};
 
 use crate::cluster::{TestController, placed_topic};
 
@@ -126,4 +133,107 @@ fn requests_for_disabled_features_fail_with_kafkas_error() {
     assert_eq!(codes, [ErrorCode::SecurityDisabled; 2]);
     let _: quorate_protocol::messages::AlterClientQuotasResponse =
         cluster.send_request(AlterClientQuotasRequest::default());
+}
+
+/// Topics with one partition, and the names `t.0`, `t.1` and so on.
+fn many_topics(count: usize) -> CreateTopicsRequest {
+    let topics = (0..count).map(|index| placed_topic(&format!("t.{index}"), 1, 1));
+    CreateTopicsRequest { topics: topics.collect(), ..Default::default() }
+}
+
+fn failures(response: &CreateTopicsResponse) -> Vec<(&str, ErrorCode)> {
+    let results = response.topics.iter().map(|topic| (topic.name.as_str(), topic.error_code));
+    results.filter(|(_, code)| !code.is_none()).collect()
+}
+
+/// Counts its calls, and chooses the least loaded broker.
+struct CountingPlacer(Arc<AtomicU64>);
+
+impl ReplicaPlacer for CountingPlacer {
+    fn place(
+        &self,
+        _: &mut Rng,
+        _: &dyn TopicDescriber,
+        _: PlacementSpec,
+        brokers: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Ok(vec![vec![brokers.iter().min_by_key(|broker| broker.replica_count).unwrap().id]])
+    }
+}
+
+#[test]
+fn no_round_calls_the_placer_often_enough_to_cause_an_election() {
+    let calls = Arc::new(AtomicU64::new(0));
+    let mut cluster =
+        TestController::with_plugins(Plugins::default().with_placer(CountingPlacer(calls.clone())));
+    cluster.start_brokers(3);
+
+    let create = many_topics(600);
+    let grow = create.topics.iter().map(|topic| CreatePartitionsTopic {
+        name: topic.name.clone(),
+        count: 2,
+        assignments: None,
+        ..Default::default()
+    });
+    let grow = CreatePartitionsRequest { topics: grow.collect(), ..Default::default() };
+    let requests: [(Request, usize); 4] = [
+        (CreateTopicsRequest { validate_only: true, ..create.clone() }.into(), 0),
+        (create.into(), 200),
+        (CreatePartitionsRequest { validate_only: true, ..grow.clone() }.into(), 200),
+        (grow.into(), 400),
+    ];
+
+    for (request, replicas) in requests {
+        let id = cluster.submit_request(request);
+        assert!(calls.swap(0, Ordering::Relaxed) <= 250);
+        cluster.advance_time(1);
+        assert!(cluster.node.take_response(id).unwrap().is_ok());
+
+        // Each call has seen the loads that the earlier calls have caused.
+        calls.store(0, Ordering::Relaxed);
+        assert_eq!(cluster.image().topics().broker_counts(NodeId(3)).replicas, replicas);
+    }
+}
+
+#[test]
+fn each_step_checks_the_names_again_but_ignores_collisions_within_the_request() {
+    let mut cluster = TestController::with_brokers(1);
+    let mut request = many_topics(900);
+    request.topics.extend([placed_topic("t.0", 1, 1), placed_topic("t_1", 1, 1)]);
+    let large = cluster.submit_request(request);
+
+    let topics = vec![placed_topic("t.898", 1, 1), placed_topic("t_899", 1, 1)];
+    cluster.submit_request(CreateTopicsRequest { topics, ..Default::default() });
+    cluster.advance_time(1);
+
+    let expected = [
+        ("t.898", ErrorCode::TopicAlreadyExists),
+        ("t.899", ErrorCode::InvalidTopicException),
+        ("t.0", ErrorCode::InvalidRequest),
+    ];
+    assert_eq!(failures(&cluster.take_response(large).unwrap()), expected);
+}
+
+#[test]
+fn only_the_valid_topics_of_all_steps_count_towards_the_limit_of_records() {
+    let mut cluster = TestController::with_brokers(1);
+    let mut request = many_topics(300);
+    request.topics.push(placed_topic("large", 9_400, 1));
+    let refused = cluster.try_send_request::<CreateTopicsResponse>(request.clone());
+    assert_eq!(refused.unwrap_err(), CommandError::TooLarge);
+    assert!(cluster.image().topics().is_empty());
+
+    request.topics[300].replication_factor = 2;
+    let response = cluster.send_request(request);
+    assert_eq!(failures(&response), [("large", ErrorCode::InvalidReplicationFactor)]);
+    assert_eq!(cluster.image().topics().partition_count(), 300);
+}
+
+#[test]
+fn a_small_request_is_one_batch() {
+    let mut cluster = TestController::with_brokers(1);
+    let from = cluster.node.end();
+    let _: CreateTopicsResponse = cluster.send_request(many_topics(100));
+    assert_eq!(batch_sizes(&cluster, from), [200]);
 }

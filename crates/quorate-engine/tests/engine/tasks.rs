@@ -166,8 +166,11 @@ fn a_failed_task_is_reported_and_retried_later() {
 
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Counts its commands. Its task always writes as many records as a round should have.
-struct BusyTask;
+/// Counts its commands. Its task is due in every round.
+struct BusyTask {
+    records: usize,
+    delay: Duration,
+}
 
 impl ReplicatedState for BusyTask {
     type State = u64;
@@ -201,14 +204,24 @@ impl CommandHandler for BusyTask {
         proposal: &mut Proposal<'_, Self>,
         (): (),
     ) -> Result<Option<Duration>, EarlyReturn> {
-        (0..EngineConfig::default().max_round_records).try_for_each(|_| proposal.push(0))?;
-        Ok(Some(BUSY_INTERVAL))
+        (0..self.records).try_for_each(|_| proposal.push(0))?;
+        Ok(Some(self.delay))
     }
 }
 
 #[test]
 fn a_task_that_fills_every_round_does_not_starve_commands() {
-    let mut engine = Engine::new(BusyTask, Rng::new(1), EngineConfig::default());
+    let records = EngineConfig::default().max_round_records;
+    assert_commands_are_handled(BusyTask { records, delay: BUSY_INTERVAL });
+}
+
+#[test]
+fn a_task_without_a_delay_does_not_starve_commands() {
+    assert_commands_are_handled(BusyTask { records: 0, delay: Duration::ZERO });
+}
+
+fn assert_commands_are_handled(task: BusyTask) {
+    let mut engine = Engine::new(task, Rng::new(1), EngineConfig::default());
     let mut log = MemoryLog::new();
     let (epoch, start) = log.become_leader();
     engine.become_leader(epoch, start);

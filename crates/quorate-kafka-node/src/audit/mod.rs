@@ -32,11 +32,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_controller::__private::{acl_operation_name, required_cluster_operation};
+use quorate_controller::__private::acl_operation_name;
 use quorate_controller::RequestContext;
 use quorate_metadata::authorizer::Principal;
 use quorate_metadata::{AclOperation, ConfigKind, MetadataImage, ResourceType};
 use quorate_protocol::codec::Reader;
+use quorate_protocol::messages::api_properties::api_properties;
 use quorate_protocol::messages::{ApiKey, Request, Response};
 use quorate_types::{ErrorCode, Secret};
 
@@ -58,25 +59,9 @@ pub const MAX_KEPT_REJECTIONS: usize = 100;
 /// A larger request is kept only if it can have many changes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
-/// Whether a controller audits all requests of this API. That includes every API that is neither
-/// listed here as a read nor reserved for nodes, so a new API cannot be forgotten.
+/// Whether a controller audits all requests of this API.
 pub fn is_administrative(api: ApiKey) -> bool {
-    let is_between_nodes = required_cluster_operation(api) == Some(AclOperation::CLUSTER_ACTION);
-    let is_read = matches!(
-        api,
-        ApiKey::ApiVersions
-            | ApiKey::SaslHandshake
-            | ApiKey::SaslAuthenticate
-            | ApiKey::DescribeAcls
-            | ApiKey::DescribeCluster
-            | ApiKey::DescribeConfigs
-            | ApiKey::DescribeDelegationToken
-            | ApiKey::DescribeOfflinePartitions
-            | ApiKey::DescribeQuorum
-            | ApiKey::DescribeUserScramCredentials
-            | ApiKey::ListPartitionReassignments
-    );
-    !is_between_nodes && !is_read
+    api_properties(api).is_administrative
 }
 
 /// The sender of a request.

@@ -3,71 +3,23 @@
 use quorate_broker::__private;
 use quorate_controller::ControllerConfig;
 use quorate_metadata::{Features, MetadataImage, MetadataVersion};
+use quorate_protocol::messages::api_properties::api_properties;
 use quorate_protocol::messages::{ApiKey, ApiVersionsRequest, ApiVersionsResponse};
 use quorate_types::{KRaftVersion, Offset};
 
-/// The APIs of a controller's listener, as Kafka 4.2 lists them, and the one that 4.4 added.
-pub const APIS: [ApiKey; 42] = [
-    ApiKey::Fetch,
-    ApiKey::SaslHandshake,
-    ApiKey::ApiVersions,
-    ApiKey::CreateTopics,
-    ApiKey::DeleteTopics,
-    ApiKey::DescribeAcls,
-    ApiKey::CreateAcls,
-    ApiKey::DeleteAcls,
-    ApiKey::DescribeConfigs,
-    ApiKey::AlterConfigs,
-    ApiKey::SaslAuthenticate,
-    ApiKey::CreatePartitions,
-    ApiKey::CreateDelegationToken,
-    ApiKey::RenewDelegationToken,
-    ApiKey::ExpireDelegationToken,
-    ApiKey::DescribeDelegationToken,
-    ApiKey::ElectLeaders,
-    ApiKey::IncrementalAlterConfigs,
-    ApiKey::AlterPartitionReassignments,
-    ApiKey::ListPartitionReassignments,
-    ApiKey::AlterClientQuotas,
-    ApiKey::DescribeUserScramCredentials,
-    ApiKey::AlterUserScramCredentials,
-    ApiKey::Vote,
-    ApiKey::BeginQuorumEpoch,
-    ApiKey::EndQuorumEpoch,
-    ApiKey::DescribeQuorum,
-    ApiKey::AlterPartition,
-    ApiKey::UpdateFeatures,
-    ApiKey::Envelope,
-    ApiKey::FetchSnapshot,
-    ApiKey::DescribeCluster,
-    ApiKey::BrokerRegistration,
-    ApiKey::BrokerHeartbeat,
-    ApiKey::UnregisterBroker,
-    ApiKey::AllocateProducerIds,
-    ApiKey::ControllerRegistration,
-    ApiKey::AssignReplicasToDirs,
-    ApiKey::AddRaftVoter,
-    ApiKey::RemoveRaftVoter,
-    ApiKey::UpdateRaftVoter,
-    ApiKey::UnregisterController,
-];
-
-/// The APIs that only quorate's tools use.
-const OWN_APIS: [ApiKey; 3] =
-    [ApiKey::TransferLeader, ApiKey::DescribeOfflinePartitions, ApiKey::ElectReplicas];
-
-/// The APIs of this controller. Without a manager it offers exactly Kafka's to the clients of
-/// others.
-fn offered_apis(config: &ControllerConfig, is_own_client: bool) -> impl Iterator<Item = ApiKey> {
-    APIS.into_iter()
-        .chain(config.plugins.has_manager().then_some(ApiKey::CallManager))
-        .chain(OWN_APIS.into_iter().filter(move |_| is_own_client))
+/// Whether this controller offers an API. Without a manager it offers exactly Kafka's APIs to the
+/// clients of others.
+fn is_offered(config: &ControllerConfig, api: ApiKey, is_own_client: bool) -> bool {
+    if api == ApiKey::CallManager {
+        return config.plugins.has_manager();
+    }
+    let is_kafkas = api.code() < ApiKey::CallManager.code();
+    api_properties(api).controller.is_some() && (is_kafkas || is_own_client)
 }
 
 /// Whether the listener accepts that version of the API.
 pub fn is_supported_api(config: &ControllerConfig, api: ApiKey, version: i16) -> bool {
-    offered_apis(config, true).any(|offered| offered == api)
-        && api.versions().is_some_and(|range| range.contains(version))
+    is_offered(config, api, true) && api.versions().is_some_and(|range| range.contains(version))
 }
 
 /// The response to ApiVersions: all APIs, and the features of `image`. `end` is the end of the
@@ -82,8 +34,8 @@ pub fn api_versions_response(
 ) -> ApiVersionsResponse {
     let is_own_client =
         request.client_software_name == ApiVersionsRequest::from_quorate().client_software_name;
-    let apis =
-        offered_apis(config, is_own_client).filter_map(|api| Some((api.code(), api.versions()?)));
+    let offered = ApiKey::ALL.iter().filter(|api| is_offered(config, **api, is_own_client));
+    let apis = offered.filter_map(|api| Some((api.code(), api.versions()?)));
     let features = image.features();
     // A cluster without a metadata.version is at the lowest one.
     let minimum = (MetadataVersion::FEATURE, MetadataVersion::MINIMUM.level());

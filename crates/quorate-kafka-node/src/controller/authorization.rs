@@ -12,6 +12,7 @@ use quorate_controller::__private::{
 };
 use quorate_controller::{ApiError, RequestContext};
 use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_protocol::messages::api_properties::{ApiPermission, api_properties};
 use quorate_protocol::messages::describe_configs::DescribeConfigsResult;
 use quorate_protocol::messages::*;
 use quorate_types::ErrorCode;
@@ -42,8 +43,7 @@ impl<'a> Permissions<'a> {
     /// Checks whether the client may call that API.
     pub(super) fn authorize(&self, api: ApiKey) -> Result<(), Denial> {
         let Permissions { view, authorizer, .. } = self;
-        let needs_no_permission =
-            matches!(api, ApiKey::ApiVersions | ApiKey::SaslHandshake | ApiKey::SaslAuthenticate);
+        let needs_no_permission = api_properties(api).permission == ApiPermission::Anyone;
         if authorizer.is_unrestricted() || needs_no_permission {
             return Ok(());
         }

@@ -15,7 +15,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::__private::{FORWARDABLE_API_KEYS, unsupported_version_response};
+use quorate_broker::__private::unsupported_version_response;
 use quorate_controller::__private::command_api_error;
 use quorate_controller::{ApiError, RequestContext};
 use quorate_engine::CommandError;
@@ -26,6 +26,7 @@ use quorate_node::io::{AcceptedPeer, ConnId, Now};
 use quorate_node::quorum::restore_observer_id;
 use quorate_node::responder::Responder;
 use quorate_protocol::codec::{DecodeErrorKind, Message, Reader};
+use quorate_protocol::messages::api_properties::is_forwardable;
 use quorate_protocol::messages::{ApiKey, EnvelopeRequest, Request, RequestHeader, Response};
 use quorate_types::{ErrorCode, KRaftVersion, MonoTime};
 
@@ -492,7 +493,7 @@ fn unwrap_envelope(
         ApiError::new(ErrorCode::UnsupportedVersion, format!("malformed header: {error}"))
     })?;
     // An Envelope must not reach an API that brokers do not forward.
-    if !FORWARDABLE_API_KEYS.contains(&header.api_key) {
+    if !is_forwardable(header.api_key) {
         let message = format!("{} cannot be forwarded", ApiKey::from_code(header.api_key));
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }

@@ -12,6 +12,7 @@
 use quorate_controller::__private::cluster_authorization_error;
 use quorate_metadata::AclOperation;
 use quorate_metadata::authorizer::{ClientAuthorizer, OBSERVER_RESOURCE, WORKER_RESOURCE_PREFIX};
+use quorate_protocol::messages::api_properties::{ApiPermission, api_properties};
 use quorate_protocol::messages::{ApiKey, FetchRequest, Request};
 use quorate_raft::Role;
 use quorate_types::{ErrorCode, NodeId, Uuid};
@@ -27,13 +28,9 @@ pub(super) enum NodePermission {
 
 impl NodePermission {
     pub(super) fn for_api(api: ApiKey) -> Option<NodePermission> {
-        match api {
-            ApiKey::Fetch | ApiKey::FetchSnapshot => Some(NodePermission::Observer),
-            ApiKey::BrokerRegistration
-            | ApiKey::BrokerHeartbeat
-            | ApiKey::AlterPartition
-            | ApiKey::AssignReplicasToDirs
-            | ApiKey::AllocateProducerIds => Some(NodePermission::Worker),
+        match api_properties(api).permission {
+            ApiPermission::Observer => Some(NodePermission::Observer),
+            ApiPermission::Worker => Some(NodePermission::Worker),
             _ => None,
         }
     }

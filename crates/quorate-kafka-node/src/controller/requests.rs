@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_controller::__private::{
     DescribeClusterContext, DescribeConfigsContext, alter_broker_loggers, command_api_error,
     describe_acls, describe_cluster, describe_configs, error_response, hosts_to_resolve,
-    is_command, no_authorizer_error, not_controller_error, queue_deadline, response_if_empty,
+    no_authorizer_error, not_controller_error, queue_deadline, response_if_empty,
 };
 use quorate_controller::replication::list_reassignments;
 use quorate_controller::{ApiError, ControllerCommand, RequestContext};
@@ -16,6 +16,7 @@ use quorate_node::bootstrap::{NodeStatus, StatusRequest, add_cluster_identity};
 use quorate_node::io::{ConnId, NodeOutput, Now};
 use quorate_node::quorum::RequestInfo;
 use quorate_node::responder::Responder;
+use quorate_protocol::messages::api_properties::{ControllerRoute, api_properties};
 use quorate_protocol::messages::{
     ApiVersionsRequest, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse,
     DescribeConfigsRequest, DescribeConfigsResponse, IncrementalAlterConfigsRequest,
@@ -147,7 +148,9 @@ impl ControllerNode {
             Request::IncrementalAlterConfigs(request) => {
                 self.alter_configs(to, body, request, context);
             }
-            operation if is_command(operation.key()) => {
+            operation
+                if api_properties(operation.key()).controller == Some(ControllerRoute::Command) =>
+            {
                 let id = CommandId(self.pending.next_id());
                 self.submit_operation(id, to, body, operation, context);
             }

@@ -35,7 +35,7 @@ struct Voters {
 }
 
 impl Voters {
-    fn start(session: Option<Duration>, request_timeout: Duration) -> Voters {
+    fn start(session: Option<Duration>, request_timeout: Duration, window: u8) -> Voters {
         let listener = LISTENER_NAMES[SASL];
         let endpoints = |id: NodeId| {
             vec![Endpoint {
@@ -55,6 +55,7 @@ impl Voters {
             config.quorum.raft.local = ReplicaKey::new(id, None);
             config.quorum.raft.endpoints = endpoints(id);
             config.quorum.raft.request_timeout = request_timeout;
+            config.quorum.raft.fetch_window = window;
             config.registration.listeners[SASL].port = FIRST_PORT + id.0 as u16;
             config.controller =
                 QuorumController::new(&config.quorum.cluster_id, ControllerConfig::default());
@@ -129,7 +130,7 @@ impl Voters {
 
 #[test]
 fn renewing_a_login_delays_no_commit() {
-    let mut voters = Voters::start(Some(STEP * 100), Duration::from_secs(2));
+    let mut voters = Voters::start(Some(STEP * 100), Duration::from_secs(2), 16);
     let leader = voters.elect();
 
     // Otherwise one follower could commit while the other follower renews its login.
@@ -142,7 +143,7 @@ fn renewing_a_login_delays_no_commit() {
 #[test]
 fn a_late_response_of_a_deposed_leader_delays_no_commit() {
     // With a long timeout, the connections to the first leader outlast the election.
-    let mut voters = Voters::start(None, Duration::from_secs(60));
+    let mut voters = Voters::start(None, Duration::from_secs(60), 16);
     let deposed = voters.elect();
     voters.muted = Some(deposed);
     let leader = voters.elect();
@@ -150,5 +151,23 @@ fn a_late_response_of_a_deposed_leader_delays_no_commit() {
     assert!(voters.deliver_from(deposed));
     for _ in 0..5 {
         voters.assert_commits_in_one_step(leader);
+    }
+}
+
+#[test]
+fn the_configured_window_limits_the_unanswered_fetches() {
+    for window in [1, 4] {
+        let mut voters = Voters::start(None, Duration::from_secs(60), window);
+        let leader = voters.elect();
+
+        // The follower replaces each fetch that the leader responds to, but no new fetch arrives.
+        let follower = (leader + 1) % 3;
+        voters.muted = Some(follower);
+        for _ in 0..10 {
+            voters.assert_commits_in_one_step(leader);
+        }
+        let key = ApiKey::Fetch.code().to_be_bytes();
+        let sent = voters.controllers[follower].sent.iter();
+        assert_eq!(sent.filter(|(_, frame)| frame.starts_with(&key)).count(), usize::from(window));
     }
 }

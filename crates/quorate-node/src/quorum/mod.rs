@@ -189,6 +189,14 @@ pub struct Quorum {
     outbox: Outbox,
 }
 
+/// Raft's defaults, with the fetch window that the connections of a [`Quorum`] support. With many
+/// writers, a record then waits about one sixteenth of a round trip for a fetch.
+pub fn default_raft_config(local: quorate_types::ReplicaKey) -> Config {
+    let mut config = Config::new(local);
+    config.fetch_window = 16;
+    config
+}
+
 impl Quorum {
     /// Starts with the state that was recovered from disk.
     ///
@@ -204,7 +212,6 @@ impl Quorum {
         config.raft.bootstrap_server_count = config.bootstrap_servers.len();
         // The connection pool knows when a request was written, and whether its response arrives.
         config.raft.times_out_requests = false;
-        config.raft.fetch_window = request_handler::FETCH_WINDOW;
 
         let end = boot.log.end;
         let epoch_history = boot.log.history.clone();

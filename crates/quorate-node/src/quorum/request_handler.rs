@@ -31,10 +31,6 @@ use crate::io::{ConnId, NodeOutput, Now};
 /// window.
 const SHORTENED_CHUNK_BYTES: u32 = 1 << 10;
 
-/// How many fetches a voter keeps pending. With many writers, a record waits about one
-/// sixteenth of a round trip for a fetch.
-pub(super) const FETCH_WINDOW: u8 = 16;
-
 /// Any client can claim to be a voter, and a window is exempt from flow control. So further
 /// connections get no window.
 const MAX_WINDOW_CONNECTIONS: usize = 16;
@@ -167,7 +163,7 @@ impl RequestHandler<'_> {
             connections.insert(conn, Offset::ZERO);
 
             // A vote and a single fetch must get past a window that the voter has abandoned.
-            let requests = usize::from(FETCH_WINDOW) + 2;
+            let requests = usize::from(self.local.config.raft.fetch_window) + 2;
             self.outbox.outputs.push(NodeOutput::AllowPipelining { conn, requests });
         }
         connections.contains_key(&conn)

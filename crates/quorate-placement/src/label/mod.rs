@@ -131,7 +131,7 @@ impl ReplicaPlacer for LabelPlacer {
         topic: &dyn TopicDescriber,
         replicas: &[&UsableBroker],
     ) -> Option<RuleViolations> {
-        let mut violations = RuleViolations::with_rack_spread();
+        let mut violations = RuleViolations::default();
         match Settings::from_topic(topic) {
             Ok(settings) if settings.is_empty() => return None,
             Ok(settings) => count_violations(&settings, replicas, &mut violations),

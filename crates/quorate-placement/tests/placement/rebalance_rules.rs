@@ -6,7 +6,8 @@ use quorate_placement::rebalance::{
     AssignedPartition, Goal, Measure, PlacementRules, RebalanceError, RebalanceOptions, rebalance,
 };
 use quorate_placement::{
-    LabelPlacer, PlacementSpec, ReplicaPlacer, TopicDescriber, TopicDescription, UsableBroker,
+    LabelPlacer, PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, TopicDescriber,
+    TopicDescription, UsableBroker,
 };
 use quorate_types::{NodeId, Rng};
 
@@ -251,4 +252,35 @@ fn no_move_for_the_balance_lowers_the_number_of_domains_at_any_level() {
         }
     }
     assert!(moved_count > 1_000, "{moved_count}");
+}
+
+/// Has rules, which say nothing about racks.
+struct DefaultRules;
+
+impl ReplicaPlacer for DefaultRules {
+    fn place(
+        &self,
+        rng: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        brokers: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        LabelPlacer.place(rng, topic, spec, brokers)
+    }
+
+    fn check_rules(&self, _: &dyn TopicDescriber, _: &[&UsableBroker]) -> Option<RuleViolations> {
+        Some(RuleViolations::default())
+    }
+}
+
+#[test]
+fn rules_keep_the_racks_by_default() {
+    let brokers = [(0, "a"), (1, "b"), (2, "c"), (3, "c"), (4, "c")]
+        .map(|(id, rack)| UsableBroker::new(id, Some(rack)));
+    let topics: [&dyn TopicDescriber; 1] = [&TopicDescription::new("topic")];
+    let mut options = RebalanceOptions::default();
+    options.rules = Some(PlacementRules { placer: &DefaultRules, topics: &topics, removed: &[] });
+
+    let planned = rebalance(&brokers, &vec![partition(0, &[0, 1, 2], 0); 120], options).unwrap();
+    assert_eq!(counts(&planned)[0], [120, 120, 40, 40, 40]);
 }

@@ -21,6 +21,10 @@ pub struct ServiceRequestData {
     pub voter_id: i32,
     /// A submitted request, in the encoding of the service.
     pub payload: Bytes,
+    /// A leader of a later epoch does not run the request. It responds with FENCED_LEADER_EPOCH and
+    /// its epoch as an int32, so that the client can limit the number of leaders.
+    #[field(tag = 0, default = i32::MAX)]
+    pub max_epoch: i32,
     /// Unknown tagged fields.
     pub unknown_tags: UnknownTags,
 }

@@ -12,8 +12,11 @@ use quorate_types::{MonoTime, NodeId, Offset};
 
 use super::linearizability::response_json;
 use super::world::{OPERATIONS_PER_CLIENT, PAUSE_MAX, World};
+use crate::RequestError;
 use crate::client::{ATTEMPT_TIMEOUT, RETRY_BACKOFF};
-use crate::client_request::{Attempt, ClientRequest, RequestAttempts, decode_read_response};
+use crate::client_request::{
+    ANY_EPOCH, Attempt, ClientRequest, RequestAttempts, decode_read_response,
+};
 use crate::completed_requests::ServiceRequestId;
 use crate::service::CommittedState;
 use crate::state_machine::StateMachine;
@@ -135,7 +138,11 @@ impl<S: StateMachine> World<'_, S> {
             Some(request) => {
                 let json = serde_json::to_string(&request).expect("a request can be encoded");
                 let request = Bytes::from(S::encode(&request).expect("a request can be encoded"));
-                (json, request.clone(), ClientRequest::Submit { id, is_retry: false, request })
+                (
+                    json,
+                    request.clone(),
+                    ClientRequest::Submit { max_epoch: ANY_EPOCH, id, is_retry: false, request },
+                )
             }
         };
         self.operations.push(Operation {
@@ -214,7 +221,11 @@ impl<S: StateMachine> World<'_, S> {
             return Err("a node sent an invalid response".to_owned());
         };
 
-        let response = operation.attempts.on_response(pending.attempt, response);
+        // A simulated caller submits a request again after the client has given it up.
+        let response = match operation.attempts.on_response(pending.attempt, response) {
+            Err(RequestError::OutcomeUnknown) => Ok(None),
+            response => response,
+        };
         match response.map_err(|error| format!("{operation} has failed: {error}"))? {
             Some(data) if operation.request.is_empty() => {
                 let pid = self.simulation.machines[&id].pid;

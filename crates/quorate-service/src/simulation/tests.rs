@@ -138,8 +138,12 @@ impl ServiceNodes<'_> {
         self.world.last_id += 1;
         let id = self.world.last_id;
         let request = [Zeros::encode(&work).unwrap(), vec![0; padding]].concat().into();
-        let request =
-            ClientRequest::Submit { id: ServiceRequestId(id.into()), is_retry: false, request };
+        let request = ClientRequest::Submit {
+            id: ServiceRequestId(id.into()),
+            is_retry: false,
+            max_epoch: crate::client_request::ANY_EPOCH,
+            request,
+        };
         let header = RequestHeader { api_key: ApiKey::Envelope.code(), ..Default::default() };
         let bytes =
             Request::Envelope(request_envelope(request.encode())).to_frame(&header).unwrap();

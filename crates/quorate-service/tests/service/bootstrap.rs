@@ -31,14 +31,14 @@ impl io::Write for WarningWriter {
     }
 }
 
-fn record_warnings() {
+pub fn record_warnings() {
     static INIT: Once = Once::new();
     let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN);
     INIT.call_once(|| subscriber.with_writer(|| WarningWriter).init());
 }
 
 /// Waits for a warning with all of these parts. Returns how many there are.
-async fn wait_for_warning(parts: &[&str]) -> usize {
+pub async fn wait_for_warning(parts: &[&str]) -> usize {
     for _ in 0..600 {
         let warnings = String::from_utf8_lossy(&WARNINGS.lock().unwrap()).into_owned();
         let matches = |line: &&str| parts.iter().all(|part| line.contains(part));

@@ -7,6 +7,7 @@ mod cluster;
 #[path = "../common/mod.rs"]
 mod common;
 mod conformance;
+mod faulty_services;
 mod frozen_nodes;
 mod large_values;
 mod simulated_ticks;

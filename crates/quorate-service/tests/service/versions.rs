@@ -2,7 +2,8 @@
 //!
 //! 1. `first` counts votes.
 //! 2. `second` can withdraw a vote, which needs a new record, and remembers how many were
-//!    withdrawn. Its first release only applies the record, its second one also writes it.
+//!    withdrawn. It also adds a field. Its first release only reads both, and its second release
+//!    also writes them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,6 +19,7 @@ mod first {
     pub struct Votes;
 
     #[derive(Debug, Clone, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
     pub enum Change {
         Voted { name: String },
     }
@@ -60,8 +62,8 @@ mod second {
     use super::*;
 
     pub struct Votes {
-        /// Whether all nodes can apply `Withdrawn`.
-        pub can_withdraw: bool,
+        /// Whether all nodes can apply `Withdrawn`, and the field `votes`.
+        pub writes_new_records: bool,
     }
 
     #[derive(Debug, Clone, Default, PartialEq)]
@@ -71,20 +73,17 @@ mod second {
     }
 
     #[derive(Debug, Clone, Serialize, Deserialize)]
+    #[serde(deny_unknown_fields)]
     pub enum Change {
         Voted {
             name: String,
             /// New: several votes at once.
-            #[serde(default = "one")]
-            votes: u64,
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            votes: Option<u64>,
         },
         Withdrawn {
             name: String,
         },
-    }
-
-    fn one() -> u64 {
-        1
     }
 
     #[derive(Serialize, Deserialize)]
@@ -102,7 +101,7 @@ mod second {
         fn apply(state: &mut State, change: &Change) {
             match change {
                 Change::Voted { name, votes } => {
-                    *state.votes.entry(name.clone()).or_default() += votes;
+                    *state.votes.entry(name.clone()).or_default() += votes.unwrap_or(1);
                 }
                 Change::Withdrawn { name } => {
                     let votes = state.votes.remove(name).unwrap_or(1) - 1;
@@ -117,10 +116,14 @@ mod second {
         fn snapshot(state: State) -> impl Iterator<Item = Change> + Send + 'static {
             let withdrawn = (0..state.withdrawn).flat_map(|_| {
                 let name = String::new;
-                [Change::Voted { name: name(), votes: 1 }, Change::Withdrawn { name: name() }]
+                [Change::Voted { name: name(), votes: None }, Change::Withdrawn { name: name() }]
             });
-            let votes = state.votes.into_iter();
-            withdrawn.chain(votes.map(|(name, votes)| Change::Voted { name, votes }))
+
+            // A node of the first version may load this snapshot.
+            let votes = state.votes.into_iter().flat_map(|(name, votes)| {
+                std::iter::repeat_n(Change::Voted { name, votes: None }, votes as usize)
+            });
+            withdrawn.chain(votes)
         }
 
         fn handle(
@@ -131,10 +134,11 @@ mod second {
             let (Request::Vote { name } | Request::Withdraw { name }) = request;
             match request {
                 Request::Vote { name } => {
-                    changes.push(Change::Voted { name: name.clone(), votes: 1 })?;
+                    let votes = self.writes_new_records.then_some(1);
+                    changes.push(Change::Voted { name: name.clone(), votes })?;
                 }
                 Request::Withdraw { name }
-                    if self.can_withdraw && changes.state().votes.contains_key(name) =>
+                    if self.writes_new_records && changes.state().votes.contains_key(name) =>
                 {
                     changes.push(Change::Withdrawn { name: name.clone() })?;
                 }
@@ -159,7 +163,7 @@ impl Node {
                 ServiceSpec::new(first::Votes, NodeId(id), directory, peers).start().await.unwrap(),
             );
         }
-        let votes = second::Votes { can_withdraw: version == 2 };
+        let votes = second::Votes { writes_new_records: version == 2 };
         Node::Second(ServiceSpec::new(votes, NodeId(id), directory, peers).start().await.unwrap())
     }
 
@@ -216,7 +220,7 @@ async fn a_service_is_updated_node_by_node() {
     let withdraw = second::Request::Withdraw { name: "alice".into() };
     assert_eq!(node.submit(withdraw).await, Ok(expected - 1));
 
-    // A node of the first version cannot read the record. It stops, and continues with the new
+    // A node of the first version must not drop the new field. It stops, and continues with the new
     // version.
     nodes.remove(0).stop().await;
     let Node::First(old) = Node::start(0, 1, directory.path(), &peers).await else {
@@ -230,7 +234,7 @@ async fn a_service_is_updated_node_by_node() {
     tokio::time::timeout(Duration::from_secs(20), stopped).await.unwrap();
     let error = old.shutdown().await.unwrap_err().to_string();
     assert!(error.contains("this version of Votes cannot read the record"), "{error}");
-    assert!(error.contains("Withdrawn"), "{error}");
+    assert!(error.contains("unknown field `votes`"), "{error}");
     let updated = Node::start(2, 1, directory.path(), &peers).await;
     assert_eq!(updated.votes().await, expected - 1);
 }

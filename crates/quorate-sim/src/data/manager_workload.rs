@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_controller::manager::{Manager, encode_request};
-use quorate_controller::{ApiError, Plugins};
+use quorate_controller::{ApiError, ControllerConfig};
 use quorate_metadata::MetadataImage;
 use quorate_protocol::messages::CallManagerRequest;
 use quorate_types::Rng;
@@ -23,8 +23,9 @@ pub trait ManagerWorkload {
     /// The manager.
     type Manager: Manager;
 
-    /// The plugins of all controllers, with the manager.
-    fn plugins(&self) -> Plugins;
+    /// The configuration of all controllers. The simulator overrides the timing of sessions and
+    /// recoveries, and the detection of crashes.
+    fn controller_config(&self) -> ControllerConfig;
 
     /// The next request, given the committed metadata. The request may be lost or arrive twice, and
     /// nobody reads its response.

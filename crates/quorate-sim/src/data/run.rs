@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorageConfig;
-use quorate_controller::Plugins;
+use quorate_controller::ControllerConfig;
 use quorate_metadata::PartitionId;
 use quorate_protocol::messages::CreateTopicsRequest;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
@@ -60,7 +60,7 @@ impl fmt::Display for DataStats {
 
 /// Runs one seed with brokers whose records `R` replicates.
 pub fn run<R: Replication>(seed: u64, options: RunOptions) -> RunReport<DataStats> {
-    run_seed::<R>(seed, options, Plugins::default(), None, None)
+    run_seed::<R>(seed, options, ControllerConfig::default(), None, None)
 }
 
 /// Like [`run`], but with a manager in the controllers, which receives the requests of `workload`
@@ -71,7 +71,7 @@ pub fn run_with_manager<R: Replication>(
     options: RunOptions,
     workload: impl ManagerWorkload + 'static,
 ) -> RunReport<DataStats> {
-    run_seed::<R>(seed, options, workload.plugins(), Some(Box::new(workload)), None)
+    run_seed::<R>(seed, options, workload.controller_config(), Some(Box::new(workload)), None)
 }
 
 /// Like [`run`]. After the faults the quorum is lost and recovered, and then the same number of
@@ -81,19 +81,19 @@ pub fn run_with_disaster<R: Replication>(
     options: RunOptions,
     disaster: Disaster,
 ) -> RunReport<DataStats> {
-    run_seed::<R>(seed, options, Plugins::default(), None, Some(disaster))
+    run_seed::<R>(seed, options, ControllerConfig::default(), None, Some(disaster))
 }
 
 fn run_seed<R: Replication>(
     seed: u64,
     options: RunOptions,
-    plugins: Plugins,
+    controller: ControllerConfig,
     workload: Option<Box<dyn AnyWorkload>>,
     disaster: Option<Disaster>,
 ) -> RunReport<DataStats> {
     let run = Run { seed, options };
     let mut rng = Rng::new(seed);
-    let mut spec = ClusterSpec { plugins, ..random_spec(&mut rng) };
+    let mut spec = ClusterSpec { controller, ..random_spec(&mut rng) };
     spec.has_forged_requests &= run.has_all_faults();
 
     let settings = if options.has_unsafe_settings {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_controller::__private::default_feature_levels;
-use quorate_controller::ControllerConfig;
 use quorate_controller::heartbeat::FenceReason;
 use quorate_kafka_node::broker::BrokerNodeConfig;
 use quorate_kafka_node::controller::{ControllerNode, ControllerNodeConfig};
@@ -270,11 +269,11 @@ fn controller_config(
     quorum: QuorumConfig,
     rng: &mut Rng,
 ) -> Result<ControllerNodeConfig, BootstrapError> {
-    let mut settings = ControllerConfig::new(spec.plugins.clone());
+    let mut settings = spec.controller.clone();
     let own_timeout = spec.other_session_timeouts.get(&quorum.raft.local.id);
     settings.broker_session_timeout = own_timeout.copied().unwrap_or(spec.session_timeout);
     settings.unclean_recovery_timeout = spec.unclean_recovery_timeout;
-    settings.shards_enable = spec.has_shards;
+    settings.shards_enable |= spec.has_shards;
     settings.fence_crashed_brokers = spec.fences_crashed_brokers;
     settings.max_idle_interval = settings.max_idle_interval.filter(|_| spec.has_idle_records);
     settings.broker_heartbeat_interval = spec.heartbeat_interval;

@@ -16,10 +16,9 @@ use quorate_kafka_node::startup::{
 };
 use quorate_metadata::{RegisteredListener, SecurityProtocol};
 use quorate_node::io::Address;
-use quorate_node::quorum::QuorumConfig;
+use quorate_node::quorum::{QuorumConfig, default_raft_config};
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_protocol::messages::controller_registration::Listener;
-use quorate_raft::Config;
 use quorate_storage::vfs::MemVfs;
 use quorate_types::{Endpoint, IncarnationId, ReplicaKey};
 
@@ -41,7 +40,7 @@ pub(super) fn quorum_config(
         port: address.port,
     });
 
-    let mut raft = Config::new(local);
+    let mut raft = default_raft_config(local);
     raft.is_controller = endpoint.is_some();
     raft.endpoints = endpoint.into_iter().collect();
     QuorumConfig {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_broker::replicas::ReplicaStorageConfig;
-use quorate_controller::Plugins;
+use quorate_controller::ControllerConfig;
 use quorate_engine::EngineConfig;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_storage::Retention;
@@ -50,8 +50,9 @@ pub struct ClusterSpec {
     pub timing: Timing,
     /// The limits of the controllers' engines.
     pub engine: EngineConfig,
-    /// The placer, the policies and the manager of the controllers.
-    pub plugins: Plugins,
+    /// The settings and plugins of the controllers. The other fields of this spec override the
+    /// timing of sessions and recoveries, and the detection of crashes.
+    pub controller: ControllerConfig,
     /// The number of racks over which the brokers are spread; 0 for none.
     pub rack_count: i32,
     /// `controller.quorum.election.timeout.ms`
@@ -129,7 +130,7 @@ impl ClusterSpec {
                 connect_timeout: ms(500),
             },
             engine: EngineConfig::default(),
-            plugins: Plugins::default(),
+            controller: ControllerConfig::default(),
             rack_count: 0,
             election_timeout: ms(150) * slower,
             fetch_timeout: ms(300) * slower,

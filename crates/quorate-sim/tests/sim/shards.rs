@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_broker::shards::{CloseReason, Grant, ShardError, ShardInfo, ShardOwner};
 use quorate_controller::manager::{Manager, Tx};
-use quorate_controller::{ApiError, Plugins};
+use quorate_controller::{ApiError, ControllerConfig, Plugins};
 use quorate_sim::__private::Counters;
 use quorate_sim::RunOptions;
 use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};
@@ -244,8 +244,8 @@ impl ShardWorkload for ClaimingWorkers {
         Ok(())
     }
 
-    fn plugins(&self) -> Plugins {
-        Plugins::default().with_manager(Claims)
+    fn controller_config(&self) -> ControllerConfig {
+        ControllerConfig::new(Plugins::default().with_manager(Claims))
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_broker::shards::ShardError;
-use quorate_controller::Plugins;
+use quorate_controller::{ControllerConfig, Plugins};
 use quorate_sim::RunOptions;
 use quorate_sim::kafka::shards::{ShardWorkload, SimulatedWorker, WorkerContext, run};
 
@@ -38,8 +38,8 @@ impl ShardWorkload for TwoVersions {
         Ok(())
     }
 
-    fn next_version(&self) -> Option<Plugins> {
-        Some(Plugins::default().with_program_levels(1..=2))
+    fn next_version(&self) -> Option<ControllerConfig> {
+        Some(ControllerConfig::new(Plugins::default().with_program_levels(1..=2)))
     }
 }
 

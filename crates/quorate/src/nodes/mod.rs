@@ -27,6 +27,7 @@ pub use metadata_watch::MetadataWatch;
 pub use observer::{MetadataUpdate, ObserverError, ObserverSpec, RunningObserver};
 use quorate_controller::NodeSetting;
 use quorate_node::io::Address;
+use quorate_node::snapshots::SnapshotConfig;
 use quorate_raft::Config;
 use quorate_runtime::{Limits, StartError};
 use quorate_types::NodeId;
@@ -65,6 +66,13 @@ pub(crate) fn check_derived_raft_fields(raft: &Config, node: NodeId) -> Result<(
     Err(StartError::invalid_config(format!(
         "{changed} is derived from the spec; leave it unchanged"
     )))
+}
+
+fn check_snapshot_config(config: &SnapshotConfig) -> Result<(), StartError> {
+    if config.clean_every.as_millis() == 0 {
+        return Err(StartError::invalid_config("snapshots.clean_every must be at least 1 ms"));
+    }
+    Ok(())
 }
 
 /// Makes DescribeConfigs report the size limit that applies before a SASL login. Its default is

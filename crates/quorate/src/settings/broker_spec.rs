@@ -28,7 +28,7 @@ impl BrokerSpec {
     /// are logged as warnings.
     ///
     /// With `process.roles=broker,controller`, the broker has a
-    /// [controller](BrokerSpec::with_controller) in its process. The directories must be formatted,
+    /// [controller](BrokerSpec::controller_mut) in its process. The directories must be formatted,
     /// by `quorate format` or by Kafka's tool; the cluster's id comes from them.
     ///
     /// # Errors
@@ -69,6 +69,7 @@ impl BrokerSpec {
             return Ok(spec);
         }
 
+        spec.is_from_combined_file = true;
         let controller = ControllerSettings::with_roles(settings, roles)?;
         Ok(spec.with_controller(controller_spec(settings, controller, roles, &cluster_id)?))
     }

@@ -78,7 +78,7 @@ impl ControllerSpec {
 pub(super) fn controller_spec(
     settings: &Settings,
     mut controller: ControllerSettings,
-    #[cfg_attr(not(feature = "key-stores"), expect(unused_variables))] roles: ProcessRoles,
+    roles: ProcessRoles,
     cluster_id: &str,
 ) -> Result<ControllerSpec, SettingsError> {
     #[cfg(feature = "key-stores")]
@@ -108,6 +108,7 @@ pub(super) fn controller_spec(
     spec.bootstrap_servers = controller.quorum.bootstrap_servers;
     spec.static_voters = controller.quorum.static_voters;
     spec.is_from_settings = true;
+    spec.is_from_combined_file = roles != ProcessRoles::Controller;
     spec.config.authorizer = controller.authorizer;
     spec.plugin_settings = read_plugin_settings(settings);
     spec.config.protected_topics = controller.protected_topics;

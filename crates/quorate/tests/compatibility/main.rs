@@ -11,7 +11,7 @@ use quorate::engine::EngineConfig;
 use quorate::protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, RequestHeader, decode_response, encode_request,
 };
-use quorate::raft::{Config, PersistentState};
+use quorate::raft::PersistentState;
 use quorate::storage::vfs::MemVfs;
 use quorate::storage::{LogConfig, MetadataLog};
 use quorate::types::{
@@ -25,7 +25,7 @@ use quorate_kafka_node::controller::{
     ControllerNode, ControllerNodeConfig, ControllerRegistrationConfig, SecurityConfig,
 };
 use quorate_node::io::{AcceptedPeer, ConnId, Node, NodeInput, NodeOutput, Now};
-use quorate_node::quorum::QuorumConfig;
+use quorate_node::quorum::{QuorumConfig, default_raft_config};
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_node::startup::initial_raft_state;
 use quorate_sasl::Nonces;
@@ -52,7 +52,7 @@ fn initial_state() -> PersistentState {
 
 fn quorum_config(node: i32, controller: bool) -> QuorumConfig {
     let local = ReplicaKey::new(NodeId(node), Some(DirectoryId(id(1))));
-    let mut raft = Config::new(local);
+    let mut raft = default_raft_config(local);
     raft.is_controller = controller;
     QuorumConfig {
         raft,

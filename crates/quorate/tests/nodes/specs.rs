@@ -1,5 +1,7 @@
 //! Specs whose settings contradict each other.
 
+use std::time::Duration;
+
 use quorate::shards::WorkerSpec;
 use quorate::types::{Endpoint, NodeId, WallTime};
 use quorate::{BrokerSpec, ControllerSpec, FormatOptions, StartError};
@@ -85,4 +87,32 @@ async fn replacing_the_config_cannot_disable_the_protections_of_a_properties_fil
         let reason = invalid_config_reason(spec.start()).await;
         assert!(reason.contains("has lost the settings"), "{reason}");
     }
+}
+
+#[tokio::test]
+async fn a_controller_refuses_an_interval_of_zero() {
+    let cases: [fn(&mut ControllerSpec); 4] = [
+        |spec| spec.config.unclean_election_interval = Duration::ZERO,
+        |spec| spec.config.leader_imbalance_check_interval = Some(Duration::ZERO),
+        |spec| spec.config.broker_session_timeout = Duration::ZERO,
+        |spec| spec.snapshots.clean_every = Duration::ZERO,
+    ];
+    for change in cases {
+        let data = tempfile::tempdir().unwrap();
+        let mut spec = ControllerSpec::standalone(data.path(), "127.0.0.1:0").unwrap();
+        change(&mut spec);
+        assert!(invalid_config_reason(spec.start()).await.contains("must be at least 1 ms"));
+    }
+}
+
+#[tokio::test]
+async fn an_idle_interval_of_zero_means_off() {
+    let data = tempfile::tempdir().unwrap();
+    let mut spec = ControllerSpec::standalone(data.path(), "127.0.0.1:0").unwrap();
+    assert_eq!(spec.raft.fetch_window, 16);
+    spec.config.max_idle_interval = Some(Duration::ZERO);
+
+    let controller = spec.start().await.unwrap();
+    let admin = quorate::admin::AdminClient::new(&controller.address().to_string()).unwrap();
+    admin.pause_balancer().await.unwrap();
 }

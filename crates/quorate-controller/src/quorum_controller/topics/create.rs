@@ -26,15 +26,18 @@ use quorate_protocol::messages::create_topics::{
 use quorate_types::{ErrorCode, METADATA_TOPIC};
 
 use super::UniqueAndDuplicates;
+use super::steps::{Pass, TopicSteps};
 use crate::client_quotas::ControllerMutationQuota;
 use crate::configuration::check_configs;
 use crate::error::policy_error;
 use crate::features::check_tables_enabled;
 use crate::quorum_controller::Proposal;
-use crate::replication::{MAX_NEW_PARTITIONS, TopicPlan, check_new_topic_name, new_topic_configs};
+use crate::replication::{
+    MAX_NEW_PARTITIONS, PlacementCache, TopicPlan, check_new_topic_name, new_topic_configs,
+};
 use crate::{ApiError, ControllerCommand, ItemError, NewTopic, NewTopicReplicas, QuorumController};
 
-/// Handles CreateTopics.
+/// Handles CreateTopics, in [steps](super::steps).
 pub(crate) fn create_topics(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
@@ -46,57 +49,76 @@ pub(crate) fn create_topics(
         proposal.set_dry_run();
     }
 
-    let UniqueAndDuplicates { unique: names, duplicates } =
-        request.topics.iter().map(|topic| topic.name.as_str()).collect();
-    let unauthorized = unauthorized_topics(&names, authorizer);
-    let is_wanted = |topic: &&CreatableTopic| {
-        let name = topic.name.as_str();
-        names.contains(name) && name != METADATA_TOPIC && !unauthorized.contains(name)
+    let resumed = TopicSteps::resume(proposal).map(Ok);
+    let steps = match resumed
+        .unwrap_or_else(|| check_request(controller, proposal, request, command, authorizer))
+    {
+        Ok(steps) => steps,
+        Err(error) => return Ok(create_topics_error_response(request, &error)),
     };
-    let wanted: Vec<&CreatableTopic> = request.topics.iter().filter(is_wanted).collect();
 
-    // The request must fit into one batch. Reject a larger request before any replicas are placed.
-    if count_partitions(controller, &wanted) > i64::from(MAX_NEW_PARTITIONS) {
-        let message = "Excessively large number of partitions per request.";
-        let error = ApiError::new(ErrorCode::PolicyViolation, message);
-        return Ok(create_topics_error_response(request, &error));
-    }
-
-    // As in Kafka, names are checked against the topics that existed before the request.
-    let name_checks: Vec<Result<(), ApiError>> =
-        wanted.iter().map(|topic| check_new_topic_name(proposal.state(), &topic.name)).collect();
-
-    let mut quota = ControllerMutationQuota::for_request(proposal, command, 6);
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for (topic, name_check) in wanted.into_iter().zip(name_checks) {
-        let result = match name_check {
-            Ok(()) => ItemError::separate(create_topic(controller, proposal, topic, &mut quota))?,
-            Err(error) => Err(error),
-        };
-        topics.push(match result {
+    let done = steps.run(proposal, |proposal, cache, pass, position| {
+        let topic = &request.topics[position];
+        Ok(match ItemError::separate(create_topic(controller, proposal, cache, pass, topic))? {
             Ok(created) if authorizer.allows_topic(AclOperation::DESCRIBE_CONFIGS, &topic.name) => {
                 created
             }
             Ok(created) => hide_topic_configs(created),
             Err(error) => failed_topic(&topic.name, &error),
-        });
-    }
+        })
+    })?;
 
-    let duplicate = ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
-    topics.extend(duplicates.into_iter().map(|name| failed_topic(name, &duplicate)));
-    if names.contains(METADATA_TOPIC) {
-        let message = format!("Creation of internal topic {METADATA_TOPIC} is prohibited.");
-        let error = ApiError::new(ErrorCode::InvalidRequest, message);
-        topics.push(failed_topic(METADATA_TOPIC, &error));
-    }
-    let error = ApiError::new(ErrorCode::TopicAuthorizationFailed, "Authorization failed.");
-    topics.extend(unauthorized.into_iter().map(|name| failed_topic(name, &error)));
-
+    let Pass { results: mut topics, quota, .. } = done.final_pass;
+    topics.extend(done.rejected);
     Ok(CreateTopicsResponse {
         throttle_time_ms: quota.throttle_time_ms(),
         topics,
         ..Default::default()
     })
+}
+
+/// Judges the request as a whole, before anything is written.
+fn check_request(
+    controller: &QuorumController,
+    proposal: &Proposal<'_>,
+    request: &CreateTopicsRequest,
+    command: &ControllerCommand,
+    authorizer: &ClientAuthorizer<'_>,
+) -> Result<TopicSteps<CreatableTopicResult>, ApiError> {
+    let UniqueAndDuplicates { unique: names, duplicates } =
+        request.topics.iter().map(|topic| topic.name.as_str()).collect();
+    let unauthorized = unauthorized_topics(&names, authorizer);
+    let is_wanted = |(_, topic): &(usize, &CreatableTopic)| {
+        let name = topic.name.as_str();
+        names.contains(name) && name != METADATA_TOPIC && !unauthorized.contains(name)
+    };
+    let (positions, wanted): (Vec<_>, Vec<_>) =
+        request.topics.iter().enumerate().filter(is_wanted).unzip();
+
+    let partitions = count_partitions(controller, &wanted);
+    if partitions > i64::from(MAX_NEW_PARTITIONS) {
+        let message = "Excessively large number of partitions per request.";
+        return Err(ApiError::new(ErrorCode::PolicyViolation, message));
+    }
+
+    // A topic with a configuration may also have a record that clears its ELRs.
+    let other_records =
+        wanted.iter().map(|topic| 1 + topic.configs.len() + usize::from(!topic.configs.is_empty()));
+    let max_records = usize::try_from(partitions).unwrap_or(0) + other_records.sum::<usize>();
+
+    let duplicate = ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
+    let mut rejected =
+        Vec::from_iter(duplicates.into_iter().map(|name| failed_topic(name, &duplicate)));
+    if names.contains(METADATA_TOPIC) {
+        let message = format!("Creation of internal topic {METADATA_TOPIC} is prohibited.");
+        let error = ApiError::new(ErrorCode::InvalidRequest, message);
+        rejected.push(failed_topic(METADATA_TOPIC, &error));
+    }
+    let error = ApiError::new(ErrorCode::TopicAuthorizationFailed, "Authorization failed.");
+    rejected.extend(unauthorized.into_iter().map(|name| failed_topic(name, &error)));
+
+    let quota = ControllerMutationQuota::for_request(proposal, command, 6);
+    Ok(TopicSteps::new(proposal, positions, rejected, max_records, quota))
 }
 
 /// The response to a request that fails as a whole.
@@ -143,17 +165,25 @@ fn count_partitions(controller: &QuorumController, topics: &[&CreatableTopic]) -
 fn create_topic(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
+    cache: &mut PlacementCache,
+    pass: &mut Pass<CreatableTopicResult>,
     topic: &CreatableTopic,
-    quota: &mut ControllerMutationQuota,
 ) -> Result<CreatableTopicResult, ItemError> {
-    let (plan, config) = plan_topic(controller, proposal, topic)?;
+    // As in Kafka, the topics of one request do not collide with each other.
+    let similar = proposal.state().topics().find_name_collision(&topic.name);
+    if !similar.is_some_and(|name| pass.created.contains(&**name)) {
+        check_new_topic_name(proposal.state(), &topic.name)?;
+    }
+
+    let (plan, config) = plan_topic(controller, proposal, cache, topic)?;
     let partitions = plan.partition_count();
     let factor = plan.replication_factor();
 
     // The quota comes last, so that a topic that is rejected costs no tokens.
-    quota.take_quota_tokens(proposal, partitions)?;
+    pass.quota.take_quota_tokens(proposal, partitions)?;
 
     let id = controller.replication().write_topic(proposal, plan)?;
+    pass.created.insert(topic.name.clone());
     Ok(CreatableTopicResult {
         name: topic.name.clone(),
         topic_id: id.0,
@@ -169,6 +199,7 @@ fn create_topic(
 pub(crate) fn plan_topic(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
+    cache: &mut PlacementCache,
     topic: &CreatableTopic,
 ) -> Result<(TopicPlan, BTreeMap<String, String>), ApiError> {
     let config = new_topic_configs(topic)?;
@@ -181,7 +212,7 @@ pub(crate) fn plan_topic(
     let resource = ConfigResource::topic(topic.name.as_str());
     check_configs(controller, proposal.state(), &resource, &changes)?;
 
-    let plan = controller.replication().plan_topic(proposal, topic)?;
+    let plan = controller.replication().plan_topic(proposal, cache, topic)?;
     check_new_topic(controller, topic, &config, &plan)?;
     Ok((plan, config))
 }

@@ -10,12 +10,13 @@ use quorate_protocol::messages::create_partitions::{
 use quorate_types::ErrorCode;
 
 use super::UniqueAndDuplicates;
+use super::steps::TopicSteps;
 use crate::client_quotas::ControllerMutationQuota;
 use crate::quorum_controller::Proposal;
-use crate::replication::count_new_partitions;
+use crate::replication::{PlacementCache, count_new_partitions};
 use crate::{ApiError, ControllerCommand, ItemError, QuorumController, error_code_and_message};
 
-/// Handles CreatePartitions.
+/// Handles CreatePartitions, in [steps](super::steps).
 pub(crate) fn create_partitions(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
@@ -27,32 +28,47 @@ pub(crate) fn create_partitions(
         proposal.set_dry_run();
     }
 
-    let mut quota = ControllerMutationQuota::for_request(proposal, command, 3);
-    let names = request.topics.iter().map(|topic| topic.name.as_str());
-    let duplicates = names.collect::<UniqueAndDuplicates<_>>().duplicates;
-    let mut results = Vec::with_capacity(request.topics.len());
-    for name in &duplicates {
-        let error = ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name.");
-        results.push(create_partitions_result(name, (error.code, error.message)));
-    }
-
-    for topic in &request.topics {
-        if duplicates.contains(topic.name.as_str()) {
-            continue;
-        }
+    let steps =
+        TopicSteps::resume(proposal).unwrap_or_else(|| check_request(proposal, request, command));
+    let done = steps.run(proposal, |proposal, cache, pass, position| {
+        let topic = &request.topics[position];
         let result = if authorizer.allows_topic(AclOperation::ALTER, &topic.name) {
-            add_partitions(controller, proposal, topic, &mut quota)
+            add_partitions(controller, proposal, cache, topic, &mut pass.quota)
         } else {
             Err(ErrorCode::TopicAuthorizationFailed.into())
         };
-        results.push(create_partitions_result(&topic.name, error_code_and_message(result)?));
-    }
+        Ok(create_partitions_result(&topic.name, error_code_and_message(result)?))
+    })?;
 
     Ok(CreatePartitionsResponse {
-        throttle_time_ms: quota.throttle_time_ms(),
-        results,
+        throttle_time_ms: done.final_pass.quota.throttle_time_ms(),
+        results: done.rejected.into_iter().chain(done.final_pass.results).collect(),
         ..Default::default()
     })
+}
+
+/// Judges the request as a whole, before anything is written.
+fn check_request(
+    proposal: &Proposal<'_>,
+    request: &CreatePartitionsRequest,
+    command: &ControllerCommand,
+) -> TopicSteps<CreatePartitionsTopicResult> {
+    let names = request.topics.iter().map(|topic| topic.name.as_str());
+    let duplicates = names.collect::<UniqueAndDuplicates<_>>().duplicates;
+    let error = (ErrorCode::InvalidRequest, Some("Duplicate topic name.".to_owned()));
+    let rejected = duplicates.iter().map(|name| create_partitions_result(name, error.clone()));
+
+    let mut wanted = Vec::new();
+    let mut max_records = 0;
+    for (position, topic) in request.topics.iter().enumerate() {
+        if !duplicates.contains(topic.name.as_str()) {
+            wanted.push(position);
+            max_records += count_new_partitions(proposal.state(), topic).unwrap_or(0);
+        }
+    }
+
+    let quota = ControllerMutationQuota::for_request(proposal, command, 3);
+    TopicSteps::new(proposal, wanted, rejected.collect(), max_records, quota)
 }
 
 /// The response to a request that fails as a whole.
@@ -70,13 +86,14 @@ pub(crate) fn create_partitions_error_response(
 fn add_partitions(
     controller: &QuorumController,
     proposal: &mut Proposal<'_>,
+    cache: &mut PlacementCache,
     request: &CreatePartitionsTopic,
     quota: &mut ControllerMutationQuota,
 ) -> Result<(), ItemError> {
     let count = count_new_partitions(proposal.state(), request)?;
     quota.take_quota_tokens(proposal, count)?;
 
-    controller.replication().create_partitions(proposal, request)
+    controller.replication().add_partitions(proposal, cache, request)
 }
 
 fn create_partitions_result(

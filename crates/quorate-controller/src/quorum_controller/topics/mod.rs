@@ -5,6 +5,7 @@ mod create;
 mod create_partitions;
 mod delete;
 pub(crate) mod protected_topics;
+mod steps;
 
 use std::collections::BTreeSet;
 

@@ -1,14 +1,14 @@
 //! The handler of each API that the storage does not serve.
 
-use quorate_broker::__private::FORWARDABLE_API_KEYS;
 use quorate_broker::cache::{ClientContext, find_coordinator};
 use quorate_controller::__private::{
     DescribeConfigsContext, cluster_authorization_error, describe_acls, describe_configs,
-    is_sasl_key, is_tls_key, no_authorizer_error,
+    is_sasl_key, is_tls_key, no_authorizer_error, required_cluster_operation,
 };
 use quorate_controller::ApiError;
 use quorate_metadata::authorizer::{CLUSTER_NAME, Principal};
 use quorate_metadata::{AclOperation, ConfigKind, ResourceType};
+use quorate_protocol::messages::api_properties::is_forwardable;
 use quorate_protocol::messages::{
     ApiKey, DescribeConfigsRequest, DescribeConfigsResponse, Request, RequestHeader, Response,
 };
@@ -43,7 +43,7 @@ pub(super) fn route_to_broker(
         let local = LocalResponse { header: request.header, response, creation: None };
         return Ok(RequestRoute::Respond(Box::new(local)));
     }
-    if FORWARDABLE_API_KEYS.contains(&api.code()) {
+    if is_forwardable(api) {
         return Ok(RequestRoute::Forward(ForwardedRequest(request)));
     }
     Ok(RequestRoute::Respond(Box::new(dispatch_request(&request, decoded, rng)?)))
@@ -51,6 +51,11 @@ pub(super) fn route_to_broker(
 
 /// The error of a request that is rejected as a whole.
 fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
+    let check = |operation| {
+        let is_allowed = request.authorize(operation, ResourceType::CLUSTER, CLUSTER_NAME);
+        (!is_allowed).then(|| cluster_authorization_error(operation))
+    };
+
     let client = &request.client;
     match request.api() {
         ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
@@ -71,12 +76,12 @@ fn find_rejection(request: &ClientRequest) -> Option<ApiError> {
         ApiKey::DescribeAcls if !request.router.config.has_authorizer() => {
             Some(no_authorizer_error(ApiKey::DescribeAcls))
         }
-        ApiKey::DescribeAcls | ApiKey::DescribeUserScramCredentials
-            if !request.authorize(AclOperation::DESCRIBE, ResourceType::CLUSTER, CLUSTER_NAME) =>
-        {
-            Some(cluster_authorization_error(AclOperation::DESCRIBE))
-        }
-        _ => None,
+
+        // The controller checks the requests that are forwarded.
+        api if is_forwardable(api) => None,
+        // The table has no operation for this API, because a controller refuses it for everybody.
+        ApiKey::DescribeUserScramCredentials => check(AclOperation::DESCRIBE),
+        api => required_cluster_operation(api).and_then(check),
     }
 }
 

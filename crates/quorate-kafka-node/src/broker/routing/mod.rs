@@ -23,11 +23,11 @@ mod session;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_broker::__private::FORWARDABLE_API_KEYS;
 use quorate_broker::{ApiVersionManager, MetadataCache};
 use quorate_controller::{NodeSetting, TopicConfigKeys};
 use quorate_metadata::authorizer::{AuthorizerConfig, AuthorizerPlugin, ClientAuthorizer};
 use quorate_protocol::messages::ApiKey;
+use quorate_protocol::messages::api_properties::api_properties;
 use quorate_sasl::SaslConfig;
 use quorate_types::{KRaftVersion, NodeId, Secret, VersionRange};
 
@@ -35,22 +35,6 @@ pub use self::client_request::ClientRequest;
 pub(super) use self::denials::DenialQueue;
 pub use self::forwarding::{ForwardedRequest, TopicCreation};
 pub use self::session::{ClientSession, LocalResponse, RequestRoute, SessionError};
-
-/// The APIs that the router answers itself.
-const LOCAL_APIS: [ApiKey; 12] = [
-    ApiKey::Metadata,
-    ApiKey::FindCoordinator,
-    ApiKey::SaslHandshake,
-    ApiKey::ApiVersions,
-    ApiKey::DescribeAcls,
-    ApiKey::DescribeConfigs,
-    ApiKey::SaslAuthenticate,
-    ApiKey::DescribeDelegationToken,
-    ApiKey::DescribeClientQuotas,
-    ApiKey::DescribeUserScramCredentials,
-    ApiKey::DescribeCluster,
-    ApiKey::DescribeTopicPartitions,
-];
 
 /// How a broker treats its clients. By default, nobody logs in and everything is allowed.
 #[derive(Debug, Clone, Default)]
@@ -86,8 +70,7 @@ impl RouterConfig {
     /// All APIs of a listener with their versions. A later entry replaces an earlier one with the
     /// same key.
     pub(super) fn offered_apis(&self) -> impl Iterator<Item = (i16, VersionRange)> {
-        let forwarded = FORWARDABLE_API_KEYS.iter().map(|key| ApiKey::from_code(*key));
-        let own = LOCAL_APIS.into_iter().chain(forwarded);
+        let own = ApiKey::ALL.iter().filter(|api| api_properties(**api).broker.is_some());
         let served = self.served_apis.iter().filter(|(api, _)| self.is_served(**api));
         own.filter_map(|api| Some((api.code(), api.versions()?)))
             .chain(served.map(|(api, versions)| (api.code(), *versions)))

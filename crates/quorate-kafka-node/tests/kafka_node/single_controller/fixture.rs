@@ -13,14 +13,13 @@ use quorate_kafka_node::controller::{
 };
 use quorate_node::disk::{DiskJob, DiskWorker};
 use quorate_node::io::{AcceptedPeer, Address, ConnId, Node, NodeInput, NodeOutput, Now};
-use quorate_node::quorum::QuorumConfig;
+use quorate_node::quorum::{QuorumConfig, default_raft_config};
 use quorate_node::startup::initial_raft_state;
 use quorate_protocol::messages::controller_registration::Listener;
 use quorate_protocol::messages::{
     ApiKey, ApiRequest, ApiVersionsRequest, Request, RequestHeader, Response,
     SaslAuthenticateRequest, SaslHandshakeRequest,
 };
-use quorate_raft::Config;
 use quorate_sasl::{Mechanism, MechanismConfig, SaslConfig, ScramHash, Secret};
 use quorate_storage::vfs::MemVfs;
 use quorate_storage::{LogConfig, MetadataLog};
@@ -70,7 +69,7 @@ pub fn node_config(session: Option<Duration>) -> ControllerNodeConfig {
     let mut settings = ControllerConfig::default();
     settings.delegation_tokens = Some(DelegationTokenConfig::new("a key"));
 
-    let mut raft = Config::new(ReplicaKey::new(NodeId(1), None));
+    let mut raft = default_raft_config(ReplicaKey::new(NodeId(1), None));
     // Raft knows only the first listener.
     raft.endpoints =
         vec![Endpoint { name: LISTENER_NAMES[PLAINTEXT].into(), host: "here".into(), port: 9093 }];

@@ -69,6 +69,7 @@ impl ReplicaPlacer for RegionPlacer {
         replicas: &[&UsableBroker],
     ) -> Option<RuleViolations> {
         let mut violations = RuleViolations::default();
+        violations.keeps_rack_spread = false;
         let mut zones = BTreeSet::new();
         for broker in replicas {
             if !zone(broker).is_some_and(|zone| zones.insert(zone)) {

@@ -36,7 +36,7 @@ impl ReplicaPlacer for SsdOnly<'_> {
         _: &dyn TopicDescriber,
         replicas: &[&UsableBroker],
     ) -> Option<RuleViolations> {
-        let mut violations = RuleViolations::with_rack_spread();
+        let mut violations = RuleViolations::default();
         for broker in replicas.iter().filter(|broker| broker.label("disk") != Some("ssd")) {
             violations.add(format_args!("Broker {} has no SSD.", broker.id));
         }

@@ -77,7 +77,7 @@ impl ReplicaPlacer for DiskPlacer {
         replicas: &[&UsableBroker],
     ) -> Option<RuleViolations> {
         let disk = topic.config("disk").filter(|_| self.0 != Some(Fault::UndeclaredRule))?;
-        let mut violations = RuleViolations::with_rack_spread();
+        let mut violations = RuleViolations::default();
         for broker in replicas {
             if broker.label("disk") != Some(&disk) {
                 violations.add(format_args!("Broker {} has no {disk}.", broker.id));

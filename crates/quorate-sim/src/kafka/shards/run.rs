@@ -80,7 +80,8 @@ impl fmt::Display for ShardStats {
 pub fn run(seed: u64, options: RunOptions, workload: impl ShardWorkload) -> RunReport<ShardStats> {
     let run = Run { seed, options };
     let mut rng = Rng::new(seed);
-    let mut spec = ClusterSpec { plugins: workload.plugins(), ..random_spec(&mut rng, options) };
+    let mut spec =
+        ClusterSpec { controller: workload.controller_config(), ..random_spec(&mut rng, options) };
     spec.has_forged_requests &= run.has_all_faults();
     if options.has_slowness_phase {
         slowness::use_default_settings(&mut spec, &mut rng);
@@ -411,7 +412,7 @@ impl<W: ShardWorkload> ShardSimulation<W> {
     }
 
     pub(super) fn has_manager(&self) -> bool {
-        self.nodes.cluster.spec.plugins.has_manager()
+        self.nodes.cluster.spec.controller.plugins.has_manager()
     }
 
     /// The machines on which a worker runs.

@@ -33,7 +33,8 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         let is_next = self.nodes.rng.one_in(2);
         let name = if is_next { "next" } else { "first" };
         self.nodes.note(None, || format!("the operator deploys the {name} version"));
-        self.nodes.cluster.spec.plugins = if is_next { next } else { self.workload.plugins() };
+        self.nodes.cluster.spec.controller =
+            if is_next { next } else { self.workload.controller_config() };
 
         let mut controllers = self.nodes.replicas();
         controllers.retain(|_| self.nodes.rng.one_in(2));
@@ -49,9 +50,9 @@ impl<W: ShardWorkload> ShardSimulation<W> {
         let Some(next) = self.workload.next_version() else {
             return Ok(());
         };
-        let level = next.program_levels().unwrap_or_default().range().max;
+        let level = next.program_levels().range().max;
         self.nodes.note(None, || format!("the operator completes the upgrade to level {level}"));
-        self.nodes.cluster.spec.plugins = next;
+        self.nodes.cluster.spec.controller = next;
 
         let controllers = self.nodes.replicas();
         let workers = self.running_workers();

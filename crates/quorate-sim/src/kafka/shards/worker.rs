@@ -333,7 +333,7 @@ fn node_config(id: NodeId, spec: &ClusterSpec, rng: &mut Rng) -> BrokerNodeConfi
     let servers = bootstrap_addresses(&spec.controllers);
 
     let mut lifecycle = LifecycleConfig::new(id, &spec.cluster_id, IncarnationId(rng.uuid()));
-    lifecycle.program_levels = spec.plugins.program_levels().unwrap_or_default();
+    lifecycle.program_levels = spec.controller.program_levels();
     lifecycle.registration_timeout = REGISTRATION_TIMEOUT;
     lifecycle.controlled_shutdown_timeout = spec.session_timeout;
     BrokerNodeConfig {

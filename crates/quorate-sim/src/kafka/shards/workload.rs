@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_broker::__private::{ShardCall, ShardRunner};
 use quorate_broker::shards::{NotOwner, OpenShard, ShardError, ShardOwner, ShardRef};
 use quorate_controller::manager::{Manager, decode_response, encode_request, is_transient};
-use quorate_controller::{ApiError, Plugins};
+use quorate_controller::{ApiError, ControllerConfig};
 use quorate_metadata::{MetadataImage, PartitionId, ProgramLevels};
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{ErrorCode, NodeId, Rng};
@@ -60,20 +60,22 @@ pub trait ShardWorkload: Send + Sync + 'static {
         index: i32,
     ) -> impl Future<Output = Result<(), ShardError>> + Send;
 
-    /// The plugins of all controllers, such as your manager. The simulator creates topics of its
+    /// The configuration of all controllers. The simulator overrides the timing of sessions and
+    /// recoveries, and the detection of crashes. It also creates topics of its
     /// own. The shards of a manager's topics get requests and moves too.
-    fn plugins(&self) -> Plugins {
-        Plugins::default()
+    fn controller_config(&self) -> ControllerConfig {
+        ControllerConfig::default()
     }
 
-    /// The plugins of the next version of your program, with its
-    /// [levels](Plugins::with_program_levels); none by default.
+    /// The configuration of the next version of your program, with its
+    /// [levels](ControllerConfig::program_levels); none by default.
     ///
-    /// The cluster starts with [`plugins`](Self::plugins). Before each fault, some controllers and
+    /// The cluster starts with [`controller_config`](Self::controller_config).
+    /// Before each fault, some controllers and
     /// a worker are upgraded or rolled back. After the faults all nodes are upgraded to the next
     /// version, and its highest level is finalized. A new worker learns its version from
     /// [`WorkerContext::program_levels`].
-    fn next_version(&self) -> Option<Plugins> {
+    fn next_version(&self) -> Option<ControllerConfig> {
         None
     }
 }

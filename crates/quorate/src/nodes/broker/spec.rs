@@ -137,6 +137,8 @@ pub struct BrokerSpec {
     pub(super) metadata_publisher: Option<Box<dyn MetadataPublisher + Send>>,
     pub(super) event_handler: EventHandler,
     pub(crate) controller: Option<ControllerSpec>,
+    /// Whether the properties file has both roles.
+    pub(crate) is_from_combined_file: bool,
     pub(super) is_from_addresses: bool,
     pub(crate) is_worker: bool,
     pub(crate) plugin_settings: PluginSettings,
@@ -209,6 +211,7 @@ impl BrokerSpec {
             metadata_publisher: None,
             event_handler: EventHandler::default(),
             controller: None,
+            is_from_combined_file: false,
             is_from_addresses: false,
             is_worker: false,
             plugin_settings: PluginSettings::default(),
@@ -387,10 +390,19 @@ impl BrokerSpec {
     /// The broker and the controller may share their id and their directories. The metadata log on
     /// disk is the controller's; the broker keeps its copy in memory. The controller needs its
     /// cluster id and a formatted directory.
-    pub fn with_controller(mut self, mut spec: ControllerSpec) -> BrokerSpec {
-        spec.start_mode = None;
+    ///
+    /// If only one of the two roles has an authorizer, the other role enforces it too. A properties
+    /// file with both roles has a controller already, which you can [edit](Self::controller_mut).
+    /// [`start`](Self::start) refuses a replacement, which would lose the file's protections.
+    pub fn with_controller(mut self, spec: ControllerSpec) -> BrokerSpec {
         self.controller = Some(spec);
         self
+    }
+
+    /// The controller in the same process, if there is one. For example, set its `config.plugins`
+    /// to give the controller of a properties file your placer.
+    pub fn controller_mut(&mut self) -> Option<&mut ControllerSpec> {
+        self.controller.as_mut()
     }
 
     /// Starts the broker only in the cluster with this id, and ignores the controllers of other

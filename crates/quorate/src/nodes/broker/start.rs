@@ -36,8 +36,8 @@ use crate::nodes::event_handler::log_broker_events;
 use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
 use crate::nodes::{
-    LatestMetadata, RunningController, check_derived_raft_fields, describe_login_limit,
-    run_blocking,
+    LatestMetadata, RunningController, check_derived_raft_fields, check_snapshot_config,
+    describe_login_limit, run_blocking,
 };
 
 /// The timeout of the first registration: in effect none.
@@ -113,6 +113,8 @@ impl BrokerSpec {
     fn start_boxed(mut self) -> BoxFuture<'static, Result<RunningBroker, StartError>> {
         Box::pin(async move {
             check_derived_raft_fields(&self.raft, self.node)?;
+            check_snapshot_config(&self.snapshots)?;
+            self.check_controller_of_file()?;
             self.take_cluster_id_of_controller()?;
             if self.is_from_addresses && self.controller.is_none() {
                 self.cluster_id = self.find_cluster_id().await?;
@@ -136,6 +138,17 @@ impl BrokerSpec {
         })
     }
 
+    fn check_controller_of_file(&self) -> Result<(), StartError> {
+        let is_kept = self.controller.as_ref().is_some_and(|spec| spec.is_from_combined_file);
+        if self.is_from_combined_file && !is_kept {
+            return Err(StartError::invalid_config(
+                "the controller of the properties file was replaced, and its settings are lost; \
+                 edit it with BrokerSpec::controller_mut instead",
+            ));
+        }
+        Ok(())
+    }
+
     /// A combined node must not ask the controllers for the cluster's id, because its own has not
     /// started yet.
     fn take_cluster_id_of_controller(&mut self) -> Result<(), StartError> {
@@ -155,20 +168,31 @@ impl BrokerSpec {
         Ok(())
     }
 
-    /// Applies the settings of an authorizer plugin.
+    /// Applies the settings of an authorizer plugin, and shares the authorizer of a combined node.
+    ///
+    /// The controller checks the forwarded requests, and the broker all others. A role without an
+    /// authorizer would therefore open a part of the APIs to every client.
     fn complete_authorizer(&mut self) -> Result<(), StartError> {
-        let Some(plugin) = &self.router.authorizer_plugin else {
-            return Ok(());
-        };
-        self.plugin_settings.apply(&mut self.router.authorizer)?;
-
-        // The broker does not check the requests that it forwards, so its own controller must not
-        // allow everything.
-        if let Some(settings) = self.controller.as_mut().map(|spec| &mut spec.config)
-            && settings.plugins.authorizer().is_none()
+        let router = &mut self.router;
+        let controller = self.controller.as_mut().map(|spec| &mut spec.config);
+        if let Some(controller) = &controller
+            && router.authorizer.is_none()
+            && router.authorizer_plugin.is_none()
         {
-            settings.plugins = settings.plugins.clone().with_authorizer(plugin.clone());
-            settings.authorizer = settings.authorizer.take().or(self.router.authorizer.clone());
+            router.authorizer.clone_from(&controller.authorizer);
+            router.authorizer_plugin = controller.plugins.authorizer().cloned();
+        }
+        if router.authorizer_plugin.is_some() {
+            self.plugin_settings.apply(&mut router.authorizer)?;
+        }
+
+        if let Some(controller) = controller
+            && controller.plugins.authorizer().is_none()
+        {
+            controller.authorizer = controller.authorizer.take().or(router.authorizer.clone());
+            if let Some(plugin) = router.authorizer_plugin.clone() {
+                controller.plugins = controller.plugins.clone().with_authorizer(plugin);
+            }
         }
         Ok(())
     }
@@ -348,9 +372,10 @@ impl BrokerSpec {
         &mut self,
         runtime: &RuntimeConfig<'_>,
     ) -> Result<Option<(RunningController, DirectoryLock)>, StartError> {
-        let Some(spec) = self.controller.take() else {
+        let Some(mut spec) = self.controller.take() else {
             return Ok(None);
         };
+        spec.start_mode = None;
 
         // The log in memory starts without voters, so static ones become bootstrap servers.
         let voters = self.static_voters.take().unwrap_or_default();

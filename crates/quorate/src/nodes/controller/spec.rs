@@ -9,6 +9,7 @@ use quorate_kafka_node::events::KafkaEvent;
 use quorate_metadata::SecurityProtocol;
 use quorate_node::bootstrap::StartMode;
 use quorate_node::io::Address;
+use quorate_node::quorum::default_raft_config;
 use quorate_node::snapshots::SnapshotConfig;
 use quorate_raft::Config;
 #[cfg(feature = "http")]
@@ -139,6 +140,8 @@ pub struct ControllerSpec {
     pub(crate) event_handler: EventHandler,
     /// Whether `config` was read from a properties file or from environment variables.
     pub(crate) is_from_settings: bool,
+    /// Whether that file also has the role of a broker.
+    pub(crate) is_from_combined_file: bool,
     pub(crate) plugin_settings: PluginSettings,
     #[cfg(feature = "http")]
     pub(crate) http: Option<HttpServer>,
@@ -228,7 +231,7 @@ impl ControllerSpec {
             client_security: ClientSecurity::default(),
             bootstrap_servers: Vec::new(),
             static_voters: None,
-            raft: Config::new(ReplicaKey::new(node, None)),
+            raft: default_raft_config(ReplicaKey::new(node, None)),
             log: LogConfig::default(),
             snapshots: SnapshotConfig::default(),
             config: ControllerConfig::default(),
@@ -239,6 +242,7 @@ impl ControllerSpec {
             sockets: Vec::new(),
             event_handler: EventHandler::default(),
             is_from_settings: false,
+            is_from_combined_file: false,
             plugin_settings: PluginSettings::default(),
             #[cfg(feature = "http")]
             http: None,

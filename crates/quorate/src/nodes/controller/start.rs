@@ -43,7 +43,8 @@ use crate::box_future::BoxFuture;
 use crate::nodes::format::default_features;
 use crate::nodes::log_directories::DirectoryLock;
 use crate::nodes::{
-    RunningController, check_derived_raft_fields, describe_login_limit, run_blocking,
+    RunningController, check_derived_raft_fields, check_snapshot_config, describe_login_limit,
+    run_blocking,
 };
 
 impl ControllerSpec {
@@ -91,6 +92,8 @@ impl ControllerSpec {
         clock: Clock,
     ) -> Result<(RunningController, DirectoryLock), StartError> {
         check_derived_raft_fields(&self.raft, self.node)?;
+        check_snapshot_config(&self.snapshots)?;
+        self.config.validate().map_err(StartError::invalid_config)?;
 
         // A new value would silently drop the file's protections, such as its authorizer.
         if self.is_from_settings && self.config.described_settings.is_empty() {

@@ -2,6 +2,7 @@
 
 mod address;
 mod bootstrap;
+mod every_api;
 mod lifecycle;
 mod memory;
 mod properties;

@@ -11,7 +11,7 @@ use super::*;
 const TLS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../quorate-runtime/tests/data/tls");
 
 /// Reads the settings, with two formatted directories of node `id`.
-fn read(parent: &Path, id: i32, settings: &str) -> Result<BrokerSpec, SettingsError> {
+pub(super) fn read(parent: &Path, id: i32, settings: &str) -> Result<BrokerSpec, SettingsError> {
     let [a, b] = ["a", "b"].map(|name| format_directory(parent.join(name), id));
     let file = parent.join("broker.properties");
     let a = a.display();
@@ -138,4 +138,21 @@ fn mistakes_are_reported_with_their_line() {
         let error = read(data.path(), 4, &valid.replacen(from, to, 1)).err().unwrap().to_string();
         assert!(error.contains(expected), "{expected}\nin\n{error}");
     }
+}
+
+#[test]
+fn the_controller_of_a_file_cannot_be_replaced() {
+    let data = tempfile::tempdir().unwrap();
+    let directory = data.path().join("a");
+    let mine = quorate::ControllerSpec::formatted(
+        NodeId(1),
+        CLUSTER_ID,
+        directory,
+        endpoint("CONTROLLER"),
+    );
+    let spec = read_combined(data.path(), "").with_controller(mine);
+
+    let start = async { tokio::time::timeout(TIMEOUT, spec.start()).await };
+    let error = TcpQuorum::new(0).runtime.block_on(start).unwrap().err().unwrap();
+    assert!(error.to_string().contains("BrokerSpec::controller_mut"), "{error}");
 }

@@ -300,7 +300,7 @@ impl<W: ShardWorkload> LivenessPhase<'_, W> {
             let id = self.sim.workers[&worker.machine].id;
             let usable = UsableBroker::new(id.0, None).with_label(POOL_LABEL, worker.planned.pool);
             let spec = PlacementSpec { start_partition: 0, partitions: 1, replication_factor: 1 };
-            let placer = self.sim.nodes.cluster.spec.plugins.placer();
+            let placer = self.sim.nodes.cluster.spec.controller.plugins.placer();
             image.broker_mark(id) != Some(BrokerMark::Drain)
                 && placer.place(&mut Rng::new(0), &described, spec, &[usable]).is_ok()
         })
