@@ -25,7 +25,7 @@ const LISTED_MAX: usize = 10;
 /// |---|---|---|
 /// | [`quorate.placement.pool`](Self::POOL_CONFIG) | `disk=ssd,zone!=c` | all replicas are on brokers with these labels |
 /// | [`quorate.placement.spread`](Self::SPREAD_CONFIG) | `region:2,zone` | at most 2 replicas are in a region, and 1 in a zone |
-/// | [`quorate.placement.leaders`](Self::LEADERS_CONFIG) | `region=eu` | the preferred leader has these labels |
+/// | [`quorate.placement.leaders`](Self::LEADERS_CONFIG) | `region=eu` | the preferred leader has these labels, and such replicas take over first |
 ///
 /// Within the rules, the placer spreads the replicas of a partition evenly over the failure domains
 /// and then over the racks. Within those limits, brokers get replicas and leaders in proportion to

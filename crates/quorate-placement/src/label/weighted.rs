@@ -7,7 +7,8 @@
 //!    level to the racks. Among those brokers, it is an unfenced one if possible, and the one whose
 //!    turn is next.
 //! 3. The followers are shuffled. The first follower takes over from a failed leader, and would
-//!    otherwise always be the broker that is furthest behind its turns.
+//!    otherwise always be the broker that is furthest behind its turns. Followers that match the
+//!    rule for leaders come first.
 //!
 //! The domains are nested, so no choice prevents a later one: if this finds too few brokers, no
 //! placement exists.
@@ -30,6 +31,7 @@ const STRIDE: u128 = 1 << 48;
 
 /// The state of one call of the placer. Brokers are indexes into `brokers`.
 pub(super) struct WeightedPlacement<'a> {
+    settings: &'a Settings,
     brokers: &'a [UsableBroker],
     leader_candidates: Vec<usize>,
     /// The levels of the spread, then the racks.
@@ -40,7 +42,7 @@ pub(super) struct WeightedPlacement<'a> {
 
 impl<'a> WeightedPlacement<'a> {
     /// `brokers` are in the pool and sorted by id.
-    pub fn new(rng: &mut Rng, settings: &Settings, brokers: &'a [UsableBroker]) -> Self {
+    pub fn new(rng: &mut Rng, settings: &'a Settings, brokers: &'a [UsableBroker]) -> Self {
         let unfenced = (0..brokers.len()).filter(|at| !brokers[*at].fenced);
         let mut leader_candidates: Vec<usize> =
             unfenced.clone().filter(|at| settings.leaders.matches(&brokers[*at])).collect();
@@ -60,6 +62,7 @@ impl<'a> WeightedPlacement<'a> {
         WeightedPlacement {
             replica_turns: Turns::new(rng, brokers, &all, |broker| broker.replica_count),
             leader_turns: Turns::new(rng, brokers, &leader_candidates, |it| it.leader_count),
+            settings,
             brokers,
             leader_candidates,
             levels,
@@ -89,7 +92,10 @@ impl<'a> WeightedPlacement<'a> {
 
         let followers = placed.get_mut(1..).unwrap_or_default();
         rng.shuffle(followers);
-        followers.sort_by_key(|at| self.brokers[*at].weight == 0);
+        followers.sort_by_key(|at| {
+            let broker = &self.brokers[*at];
+            (!self.settings.leaders.matches(broker), broker.weight == 0)
+        });
         placed.into_iter().map(|at| self.brokers[at].id).collect()
     }
 

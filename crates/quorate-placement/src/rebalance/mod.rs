@@ -80,7 +80,7 @@ pub enum Goal {
     /// totals only by ending up on a few brokers.
     EachTopic,
     /// Nothing else changes. A new replica takes the position of the replica that it replaces,
-    /// unless a rule asks for another preferred leader.
+    /// unless a rule about leaders asks for another order.
     DrainOnly,
 }
 
@@ -183,6 +183,7 @@ pub fn rebalance(
     }
     let planner = Planner::new(brokers, options);
 
+    let current = partitions;
     let mut partitions = partitions.to_vec();
     match options.goal {
         Goal::Totals => {
@@ -197,6 +198,12 @@ pub fn rebalance(
             let mut replicas = ReplicaBalancer::new(&planner, &partitions);
             replicas.drain_removed_brokers()?;
             planner.apply(&mut partitions, replicas.into_changed_partitions());
+        }
+    }
+
+    for (planned, current) in partitions.iter_mut().zip(current) {
+        if planned.replicas != current.replicas {
+            planner.rules.sort_followers(planned.topic_number, &mut planned.replicas);
         }
     }
     Ok(partitions.into_iter().map(|partition| partition.replicas).collect())

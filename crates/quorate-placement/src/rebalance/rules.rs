@@ -124,6 +124,26 @@ impl<'a> RuleCounter<'a> {
         before.iter().zip(&after).all(|(before, after)| after >= before)
     }
 
+    /// Puts those followers first that the rules would accept as the leader, because a failover
+    /// elects the first replica that is in sync.
+    pub(super) fn sort_followers(&self, topic: usize, replicas: &mut [NodeId]) {
+        if !self.has_rules(topic) || replicas.len() < 3 {
+            return;
+        }
+
+        let mut sorted = replicas.to_vec();
+        sorted[1..].sort_by_cached_key(|follower| {
+            let mut as_leader = replicas.to_vec();
+            as_leader.sort_by_key(|id| id != follower);
+            self.count_with_removed(topic, &as_leader)
+        });
+
+        // A placer can have rules for the later positions too.
+        if self.count_with_removed(topic, &sorted) <= self.count_with_removed(topic, replicas) {
+            replicas.copy_from_slice(&sorted);
+        }
+    }
+
     /// Changes the preferred leader if another one has fewer violations, and returns the
     /// violations.
     pub(super) fn choose_leader(&self, topic: usize, replicas: &mut [usize]) -> u32 {

@@ -284,3 +284,28 @@ fn rules_keep_the_racks_by_default() {
     let planned = rebalance(&brokers, &vec![partition(0, &[0, 1, 2], 0); 120], options).unwrap();
     assert_eq!(counts(&planned)[0], [120, 120, 40, 40, 40]);
 }
+
+#[test]
+fn all_replicas_that_match_the_rule_for_leaders_come_first() {
+    let brokers = labelled("region", &["eu", "us", "eu", "us", "eu", "us"]);
+    let topics = [topic(LabelPlacer::LEADERS_CONFIG, "region=eu")
+        .with_config(LabelPlacer::SPREAD_CONFIG, "region:2")];
+    let has_eu_first = |replicas: &Vec<NodeId>| replicas.is_sorted_by_key(|id| id.0 % 2);
+
+    let spec = PlacementSpec { start_partition: 0, partitions: 100, replication_factor: 4 };
+    let placed = LabelPlacer.place(&mut Rng::new(1), &topics[0], spec, &brokers).unwrap();
+    assert!(placed.iter().all(has_eu_first));
+
+    // The order alone is no reason to change a list.
+    let partitions = [partition(0, &[0, 1, 2, 3], 0), partition(0, &[2, 1, 4, 3], 0)];
+    let drained =
+        plan(&brokers, 1, &topics, &partitions, (Measure::Replicas, Goal::DrainOnly)).unwrap();
+    assert!(has_eu_first(&drained[0]));
+    assert_eq!(drained[1], partitions[1].replicas);
+
+    for goal in [Goal::Totals, Goal::EachTopic] {
+        let partitions = vec![partition(0, &[1, 3, 0, 2], 0); 30];
+        let planned = plan(&brokers, 0, &topics, &partitions, (Measure::Replicas, goal)).unwrap();
+        assert!(planned.iter().all(has_eu_first));
+    }
+}
