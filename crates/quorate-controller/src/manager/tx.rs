@@ -364,6 +364,26 @@ impl Tx<'_> {
         })
     }
 
+    /// Makes an in-sync replica the leader of its partition at once, unless it leads already.
+    ///
+    /// The controller periodically gives the leadership back to the first replica. For a lasting
+    /// change, also [`reassign`](Self::reassign) the partition, with `leader` first.
+    ///
+    /// # Errors
+    /// If the partition does not exist, or `leader` is not in its ISR, is fenced or is shutting
+    /// down. Also for a shard, which needs [`move_shard`](Self::move_shard).
+    pub fn elect_leader(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        leader: NodeId,
+    ) -> Result<(), ApiError> {
+        let id = quorate_metadata::PartitionId::new(self.topic(topic)?.id(), partition);
+        self.change(|controller, proposal| {
+            controller.replication().elect_in_sync_replica(proposal, id, leader)
+        })
+    }
+
     /// Starts to move a shard of a single-owner topic: `worker` prepares, the owner closes, and
     /// `worker` opens. Does nothing if the shard is already on `worker` or is moving there. The
     /// move is cancelled if `worker` fails to prepare.

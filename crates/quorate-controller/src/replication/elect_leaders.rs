@@ -11,7 +11,7 @@ use quorate_protocol::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
     TopicPartitions,
 };
-use quorate_types::{ErrorCode, TopicId};
+use quorate_types::{ErrorCode, NodeId, TopicId};
 
 use super::ReplicationControlManager;
 use super::change_builder::PartitionChangeBuilder;
@@ -94,6 +94,39 @@ impl<C: ControllerContext> ReplicationControlManager<'_, C> {
             Some(position) => Err(proposal.pause(position)),
             None => Ok(()),
         }
+    }
+
+    /// Makes an in-sync replica the leader of its partition, unless it leads already. The order of
+    /// the replicas stays, so the next election of preferred leaders undoes this.
+    ///
+    /// # Errors
+    /// If the partition does not exist or is a shard, or `leader` is not in its ISR or not active.
+    pub fn elect_in_sync_replica(
+        &self,
+        proposal: &mut Proposal<'_, C>,
+        id: PartitionId,
+        leader: NodeId,
+    ) -> Result<(), ItemError> {
+        let partition = proposal.image().topics().partition(id);
+        let partition = partition
+            .ok_or_else(|| ApiError::with_default_message(ErrorCode::UnknownTopicOrPartition))?;
+        let Some(rules) = self.change_rules(proposal, id.topic) else {
+            let message = "A shard needs a handover instead of an election; move it.";
+            return Err(ApiError::new(ErrorCode::InvalidRequest, message).into());
+        };
+
+        // Any other replica may lack acknowledged records.
+        let active = ActiveBrokers::from_proposal(proposal);
+        if !partition.isr.contains(&leader) || !active.can_lead(&partition, leader) {
+            let message =
+                format!("Broker {leader} is not an active, in-sync replica of the partition.");
+            return Err(ApiError::new(ErrorCode::EligibleLeadersNotAvailable, message).into());
+        }
+
+        let rules = rules.with_election(Election::Named(leader));
+        let record = PartitionChangeBuilder::new(id, &partition).build(active, &rules);
+        push_partition_change(proposal, record)?;
+        Ok(())
     }
 
     fn handle_named_partitions(
