@@ -91,7 +91,7 @@ impl<P> Raft<P> {
         self.validate_snapshot_id(id).is_ok()
     }
 
-    fn validate_snapshot_id(&self, id: OffsetAndEpoch) -> Result<(), FatalError> {
+    pub(crate) fn validate_snapshot_id(&self, id: OffsetAndEpoch) -> Result<(), FatalError> {
         // A snapshot counts as committed on every node that loads it (Raft, 7).
         let committed = self.high_watermark.unwrap_or_default();
         if id.offset > committed {

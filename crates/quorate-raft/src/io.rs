@@ -74,6 +74,12 @@ impl<P> RaftBatch<P> {
         RaftBatch { base, end: base + count, epoch, control_records: Vec::new(), payload }
     }
 
+    /// The same batch with another payload, such as its decoded records.
+    pub fn with_payload<Q>(&self, payload: Q) -> RaftBatch<Q> {
+        let RaftBatch { base, end, epoch, .. } = *self;
+        RaftBatch { base, end, epoch, control_records: self.control_records.clone(), payload }
+    }
+
     /// Whether the batch has at least one offset, and one for each control record.
     pub(crate) fn has_valid_bounds(&self) -> bool {
         is_valid_offset(self.base)

@@ -49,7 +49,8 @@
 //! | reads | `linearizable_reads.rs` |
 //!
 //! # How to drive it
-//! The *driver* is your code that performs the I/O. It has these duties:
+//! The *driver* is your code that performs the I/O. It has the following duties. If you implement
+//! [`RaftStorage`], then [`StoredRaft`] performs those that concern the disk: 2, 3, 7, 8 and 9.
 //!
 #![doc = include_str!("driver_duties.md")]
 //!
@@ -127,6 +128,7 @@
 //! # Cargo features
 //! - `serde` implements `Serialize` and `Deserialize` for what a driver sends and stores: the
 //!   messages in [`rpc`], [`RaftBatch`], [`ElectionState`] and [`DiskReplacement`].
+//! - `conformance` adds the test suite for a [`RaftStorage`].
 //! - `test-util` adds `InMemoryCluster`, which drives a quorum in memory to test a state machine.
 //!
 //! # Example
@@ -226,6 +228,8 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod config;
+#[cfg(feature = "conformance")]
+pub mod conformance;
 mod describe_quorum;
 mod disk_queue;
 mod disk_replacement;
@@ -260,6 +264,7 @@ pub mod rpc;
 mod slow_disks;
 mod slow_links;
 mod snapshot;
+mod storage;
 mod timer;
 mod voter_change_errors;
 mod voter_set_history;
@@ -279,6 +284,9 @@ pub use new_addresses::WrongAddress;
 pub use persistent_state::{ElectionState, LogSummary, PersistentState, PersistentStateError};
 pub use raft::Raft;
 pub use role::Role;
+pub use storage::{
+    CommittedData, MemoryRaftStorage, RaftPayload, RaftStorage, RaftStorageError, StoredRaft,
+};
 
 /// Runs the code in the README and the documentation as doctests.
 #[cfg(doctest)]

@@ -36,6 +36,29 @@ impl<P> Violation<P> {
     pub fn unchecked(property: P, details: impl fmt::Display) -> Violation<P> {
         Violation { is_unchecked: true, ..Violation::new(property, details) }
     }
+
+    /// Checks a sequence of steps. If that fails, steps are removed for as long as it still fails.
+    ///
+    /// # Errors
+    /// The violation of the shortest sequence that was found.
+    pub fn check_and_shrink<T: Clone>(
+        mut steps: Vec<T>,
+        mut check: impl FnMut(&[T]) -> Result<(), Violation<P>>,
+    ) -> Result<(), Violation<P>> {
+        let Err(mut violation) = check(&steps) else { return Ok(()) };
+
+        for removed_count in [16, 4, 1, 1] {
+            for start in (0..steps.len()).step_by(removed_count).rev() {
+                let mut fewer = steps.clone();
+                fewer.drain(start..steps.len().min(start + removed_count));
+                if let Err(shorter) = check(&fewer) {
+                    violation = shorter;
+                    steps = fewer;
+                }
+            }
+        }
+        Err(violation)
+    }
 }
 
 impl<P: fmt::Debug> std::error::Error for Violation<P> {}

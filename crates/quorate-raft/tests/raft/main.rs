@@ -24,6 +24,7 @@ mod serialization;
 mod simulation;
 mod slow_links;
 mod snapshots;
+mod stored_raft;
 mod test_node;
 mod trace;
 mod transitions;

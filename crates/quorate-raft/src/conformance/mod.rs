@@ -1,0 +1,110 @@
+//! A conformance suite for implementations of [`RaftStorage`].
+//!
+//! The suite makes random sequences of the calls that [`StoredRaft`](crate::StoredRaft) makes. It
+//! drops and reopens your storage in between, and compares each read with a model. A failure lists
+//! a short sequence of calls that reproduces it.
+//!
+//! ```no_run
+//! # use quorate_raft::MemoryRaftStorage;
+//! # fn open(_: &std::path::Path) -> std::io::Result<MemoryRaftStorage> { unimplemented!() }
+//! # let directory = std::path::Path::new("");
+//! use quorate_raft::conformance::RaftStorageSuite;
+//!
+//! RaftStorageSuite::new().check(|name| open(&directory.join(name))).unwrap();
+//! ```
+//!
+//! # What the suite cannot see
+//!
+//! The suite cannot cut the power, interrupt a call or damage a file. Review your code for:
+//!
+//! - a missing `fsync` of a file or its directory, or a buffer that only `Drop` writes out;
+//! - a file that is overwritten in place, or a torn batch at the end of the log;
+//! - an I/O error that is ignored, or damaged data that is read as if it were absent;
+//! - space that is never freed.
+
+mod case;
+mod values;
+
+use std::error::Error;
+
+use quorate_types::Rng;
+pub use quorate_types::Violation;
+
+use self::case::{Case, Step};
+use crate::{RaftPayload, RaftStorage};
+
+const STEPS_PER_CASE: usize = 50;
+
+/// What Raft needs from its storage. Each property also holds after a reopening, except that the
+/// changes since the last sync may then be missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RaftStorageProperty {
+    /// No valid call fails or panics.
+    CallsSucceed,
+    /// The election state is the one that was saved last.
+    Election,
+    /// The snapshot is the one that was saved last.
+    Snapshot,
+    /// The log has exactly the batches that were appended and not removed.
+    Log,
+}
+
+/// The settings of the suite, for a storage with the payload `P`.
+#[derive(Debug, Clone)]
+pub struct RaftStorageSuite<P> {
+    cases: u64,
+    new_payload: fn(Vec<u8>) -> P,
+}
+
+impl<P: RaftPayload + Clone + PartialEq> RaftStorageSuite<P> {
+    /// A suite with 40 sequences, whose payloads are random bytes.
+    pub fn new() -> Self {
+        RaftStorageSuite { cases: 40, new_payload: P::from_chunk }
+    }
+
+    /// Sets the number of sequences, which is at least one. Each run makes the same calls.
+    #[must_use]
+    pub fn cases(self, cases: u64) -> Self {
+        RaftStorageSuite { cases: cases.max(1), ..self }
+    }
+
+    /// Sets the function that makes one of your typed payloads from random bytes.
+    #[must_use]
+    pub fn payloads(self, new_payload: fn(Vec<u8>) -> P) -> Self {
+        RaftStorageSuite { new_payload, ..self }
+    }
+
+    /// Checks all properties. `open` opens the storage with the given name, and creates it if the
+    /// name is new. Only one storage is open at a time.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub fn check<S, E>(
+        &self,
+        mut open: impl FnMut(&str) -> Result<S, E>,
+    ) -> Result<(), Violation<RaftStorageProperty>>
+    where
+        S: RaftStorage<Payload = P>,
+        E: Into<Box<dyn Error + Send + Sync>>,
+    {
+        let mut run_count = 0;
+        for seed in 0..self.cases {
+            let mut rng = Rng::new(seed);
+            let steps = (0..STEPS_PER_CASE).map(|_| Step::random(&mut rng)).collect();
+
+            Violation::check_and_shrink(steps, |steps| {
+                run_count += 1;
+                let name = format!("storage-{run_count}");
+                Case::run(&mut || open(&name).map_err(Into::into), self.new_payload, steps)
+            })?;
+        }
+        Ok(())
+    }
+}
+
+impl<P: RaftPayload + Clone + PartialEq> Default for RaftStorageSuite<P> {
+    fn default() -> Self {
+        RaftStorageSuite::new()
+    }
+}
