@@ -33,8 +33,9 @@ impl BrokerNode {
         let mut broker = Broker::with_storage(config, Default::default(), storage);
         broker.handle(now, BrokerInput::Start);
 
+        let loader = Loader::new(broker.lifecycle().config().program_levels);
         let storage = Replicas::default();
-        BrokerNode { broker, loader: Loader::new(), storage, pending_requests: BTreeMap::new() }
+        BrokerNode { broker, loader, storage, pending_requests: BTreeMap::new() }
     }
 
     pub fn run(&mut self, now: MonoTime, controllers: &mut Controllers) -> anyhow::Result<()> {
@@ -42,7 +43,7 @@ impl BrokerNode {
         controllers.fetch(&mut self.loader)?;
         self.loader.publish(&mut |_: &Delta, image: &MetadataImage, end| {
             self.broker.publish_image(now, image.clone(), end);
-        });
+        })?;
 
         // 2. The storage learns which replicas it leads and follows.
         while let Some(job) = self.broker.poll_storage_job() {

@@ -40,7 +40,7 @@ impl Cluster {
 
         let controllers = Controllers::start(seed)?;
         let image = MetadataImage::default();
-        Ok(Cluster { now, controllers, brokers, image, loader: Loader::new() })
+        Ok(Cluster { now, controllers, brokers, image, loader: Loader::new(Default::default()) })
     }
 
     pub fn run_for(&mut self, seconds: u64) -> anyhow::Result<()> {
@@ -65,7 +65,7 @@ impl Cluster {
         self.loader.publish(&mut |delta: &Delta, image: &MetadataImage, _| {
             print_delta(delta);
             self.image = image.clone();
-        });
+        })?;
         Ok(())
     }
 

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use quorate_controller::{ControllerCommand, QuorumController, failure_response};
 use quorate_engine::{CommandId, EngineConfig, EngineOutput, RaftEngine};
-use quorate_metadata::Loader;
+use quorate_metadata::{Loader, decode_snapshot, encode_snapshot};
 use quorate_protocol::messages::{Request, Response};
 use quorate_protocol::records::VersionedRecord;
 use quorate_raft::{InMemoryCluster, RaftOutput};
 use quorate_types::{IncarnationId, MonoTime, NodeId, Rng, WallTime};
 
-use crate::{search, snapshots};
+use crate::search;
 
 const REGISTRATION_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -104,12 +104,12 @@ impl Controllers {
             && loader.end() < id.offset
         {
             let bytes = self.quorum.snapshot(id).context("the snapshot is missing")?;
-            loader.load_snapshot(snapshots::decode(id, bytes)?)?;
+            loader.load_snapshot(decode_snapshot(id, bytes)?)?;
         }
 
         let batches = self.quorum.committed_batches(leader, loader.end());
         loader.apply_committed(&Vec::from_iter(batches.into_iter().map(Into::into)))?;
-        loader.update_high_watermark(self.quorum.high_watermark(leader));
+        loader.update_leader_high_watermark(self.quorum.high_watermark(leader));
         Ok(())
     }
 
@@ -156,7 +156,7 @@ impl Controllers {
                 engine.on_raft_output(&output);
                 if let RaftOutput::LoadSnapshot { snapshot: id } = output {
                     let bytes = self.quorum.snapshot(id).context("the snapshot is missing")?;
-                    engine.install_snapshot(snapshots::decode(id, bytes)?.image, id);
+                    engine.install_snapshot(decode_snapshot(id, bytes)?.image, id);
                 }
             }
 
@@ -185,7 +185,7 @@ impl Controllers {
                     // In real time, give each job a thread of its own.
                     EngineOutput::Job(job) => job.run(),
                     EngineOutput::Active { .. } => println!("  controller {node} is active"),
-                    // A server logs the error, and continues.
+                    // A server logs the error, and stops only if `is_fatal` says so.
                     EngineOutput::Error(error) => bail!("controller {node}: {error}"),
                     EngineOutput::Inactive { .. } | EngineOutput::Stable { .. } => {}
                 }
@@ -196,7 +196,7 @@ impl Controllers {
                 && let Some(raft) = self.quorum.raft(node)
                 && snapshot.end.offset - raft.log_start() >= RECORDS_PER_SNAPSHOT
             {
-                self.quorum.compact(node, snapshot.end, snapshots::encode(&snapshot)?);
+                self.quorum.compact(node, snapshot.end, encode_snapshot(&snapshot)?);
             }
         }
         Ok(())

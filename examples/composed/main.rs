@@ -7,7 +7,6 @@ mod broker;
 mod cluster;
 mod controllers;
 mod search;
-mod snapshots;
 #[cfg(test)]
 mod tests;
 

@@ -83,6 +83,12 @@ pub enum BrokerInput {
     /// Another controller has become active. Its session timeout may be shorter, so the broker
     /// sends a heartbeat at once. This input is optional if all controllers have the same timeout.
     ControllerChanged,
+    /// Sets or clears the request to be fenced, for example while the broker's database is sick.
+    ///
+    /// The broker stays registered, but leaves its ISRs and loses all leaderships, even those that
+    /// no other replica can take. Clearing the request unfences the broker only if its replicas are
+    /// recovered. A worker refuses the request with a warning, because it must close its shards.
+    WantFence(bool),
     /// A log directory has failed.
     DirectoryFailed(DirectoryId),
     /// Start a controlled shutdown.
@@ -199,6 +205,13 @@ impl Broker {
             // A worker's session has the same length at every controller.
             BrokerInput::ControllerChanged if self.is_worker() => {}
             BrokerInput::ControllerChanged => self.lifecycle.schedule_request_immediately(now),
+            BrokerInput::WantFence(true) if self.is_worker() => {
+                let text = "a worker cannot ask to be fenced; shut it down, or drain it";
+                self.outputs.push_back(BrokerOutput::Warning(text.to_owned()));
+            }
+            BrokerInput::WantFence(wanted) => {
+                self.lifecycle.handle(now, LifecycleInput::WantFence(wanted))
+            }
             BrokerInput::DirectoryFailed(id) => {
                 match self.replicas.directories().find(|directory| directory.id() == id) {
                     Some(directory) => directory.fail("it was reported as failed"),
@@ -222,7 +235,15 @@ impl Broker {
 
     /// Publishes an image that contains all records before `end`. Take all outputs with
     /// [`poll`](Broker::poll) afterwards.
+    ///
+    /// If the image's program level is too high, the broker stops instead, with
+    /// [`ShutdownReason::UnsupportedLevel`].
     pub fn publish_image(&mut self, now: MonoTime, image: MetadataImage, end: Offset) {
+        if let Err(error) = self.lifecycle.config().program_levels.check(&image, false) {
+            self.lifecycle.stop(ShutdownReason::UnsupportedLevel(error));
+            return self.drive(now);
+        }
+
         let before = self.metadata_cache.image().clone();
         let delta = Delta::new(before, image);
         self.metadata_cache.on_metadata_update(&delta, delta.after(), end);

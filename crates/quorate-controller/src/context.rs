@@ -21,18 +21,21 @@ use crate::replication::DEFAULT_RECOVERY_TIMEOUT;
 /// [`QuorumController`](crate::QuorumController).
 ///
 /// Your [`CommandHandler`] must do the following. The suite in the module `conformance` checks each
-/// row.
+/// row. A controller without topics can omit the last three.
 ///
 /// | Place | Requirement | Failure if omitted |
 /// |---|---|---|
 /// | `bootstrap` | finalizes `metadata.version` in an empty log | brokers do not know the versions of the records |
 /// | `apply` | applies Kafka's records to the image, with [`MetadataStateMachine`](quorate_metadata::MetadataStateMachine) | the managers do not see their own decisions |
 /// | `new_soft_state` | calls [`ManagerState::new`] with the image | a broker that dies during a failover is never fenced |
+/// | `handle` | calls [`handle_broker_registration`](crate::cluster::ClusterControlManager::handle_broker_registration) and [`handle_heartbeat`](crate::cluster::ClusterControlManager::handle_heartbeat) | no broker starts |
 /// | `on_record_appended` | calls [`ManagerState::on_record_appended`] | a broker stays excluded from elections after it has registered |
 /// | `on_command_appended` | calls [`ManagerState::on_heartbeat_appended`] | a broker stops while others still treat it as a leader |
 /// | `on_command_expired` | calls [`ManagerState::on_heartbeat_expired`] | an overloaded controller fences live brokers |
 /// | a periodic task | calls [`run_session_expiry`](crate::cluster::ClusterControlManager::run_session_expiry) | dead brokers keep their partitions |
 /// | a task that a new leader runs at once | calls [`run_missing_leader_election`](crate::replication::ReplicationControlManager::run_missing_leader_election) | partitions stay without a leader after an interrupted fencing |
+/// | `handle` | calls [`handle_alter_partition`](crate::replication::ReplicationControlManager::handle_alter_partition) | no follower ever returns to an ISR |
+/// | `handle` | calls [`handle_assign_replicas_to_dirs`](crate::replication::ReplicationControlManager::handle_assign_replicas_to_dirs) | a replica on a failed or replaced disk is not recognized |
 pub trait ControllerContext: CommandHandler {
     /// Returns the metadata image inside your replicated state.
     fn image(state: &Self::State) -> &MetadataImage;

@@ -166,9 +166,8 @@ pub mod __private {
     pub use crate::delegation_tokens::token_secret;
     pub use crate::features::{
         DOWNGRADE_TO_NEWER_MESSAGE, UNKNOWN_UPGRADE_TYPE_MESSAGE, UPGRADE_TO_OLDER_MESSAGE,
-        bootstrap_feature_level, bootstrap_records, check_feature_support, check_finalized_levels,
-        check_finalized_tables, default_feature_levels, invalid_feature_update, nodes_in_service,
-        take_kraft_version_update,
+        bootstrap_feature_level, bootstrap_records, check_feature_support, default_feature_levels,
+        invalid_feature_update, nodes_in_service, take_kraft_version_update,
     };
     pub use crate::manager_state::worker_rank;
     pub use crate::quorum_controller::command::{

@@ -30,6 +30,22 @@ pub trait CommandHandler: ReplicatedState {
         let _ = id;
     }
 
+    /// Checks that this version of the controller supports a committed state, before a standby
+    /// shows that state or leads with it. `is_caught_up` says that the
+    /// [leader](crate::Log::leader_high_watermark) has committed nothing newer. A standby calls
+    /// this in each round, so keep it cheap.
+    ///
+    /// # Errors
+    /// The engine then fails for good, with [`Unsupported`](crate::ErrorCause::Unsupported).
+    fn check_state(
+        &self,
+        state: &Self::State,
+        is_caught_up: bool,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        let _ = (state, is_caught_up);
+        Ok(())
+    }
+
     /// Creates the soft state of a new leader from the replicated state.
     fn new_soft_state(&self, state: &Self::State, now: MonoTime) -> Self::SoftState;
 

@@ -269,7 +269,7 @@ impl<C: CommandHandler> Engine<C> {
         // not see half a batch.
         let before = self.committed.clone();
         match catch_panic(|| self.committed.apply_batches(batches)) {
-            Ok(Ok(())) => self.report_stable_state(),
+            Ok(Ok(())) => self.report_if_supported(before),
             Ok(Err(error)) => self.fail_permanently(ErrorCause::ApplyFailed(error)),
             Err(panic) => {
                 self.committed = before;
@@ -295,10 +295,11 @@ impl<C: CommandHandler> Engine<C> {
             self.resign();
         }
 
+        let before = self.committed.clone();
         if self.next_apply_offset().is_some()
             && let Ok(true) = self.committed.install_snapshot(state, end, last_append_time)
         {
-            self.report_stable_state();
+            self.report_if_supported(before);
         }
     }
 
@@ -311,6 +312,15 @@ impl<C: CommandHandler> Engine<C> {
     pub fn process(&mut self, now: MonoTime, wall_time: WallTime, log: &mut dyn Log<C::Record>) {
         self.now = self.now.max(now);
         let now = self.now;
+
+        // A leader is not checked, because it has written its newer records itself.
+        if let Some(applied_end) = self.next_apply_offset()
+            && log.leader_high_watermark().is_some_and(|committed| committed <= applied_end)
+            && let Err(cause) = self.check_state(true)
+        {
+            self.outputs.retain(|output| !matches!(output, EngineOutput::Stable { .. }));
+            self.fail_permanently(cause);
+        }
 
         // The log before `start` holds everything that earlier leaders have acknowledged (Raft,
         // section 5.4). A command that does not see all of those records could contradict them.
@@ -613,6 +623,23 @@ impl<C: CommandHandler> Engine<C> {
 
         // A command without records may have nothing to wait for.
         self.report_stable_state();
+    }
+
+    /// Readers and snapshots must not see a state that this version would misinterpret.
+    fn report_if_supported(&mut self, before: AppliedState<C>) {
+        match self.check_state(false) {
+            Ok(()) => self.report_stable_state(),
+            Err(cause) => {
+                self.committed = before;
+                self.fail_permanently(cause);
+            }
+        }
+    }
+
+    fn check_state(&self, is_caught_up: bool) -> Result<(), ErrorCause<C::Error>> {
+        catch_panic(|| self.controller.check_state(self.state(), is_caught_up))
+            .map_err(ErrorCause::Panicked)?
+            .map_err(|error| ErrorCause::Unsupported(error.to_string()))
     }
 
     /// Reports the stable state first, then the responses that waited for it. In this order a

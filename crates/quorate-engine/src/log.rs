@@ -41,6 +41,12 @@ pub trait Log<R> {
         None
     }
 
+    /// How far the current leader has committed; `None` if that is unknown. Without it, a
+    /// controller that is too new for its cluster fails only when it is elected.
+    fn leader_high_watermark(&self) -> Option<Offset> {
+        None
+    }
+
     /// Begins to check that this node still leads, because a deposed leader must neither respond
     /// from its stale state nor renew a lease. The engine calls this at most once in a round, for
     /// responses that no commit would confirm.
@@ -92,6 +98,10 @@ impl<R, L: Log<R> + ?Sized> Log<R> for &mut L {
 
     fn other_voters(&self) -> Option<Vec<NodeId>> {
         (**self).other_voters()
+    }
+
+    fn leader_high_watermark(&self) -> Option<Offset> {
+        (**self).leader_high_watermark()
     }
 
     fn confirm_leadership(&mut self) -> Confirmation {

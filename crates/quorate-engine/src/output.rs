@@ -44,7 +44,7 @@ pub enum EngineOutput<R, E, T> {
     },
     /// Work that you must run outside the event loop.
     Job(BackgroundJob),
-    /// An error that an operator should see.
+    /// An error that an operator should see. Stop the node if it is [fatal](EngineError::is_fatal).
     Error(EngineError<E, T>),
 }
 
@@ -188,6 +188,18 @@ pub enum EngineError<E, T> {
     },
 }
 
+impl<E, T> EngineError<E, T> {
+    /// Whether the node must stop, because it would keep its vote but could never lead. After any
+    /// other error, log it and continue.
+    pub fn is_fatal(&self) -> bool {
+        match self {
+            EngineError::Committed { .. } | EngineError::Raft { .. } => true,
+            EngineError::Bootstrap { cause, .. } => !matches!(cause, ErrorCause::Panicked(_)),
+            _ => false,
+        }
+    }
+}
+
 /// The cause of an [`EngineError`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -204,6 +216,10 @@ pub enum ErrorCause<E> {
     /// The controller [gave up](crate::Proposal::abandon), for this reason.
     #[error("{0}")]
     Abandoned(String),
+    /// This version of the controller does not [support](crate::CommandHandler::check_state) the
+    /// committed state, for this reason.
+    #[error("{0}")]
+    Unsupported(String),
     /// The driver has reported the commit of records that the leader's log does not have.
     #[error("the high watermark {high_watermark} is beyond the end of the log at {log_end}")]
     CommitBeyondLog {

@@ -1,11 +1,9 @@
 //! How Kafka's metadata is stored.
 
 use bytes::Bytes;
-use quorate_controller::__private::check_finalized_levels;
 use quorate_controller::QuorumController;
 use quorate_engine::DecodedBatch;
 use quorate_metadata::{MetadataImage, SnapshotBatches, SnapshotLoader, decode_batch};
-use quorate_node::io::NodeFailure;
 use quorate_node::replica::{Codec, CodecError, LoadedState};
 use quorate_node::snapshots::SnapshotContent;
 use quorate_protocol::batch::BatchView;
@@ -61,14 +59,5 @@ impl Codec for KafkaCodec {
             last_append_time: snapshot.header.last_contained_log_timestamp,
             state: snapshot.image,
         }))
-    }
-
-    fn check_state(
-        controller: &QuorumController,
-        image: &MetadataImage,
-        is_caught_up: bool,
-    ) -> Result<(), NodeFailure> {
-        let checked = check_finalized_levels(controller.config(), image, is_caught_up);
-        checked.map_err(|error| NodeFailure::CannotApply(error.to_string()))
     }
 }

@@ -19,7 +19,7 @@ use quorate_node::replica::{Codec, CodecError, decode_batches};
 use quorate_node::storage_monitor::StorageMonitor;
 use quorate_raft::{PersistentState, PersistentStateError};
 use quorate_sasl::{Credentials, Nonces};
-use quorate_types::{MonoTime, Offset, OffsetAndEpoch, Rng};
+use quorate_types::{MonoTime, OffsetAndEpoch, Rng};
 
 use crate::codec::KafkaCodec;
 use crate::delta_events::{ReplayFilter, delta_events};
@@ -36,19 +36,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 /// configuration says otherwise.
 pub(crate) const LEADER_SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// When the first image is published.
-#[derive(Clone, Copy)]
-enum FirstImage {
-    /// When the committed part of the local log is loaded, as on Kafka's brokers. That may be only
-    /// the first fetch.
-    WhenLoaded,
-    /// When the leader's high watermark is known and reached.
-    WaitingForLeader,
-    /// At the first high watermark that the leader has reported. The newest one might never be
-    /// reached.
-    At(Offset),
-}
-
 /// An observer of the quorum. It does no I/O itself.
 pub struct ObserverNode {
     pub(crate) quorum: Quorum,
@@ -56,8 +43,6 @@ pub struct ObserverNode {
     loader: Loader,
     /// The snapshot that is being loaded.
     snapshot_loader: Option<SnapshotLoader>,
-    first_image: FirstImage,
-    program_levels: ProgramLevels,
     /// Whether the node stops because of an error. It then loads and publishes nothing, and reports
     /// only that error.
     has_failed: bool,
@@ -83,10 +68,11 @@ impl ObserverNode {
     ) -> Result<ObserverNode, PersistentStateError> {
         let conn_ids = ConnIdAllocator::default();
         let node = ObserverNode::with_conn_ids(config, recovered, rng, now, conn_ids)?;
-        Ok(ObserverNode { first_image: FirstImage::WaitingForLeader, ..node })
+        Ok(ObserverNode { loader: Loader::new(ProgramLevels::default()), ..node })
     }
 
-    /// The same as a part of a node with other outbound connections.
+    /// The same as a part of a broker, which has other outbound connections. As in Kafka, its first
+    /// image does not wait for the leader, because the broker waits for its own registration.
     pub(crate) fn with_conn_ids(
         mut config: QuorumConfig,
         recovered: PersistentState,
@@ -98,10 +84,8 @@ impl ObserverNode {
         Ok(ObserverNode {
             quorum: Quorum::new(config, recovered, rng, now, conn_ids)?,
             storage_monitor: StorageMonitor::new(now.mono),
-            loader: Loader::new(),
+            loader: Loader::new(ProgramLevels::default()).without_catching_up(),
             snapshot_loader: None,
-            first_image: FirstImage::WhenLoaded,
-            program_levels: ProgramLevels::default(),
             has_failed: false,
             replay: ReplayFilter::default(),
             published_image: MetadataImage::default(),
@@ -118,7 +102,7 @@ impl ObserverNode {
     /// Sets the levels of the user's program that this node supports. The node stops if the cluster
     /// is at another level.
     pub fn set_program_levels(&mut self, levels: ProgramLevels) {
-        self.program_levels = levels;
+        self.loader.set_program_levels(levels);
     }
 
     /// The quorum, for inspection.
@@ -162,13 +146,14 @@ impl ObserverNode {
             match event {
                 // An observer accepts no quorum requests.
                 QuorumEvent::Response { .. } => {}
-                QuorumEvent::HighWatermark(offset) => self.loader.update_high_watermark(offset),
                 QuorumEvent::Leader { epoch, leader, .. } => {
                     self.push_event(NodeEvent::QuorumLeader { epoch, leader });
                 }
                 // `load_committed` continues reading. An observer does not lead, so it confirms no
                 // reads.
-                QuorumEvent::ReadReady | QuorumEvent::ReadConfirmed { .. } => {}
+                QuorumEvent::HighWatermark(_)
+                | QuorumEvent::ReadReady
+                | QuorumEvent::ReadConfirmed { .. } => {}
                 QuorumEvent::SnapshotWritten(id) => {
                     self.push_event(NodeEvent::SnapshotWritten { id })
                 }
@@ -220,37 +205,23 @@ impl ObserverNode {
         Ok(())
     }
 
-    fn can_publish(&mut self) -> bool {
-        if let FirstImage::WaitingForLeader = self.first_image
-            && let Some(end) = self.quorum.raft().leader_high_watermark()
-        {
-            self.first_image = FirstImage::At(end);
-        }
-
-        match self.first_image {
-            FirstImage::WhenLoaded => true,
-            FirstImage::WaitingForLeader => false,
-            FirstImage::At(end) => self.loader.end() >= end,
-        }
-    }
-
-    /// Whether an image that ends at `end` has everything that the leader has committed.
-    fn is_caught_up(&self, end: Offset) -> bool {
-        let is_first = !self.published_image.features().has_metadata_version();
-        let committed = match self.first_image {
-            FirstImage::At(committed) if is_first => Some(committed),
-            _ => self.quorum.raft().leader_high_watermark(),
-        };
-        committed.is_some_and(|committed| end >= committed)
-    }
-
     fn publish_image(&mut self, now: Now) -> bool {
-        if !self.can_publish() {
+        let raft = self.quorum.raft();
+        self.loader.update_leader_high_watermark(raft.leader_high_watermark());
+
+        // The local log is read in parts, and the first image waits for the last part.
+        let is_first = !self.published_image.features().has_metadata_version();
+        if is_first && Some(self.loader.stable_end()) < raft.high_watermark() {
             return false;
         }
 
         let mut update = None;
-        self.loader.publish(&mut |delta: &Delta, _: &_, end| update = Some((delta.clone(), end)));
+        let published = self
+            .loader
+            .publish(&mut |delta: &Delta, _: &_, end| update = Some((delta.clone(), end)));
+        if let Err(error) = published {
+            self.stop_node(Some(NodeFailure::CannotApply(error.to_string())));
+        }
         let Some((delta, end)) = update else {
             return false;
         };
@@ -259,11 +230,6 @@ impl ObserverNode {
         let is_new = self.replay.on_published(end);
         // A new log has only the records of Raft at first. Kafka publishes nothing then either.
         if !image.features().has_metadata_version() {
-            return false;
-        }
-
-        if let Err(error) = self.program_levels.check(&image, self.is_caught_up(end)) {
-            self.stop_node(Some(NodeFailure::CannotApply(error.to_string())));
             return false;
         }
 

@@ -89,7 +89,7 @@ fn read_files(vfs: &dyn Vfs, dir: &Path, limit: Offset) -> Result<StoredMetadata
     let mut reader = ImageReader {
         files: &files,
         limit,
-        loader: Loader::new(),
+        loader: Loader::new(crate::ProgramLevels::new(1..=i16::MAX)).without_catching_up(),
         found: StoredMetadata {
             dir: files.dir().to_path_buf(),
             image: MetadataImage::default(),
@@ -207,11 +207,10 @@ impl ImageReader<'_> {
     }
 
     fn finish(mut self) -> StoredMetadata {
-        // There is nothing to catch up with. The log end cannot serve as the high watermark,
-        // because it may lie inside a transaction.
-        self.loader.update_high_watermark(Offset::ZERO);
-        self.loader
+        let published = self
+            .loader
             .publish(&mut |_: &_, image: &MetadataImage, _| self.found.image = image.clone());
+        self.found.problems.extend(published.err().map(error_text));
 
         let InvalidRecords { count, last } = self.loader.invalid_records();
         self.found.problems.extend(last.as_ref().map(|last| match count {

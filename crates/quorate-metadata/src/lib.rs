@@ -31,15 +31,15 @@
 //! let version = MetadataVersion::LATEST;
 //! let records = vec![version.versioned(topic), version.versioned(partition)];
 //!
-//! let mut loader = Loader::new();
+//! let mut loader = Loader::new(Default::default());
 //! loader.apply_committed(&[DecodedBatch::data(Offset(0), Epoch(1), WallTime(0), records)])?;
-//! loader.update_high_watermark(Offset(2));
+//! loader.update_leader_high_watermark(Offset(2));
 //!
 //! let mut new_leaderships = 0;
 //! loader.publish(&mut |delta: &Delta, image: &MetadataImage, _end| {
 //!     assert_eq!(image.topics().by_name("orders").unwrap().partition_count(), 1);
 //!     new_leaderships += delta.local_changes(NodeId(1)).elected_leaders().count();
-//! });
+//! })?;
 //! assert_eq!(new_leaderships, 1);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
@@ -112,7 +112,8 @@ pub use quorate_types::SecurityProtocol;
 pub use record_decoder::{RecordDecodeError, decode_batch, decode_records};
 pub use snapshot::{
     LoadedSnapshot, SnapshotBatches, SnapshotLoadError, SnapshotLoader, SnapshotRecords,
-    SnapshotWriteError, UnsupportedMetadata, UnwritableMetadataError,
+    SnapshotWriteError, UnsupportedMetadata, UnwritableMetadataError, decode_snapshot,
+    encode_snapshot,
 };
 pub use table_error::TableError;
 pub use topic_name::{InvalidTopicName, check_topic_name};

@@ -10,7 +10,10 @@ use quorate_engine::{
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::Offset;
 
-use crate::{Delta, InvalidRecord, LoadedSnapshot, MetadataImage, MetadataStateMachine};
+use crate::{
+    Delta, InvalidRecord, LoadedSnapshot, MetadataImage, MetadataStateMachine, ProgramLevelError,
+    ProgramLevels,
+};
 
 /// Receives each new version of the metadata from a [`Loader`], as in Kafka.
 ///
@@ -33,14 +36,15 @@ impl<F: FnMut(&Delta, &MetadataImage, Offset)> MetadataPublisher for F {
 /// Applies the committed log, and passes the resulting images to a [`MetadataPublisher`].
 ///
 /// - There is no image before the node has *caught up* for the first time: it has applied all
-///   records below the high watermark, and at least one of them was a metadata record.
+///   records below the leader's high watermark, and at least one of them was a metadata record.
+/// - There is no image at a [program level](ProgramLevels) that the node does not support.
 /// - The records of an open transaction are not visible before its end.
 /// - Invalid records are counted and skipped. After the first invalid record, no snapshots are
 ///   written.
 ///
 /// ```
 /// use quorate_engine::DecodedBatch;
-/// use quorate_metadata::{Delta, Loader, MetadataImage};
+/// use quorate_metadata::{Delta, Loader, MetadataImage, ProgramLevels};
 /// use quorate_protocol::records::{FeatureLevelRecord, VersionedRecord};
 /// use quorate_types::{Epoch, Offset, WallTime};
 ///
@@ -50,26 +54,29 @@ impl<F: FnMut(&Delta, &MetadataImage, Offset)> MetadataPublisher for F {
 ///     ..Default::default()
 /// };
 /// let records = vec![VersionedRecord::new(0, level)];
-/// let mut loader = Loader::new();
+/// let mut loader = Loader::new(ProgramLevels::default());
 /// loader.apply_committed(&[DecodedBatch::data(Offset(0), Epoch(1), WallTime(0), records)])?;
-/// loader.update_high_watermark(Offset(1));
+/// loader.update_leader_high_watermark(Offset(1));
 ///
 /// let mut levels = Vec::new();
 /// loader.publish(&mut |delta: &Delta, image: &MetadataImage, end| {
 ///     if delta.metadata_version().is_some() {
 ///         levels.push((image.features().metadata_version().level(), end));
 ///     }
-/// });
+/// })?;
 /// assert_eq!(levels, [(29, Offset(1))]);
-/// # Ok::<(), quorate_engine::ApplyError<std::convert::Infallible>>(())
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Debug, Default)]
+#[derive(Debug)]
 #[doc(alias = "MetadataLoader")]
 pub struct Loader {
     applied: AppliedState<SkipInvalidRecords>,
-    high_watermark: Option<Offset>,
+    program_levels: ProgramLevels,
+    leader_high_watermark: Option<Offset>,
+    /// What the first image must contain.
+    first_high_watermark: Option<Offset>,
+    needs_catching_up: bool,
     has_metadata_record: bool,
-    has_caught_up: bool,
     /// The end of the last image.
     published_end: Option<Offset>,
     published_image: MetadataImage,
@@ -86,8 +93,32 @@ pub struct InvalidRecords {
 
 impl Loader {
     /// Creates a loader with an empty image, which expects the batch at offset 0 or a snapshot.
-    pub fn new() -> Loader {
-        Loader::default()
+    ///
+    /// Pass the same `program_levels` with which the node registers. The default suits a program
+    /// that declares no levels.
+    pub fn new(program_levels: ProgramLevels) -> Loader {
+        Loader {
+            applied: AppliedState::new(),
+            program_levels,
+            leader_high_watermark: None,
+            first_high_watermark: None,
+            needs_catching_up: true,
+            has_metadata_record: false,
+            published_end: None,
+            published_image: MetadataImage::default(),
+        }
+    }
+
+    /// Publishes the first image without waiting for a leader. That image can be arbitrarily old,
+    /// so use this only to inspect a stored log, or if your publisher waits by other means.
+    #[must_use]
+    pub fn without_catching_up(self) -> Loader {
+        Loader { needs_catching_up: false, ..self }
+    }
+
+    /// Replaces the levels that were passed to [`new`](Self::new).
+    pub fn set_program_levels(&mut self, levels: ProgramLevels) {
+        self.program_levels = levels;
     }
 
     /// Applies committed batches, which must continue the log at [`end`](Self::end). Include
@@ -130,30 +161,56 @@ impl Loader {
         let state = LoaderState { image: snapshot.image, ..LoaderState::default() };
         let last_append_time = snapshot.header.last_contained_log_timestamp;
         if self.applied.install_snapshot(state, snapshot.id, last_append_time)? {
-            self.has_metadata_record = has_metadata_record;
+            self.has_metadata_record = has_metadata_record || self.published_end.is_some();
         }
         Ok(())
     }
 
-    /// Reports the end of the committed log. The loader publishes its first image only after it has
-    /// applied the log up to this offset, so that a starting node does not act on old metadata. An
-    /// offset below a previously reported offset is ignored.
-    pub fn update_high_watermark(&mut self, end: Offset) {
-        self.high_watermark = self.high_watermark.max(Some(end));
+    /// Reports how far the *leader* has committed, or `None` while that is unknown: pass
+    /// `Raft::leader_high_watermark`, or the read index of another log. Do not pass this node's own
+    /// high watermark. After a restart it covers only the old records on this node's disk.
+    ///
+    /// The first image waits for the first reported offset, because a busy leader's newest offset
+    /// might never be reached. A leader that is cut off from its voters reports an old offset, for
+    /// the few seconds until it resigns.
+    pub fn update_leader_high_watermark(&mut self, end: impl Into<Option<Offset>>) {
+        self.leader_high_watermark = end.into();
+
+        // The first commit of a new cluster contains no metadata yet.
+        let is_empty = |first| first <= self.end() && !self.has_metadata_record;
+        if self.first_high_watermark.is_none_or(is_empty) {
+            self.first_high_watermark = self.first_high_watermark.max(self.leader_high_watermark);
+        }
     }
 
     /// Passes the newest image to `publisher`, with the changes since the previous image.
     ///
     /// Does nothing before the loader has caught up, or if no record has become visible since the
     /// previous call. To serve several publishers, pass a closure that calls them in order.
-    pub fn publish(&mut self, publisher: &mut (impl MetadataPublisher + ?Sized)) {
+    ///
+    /// # Errors
+    /// If the node does not support the cluster's program level. Nothing is published, and the node
+    /// must stop.
+    pub fn publish(
+        &mut self,
+        publisher: &mut (impl MetadataPublisher + ?Sized),
+    ) -> Result<(), ProgramLevelError> {
         let (state, end) = self.applied.stable_state();
-        self.has_caught_up |=
-            self.has_metadata_record && self.high_watermark.is_some_and(|hw| hw <= end);
-        if !self.has_caught_up || self.published_end == Some(end) {
-            return;
+        let committed = if self.needs_catching_up {
+            self.first_high_watermark
+        } else {
+            self.leader_high_watermark
+        };
+        let is_caught_up = committed.is_some_and(|committed| committed <= end);
+        if !self.has_metadata_record
+            || self.published_end == Some(end)
+            || (self.needs_catching_up && !is_caught_up)
+        {
+            return Ok(());
         }
 
+        self.program_levels.check(&state.image, is_caught_up)?;
+        self.needs_catching_up = false;
         self.published_end = Some(end);
 
         #[cfg(feature = "tracing")]
@@ -167,6 +224,12 @@ impl Loader {
         let before = std::mem::replace(&mut self.published_image, state.image.clone());
         let delta = Delta::new(before, state.image.clone());
         publisher.on_metadata_update(&delta, &state.image, end);
+        Ok(())
+    }
+
+    /// The end of the next image. It precedes [`end`](Self::end) while a transaction is open.
+    pub fn stable_end(&self) -> Offset {
+        self.applied.stable_state().1
     }
 
     /// The offset after the last applied batch, where reading continues.
@@ -175,11 +238,13 @@ impl Loader {
     }
 
     /// The image and the log position to write as a snapshot. Returns `None` while a transaction is
-    /// open, and after the loader has skipped an invalid record.
+    /// open, after the loader has skipped an invalid record, and at a program level that is too
+    /// high.
     pub fn snapshot(&self) -> Option<StateSnapshot<'_, MetadataImage>> {
         let StateSnapshot { state, end, last_append_time } = self.applied.snapshot()?;
         let snapshot = StateSnapshot { state: &state.image, end, last_append_time };
-        (state.invalid_records.count == 0).then_some(snapshot)
+        let is_supported = self.program_levels.check(&state.image, false).is_ok();
+        (is_supported && state.invalid_records.count == 0).then_some(snapshot)
     }
 
     /// The number of records that the loader has skipped, and the latest of their errors.

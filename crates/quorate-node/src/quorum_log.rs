@@ -123,6 +123,10 @@ impl<C: Codec> Log<RecordOf<C>> for QuorumLog<'_, C> {
         Some(self.quorum.raft().voters().ids().filter(|id| *id != own_id).collect())
     }
 
+    fn leader_high_watermark(&self) -> Option<Offset> {
+        self.quorum.raft().leader_high_watermark()
+    }
+
     fn confirm_leadership(&mut self) -> Confirmation {
         match self.quorum.begin_linearizable_read(self.now) {
             Some(read) => Confirmation::AfterRead(read.0),

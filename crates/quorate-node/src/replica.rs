@@ -5,7 +5,6 @@
 //! 1. Process the events of the quorum: leadership, high watermark, responses to peers.
 //! 2. On a standby, apply a snapshot or committed batches, as many as take a few milliseconds. This
 //!    step waits for the next round if the current round has records to write or a fetch to send.
-//!    Then [check](Codec::check_state) that this node supports the state.
 //! 3. Run one round of the engine, which handles queued commands and appends their records. It
 //!    handles none while 16 MiB of records and responses wait for the disk or for a majority.
 //!
@@ -16,7 +15,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_engine::{
     BackgroundJob, CommandError, CommandHandler, CommandId, DecodedBatch, Engine, EngineConfig,
-    EngineError, EngineOutput, ReplicatedState,
+    EngineError, EngineOutput, ErrorCause, ReplicatedState,
 };
 use quorate_protocol::batch::BatchView;
 use quorate_protocol::codec::Sink;
@@ -84,21 +83,6 @@ pub trait Codec {
         id: OffsetAndEpoch,
         chunk: Bytes,
     ) -> Result<Option<LoadedState<StateOf<Self>>>, CodecError>;
-
-    /// Checks that the version of `handler` supports a committed state, before a standby publishes
-    /// that state, writes a snapshot of it or becomes active. `is_caught_up` says whether the
-    /// leader has committed nothing newer.
-    ///
-    /// # Errors
-    /// If the node has to stop.
-    fn check_state(
-        handler: &Self::Handler,
-        state: &StateOf<Self>,
-        is_caught_up: bool,
-    ) -> Result<(), NodeFailure> {
-        let _ = (handler, state, is_caught_up);
-        Ok(())
-    }
 }
 
 /// The state that a codec stores.
@@ -280,11 +264,6 @@ impl<C: Codec> Replica<C> {
             self.has_more_committed = self.is_apply_postponed || self.apply_committed();
             has_progressed |= self.has_more_committed;
 
-            if let Err(failure) = self.check_state() {
-                self.is_state_unsupported = true;
-                self.events.push_back(ReplicaEvent::Fatal(failure));
-                return true;
-            }
             self.run_engine(now);
         }
         has_progressed |= self.process_engine_outputs(now);
@@ -315,17 +294,6 @@ impl<C: Codec> Replica<C> {
     /// Whether this replica handles commands.
     pub fn is_active(&self) -> bool {
         self.engine.active_epoch().is_some()
-    }
-
-    /// An active replica is not checked, because it has written its newer records itself.
-    fn check_state(&self) -> Result<(), NodeFailure> {
-        let Some(applied_end) = self.engine.next_apply_offset() else {
-            return Ok(());
-        };
-
-        let committed = self.quorum.raft().leader_high_watermark();
-        let is_caught_up = committed.is_some_and(|committed| applied_end >= committed);
-        C::check_state(self.engine.controller(), self.engine.state(), is_caught_up)
     }
 
     /// Runs a round of the engine, in which it handles commands unless the backlog is full.
@@ -449,6 +417,12 @@ impl<C: Codec> Replica<C> {
                 EngineOutput::Job(job) => ReplicaEvent::Job(job),
                 EngineOutput::Active { epoch } => ReplicaEvent::Active { epoch },
                 EngineOutput::Inactive { .. } => ReplicaEvent::Inactive,
+                EngineOutput::Error(EngineError::Committed {
+                    cause: ErrorCause::Unsupported(reason),
+                }) => {
+                    self.is_state_unsupported = true;
+                    ReplicaEvent::Fatal(NodeFailure::CannotApply(reason))
+                }
                 EngineOutput::Error(error) => ReplicaEvent::EngineError(error),
             };
 

@@ -3,6 +3,7 @@
 mod faults;
 mod leases;
 mod network;
+mod policies;
 
 #[test]
 fn every_partition_has_the_expected_leader_and_isr_after_each_step() -> anyhow::Result<()> {

@@ -12,8 +12,6 @@ mod log;
 mod node;
 #[path = "../../composed/search.rs"]
 mod search;
-#[path = "../../composed/snapshots.rs"]
-mod snapshots;
 
 use anyhow::{Context, ensure};
 use quorate_controller::manager::encode_request;

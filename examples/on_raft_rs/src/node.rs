@@ -7,6 +7,7 @@ use std::mem;
 use anyhow::{Context, bail, ensure};
 use quorate_controller::{ControllerCommand, QuorumController, failure_response};
 use quorate_engine::{CommandId, DecodedBatch, Engine, EngineConfig, EngineOutput};
+use quorate_metadata::{decode_snapshot, encode_snapshot};
 use quorate_protocol::messages::{Request, Response};
 use quorate_protocol::records::VersionedRecord;
 use quorate_types::{Epoch, IncarnationId, MonoTime, Offset, OffsetAndEpoch, Rng, WallTime};
@@ -14,7 +15,7 @@ use raft::prelude::{Config, Entry, Message, RawNode};
 use raft::storage::MemStorage;
 
 use crate::log::{self, RaftRsLog};
-use crate::{search, snapshots};
+use crate::search;
 
 /// Everything that survives a crash.
 #[derive(Clone)]
@@ -63,7 +64,7 @@ impl Node {
 
         if let Some(snapshot) = &disk.snapshot {
             engine.install_snapshot(
-                snapshots::decode(snapshot.id, &snapshot.bytes)?.image,
+                decode_snapshot(snapshot.id, &snapshot.bytes)?.image,
                 snapshot.id,
                 WallTime(0),
             );
@@ -88,7 +89,7 @@ impl Node {
     pub fn write_snapshot(&mut self) -> anyhow::Result<()> {
         let state = self.engine.snapshot().context("a transaction is open")?;
         let id = state.end;
-        let bytes = snapshots::encode(&state)?;
+        let bytes = encode_snapshot(&state)?;
 
         let index = self.log.node.raft.raft_log.applied;
         self.disk.snapshot = Some(Snapshot { index, id, bytes });

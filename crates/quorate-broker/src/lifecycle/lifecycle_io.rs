@@ -1,5 +1,6 @@
 //! The inputs and outputs of [`BrokerLifecycleManager`](super::BrokerLifecycleManager).
 
+use quorate_metadata::ProgramLevelError;
 use quorate_protocol::messages::{Request, Response};
 use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, Offset};
 
@@ -41,6 +42,8 @@ pub enum ShutdownReason {
     DirectoryNotReported(DirectoryId),
     /// All log directories have failed. Only a [`Broker`](crate::Broker) reports this reason.
     AllDirectoriesFailed,
+    /// A [`Broker`](crate::Broker) has refused an image, because its program level is too high.
+    UnsupportedLevel(ProgramLevelError),
 }
 
 /// The events that the driver reports.
@@ -79,6 +82,8 @@ pub enum LifecycleInput {
     RecoveryStarted,
     /// The broker is ready to serve clients. Its next heartbeats request unfencing.
     ReadyToUnfence,
+    /// Sets or clears the request to be fenced; see [`WantFence`](crate::BrokerInput::WantFence).
+    WantFence(bool),
     /// A log directory has failed. It stays offline until the next start.
     DirectoryFailed(DirectoryId),
     /// Start a controlled shutdown, which first moves the leaderships to other brokers.

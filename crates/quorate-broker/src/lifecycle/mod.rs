@@ -21,8 +21,8 @@
 //!   a timeout the broker retries at once if the interval is shorter than [`REQUEST_TIMEOUT`].
 //! - Lost, repeated and late responses only delay the broker. The broker retries its registration
 //!   with the same incarnation id, so it receives the same epoch.
-//! - The state never goes back. A fenced broker keeps its state. Its heartbeats still
-//!   request unfencing and report the offset of its image.
+//! - The state never goes back. A fenced broker keeps its state. Its heartbeats still report the
+//!   offset of its image, and request unfencing unless [`LifecycleInput::WantFence`] is set.
 //!
 //! ## Registering again
 //! A stock broker that gets `STALE_BROKER_EPOCH` repeats its heartbeat forever. This broker
@@ -113,6 +113,7 @@ pub struct BrokerLifecycleManager {
     is_fenced: bool,
     is_recovering: bool,
     is_ready_to_unfence: bool,
+    wants_fence: bool,
     image: PublishedImage,
     stale_epoch_errors: u32,
     /// Whether the controller has rejected the controlled shutdown before. The first retry comes
@@ -159,6 +160,7 @@ impl BrokerLifecycleManager {
             is_fenced: true,
             is_recovering: false,
             is_ready_to_unfence: false,
+            wants_fence: false,
             image: PublishedImage::default(),
             stale_epoch_errors: 0,
             is_shutdown_rejected: false,
@@ -202,6 +204,13 @@ impl BrokerLifecycleManager {
                 self.is_recovering = false;
                 self.is_ready_to_unfence = true;
                 self.schedule_request_immediately(now);
+            }
+            // The controller would give a worker's shards away without waiting for its lease.
+            LifecycleInput::WantFence(_) if self.config.worker.is_some() => {}
+            LifecycleInput::WantFence(wanted) => {
+                if std::mem::replace(&mut self.wants_fence, wanted) != wanted {
+                    self.schedule_request_immediately(now);
+                }
             }
             LifecycleInput::DirectoryFailed(directory) => {
                 self.failed_directories
@@ -571,7 +580,7 @@ impl BrokerLifecycleManager {
             broker_epoch: epoch.0,
             // Kafka reports the last offset, not the end.
             current_metadata_offset: self.image.end.map_or(-1, |end| end.0 - 1),
-            want_fence: !self.is_ready_to_unfence,
+            want_fence: self.wants_fence || !self.is_ready_to_unfence,
             want_shut_down,
             offline_log_dirs: directories.iter().map(|directory| directory.0).collect(),
             ..Default::default()
@@ -599,7 +608,7 @@ impl BrokerLifecycleManager {
         );
     }
 
-    fn stop(&mut self, reason: ShutdownReason) {
+    pub(crate) fn stop(&mut self, reason: ShutdownReason) {
         if self.state != BrokerState::ShuttingDown {
             self.set_state(BrokerState::ShuttingDown);
             self.outputs.push_back(LifecycleOutput::Stopped(reason));

@@ -14,7 +14,10 @@ pub(crate) mod tests;
 
 use quorate_engine::EngineConfig;
 use quorate_protocol::messages::create_topics::CreatableTopic;
-use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerRegistrationRequest};
+use quorate_protocol::messages::{
+    AlterPartitionRequest, AssignReplicasToDirsRequest, BrokerHeartbeatRequest,
+    BrokerRegistrationRequest,
+};
 pub use quorate_types::Violation;
 use quorate_types::{MonoTime, catch_panic};
 
@@ -29,8 +32,14 @@ pub enum ManagerRequest {
     RegisterBroker(BrokerRegistrationRequest),
     /// Handle a heartbeat.
     Heartbeat(BrokerHeartbeatRequest),
-    /// Create a topic with this name, six partitions and three replicas.
+    /// Create a topic with this name, six partitions and three replicas. A controller without
+    /// topics has no command for this request, nor for the following ones. The properties of
+    /// partitions then hold trivially.
     CreateTopic(CreatableTopic),
+    /// Change an ISR, as a partition's leader requests. The request suits versions 2 and 3.
+    AlterPartition(AlterPartitionRequest),
+    /// Record the directory in which a broker stores a replica.
+    AssignReplicasToDirs(AssignReplicasToDirsRequest),
     /// Change the minimum ISR of a topic. A controller that cannot do so has no command for this
     /// request.
     SetMinIsr {
@@ -64,6 +73,10 @@ pub enum ContextProperty {
     /// A new active controller immediately elects leaders for the partitions that an interrupted
     /// fencing has left leaderless.
     MissingLeaders,
+    /// A leader can add a follower that has caught up to the ISR again.
+    FollowersRejoin,
+    /// A broker can report which of its directories has a replica.
+    DirectoriesAreRecorded,
     /// With ELR on, the minimum ISR of a topic equals the value that brokers read from the image.
     /// Otherwise a leader could commit records that the ELR lacks.
     MinIsrOfBrokers,
@@ -73,7 +86,7 @@ pub enum ContextProperty {
 
 impl ContextProperty {
     /// All properties. The check of each property relies on the earlier properties.
-    pub const ALL: [ContextProperty; 11] = [
+    pub const ALL: [ContextProperty; 13] = [
         ContextProperty::Bootstrap,
         ContextProperty::RecordsReachImage,
         ContextProperty::OneManagerState,
@@ -83,6 +96,8 @@ impl ContextProperty {
         ContextProperty::ExpiredHeartbeats,
         ContextProperty::ControlledShutdown,
         ContextProperty::MissingLeaders,
+        ContextProperty::FollowersRejoin,
+        ContextProperty::DirectoriesAreRecorded,
         ContextProperty::MinIsrOfBrokers,
         ContextProperty::MinIsrChangeClearsElr,
     ];

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use quorate_engine::ReplicatedState;
-use quorate_metadata::{ConfigResource, MetadataStateMachine};
-use quorate_protocol::messages::BrokerHeartbeatRequest;
+use quorate_metadata::{ConfigResource, MetadataStateMachine, Partition};
 use quorate_protocol::messages::create_topics::CreatableTopic;
-use quorate_types::{BrokerEpoch, NodeId, Rng, TopicId};
+use quorate_protocol::messages::{
+    AlterPartitionRequest, AssignReplicasToDirsRequest, BrokerHeartbeatRequest, alter_partition,
+    assign_replicas_to_dirs,
+};
+use quorate_types::{BrokerEpoch, DirectoryId, NodeId, Rng, TopicId};
 
 use super::driver::Driver;
 use super::{ContextProperty, ManagerRequest};
@@ -33,8 +36,12 @@ pub(super) fn check<C: ControllerContext>(
         ContextProperty::SessionsExpire => sessions_expire(driver),
         ContextProperty::SessionsAfterFailOver => sessions_after_fail_over(driver),
         ContextProperty::ExpiredHeartbeats => expired_heartbeats(driver, controller),
+
+        _ if !has_topics(driver) => Ok(()),
         ContextProperty::ControlledShutdown => controlled_shutdown(driver),
         ContextProperty::MissingLeaders => missing_leaders(driver),
+        ContextProperty::FollowersRejoin => followers_rejoin(driver),
+        ContextProperty::DirectoriesAreRecorded => directories_are_recorded(driver),
         ContextProperty::MinIsrOfBrokers => min_isr_of_brokers(driver, controller),
         ContextProperty::MinIsrChangeClearsElr => min_isr_change_clears_elr(driver),
     }
@@ -44,15 +51,33 @@ fn require(holds: bool, otherwise: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise.to_owned()) }
 }
 
-/// Starts three brokers, and creates a topic with replicas on all of them.
-fn start_cluster<C: ControllerContext>(driver: &mut Driver<C>) -> Result<(), String> {
-    driver.start_brokers(3)?;
-    driver.send(ManagerRequest::CreateTopic(CreatableTopic {
+fn create_topic_request() -> ManagerRequest {
+    ManagerRequest::CreateTopic(CreatableTopic {
         name: TOPIC.to_owned(),
         num_partitions: 6,
         replication_factor: 3,
         ..Default::default()
-    }))?;
+    })
+}
+
+fn has_topics<C: ControllerContext>(driver: &Driver<C>) -> bool {
+    driver.command(&create_topic_request(), driver.node.now()).is_ok()
+}
+
+fn first_partition<C: ControllerContext>(
+    driver: &Driver<C>,
+) -> Result<(TopicId, Partition), String> {
+    let topic = driver.image().topics().by_name(TOPIC).ok_or("the topic is gone")?;
+    Ok((topic.id(), topic.partition(0).ok_or("the topic has no partition")?))
+}
+
+/// Starts three brokers. If the controller has topics, creates one with replicas on all of them.
+fn start_cluster<C: ControllerContext>(driver: &mut Driver<C>) -> Result<(), String> {
+    driver.start_brokers(3)?;
+    if !has_topics(driver) {
+        return Ok(());
+    }
+    driver.send(create_topic_request())?;
 
     let topic = driver.image().topics().by_name(TOPIC);
     require(topic.is_some(), "the command for CreateTopic does not create a topic of that name")
@@ -234,6 +259,69 @@ fn missing_leaders<C: ControllerContext>(driver: &mut Driver<C>) -> Result<(), S
         !has_leaderless(driver),
         "partitions have no leader although their last replica is unfenced; a task with a first \
          delay of zero must call `run_missing_leader_election`",
+    )
+}
+
+fn followers_rejoin<C: ControllerContext>(driver: &mut Driver<C>) -> Result<(), String> {
+    use alter_partition::{BrokerState, RequestPartitionData, RequestTopicData};
+
+    start_cluster(driver)?;
+    driver.send(driver.fence_request(BROKERS[0]))?;
+    driver.send_heartbeat(BROKERS[0])?;
+
+    let (topic, partition) = first_partition(driver)?;
+    let leader = partition.leader.ok_or("no follower has taken over from a fenced leader")?;
+    let epoch_of = |id| driver.heartbeat(id).broker_epoch;
+    let state_of = |id: NodeId| BrokerState {
+        broker_id: id.0,
+        broker_epoch: epoch_of(id),
+        ..Default::default()
+    };
+    let partitions = vec![RequestPartitionData {
+        leader_epoch: partition.leader_epoch.0,
+        partition_epoch: partition.partition_epoch.0,
+        new_isr: BROKERS.map(|id| id.0).into(),
+        new_isr_with_epochs: BROKERS.map(state_of).into(),
+        ..Default::default()
+    }];
+    driver.send(ManagerRequest::AlterPartition(AlterPartitionRequest {
+        broker_id: leader.0,
+        broker_epoch: epoch_of(leader),
+        topics: vec![RequestTopicData { topic_id: topic.0, partitions, ..Default::default() }],
+        ..Default::default()
+    }))?;
+
+    require(
+        first_partition(driver)?.1.isr.contains(&BROKERS[0]),
+        "a follower does not return to the ISR; a command must call `handle_alter_partition`",
+    )
+}
+
+fn directories_are_recorded<C: ControllerContext>(driver: &mut Driver<C>) -> Result<(), String> {
+    use assign_replicas_to_dirs::{RequestDirectoryData, RequestPartitionData, RequestTopicData};
+
+    start_cluster(driver)?;
+    if !driver.image().features().metadata_version().has_directories() {
+        return Ok(());
+    }
+
+    let topic_id = first_partition(driver)?.0.0;
+    let partitions = vec![RequestPartitionData::default()];
+    let topics = vec![RequestTopicData { topic_id, partitions, ..Default::default() }];
+    driver.send(ManagerRequest::AssignReplicasToDirs(AssignReplicasToDirsRequest {
+        broker_id: BROKERS[0].0,
+        broker_epoch: driver.heartbeat(BROKERS[0]).broker_epoch,
+        directories: vec![RequestDirectoryData {
+            id: DirectoryId::LOST.0,
+            topics,
+            ..Default::default()
+        }],
+        ..Default::default()
+    }))?;
+
+    require(
+        !first_partition(driver)?.1.isr.contains(&BROKERS[0]),
+        "a lost replica stays in the ISR; a command must call `handle_assign_replicas_to_dirs`",
     )
 }
 

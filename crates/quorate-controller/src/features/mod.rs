@@ -10,7 +10,7 @@ pub use feature_levels::default_feature_levels;
 pub use program_feature::nodes_in_service;
 use quorate_metadata::MetadataVersion;
 use quorate_protocol::records::{MetadataRecord, VersionedRecord};
-pub use supported_levels::{check_finalized_levels, check_finalized_tables};
+pub(crate) use supported_levels::check_finalized_levels;
 pub(crate) use tables_feature::{
     TablesDisabled, check_tables_enabled, enable_tables, push_first_levels,
 };

@@ -1,5 +1,5 @@
 //! A controller must not lead at a level whose rules it does not know, for example after a rollback
-//! of its program. The full node also stops at such a level, as Kafka's controller does.
+//! of its program. A standby also stops at such a level, as Kafka's controller does.
 
 use quorate_metadata::{Features, MetadataImage, ProgramLevelError};
 
@@ -38,15 +38,9 @@ pub fn check_finalized_levels(
             return Err(UnsupportedLevel::Feature { name: name.to_owned(), level, max });
         }
     }
-    Ok(config.program_levels().check(image, is_caught_up)?)
-}
+    config.program_levels().check(image, is_caught_up)?;
 
-/// Checks that the controller supports tables if the cluster has enabled them. An active controller
-/// without that support would refuse all requests to the manager, and maintain no shards.
-pub fn check_finalized_tables(
-    config: &ControllerConfig,
-    image: &MetadataImage,
-) -> Result<(), UnsupportedLevel> {
+    // This controller would refuse all requests to the manager, and maintain no shards.
     if image.features().has_tables() && !config.supports_tables() {
         return Err(UnsupportedLevel::Tables);
     }

@@ -233,7 +233,7 @@ impl BrokerHeartbeatManager {
 
     /// Records evidence that the broker's process is gone. The next [expiry of
     /// sessions](crate::cluster::ClusterControlManager::run_session_expiry) fences the broker, so
-    /// run that task immediately.
+    /// pass that task to `make_task_due` of your `Engine` or `RaftEngine`.
     ///
     /// The evidence may be wrong. So a later heartbeat cancels the fencing, and no other process
     /// can take the broker's id until its next heartbeat is overdue. The call has no effect on a

@@ -36,8 +36,7 @@ pub(crate) fn push_bootstrap_records(
     controller.warn_if_min_isr_is_overridden(proposal.state());
 
     if proposal.state().features().has_metadata_version() {
-        let supported = features::check_finalized_levels(config, proposal.state(), true)
-            .and_then(|()| features::check_finalized_tables(config, proposal.state()));
+        let supported = features::check_finalized_levels(config, proposal.state(), true);
         return supported.map_err(|error| proposal.abandon(error));
     }
 

@@ -299,6 +299,17 @@ impl CommandHandler for QuorumController {
         self.node_id = id;
     }
 
+    fn check_state(
+        &self,
+        image: &MetadataImage,
+        is_caught_up: bool,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        if is_caught_up {
+            self.warn_if_min_isr_is_overridden(image);
+        }
+        Ok(crate::features::check_finalized_levels(&self.config, image, is_caught_up)?)
+    }
+
     fn new_soft_state(&self, state: &MetadataImage, now: MonoTime) -> ControllerSoftState {
         ControllerSoftState::new(state, &self.config, now)
     }

@@ -114,6 +114,8 @@ fn to_command(request: ManagerRequest, received_at: MonoTime) -> Option<Controll
     let request: Request = match request {
         ManagerRequest::RegisterBroker(request) => request.into(),
         ManagerRequest::Heartbeat(request) => request.into(),
+        ManagerRequest::AlterPartition(request) => request.into(),
+        ManagerRequest::AssignReplicasToDirs(request) => request.into(),
         ManagerRequest::CreateTopic(topic) => create_request(topic).into(),
         ManagerRequest::SetMinIsr { topic, min_isr } => {
             script_request(&format!("set {topic} min.insync.replicas {min_isr}")).into()
@@ -373,6 +375,32 @@ fn a_controller_does_not_lead_at_a_level_that_it_does_not_support() {
         cluster.node.fail_over_to(successor);
         assert!(!cluster.node.log().is_leader(), "{reason}");
         assert!(cluster.node.errors()[0].to_string().contains(reason), "{reason}");
+    }
+}
+
+#[test]
+fn a_standby_fails_instead_of_showing_a_level_that_it_does_not_support() {
+    use quorate_engine::{Engine, EngineOutput};
+    use quorate_types::{Offset, OffsetAndEpoch, WallTime};
+
+    let newer = Plugins::default().with_manager(Script).with_program_levels(2..=2);
+    let node = start(QuorumController::new(CLUSTER_ID, ControllerConfig::new(newer))).node;
+
+    for is_snapshot in [false, true] {
+        let mut standby = Engine::new(composed(), Rng::new(1), Default::default());
+        if is_snapshot {
+            standby.install_snapshot(
+                node.state().clone(),
+                OffsetAndEpoch::new(node.end().0, 1),
+                WallTime(0),
+            );
+        } else {
+            standby.apply_committed(&node.log().read(Offset::ZERO, node.end()));
+        }
+
+        let Some(EngineOutput::Error(error)) = standby.poll() else { panic!("it runs on") };
+        assert!(error.is_fatal() && error.to_string().contains("finalized level 2"), "{error}");
+        assert_eq!(standby.state().program_level(), 1);
     }
 }
 

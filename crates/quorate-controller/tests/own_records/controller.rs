@@ -13,22 +13,22 @@ use quorate_controller::replication::ReplicationControlManager;
 use quorate_controller::{ApiError, ControllerContext, ItemError, ManagerState};
 use quorate_engine::{CommandHandler, EarlyReturn, Proposal, ReplicatedState, StateSnapshot};
 use quorate_metadata::{
-    Features, InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion, SnapshotBatches,
-    SnapshotLoader,
+    Features, InvalidRecord, MetadataImage, MetadataStateMachine, MetadataVersion,
 };
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
-    BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
-    BrokerRegistrationResponse,
+    AlterPartitionRequest, AlterPartitionResponse, AssignReplicasToDirsRequest,
+    AssignReplicasToDirsResponse, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
+    BrokerRegistrationRequest, BrokerRegistrationResponse,
 };
 use quorate_protocol::records::VersionedRecord;
-use quorate_protocol::snapshot::SnapshotHeader;
 use quorate_types::{KRaftVersion, MonoTime, Offset, OffsetAndEpoch};
 
 pub const CLUSTER_ID: &str = "search";
 
-/// The version of BrokerRegistration that the brokers send.
+/// The versions of the requests that the brokers send.
 const REGISTRATION_VERSION: i16 = 4;
+const ALTER_PARTITION_VERSION: i16 = 3;
 
 pub struct SearchController;
 
@@ -48,6 +48,8 @@ pub struct State {
 pub enum Command {
     RegisterBroker(BrokerRegistrationRequest),
     Heartbeat { request: BrokerHeartbeatRequest, received_at: MonoTime },
+    AlterPartition(AlterPartitionRequest),
+    AssignDirectories(AssignReplicasToDirsRequest),
     CreateIndex { topic: CreatableTopic, schema: String },
     SetMinIsr { index: String, min_isr: usize },
 }
@@ -56,6 +58,8 @@ pub enum Command {
 pub enum Response {
     Registration(BrokerRegistrationResponse),
     Heartbeat(BrokerHeartbeatResponse),
+    AlterPartition(AlterPartitionResponse),
+    AssignDirectories(AssignReplicasToDirsResponse),
     Admin(Result<(), ApiError>),
 }
 
@@ -161,6 +165,19 @@ impl CommandHandler for SearchController {
                 let response = self.cluster().handle_heartbeat(proposal, request, *received_at)?;
                 Ok(Response::Heartbeat(response))
             }
+            Command::AlterPartition(request) => {
+                let response = self.replication().handle_alter_partition(
+                    proposal,
+                    request,
+                    ALTER_PARTITION_VERSION,
+                )?;
+                Ok(Response::AlterPartition(response))
+            }
+            Command::AssignDirectories(request) => {
+                let response =
+                    self.replication().handle_assign_replicas_to_dirs(proposal, request)?;
+                Ok(Response::AssignDirectories(response))
+            }
             Command::CreateIndex { topic, schema } => {
                 let result = self.create_index(proposal, topic, schema);
                 Ok(Response::Admin(ItemError::separate(result)?))
@@ -237,13 +254,9 @@ pub fn encode_snapshot(snapshot: &StateSnapshot<'_, State>) -> Result<Bytes, Box
     file.put_u32(schemas.len().try_into()?);
     file.put_slice(&schemas);
 
-    let image = snapshot.state.image.clone();
-    let header = SnapshotHeader::default();
-    let mut batches =
-        SnapshotBatches::new(image, &header, snapshot.end.epoch, snapshot.last_append_time)?;
-    while let Some(batch) = batches.next_batch()? {
-        file.put_slice(&batch);
-    }
+    let StateSnapshot { state, end, last_append_time } = *snapshot;
+    let image = StateSnapshot { state: &state.image, end, last_append_time };
+    file.extend(quorate_metadata::encode_snapshot(&image)?);
     Ok(file.into())
 }
 
@@ -252,7 +265,6 @@ pub fn decode_snapshot(mut file: Bytes, end: OffsetAndEpoch) -> Result<State, Bo
     let length = file.try_get_u32()? as usize;
     let schemas = serde_json::from_slice(file.get(..length).ok_or("the snapshot is truncated")?)?;
 
-    let mut loader = SnapshotLoader::new(end);
-    loader.feed(file.slice(length..))?;
-    Ok(State { image: loader.finish()?.image, schemas })
+    let image = quorate_metadata::decode_snapshot(end, &file[length..])?.image;
+    Ok(State { image, schemas })
 }

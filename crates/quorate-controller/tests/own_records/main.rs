@@ -25,12 +25,24 @@ fn the_controller_gives_the_managers_all_that_they_need() {
     let to_command = |request, received_at| match request {
         ManagerRequest::RegisterBroker(request) => Some(Command::RegisterBroker(request)),
         ManagerRequest::Heartbeat(request) => Some(Command::Heartbeat { request, received_at }),
+        ManagerRequest::AlterPartition(request) => Some(Command::AlterPartition(request)),
+        ManagerRequest::AssignReplicasToDirs(request) => Some(Command::AssignDirectories(request)),
         ManagerRequest::CreateTopic(topic) => {
             Some(Command::CreateIndex { topic, schema: "title".into() })
         }
         ManagerRequest::SetMinIsr { topic, min_isr } => {
             Some(Command::SetMinIsr { index: topic, min_isr })
         }
+        _ => None,
+    };
+    ContextSuite::new(CLUSTER_ID, || SearchController, to_command).check().unwrap();
+}
+
+#[test]
+fn a_controller_without_topics_conforms() {
+    let to_command = |request, received_at| match request {
+        ManagerRequest::RegisterBroker(request) => Some(Command::RegisterBroker(request)),
+        ManagerRequest::Heartbeat(request) => Some(Command::Heartbeat { request, received_at }),
         _ => None,
     };
     ContextSuite::new(CLUSTER_ID, || SearchController, to_command).check().unwrap();

@@ -62,6 +62,8 @@ fn manager_command(request: ManagerRequest, received_at: MonoTime) -> Option<Con
     let request: Request = match request {
         ManagerRequest::RegisterBroker(request) => request.into(),
         ManagerRequest::Heartbeat(request) => request.into(),
+        ManagerRequest::AlterPartition(request) => request.into(),
+        ManagerRequest::AssignReplicasToDirs(request) => request.into(),
         ManagerRequest::CreateTopic(topic) => {
             CreateTopicsRequest { topics: vec![topic], ..Default::default() }.into()
         }

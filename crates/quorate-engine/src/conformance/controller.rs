@@ -326,7 +326,8 @@ fn check_errors<C: CommandHandler>(node: &SingleNode<C>, checked: &mut usize) ->
             | ErrorCause::CommitBeyondLog { .. }
             | ErrorCause::ForeignBatch { .. }
             | ErrorCause::TooLarge
-            | ErrorCause::Abandoned(_) => HandlerProperty::ValidRecords,
+            | ErrorCause::Abandoned(_)
+            | ErrorCause::Unsupported(_) => HandlerProperty::ValidRecords,
         },
     };
     Err((property, error.to_string()))

@@ -68,6 +68,7 @@ const OMISSION_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 ///         match output {
 ///             EngineOutput::Response { id, result } => println!("{id:?}: {}", result.is_ok()),
 ///             EngineOutput::Job(job) => drop(std::thread::spawn(|| job.run())),
+///             EngineOutput::Error(error) if error.is_fatal() => panic!("{error}"),
 ///             EngineOutput::Error(error) => eprintln!("{error}"),
 ///             _ => {}
 ///         }
@@ -323,6 +324,11 @@ impl<C: CommandHandler> RaftEngine<C> {
     /// See [`Engine::soft_state_mut`].
     pub fn soft_state_mut(&mut self) -> Option<&mut C::SoftState> {
         self.engine.soft_state_mut()
+    }
+
+    /// See [`Engine::make_task_due`].
+    pub fn make_task_due(&mut self, task: C::Task) {
+        self.engine.make_task_due(task);
     }
 
     /// Reports and returns an omission that has lasted too long. The driver would otherwise fail

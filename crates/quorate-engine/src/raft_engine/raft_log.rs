@@ -63,6 +63,10 @@ impl<R, P, E: FnMut(&[R]) -> Option<P>> Log<R> for RaftLog<'_, P, E> {
         Some(self.raft.voters().ids().filter(|id| *id != own_id).collect())
     }
 
+    fn leader_high_watermark(&self) -> Option<Offset> {
+        self.raft.leader_high_watermark()
+    }
+
     fn confirm_leadership(&mut self) -> Confirmation {
         self.is_read_due = true;
         Confirmation::AfterRead(self.next_read)

@@ -202,6 +202,11 @@ impl BrokerNode {
         self.broker.on_shard_call_done(result);
     }
 
+    /// See [`BrokerInput::WantFence`]. Call [`drive`](Node::drive) afterwards.
+    pub fn set_want_fence(&mut self, now: Now, is_wanted: bool) {
+        self.broker.handle(now.mono, BrokerInput::WantFence(is_wanted));
+    }
+
     /// Sets the measured loads of a worker's shards.
     pub fn on_shard_loads(&mut self, loads: BTreeMap<PartitionId, u64>) {
         self.broker.on_shard_loads(loads);

@@ -31,7 +31,6 @@ mod split_brain;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_controller::__private::check_finalized_tables;
 use quorate_controller::{ControllerConfig, ControllerTask, QuorumController};
 use quorate_engine::{CommandHandler, CommandId, EngineConfig, EngineError, ErrorCause};
 use quorate_metadata::authorizer::Principal;
@@ -365,7 +364,7 @@ impl ControllerNode {
                 self.stop_with_fault(NodeFailure::InvalidConfig(reason.clone()))
             }
             // The next attempt would fail for the same reason, after another election.
-            EngineError::Bootstrap { cause, .. } if !matches!(cause, ErrorCause::Panicked(_)) => self
+            EngineError::Bootstrap { .. } if error.is_fatal() => self
                 .stop_with_fault(NodeFailure::InvalidConfig(format!(
                     "{error}; a new cluster starts with the records of bootstrap.checkpoint: restore \
                      that file, or empty the directory and format it again"
@@ -419,10 +418,6 @@ impl ControllerNode {
         }
 
         let image = &self.published.image;
-        if let Err(error) = check_finalized_tables(self.config(), image) {
-            return self.stop_with_fault(NodeFailure::InvalidConfig(error.to_string()));
-        }
-
         if self.config().supports_tables() && !image.features().has_tables() && self.is_active() {
             self.report_retired_controllers(now);
             self.replica.engine.make_task_due(ControllerTask::EnableTables);

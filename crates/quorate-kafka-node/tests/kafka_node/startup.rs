@@ -56,7 +56,7 @@ fn image_of(disk: &MemVfs) -> (MetadataImage, Offset) {
     let (log, recovered) =
         MetadataLog::open(Arc::new(disk.clone()), Path::new(METADATA_LOG_DIR), config).unwrap();
     let reader = log.reader();
-    let mut loader = Loader::new();
+    let mut loader = Loader::new(Default::default());
     let snapshot = recovered.latest_snapshot().unwrap();
     let mut file = SnapshotLoader::new(snapshot);
     let bytes = reader.open_snapshot(snapshot).unwrap().read_chunk(0, u64::MAX).unwrap();
@@ -69,9 +69,9 @@ fn image_of(disk: &MemVfs) -> (MetadataImage, Offset) {
         from = decoded.last().unwrap().end;
         loader.apply_committed(&decoded).unwrap();
     }
-    loader.update_high_watermark(from);
+    loader.update_leader_high_watermark(from);
     let mut published = None;
-    loader.publish(&mut |_: &_, image: &MetadataImage, _| published = Some(image.clone()));
+    loader.publish(&mut |_: &_, image: &MetadataImage, _| published = Some(image.clone())).unwrap();
     let image = published.unwrap();
     (image, from)
 }

@@ -106,14 +106,16 @@ fn a_log_can_be_loaded_from_each_of_its_snapshots() {
         let end = batches.last().unwrap().end;
         let whole = image_at(&batches, end);
         for (id, bytes) in snapshots(cluster) {
-            let mut loader = Loader::new();
+            let mut loader = Loader::new(Default::default());
             loader.load_snapshot(load_snapshot(id, &bytes)).unwrap();
             loader.apply_committed(&batches).unwrap();
-            loader.update_high_watermark(end);
+            loader.update_leader_high_watermark(end);
             let mut published = None;
-            loader.publish(&mut |_: &_, image: &MetadataImage, end| {
-                published = Some((image.clone(), end))
-            });
+            loader
+                .publish(&mut |_: &_, image: &MetadataImage, end| {
+                    published = Some((image.clone(), end))
+                })
+                .unwrap();
             let published = published.unwrap();
             assert_eq!(loader.invalid_records().count, 0);
             assert_eq!(published, (whole.clone(), end), "{cluster} from {id}");

@@ -23,8 +23,8 @@ fn poll_topics(loader: &mut Loader) -> Option<(Vec<String>, i64)> {
 
 #[test]
 fn a_transaction_is_published_as_a_whole_and_prevents_snapshots() {
-    let mut loader = Loader::new();
-    loader.update_high_watermark(Offset(0));
+    let mut loader = Loader::new(Default::default());
+    loader.update_leader_high_watermark(Offset(0));
     loader
         .apply_committed(&[batch(0, vec![topic("a", 1), begin_transaction(), topic("b", 2)])])
         .unwrap();
@@ -48,14 +48,14 @@ fn an_aborted_transaction_has_no_effect() {
         let mut tail = records();
         let head: Vec<_> = tail.drain(..cut).collect();
         let batches = [batch(0, head), batch(cut as i64, tail)];
-        let mut together = Loader::new();
-        together.update_high_watermark(Offset(6));
+        let mut together = Loader::new(Default::default());
+        together.update_leader_high_watermark(Offset(6));
         together.apply_committed(&batches).unwrap();
         let expected = Some((vec!["a".to_owned(), "d".to_owned()], 6));
         assert_eq!(poll_topics(&mut together), expected, "cut at {cut}, one commit");
 
-        let mut apart = Loader::new();
-        apart.update_high_watermark(Offset(6));
+        let mut apart = Loader::new(Default::default());
+        apart.update_leader_high_watermark(Offset(6));
         for batch in batches {
             apart.apply_committed(&[batch]).unwrap();
         }
@@ -65,17 +65,17 @@ fn an_aborted_transaction_has_no_effect() {
 
 #[test]
 fn the_first_image_is_published_when_the_high_watermark_is_reached() {
-    let mut loader = Loader::new();
+    let mut loader = Loader::new(Default::default());
     let control = DecodedBatch::control(Offset(0), Offset(1), Epoch(1), WallTime(0));
     loader.apply_committed(&[control]).unwrap();
-    loader.update_high_watermark(Offset(1));
+    loader.update_leader_high_watermark(Offset(1));
     assert_eq!(poll_topics(&mut loader), None, "there are only control records");
-    loader.update_high_watermark(Offset(3));
+    loader.update_leader_high_watermark(Offset(3));
     loader.apply_committed(&[batch(1, vec![topic("a", 1)])]).unwrap();
     assert_eq!(poll_topics(&mut loader), None, "the high watermark is not reached");
     loader.apply_committed(&[batch(2, vec![topic("b", 2)])]).unwrap();
     assert_eq!(poll_topics(&mut loader), Some((vec!["a".into(), "b".into()], 3)));
-    loader.update_high_watermark(Offset(9));
+    loader.update_leader_high_watermark(Offset(9));
     loader.apply_committed(&[batch(3, vec![topic("c", 3)])]).unwrap();
     assert!(poll_topics(&mut loader).is_some(), "later images do not wait for the high watermark");
 }
@@ -92,8 +92,8 @@ fn a_snapshot_is_published_unless_it_is_empty() {
         },
         orphaned_topic_configs: Vec::new(),
     };
-    let mut loader = Loader::new();
-    loader.update_high_watermark(Offset(10));
+    let mut loader = Loader::new(Default::default());
+    loader.update_leader_high_watermark(Offset(10));
     loader.load_snapshot(loaded(MetadataImage::default())).unwrap();
     assert!(publish(&mut loader).is_none());
     loader.load_snapshot(loaded(image([topic("a", 1)]))).unwrap();
@@ -104,8 +104,8 @@ fn a_snapshot_is_published_unless_it_is_empty() {
 
 #[test]
 fn an_invalid_record_is_skipped_and_prevents_snapshots() {
-    let mut loader = Loader::new();
-    loader.update_high_watermark(Offset(3));
+    let mut loader = Loader::new(Default::default());
+    loader.update_leader_high_watermark(Offset(3));
     loader
         .apply_committed(&[batch(0, vec![topic("a", 1), remove_topic(9), topic("b", 2)])])
         .unwrap();
@@ -247,10 +247,12 @@ fn a_snapshot_without_its_footer_or_with_an_invalid_record_is_rejected() {
 
 fn publish(loader: &mut Loader) -> Option<(Delta, Offset)> {
     let mut update = None;
-    loader.publish(&mut |delta: &Delta, image: &MetadataImage, end| {
-        assert_eq!(delta.after(), image);
-        update = Some((delta.clone(), end));
-    });
+    loader
+        .publish(&mut |delta: &Delta, image: &MetadataImage, end| {
+            assert_eq!(delta.after(), image);
+            update = Some((delta.clone(), end));
+        })
+        .unwrap();
     update
 }
 
@@ -261,8 +263,8 @@ fn each_delta_starts_at_the_previously_published_image() {
         delta.topics_created().map(|topic| topic.name().to_string()).collect()
     };
 
-    let mut loader = Loader::new();
-    loader.update_high_watermark(Offset(1));
+    let mut loader = Loader::new(Default::default());
+    loader.update_leader_high_watermark(Offset(1));
     loader.apply_committed(&[batch(0, vec![topic("a", 1)])]).unwrap();
     assert_eq!(created(&mut loader), ["a"]);
 
@@ -274,9 +276,9 @@ fn each_delta_starts_at_the_previously_published_image() {
 
 #[test]
 fn a_late_high_watermark_does_not_publish_old_metadata() {
-    let mut loader = Loader::new();
-    loader.update_high_watermark(Offset(2));
-    loader.update_high_watermark(Offset(1));
+    let mut loader = Loader::new(Default::default());
+    loader.update_leader_high_watermark(Offset(2));
+    loader.update_leader_high_watermark(Offset(1));
     loader.apply_committed(&[batch(0, vec![topic("a", 1)])]).unwrap();
     assert_eq!(poll_topics(&mut loader), None);
 }
@@ -284,8 +286,8 @@ fn a_late_high_watermark_does_not_publish_old_metadata() {
 #[test]
 fn a_late_or_contradictory_snapshot_changes_nothing() {
     for (end, epoch, is_valid) in [(1, 1, true), (1, 2, false), (3, 0, false), (-1, 1, false)] {
-        let mut loader = Loader::new();
-        loader.update_high_watermark(Offset(2));
+        let mut loader = Loader::new(Default::default());
+        loader.update_leader_high_watermark(Offset(2));
         loader.apply_committed(&[batch(0, vec![topic("a", 1), topic("b", 2)])]).unwrap();
 
         let loaded = loader.load_snapshot(LoadedSnapshot {
@@ -298,4 +300,34 @@ fn a_late_or_contradictory_snapshot_changes_nothing() {
         assert_eq!(loaded.is_ok(), is_valid);
         assert_eq!(poll_topics(&mut loader), Some((vec!["a".into(), "b".into()], 2)));
     }
+}
+
+#[test]
+fn the_first_image_waits_for_the_first_high_watermark_of_a_leader() {
+    let mut loader = Loader::new(Default::default());
+    loader.apply_committed(&[batch(0, vec![topic("a", 1)])]).unwrap();
+    for reported in [None, Some(Offset(2)), None, Some(Offset(9))] {
+        loader.update_leader_high_watermark(reported);
+        assert_eq!(poll_topics(&mut loader), None);
+    }
+
+    loader.apply_committed(&[batch(1, vec![topic("b", 2)])]).unwrap();
+    assert!(poll_topics(&mut loader).is_some());
+}
+
+#[test]
+fn an_unsupported_level_is_neither_published_nor_put_into_a_snapshot() {
+    let level = FeatureLevelRecord {
+        name: Features::PROGRAM.into(),
+        feature_level: 2,
+        ..Default::default()
+    };
+    let mut loader = Loader::new(Default::default());
+    loader.apply_committed(&[batch(0, vec![level.into()])]).unwrap();
+    loader.update_leader_high_watermark(Offset(1));
+
+    for _ in 0..2 {
+        loader.publish(&mut |_: &Delta, _: &MetadataImage, _| panic!("published")).unwrap_err();
+    }
+    assert!(loader.snapshot().is_none());
 }

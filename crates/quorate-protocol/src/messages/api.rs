@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_types::VersionRange;
 
 use super::*;
-use crate::codec::{DecodeError, DecodeErrorKind, EncodeError, Message, Reader, Writer};
+use crate::codec::{DecodeError, DecodeErrorKind, EncodeError, Message, Reader, Sink, Writer};
 
 macro_rules! apis {
     ($($name:ident($request:ident, $response:ident) = $key:literal,)*) => {
@@ -203,6 +203,34 @@ macro_rules! any_message {
                 match self {
                     $($any::$name(message) => message.encode(version, writer),)*
                 }
+            }
+
+            /// Encodes the API key, its newest version and the message, for a transport of your
+            /// own. A peer with an older version of this crate may lack that version of the API.
+            /// During such an upgrade, choose the version with [`encode`](Self::encode).
+            ///
+            /// # Errors
+            /// If a value does not fit that version.
+            pub fn encode_with_key(&self) -> Result<Vec<u8>, EncodeError> {
+                let version = self.key().versions().map_or(0, |versions| versions.max);
+                let mut writer = Writer::default();
+                writer.put_i16(self.key().code());
+                writer.put_i16(version);
+                self.encode(version, &mut writer)?;
+                Ok(writer.into_inner())
+            }
+
+            /// Decodes the result of [`encode_with_key`](Self::encode_with_key).
+            ///
+            /// # Errors
+            /// If the bytes are malformed, or the API or its version is unknown.
+            pub fn decode_with_key(bytes: &[u8]) -> Result<$any, DecodeError> {
+                let mut reader = Reader::new(bytes);
+                let key = ApiKey::from_code(reader.read_i16()?);
+                let version = reader.read_i16()?;
+                let message = $any::decode_api(key, version, &mut reader)?;
+                reader.finish()?;
+                Ok(message)
             }
 
             /// The size of the encoded message in bytes.

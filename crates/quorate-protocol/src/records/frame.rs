@@ -74,6 +74,33 @@ impl VersionedRecord {
         Ok(frames.collect())
     }
 
+    /// Encodes the records of one batch, each with its length, for a log in your own format.
+    ///
+    /// # Errors
+    /// If a record's version is unsupported, or cannot hold one of its values.
+    pub fn encode_all(records: &[VersionedRecord]) -> Result<Vec<u8>, EncodeError> {
+        let mut writer = Writer::default();
+        for record in records {
+            writer.put_uvarlong(record.frame_size()? as u64);
+            record.write_frame(&mut writer)?;
+        }
+        Ok(writer.into_inner())
+    }
+
+    /// Decodes the result of [`encode_all`](Self::encode_all). Empty bytes have no records.
+    ///
+    /// # Errors
+    /// If the bytes are malformed, or a record is from a later version of this crate.
+    pub fn decode_all(bytes: &[u8]) -> Result<Vec<VersionedRecord>, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        let mut records = Vec::new();
+        while reader.remaining() > 0 {
+            let length = reader.read_uvarint()? as usize;
+            records.push(VersionedRecord::decode_frame(reader.take_slice(length)?)?);
+        }
+        Ok(records)
+    }
+
     /// The size of the encoded frame in bytes.
     pub fn frame_size(&self) -> Result<usize, EncodeError> {
         let mut counter = SizeCounter::default();
@@ -108,6 +135,15 @@ mod tests {
         let single: Result<Vec<Bytes>, _> = records.iter().map(|r| r.encode_frame()).collect();
         assert_eq!(VersionedRecord::encode_frames_until(&records, usize::MAX), single);
         assert_eq!(VersionedRecord::encode_frames_until([], usize::MAX), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn a_list_of_records_has_a_fixed_format() {
+        let records = vec![VersionedRecord::new(0, NoOpRecord::default()); 2];
+        let bytes = [4, 1, 20, 0, 0].repeat(2);
+        assert_eq!(VersionedRecord::encode_all(&records).unwrap(), bytes);
+        assert_eq!(VersionedRecord::decode_all(&bytes), Ok(records));
+        assert!(VersionedRecord::decode_all(&bytes[..9]).is_err());
     }
 
     #[test]

@@ -523,3 +523,45 @@ fn a_broker_with_a_short_interval_retries_a_heartbeat_as_soon_as_it_times_out() 
         assert_eq!(test.broker.deadline(), Some(at(5501)));
     }
 }
+
+#[test]
+fn clearing_the_request_to_be_fenced_does_not_skip_the_recovery() {
+    let mut test = TestBroker::new();
+    test.handle_input(0, LifecycleInput::Start);
+    test.accept_registration(0, 40);
+
+    for (input, want_fence) in [
+        (LifecycleInput::WantFence(true), true),
+        (LifecycleInput::WantFence(false), true),
+        (LifecycleInput::WantFence(true), true),
+        (LifecycleInput::ReadyToUnfence, true),
+        (LifecycleInput::WantFence(false), false),
+    ] {
+        test.respond_to_heartbeat(0, true, true);
+        test.handle_input(0, input);
+        assert_eq!(test.sent_heartbeat().want_fence, want_fence);
+    }
+}
+
+#[test]
+fn a_broker_stops_instead_of_publishing_an_unsupported_level() {
+    use quorate_engine::ReplicatedState;
+    use quorate_metadata::{MetadataImage, MetadataStateMachine};
+    use quorate_protocol::records::{FeatureLevelRecord, VersionedRecord};
+
+    let level = FeatureLevelRecord {
+        name: Features::PROGRAM.into(),
+        feature_level: 2,
+        ..Default::default()
+    };
+    let mut image = MetadataImage::default();
+    MetadataStateMachine::apply(&mut image, &VersionedRecord::new(0, level), Offset(0)).unwrap();
+
+    let config = LifecycleConfig::new(NodeId(1), "cluster", INCARNATION);
+    let storage = crate::replicas::ReplicaStorageConfig::new(vec![(directory(9), "data".into())]);
+    let mut broker = crate::Broker::with_storage(config, Default::default(), storage);
+    broker.publish_image(at(0), image, Offset(1));
+
+    assert_eq!(broker.lifecycle().state(), BrokerState::ShuttingDown);
+    assert_eq!(broker.metadata_cache().image().program_level(), 1);
+}

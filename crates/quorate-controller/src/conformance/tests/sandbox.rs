@@ -111,6 +111,14 @@ pub(super) fn handle_request<C: ControllerContext>(
         ManagerRequest::CreateTopic(topic) => {
             Box::new(ItemError::separate(replication.create_topic(proposal, topic))?)
         }
+        ManagerRequest::AlterPartition(_) if violates(FollowersRejoin) => Box::new(()),
+        ManagerRequest::AlterPartition(request) => {
+            Box::new(replication.handle_alter_partition(proposal, request, 3)?)
+        }
+        ManagerRequest::AssignReplicasToDirs(_) if violates(DirectoriesAreRecorded) => Box::new(()),
+        ManagerRequest::AssignReplicasToDirs(request) => {
+            Box::new(replication.handle_assign_replicas_to_dirs(proposal, request)?)
+        }
         ManagerRequest::SetMinIsr { topic, min_isr } => {
             let value = min_isr.to_string();
             let set =

@@ -209,6 +209,12 @@ impl BrokerHandle {
         Some(block.producer_id_start..end)
     }
 
+    /// Sets or clears the [request to be fenced](quorate_broker::BrokerInput::WantFence), and
+    /// returns at once. The [metadata](Self::watch) shows when the controller has acted.
+    pub fn set_want_fence(&self, is_wanted: bool) {
+        self.0.messages.send(BrokerMessage::WantFence(is_wanted));
+    }
+
     /// Completes when the broker has stopped: by itself, after a shutdown, or in a crash.
     pub async fn stopped(&self) {
         self.0.stop_token.cancelled().await;

@@ -34,6 +34,7 @@ pub(crate) enum BrokerMessage {
     LoadsMeasured(BTreeMap<PartitionId, u64>),
     SendToController(Box<Request>, ResponseSender),
     CreateTopics(TopicCreation),
+    WantFence(bool),
     /// Ends the node at once, with this reason as its failure.
     Abort(String),
 }
@@ -239,6 +240,7 @@ impl MessageHandler for HostedNode {
                 self.node.send_to_controller(now, self.last_request_id, *request);
             }
             BrokerMessage::CreateTopics(creation) => self.node.auto_create_topics(now, creation),
+            BrokerMessage::WantFence(is_wanted) => self.node.set_want_fence(now, is_wanted),
             BrokerMessage::Abort(reason) => self.abort_reason = Some(reason),
         }
     }

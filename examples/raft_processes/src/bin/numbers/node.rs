@@ -1,0 +1,89 @@
+//! The state machine: a set of numbers, directly on Raft's log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Result;
+use quorate_raft::{CommittedData, RaftBatch, Role};
+use quorate_types::OffsetAndEpoch;
+use raft_processes::raft_node::{NodeArgs, RECORDS_PER_SNAPSHOT, RaftNode};
+use raft_processes::transport::Responder;
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    /// A retry does no harm.
+    Insert(u64),
+    /// Returns the numbers that this node has applied, which may be old.
+    List,
+}
+
+#[derive(Default)]
+struct Numbers {
+    numbers: BTreeSet<u64>,
+    applied: OffsetAndEpoch,
+    /// Clients that wait for a commit, by the end and the epoch of their batch. The offset alone is
+    /// not enough, because another leader can commit another batch there.
+    pending: BTreeMap<OffsetAndEpoch, Responder>,
+}
+
+/// Runs until the process is killed, or the node must stop.
+pub async fn run(args: &NodeArgs) -> Result<()> {
+    let mut node = RaftNode::start(args, true).await?;
+    let mut state = Numbers::default();
+    loop {
+        node.run_outputs(|_| {})?;
+        state.apply_committed(&mut node)?;
+
+        // The outcome of pending inserts is unknown now, so their clients must retry.
+        if node.stored.raft().role() != Role::Leader {
+            state.pending.clear();
+        }
+
+        if let Some((bytes, responder)) = node.wait(None).await? {
+            match postcard::from_bytes(&bytes) {
+                Ok(Request::Insert(number)) => state.insert(&mut node, number, responder),
+                Ok(Request::List) => responder.send(postcard::to_allocvec(&state.numbers)?),
+                Err(error) => tracing::info!("a malformed request: {error}"),
+            }
+        }
+    }
+}
+
+impl Numbers {
+    fn insert(&mut self, node: &mut RaftNode, number: u64, responder: Responder) {
+        let now = node.now();
+        let raft = node.stored.raft_mut();
+        let batch = RaftBatch::data(raft.log_end(), 1, raft.epoch(), number.to_be_bytes().to_vec());
+
+        // Any node but the leader drops the responder, which makes the client try the next node.
+        if raft.append(now, batch.epoch, batch.base, vec![batch]).is_ok() {
+            self.pending.insert(raft.end_offset_and_epoch(), responder);
+        }
+    }
+
+    fn apply_committed(&mut self, node: &mut RaftNode) -> Result<()> {
+        while let Some(committed) = node.stored.read_committed(self.applied.offset)? {
+            match committed {
+                CommittedData::Snapshot { id, data } => {
+                    self.numbers = postcard::from_bytes(data)?;
+                    self.applied = id;
+                }
+                CommittedData::Batch(batch) => {
+                    if batch.control_records.is_empty() {
+                        self.numbers.insert(u64::from_be_bytes(batch.payload[..].try_into()?));
+                    }
+                    self.applied = OffsetAndEpoch { offset: batch.end, epoch: batch.epoch };
+                }
+            }
+
+            if let Some(responder) = self.pending.remove(&self.applied) {
+                responder.send(Vec::new());
+            }
+        }
+
+        if self.applied.offset - node.stored.snapshot_end() >= RECORDS_PER_SNAPSHOT {
+            node.stored.save_snapshot(self.applied, &postcard::to_allocvec(&self.numbers)?)?;
+        }
+        Ok(())
+    }
+}

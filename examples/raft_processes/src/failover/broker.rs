@@ -1,0 +1,243 @@
+//! The agent beside a database server: a `Loader` follows an observing Raft, and feeds a `Broker`.
+//!
+//! There is no real database here. The replicas have roles but no data, and a file with the name
+//! `sick` in the node's directory stands for a failed health check.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use quorate_broker::lifecycle::LifecycleOutput;
+use quorate_broker::replicas::{
+    AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
+    ReplicaStorageConfig,
+};
+use quorate_broker::{Broker, BrokerInput, BrokerOutput, LifecycleConfig};
+use quorate_metadata::{
+    Delta, Loader, MetadataImage, PartitionId, ProgramLevels, decode_snapshot, encode_snapshot,
+};
+use quorate_protocol::messages::Response;
+use quorate_protocol::records::VersionedRecord;
+use quorate_raft::CommittedData;
+use quorate_types::{BrokerEpoch, IncarnationId, LeaderEpoch, NodeId, Offset, TopicId};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use crate::raft_node::{NodeArgs, RECORDS_PER_SNAPSHOT, RaftNode, new_rng};
+use crate::transport::Message;
+
+/// The interval of heartbeats, health checks, and the reports of standbys.
+const INTERVAL: Duration = Duration::from_millis(300);
+
+#[derive(Serialize, Deserialize)]
+pub enum AgentRequest {
+    /// From a standby to its primary. Only such a report brings the standby back into the ISR.
+    CaughtUp { topic: TopicId, leader_epoch: LeaderEpoch, standby: NodeId, epoch: BrokerEpoch },
+    /// From a client. The response is a [`Routes`].
+    Routes,
+}
+
+/// The primary and the number of in-sync replicas of each database.
+pub type Routes = BTreeMap<String, (Option<i32>, usize)>;
+
+struct Agent {
+    node: RaftNode,
+    loader: Loader,
+    broker: Broker,
+    replicas: Replicas,
+    calls: JoinSet<BrokerInput>,
+}
+
+/// Runs until the process is killed, or the node must stop.
+pub async fn run(args: &NodeArgs, max_level: i16, priority: u32) -> Result<()> {
+    let node = RaftNode::start(args, false).await?;
+    let incarnation = IncarnationId(new_rng()?.uuid());
+    let mut config = LifecycleConfig::new(NodeId(args.id), &args.cluster_id, incarnation);
+    config.address = Some(args.address.to_string());
+    config.labels.insert("priority".to_owned(), priority.to_string());
+    config.heartbeat_interval = INTERVAL;
+    config.program_levels = ProgramLevels::new(1..=max_level);
+
+    let loader = Loader::new(config.program_levels);
+    let storage = ReplicaStorageConfig::new(vec![(node.directory_id, args.directory.clone())]);
+    let broker = Broker::with_storage(config, Default::default(), storage);
+    let mut agent =
+        Agent { node, loader, broker, replicas: Replicas::default(), calls: JoinSet::new() };
+
+    let mut checks = tokio::time::interval(INTERVAL);
+    let mut input = BrokerInput::Start;
+    loop {
+        agent.follow_log()?;
+        agent.run_broker(input)?;
+
+        input = tokio::select! {
+            Some(response) = agent.calls.join_next() => response?,
+            _ = checks.tick() => {
+                agent.report_to_primaries()?;
+                BrokerInput::WantFence(args.directory.join("sick").exists())
+            }
+            request = agent.node.wait(agent.broker.deadline()) => {
+                if let Some((bytes, responder)) = request? {
+                    match agent.handle_request(&bytes) {
+                        Ok(response) => responder.send(response),
+                        Err(error) => tracing::info!("a request has failed: {error}"),
+                    }
+                }
+                BrokerInput::Tick
+            }
+        };
+    }
+}
+
+impl Agent {
+    fn follow_log(&mut self) -> Result<()> {
+        let Agent { node, loader, broker, .. } = self;
+        node.run_outputs(|_| {})?;
+
+        while let Some(committed) = node.stored.read_committed(loader.end())? {
+            match committed {
+                CommittedData::Snapshot { id, data } => {
+                    loader.load_snapshot(decode_snapshot(id, data)?)?
+                }
+                CommittedData::Batch(batch) => {
+                    let records = VersionedRecord::decode_all(&batch.payload)?;
+                    loader.apply_committed(&[batch.with_payload(records).into()])?;
+                }
+            }
+        }
+
+        // After a restart, this node's own log may still name a primary that has been replaced.
+        loader.update_leader_high_watermark(node.stored.raft().leader_high_watermark());
+        loader.publish(&mut |delta: &Delta, image: &MetadataImage, end| {
+            if delta.partitions().next().is_some() {
+                tracing::info!("routes: {:?}", routes(image));
+            }
+            broker.publish_image(node.now(), image.clone(), end);
+        })?;
+
+        if let Some(snapshot) = loader.snapshot()
+            && snapshot.end.offset - node.stored.snapshot_end() >= RECORDS_PER_SNAPSHOT
+        {
+            node.stored.save_snapshot(snapshot.end, &encode_snapshot(&snapshot)?)?;
+        }
+        Ok(())
+    }
+
+    fn run_broker(&mut self, input: BrokerInput) -> Result<()> {
+        self.broker.handle(self.node.now(), input);
+
+        // If your storage blocks, run its jobs on another thread, so that the heartbeats continue.
+        while let Some(job) = self.broker.poll_storage_job() {
+            self.broker.on_storage_job_done(self.node.now(), job.run(&mut self.replicas));
+        }
+
+        while let Some(output) = self.broker.poll() {
+            match output {
+                BrokerOutput::Send { id, request } => {
+                    let call = self.node.call_leader(request.encode_with_key()?, id.timeout());
+                    self.calls.spawn(async move {
+                        let response =
+                            call.await.and_then(|bytes| Ok(Response::decode_with_key(&bytes)?));
+                        let response =
+                            response.inspect_err(|error| tracing::info!("{id:?}: {error}"));
+                        BrokerInput::Response { id, response: response.ok() }
+                    });
+                }
+                BrokerOutput::Lifecycle(LifecycleOutput::Stopped(reason)) => {
+                    bail!("the broker has stopped: {reason:?}")
+                }
+                BrokerOutput::Lifecycle(event) => tracing::info!("{event:?}"),
+                BrokerOutput::Warning(warning) => tracing::warn!("{warning}"),
+            }
+        }
+        Ok(())
+    }
+
+    /// A real standby reports only when it has all of its primary's data.
+    fn report_to_primaries(&self) -> Result<()> {
+        for replica in self.replicas.0.values() {
+            if let ReplicaRole::Follower(primary) = &replica.role
+                && let Some(address) = primary.address.clone()
+            {
+                let report = postcard::to_allocvec(&AgentRequest::CaughtUp {
+                    topic: replica.partition.topic,
+                    leader_epoch: replica.leader_epoch,
+                    standby: primary.follower,
+                    epoch: primary.follower_epoch,
+                })?;
+                let transport = self.node.transport.clone();
+                tokio::spawn(transport.call(address, Message::Application(report), INTERVAL));
+            }
+        }
+        Ok(())
+    }
+
+    fn handle_request(&self, bytes: &[u8]) -> Result<Vec<u8>> {
+        match postcard::from_bytes(bytes)? {
+            AgentRequest::Routes => {
+                Ok(postcard::to_allocvec(&routes(self.broker.metadata_cache().image()))?)
+            }
+            AgentRequest::CaughtUp { topic, leader_epoch, standby, epoch } => {
+                if let Some(replica) = self.replicas.0.get(&PartitionId::new(topic, 0))
+                    && let ReplicaRole::Leader(isr) = &replica.role
+                {
+                    isr.on_follower_caught_up(
+                        self.node.now(),
+                        standby,
+                        epoch,
+                        leader_epoch,
+                        Offset::ZERO,
+                    )?;
+                }
+                Ok(Vec::new())
+            }
+        }
+    }
+}
+
+fn routes(image: &MetadataImage) -> Routes {
+    let routes = image.topics().iter().filter_map(|topic| {
+        let partition = topic.partition(0)?;
+        Some((topic.name().to_string(), (partition.leader.map(|id| id.0), partition.isr.len())))
+    });
+    routes.collect()
+}
+
+#[derive(Default)]
+struct Replicas(BTreeMap<PartitionId, AssignedReplica>);
+
+impl ReplicaStorage for Replicas {
+    /// A real agent lists the databases that its server has.
+    fn recover(
+        &mut self,
+        _: &ReplicaDirectory,
+        expected: &BTreeSet<PartitionId>,
+    ) -> io::Result<Vec<PartitionId>> {
+        Ok(expected.iter().copied().collect())
+    }
+
+    /// A real agent promotes its server here, or points it at the new primary. The servers must
+    /// reject a primary with an older leader epoch, which may not know that it has been replaced.
+    fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()> {
+        if let ReplicaRole::Leader(isr) = &replica.role {
+            isr.start(Offset::ZERO, Offset::ZERO);
+        }
+        self.0.insert(replica.partition, replica.clone());
+        Ok(())
+    }
+
+    fn remove(
+        &mut self,
+        id: PartitionId,
+        _: &ReplicaDirectory,
+        _: RemovalReason,
+    ) -> io::Result<()> {
+        self.0.remove(&id);
+        Ok(())
+    }
+
+    fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,7 @@
+//! A failover controller for databases. Each database is a topic with one partition, whose leader
+//! is the primary.
+
+pub mod broker;
+pub mod cluster;
+pub mod controller;
+pub mod databases;

@@ -1,0 +1,132 @@
+//! Runs the nodes of a cluster as child processes, for the demonstrations and the tests.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
+use tokio::time::Instant;
+
+use crate::raft_node::new_rng;
+use crate::transport::{Message, Transport};
+
+pub const VOTERS: [i32; 3] = [1, 2, 3];
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Node ids are below this number.
+const PORT_COUNT: u16 = 16;
+
+/// Dropping this kills the nodes, and deletes their files.
+pub struct Processes {
+    pub running: BTreeMap<i32, Process>,
+    program: PathBuf,
+    root: TempDir,
+    cluster_id: String,
+    /// Node `n` listens `n` ports after this socket, which keeps other clusters away.
+    first_port: (u16, TcpListener),
+}
+
+/// Dropping this is `kill -9`.
+pub struct Process(pub Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // This fails only if the process has ended already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+impl Processes {
+    /// Formats the first voter of a new cluster.
+    pub fn create(program: impl Into<PathBuf>) -> Result<Processes> {
+        // The system does not give these ports to outgoing connections while a node is down.
+        let bind = |port| TcpListener::bind(("127.0.0.1", port));
+        let first_port = (7_000..9_000).step_by(PORT_COUNT.into()).find_map(|first| {
+            let socket = bind(first).ok()?;
+            (first + 1..first + PORT_COUNT)
+                .all(|port| bind(port).is_ok())
+                .then_some((first, socket))
+        });
+
+        let processes = Processes {
+            running: BTreeMap::new(),
+            program: program.into(),
+            root: TempDir::new()?,
+            cluster_id: new_rng()?.uuid().to_string(),
+            first_port: first_port.context("there are no free ports")?,
+        };
+        let status = processes.command(VOTERS[0], "format")?.status()?;
+        ensure!(status.success(), "formatting has failed: {}", processes.log(VOTERS[0])?);
+        Ok(processes)
+    }
+
+    /// Starts a node with a subcommand and its options. A running node is killed first.
+    pub fn start(&mut self, id: i32, subcommand: &str) -> Result<()> {
+        self.kill(id);
+        self.running.insert(id, Process(self.command(id, subcommand)?.spawn()?));
+        Ok(())
+    }
+
+    pub fn kill(&mut self, id: i32) {
+        self.running.remove(&id);
+    }
+
+    pub async fn call(&self, id: i32, request: Vec<u8>) -> Result<Vec<u8>> {
+        let transport = Transport::new(&self.cluster_id);
+        transport.call(self.address(id), Message::Application(request), REQUEST_TIMEOUT).await
+    }
+
+    /// Returns the first line with `text` that a node has logged since its latest start.
+    pub async fn wait_for_line(&self, id: i32, text: &str) -> Result<String> {
+        retry(async || {
+            let log = self.log(id)?;
+            let line = log.lines().find(|line| line.contains(text)).map(str::to_owned);
+            line.with_context(|| format!("node {id} has not logged {text:?}:\n{log}"))
+        })
+        .await
+    }
+
+    pub fn log(&self, id: i32) -> Result<String> {
+        Ok(fs::read_to_string(self.directory(id).join("node.log"))?)
+    }
+
+    pub fn directory(&self, id: i32) -> PathBuf {
+        self.root.path().join(id.to_string())
+    }
+
+    fn address(&self, id: i32) -> String {
+        format!("127.0.0.1:{}", i32::from(self.first_port.0) + id)
+    }
+
+    fn command(&self, id: i32, subcommand: &str) -> Result<Command> {
+        let directory = self.directory(id);
+        fs::create_dir_all(&directory)?;
+
+        let mut command = Command::new(&self.program);
+        command.stderr(File::create(directory.join("node.log"))?);
+        command.args(subcommand.split(' ')).arg("--directory").arg(directory).args([
+            format!("--cluster-id={}", self.cluster_id),
+            format!("--id={id}"),
+            format!("--address={}", self.address(id)),
+            format!("--bootstrap={}", VOTERS.map(|voter| self.address(voter)).join(",")),
+        ]);
+        Ok(command)
+    }
+}
+
+/// Repeats an attempt until it succeeds. After a minute, returns its last error.
+pub async fn retry<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
+    loop {
+        let result = attempt().await;
+        if result.is_ok() || Instant::now() > deadline {
+            return result;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}

@@ -1,0 +1,213 @@
+//! Connects Raft to the storage, the transport and the clock.
+//!
+//! A sync blocks the node's loop. So that loop runs on the main thread, and the transport's tasks
+//! run on tokio's other threads.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use quorate_raft::{
+    Config, Destination, RaftInput, RaftOutput, RaftStorage, RequestId, RpcError, StoredRaft,
+};
+use quorate_types::{DirectoryId, Endpoint, MonoTime, NodeId, ReplicaKey, Rng, Voter};
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::storage::RedbStorage;
+use crate::transport::{Message, Responder, Transport};
+
+/// This is tiny, so that a short run has snapshots. Kafka writes one after 20 MB of records.
+pub const RECORDS_PER_SNAPSHOT: i64 = 30;
+
+#[derive(clap::Args)]
+pub struct NodeArgs {
+    #[arg(long)]
+    pub cluster_id: String,
+    #[arg(long)]
+    pub id: i32,
+    /// An existing directory, for this node alone.
+    #[arg(long)]
+    pub directory: PathBuf,
+    /// Where this node listens, and the others reach it.
+    #[arg(long)]
+    pub address: SocketAddr,
+    /// The addresses of the voters, at which this node looks for the leader.
+    #[arg(long, value_delimiter = ',', required = true)]
+    pub bootstrap: Vec<String>,
+}
+
+/// Creates a cluster whose only voter is this node. Further voters join by themselves.
+///
+/// This is a step of its own. If a start did it, a node with a replaced disk would create a second
+/// cluster.
+pub fn format(args: &NodeArgs) -> Result<()> {
+    let (mut storage, directory) = open_storage(args)?;
+    let Config { local, endpoints, kraft_versions, .. } = raft_config(args, directory);
+    let voter = Voter { directory: local.directory, endpoints, kraft_versions };
+    Ok(StoredRaft::format(&mut storage, &[(local.id, voter)].into_iter().collect())?)
+}
+
+/// The directory id lives and dies with the log, so that the quorum recognizes a replaced disk.
+fn open_storage(args: &NodeArgs) -> Result<(RedbStorage, DirectoryId)> {
+    let mut storage = RedbStorage::open(&args.directory.join("raft.redb"))?;
+    let node = format!("node {} of the cluster {}", args.id, args.cluster_id);
+    if let Some((owner, directory)) = storage.get::<(String, _)>("identity")? {
+        ensure!(owner == node, "{} belongs to {owner}", args.directory.display());
+        return Ok((storage, directory));
+    }
+
+    let directory = DirectoryId(new_rng()?.uuid());
+    storage.put("identity", (node, directory))?;
+    storage.sync()?;
+    Ok((storage, directory))
+}
+
+fn raft_config(args: &NodeArgs, directory: DirectoryId) -> Config {
+    let host = args.address.ip().to_string();
+    let mut config = Config::new(ReplicaKey::new(NodeId(args.id), Some(directory)));
+    config.endpoints = vec![Endpoint { name: "RAFT".into(), host, port: args.address.port() }];
+    config.bootstrap_server_count = args.bootstrap.len();
+    config.leader_search_interval = Some(Duration::from_millis(500));
+    config.auto_join = true;
+    config
+}
+
+pub fn new_rng() -> Result<Rng> {
+    Ok(Rng::new(getrandom::u64()?))
+}
+
+pub struct RaftNode {
+    pub stored: StoredRaft<RedbStorage>,
+    pub transport: Transport,
+    pub directory_id: DirectoryId,
+    started_at: Instant,
+    bootstrap: Vec<String>,
+
+    calls: JoinSet<RaftInput<Vec<u8>>>,
+    requests: mpsc::Receiver<(Message, Responder)>,
+    responders: BTreeMap<RequestId, Responder>,
+    last_request: RequestId,
+}
+
+impl RaftNode {
+    /// Starts or restarts a node. Only a controller becomes a voter.
+    pub async fn start(args: &NodeArgs, is_controller: bool) -> Result<RaftNode> {
+        let (storage, directory_id) = open_storage(args)?;
+        let mut config = raft_config(args, directory_id);
+        config.is_controller = is_controller;
+        let stored = StoredRaft::open(config, storage, None, new_rng()?, MonoTime::ZERO)?;
+
+        let listener = TcpListener::bind(args.address).await;
+        let listener = listener.with_context(|| format!("cannot listen at {}", args.address))?;
+        let transport = Transport::new(&args.cluster_id);
+        let (sender, requests) = mpsc::channel(64);
+        tokio::spawn(transport.clone().listen(listener, sender));
+
+        Ok(RaftNode {
+            stored,
+            transport,
+            directory_id,
+            started_at: Instant::now(),
+            bootstrap: args.bootstrap.clone(),
+            calls: JoinSet::new(),
+            requests,
+            responders: BTreeMap::new(),
+            last_request: RequestId(0),
+        })
+    }
+
+    pub fn now(&self) -> MonoTime {
+        MonoTime::ZERO + self.started_at.elapsed()
+    }
+
+    /// Executes all outputs of Raft, and shows each of them to `observe`.
+    pub fn run_outputs(&mut self, mut observe: impl FnMut(&RaftOutput<Vec<u8>>)) -> Result<()> {
+        while let Some(output) = self.stored.poll(self.now())? {
+            observe(&output);
+            match output {
+                RaftOutput::SendRequest { call, to, body, timeout } => {
+                    let address = match to {
+                        Destination::Node { endpoints, .. } => address_of(&endpoints),
+                        Destination::Bootstrap(index) => self.bootstrap[index].clone(),
+                    };
+                    let response =
+                        self.transport.clone().call(address, Message::Raft(body), timeout);
+                    self.calls.spawn(async move {
+                        let result = match response.await {
+                            Ok(bytes) => postcard::from_bytes(&bytes).or(Err(RpcError::Malformed)),
+                            Err(_) => Err(RpcError::Disconnected),
+                        };
+                        RaftInput::Response { call, result }
+                    });
+                }
+                RaftOutput::SendResponse { to, body } => {
+                    if let Some(responder) = self.responders.remove(&to)
+                        && let Some(response) = self.stored.peer_response(to, body)?
+                    {
+                        responder.send(postcard::to_allocvec(&response)?);
+                    }
+                }
+
+                RaftOutput::LoadSnapshot { snapshot } => {
+                    tracing::info!("loading snapshot {snapshot}")
+                }
+                RaftOutput::VotersChanged { voters, .. } => {
+                    tracing::info!("{} voters", voters.len())
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for one event, at most until `deadline`. Returns the event if it is a request for the
+    /// application, and otherwise passes it to Raft.
+    pub async fn wait(
+        &mut self,
+        deadline: Option<MonoTime>,
+    ) -> Result<Option<(Vec<u8>, Responder)>> {
+        let deadline = deadline.into_iter().chain(self.stored.raft().deadline()).min();
+        let timeout = deadline.map_or(Duration::MAX, |deadline| deadline.since(self.now()));
+
+        let input = tokio::select! {
+            // A timer would wait for its next millisecond.
+            () = async {}, if timeout.is_zero() => RaftInput::Tick,
+            () = tokio::time::sleep(timeout) => RaftInput::Tick,
+            Some(response) = self.calls.join_next() => response?,
+            Some((message, responder)) = self.requests.recv() => match message {
+                Message::Application(bytes) => return Ok(Some((bytes, responder))),
+                Message::Raft(body) => {
+                    self.last_request.0 += 1;
+                    self.responders.insert(self.last_request, responder);
+                    RaftInput::Request { from: self.last_request, body }
+                }
+            },
+        };
+
+        let now = self.now();
+        self.stored.raft_mut().handle(now, input);
+        Ok(None)
+    }
+
+    /// Sends a request to the application on the leader. It fails if no leader is known.
+    pub fn call_leader(
+        &self,
+        request: Vec<u8>,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Vec<u8>>> + use<> {
+        let address = address_of(&self.stored.raft().leader_endpoints());
+        self.transport.clone().call(address, Message::Application(request), timeout)
+    }
+}
+
+fn address_of(endpoints: &[Endpoint]) -> String {
+    endpoints
+        .first()
+        .map(|Endpoint { host, port, .. }| format!("{host}:{port}"))
+        .unwrap_or_default()
+}

@@ -1,0 +1,98 @@
+//! Raft's durable state in redb. A transaction collects the changes, and `sync` commits it.
+
+use std::fs::File;
+use std::path::{self, Path};
+
+use anyhow::{Context, Result};
+use quorate_raft::{ElectionState, RaftBatch, RaftStorage};
+use quorate_types::Offset;
+use redb::{Database, ReadableTable, TableDefinition, WriteTransaction};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+const LOG: TableDefinition<i64, &[u8]> = TableDefinition::new("log");
+const VALUES: TableDefinition<&str, &[u8]> = TableDefinition::new("values");
+
+pub struct RedbStorage {
+    // Fields are dropped in this order, and the database waits for its transaction.
+    transaction: Option<WriteTransaction>,
+    database: Database,
+}
+
+impl RedbStorage {
+    pub fn open(file: &Path) -> Result<RedbStorage> {
+        let database =
+            Database::create(file).with_context(|| format!("cannot open {}", file.display()))?;
+
+        // A power failure could otherwise remove a new file, with the votes in it.
+        if cfg!(unix)
+            && let Some(directory) = path::absolute(file)?.parent()
+        {
+            File::open(directory)?.sync_all()?;
+        }
+        Ok(RedbStorage { transaction: Some(database.begin_write()?), database })
+    }
+
+    pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
+        let values = self.transaction()?.open_table(VALUES)?;
+        Ok(values.get(key)?.map(|bytes| postcard::from_bytes(bytes.value())).transpose()?)
+    }
+
+    pub fn put(&mut self, key: &str, value: impl Serialize) -> Result<()> {
+        self.transaction()?.open_table(VALUES)?.insert(key, &*postcard::to_allocvec(&value)?)?;
+        Ok(())
+    }
+
+    fn transaction(&self) -> Result<&WriteTransaction> {
+        self.transaction.as_ref().context("an earlier commit has failed")
+    }
+}
+
+impl RaftStorage for RedbStorage {
+    type Payload = Vec<u8>;
+    type Error = anyhow::Error;
+
+    fn read_election(&mut self) -> Result<Option<ElectionState>> {
+        self.get("election")
+    }
+
+    fn save_election(&mut self, election: ElectionState) -> Result<()> {
+        self.put("election", election)
+    }
+
+    fn read_snapshot(&mut self) -> Result<Option<Vec<u8>>> {
+        self.get("snapshot")
+    }
+
+    fn save_snapshot(&mut self, snapshot: &[u8]) -> Result<()> {
+        self.put("snapshot", snapshot)
+    }
+
+    fn read_batch(&mut self, from: Offset) -> Result<Option<RaftBatch<Vec<u8>>>> {
+        let log = self.transaction()?.open_table(LOG)?;
+        let first = log.range(from.0..)?.next().transpose()?;
+        Ok(first.map(|(_, bytes)| postcard::from_bytes(bytes.value())).transpose()?)
+    }
+
+    fn append(&mut self, batches: &[RaftBatch<Vec<u8>>]) -> Result<()> {
+        let mut log = self.transaction()?.open_table(LOG)?;
+        for batch in batches {
+            log.insert(batch.base.0, &*postcard::to_allocvec(batch)?)?;
+        }
+        Ok(())
+    }
+
+    fn truncate(&mut self, end: Offset) -> Result<()> {
+        Ok(self.transaction()?.open_table(LOG)?.retain_in(end.0.., |_, _| false)?)
+    }
+
+    fn delete_before(&mut self, start: Offset) -> Result<()> {
+        Ok(self.transaction()?.open_table(LOG)?.retain_in(..start.0, |_, _| false)?)
+    }
+
+    fn sync(&mut self) -> Result<()> {
+        self.transaction.take().context("an earlier commit has failed")?.commit()?;
+        self.transaction = Some(self.database.begin_write()?);
+        Ok(())
+    }
+}

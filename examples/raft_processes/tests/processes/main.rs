@@ -1,0 +1,175 @@
+//! Runs both programs in real processes, and kills, freezes and rolls back their nodes.
+#![cfg(unix)]
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use quorate_controller::feature_upgrade;
+use quorate_metadata::Features;
+use quorate_protocol::messages::{Response, UpdateFeaturesRequest};
+use quorate_raft::conformance::RaftStorageSuite;
+use quorate_types::NodeId;
+use raft_processes::failover::cluster::{BROKERS, Cluster};
+use raft_processes::failover::databases::DatabaseRequest;
+use raft_processes::processes::{VOTERS, retry};
+use raft_processes::storage::RedbStorage;
+
+const FAILOVER: &str = env!("CARGO_BIN_EXE_failover");
+
+fn check_storage(suite: RaftStorageSuite<Vec<u8>>) {
+    let directory = tempfile::tempdir().unwrap();
+    suite.check(|name| RedbStorage::open(&directory.path().join(name))).unwrap();
+}
+
+#[test]
+fn the_storage_conforms() {
+    check_storage(RaftStorageSuite::new().cases(3));
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_the_storage_conforms() {
+    check_storage(RaftStorageSuite::new());
+}
+
+#[test]
+#[ignore = "slow, so CI runs it"]
+fn slow_both_demonstrations_succeed() {
+    for program in [FAILOVER, env!("CARGO_BIN_EXE_numbers")] {
+        let output = Command::new(program).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+}
+
+/// A cluster, and the number of databases whose creation it has acknowledged.
+struct Test {
+    cluster: Cluster,
+    created: usize,
+}
+
+impl Test {
+    /// Each node has a snapshot of its own afterwards, from which it restarts.
+    async fn start() -> Result<Test> {
+        let mut test = Test { cluster: Cluster::start(FAILOVER.as_ref()).await?, created: 0 };
+        test.create(15).await?;
+        test.cluster.wait_for_primary("db-14", 11, 3).await?;
+        Ok(test)
+    }
+
+    /// Returns the active controller.
+    async fn create(&mut self, count: usize) -> Result<i32> {
+        for _ in 0..count {
+            self.cluster.create(&format!("db-{}", self.created)).await?;
+            self.created += 1;
+        }
+        Ok(self.cluster.controllers[0])
+    }
+
+    /// Restarts a broker. Returns its first image, which must have all acknowledged databases.
+    async fn restart_broker(&mut self, id: i32) -> Result<String> {
+        self.cluster.start_nodes([id])?;
+        let first = self.cluster.processes.wait_for_line(id, "routes:").await?;
+        assert_eq!(first.matches("db-").count(), self.created, "{first}");
+        Ok(first)
+    }
+
+    async fn kill_and_restart_all(&mut self) -> Result<()> {
+        self.cluster.processes.running.clear();
+        self.cluster.start_nodes(self.cluster.controllers.clone())?;
+        for id in BROKERS {
+            self.restart_broker(id).await?;
+        }
+        Ok(())
+    }
+
+    fn signal(&self, id: i32, signal: &str) {
+        let command = format!("kill -{signal} {}", self.cluster.processes.running[&id].0.id());
+        assert!(Command::new("sh").args(["-c", &command]).status().unwrap().success());
+    }
+}
+
+#[tokio::test]
+async fn killed_nodes_lose_nothing_and_publish_no_old_image() -> Result<()> {
+    let mut test = Test::start().await?;
+    let leader = test.create(1).await?;
+    test.cluster.processes.kill(leader);
+    test.cluster.processes.kill(11);
+
+    test.cluster
+        .call(&DatabaseRequest::SwitchOver { name: "db-0".into(), primary: NodeId(13) })
+        .await?;
+    test.create(3).await?;
+    let first = test.restart_broker(11).await?;
+    assert!(first.contains(r#""db-0": (Some(13)"#), "{first}");
+
+    test.kill_and_restart_all().await
+}
+
+#[tokio::test]
+#[ignore = "slow, so CI runs it"]
+async fn slow_a_frozen_leader_is_replaced_and_catches_up_from_a_snapshot() -> Result<()> {
+    let mut test = Test::start().await?;
+    let frozen = test.create(1).await?;
+    test.signal(frozen, "STOP");
+    let successor = test.create(30).await?;
+
+    test.signal(frozen, "CONT");
+    test.cluster.processes.wait_for_line(frozen, "loading snapshot").await?;
+
+    // Now every commit needs the node that has installed the snapshot.
+    test.cluster.processes.kill(successor);
+    test.create(3).await?;
+    test.kill_and_restart_all().await
+}
+
+#[tokio::test]
+#[ignore = "slow, so CI runs it"]
+async fn slow_a_new_voter_joins_from_a_snapshot_and_counts_for_the_majority() -> Result<()> {
+    let mut test = Test::start().await?;
+    test.create(15).await?;
+    test.cluster.controllers.push(4);
+    test.cluster.start_nodes([4])?;
+    test.cluster.processes.wait_for_line(4, "loading snapshot").await?;
+    test.cluster.processes.wait_for_line(4, "4 voters").await?;
+
+    // After these records, only the snapshots name the new voter.
+    test.create(25).await?;
+    test.cluster.processes.kill(1);
+    test.cluster.controllers.retain(|id| *id != 1);
+    test.create(3).await?;
+    test.kill_and_restart_all().await
+}
+
+#[tokio::test]
+#[ignore = "slow, so CI runs it"]
+async fn slow_an_old_version_stops_at_a_finalized_level() -> Result<()> {
+    let mut test = Test::start().await?;
+    test.cluster.max_level = 2;
+    test.cluster.start_nodes(VOTERS.into_iter().chain(BROKERS))?;
+
+    // The controller refuses the level until all nodes have registered again.
+    retry(async || {
+        let feature_updates = vec![feature_upgrade(Features::PROGRAM, 2)];
+        let request = UpdateFeaturesRequest { feature_updates, ..Default::default() };
+        let response = test.cluster.send(request.into()).await?;
+        ensure!(
+            matches!(&response, Response::UpdateFeatures(result) if result.error_code.is_none()),
+            "{response:?}"
+        );
+        Ok(())
+    })
+    .await?;
+
+    test.cluster.max_level = 1;
+    for id in [test.cluster.controllers[1], 11] {
+        test.cluster.start_nodes([id])?;
+        let processes = &mut test.cluster.processes;
+        let process = &mut processes.running.get_mut(&id).unwrap().0;
+        let status = retry(async || process.try_wait()?.context("the old version runs on")).await?;
+
+        let log = processes.log(id)?;
+        assert!(!status.success() && log.contains("has finalized level 2"), "{log}");
+        assert!(!log.contains("routes:"), "{log}");
+    }
+    Ok(())
+}
