@@ -55,7 +55,6 @@ struct Log {
     start: LogPosition,
     entries: Vec<LogEntry>,
     checkpoint: State,
-    is_compacted: bool,
 }
 
 fn read_file<T: DeserializeOwned + Default>(files: &dyn Vfs, path: &Path) -> io::Result<T> {
@@ -66,10 +65,10 @@ fn read_file<T: DeserializeOwned + Default>(files: &dyn Vfs, path: &Path) -> io:
 }
 
 impl Log {
-    fn open(files: Arc<dyn Vfs>, path: PathBuf, is_compacted: bool) -> io::Result<Log> {
+    fn open(files: Arc<dyn Vfs>, path: PathBuf) -> io::Result<Log> {
         let (start, entries) = read_file(&*files, &path)?;
         let checkpoint = read_file(&*files, &path.with_extension("checkpoint"))?;
-        let mut log = Log { files, path, start, entries, checkpoint, is_compacted };
+        let mut log = Log { files, path, start, entries, checkpoint };
 
         // Create the file now, because `recover` finds replicas by their files.
         log.sync()?;
@@ -82,24 +81,6 @@ impl Log {
         self.checkpoint = state.clone();
         Ok(())
     }
-
-    /// Removes each put that a later committed entry replaces, unless the put begins an epoch.
-    fn compact(&mut self, limit: Offset) -> io::Result<()> {
-        let mut latest = BTreeMap::new();
-        for entry in self.entries.iter().filter(|entry| entry.end <= limit) {
-            if let Some((_, key, _)) = parse_command(&entry.data) {
-                latest.insert(key.to_owned(), entry.offset);
-            }
-        }
-
-        let mut epoch = self.start.last_epoch;
-        self.entries.retain(|entry| {
-            let begins_epoch = epoch.replace(entry.epoch) != Some(entry.epoch);
-            let Some(("put", key, _)) = parse_command(&entry.data) else { return true };
-            begins_epoch || latest.get(key).is_none_or(|latest| *latest <= entry.offset)
-        });
-        self.sync()
-    }
 }
 
 impl ReplicaLog for Log {
@@ -109,10 +90,6 @@ impl ReplicaLog for Log {
 
     fn checkpoint(&self) -> Option<LogPosition> {
         Some(self.checkpoint.applied)
-    }
-
-    fn is_compacted(&self) -> bool {
-        self.is_compacted
     }
 
     fn end(&self) -> Offset {
@@ -127,8 +104,8 @@ impl ReplicaLog for Log {
         self.entries.read(from, max_bytes)
     }
 
-    fn append(&mut self, entry: LogEntry) -> io::Result<()> {
-        self.entries.push(entry);
+    fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
+        self.entries.extend_from_slice(entries);
         Ok(())
     }
 
@@ -185,8 +162,7 @@ impl Partition {
     }
 }
 
-/// With `COMPACTS`, the logs are also compacted by key.
-struct Store<const COMPACTS: bool> {
+struct Store {
     files: Arc<dyn Vfs>,
     partitions: BTreeMap<PartitionId, Partition>,
 }
@@ -195,7 +171,7 @@ fn log_path(id: PartitionId, dir: &ReplicaDirectory) -> PathBuf {
     dir.path().join(format!("{id}.entries"))
 }
 
-impl<const COMPACTS: bool> ReplicaStorage for Store<COMPACTS> {
+impl ReplicaStorage for Store {
     fn recover(
         &mut self,
         dir: &ReplicaDirectory,
@@ -213,7 +189,7 @@ impl<const COMPACTS: bool> ReplicaStorage for Store<COMPACTS> {
         let partition = match self.partitions.entry(*id) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let log = Log::open(self.files.clone(), log_path(*id, directory), COMPACTS)?;
+                let log = Log::open(self.files.clone(), log_path(*id, directory))?;
                 let state = log.checkpoint.clone();
                 entry.insert(Partition {
                     replica: PartitionReplica::new(*id, directory, log),
@@ -246,6 +222,9 @@ impl<const COMPACTS: bool> ReplicaStorage for Store<COMPACTS> {
                 }
                 _ => self.files.remove(&path)?,
             }
+
+            // A crash must not leave trimmed entries without their checkpoint.
+            self.files.sync_dir(dir.path())?;
         }
         Ok(())
     }
@@ -255,7 +234,7 @@ impl<const COMPACTS: bool> ReplicaStorage for Store<COMPACTS> {
     }
 }
 
-impl<const COMPACTS: bool> Replication for Store<COMPACTS> {
+impl Replication for Store {
     type Storage = Self;
     type Log = Log;
 
@@ -300,9 +279,6 @@ impl<const COMPACTS: bool> Replication for Store<COMPACTS> {
         // After an error the replica is offline, and the broker has logged the reason.
         let Some(partition) = store.partitions.get_mut(&id) else { return };
         let _ = partition.trim(offset);
-        if COMPACTS {
-            let _ = partition.replica.compact(Log::compact);
-        }
     }
 
     fn read_snapshot(store: &mut Self, id: PartitionId) -> Option<(LogPosition, Bytes)> {
@@ -330,9 +306,6 @@ struct Args {
     /// The number of seeds.
     #[arg(long, default_value_t = 1)]
     seeds: u64,
-    /// Also compact the logs by key.
-    #[arg(long)]
-    compact: bool,
     /// Let the seed choose settings that can lose writes, such as a minimum ISR of 1.
     #[arg(long)]
     unsafe_settings: bool,
@@ -343,7 +316,6 @@ struct Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    let run = if args.compact { data::run::<Store<true>> } else { data::run::<Store<false>> };
     let mut options = RunOptions::default();
     options.trace = args.trace;
     options.has_unsafe_settings = args.unsafe_settings;
@@ -352,7 +324,7 @@ fn main() -> ExitCode {
     let mut snapshots = 0;
     let mut lost = LostWrites::default();
     for (count, seed) in (1..=args.seeds).zip(args.seed..=u64::MAX) {
-        let report = run(seed, options);
+        let report = data::run::<Store>(seed, options);
         report.lines.iter().for_each(|line| println!("{line}"));
         if report.violation.is_some() {
             violations += 1;

@@ -119,12 +119,15 @@ impl ReplicaLog for Log {
         self.entries.read(from, max_bytes)
     }
 
-    fn append(&mut self, entry: LogEntry) -> io::Result<()> {
+    fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
         let mut bytes = Vec::new();
-        encode(Record::Entry(entry.clone()), &mut bytes)?;
+        for entry in entries {
+            encode(Record::Entry(entry.clone()), &mut bytes)?;
+        }
+
         self.file.write_at(self.file_bytes, &bytes)?;
         self.file_bytes += bytes.len() as u64;
-        self.entries.push(entry);
+        self.entries.extend_from_slice(entries);
         self.sync()
     }
 

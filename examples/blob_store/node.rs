@@ -62,7 +62,7 @@ async fn handle(
     match request {
         Request::Put(blob) if blob.len() > MAX_BLOB_BYTES => Err(ErrorCode::MessageTooLarge),
         Request::Put(blob) => {
-            let appended = block_in_place(|| replica.lock().append(blob))?;
+            let appended = replica.append(blob).await?;
             let committed = timeout(TIMEOUT, appended.committed()).await;
             Ok(Response::Stored(committed.map_err(|_| ErrorCode::RequestTimedOut)??))
         }

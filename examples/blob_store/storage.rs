@@ -5,16 +5,39 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate::broker::replicas::*;
 use quorate::metadata::PartitionId;
 use quorate::storage::vfs::Vfs;
-use quorate::types::TopicId;
-use tokio::task::JoinHandle;
+use quorate::types::{ErrorCode, TopicId};
+use tokio::task::{JoinHandle, block_in_place};
 
 use super::log::Log;
 
-pub type Replica = Arc<Mutex<PartitionReplica<Log>>>;
+pub type Replica = Arc<SharedReplica>;
+
+pub struct SharedReplica {
+    replica: Mutex<PartitionReplica<Log>>,
+    /// Only one writer at a time waits for the replica. Otherwise `assign` would wait behind the
+    /// syncs of all writers, and delay the roles of the other replicas.
+    write_turn: tokio::sync::Mutex<()>,
+}
+
+impl SharedReplica {
+    fn new(replica: PartitionReplica<Log>) -> SharedReplica {
+        SharedReplica { replica: Mutex::new(replica), write_turn: Default::default() }
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, PartitionReplica<Log>> {
+        self.replica.lock()
+    }
+
+    pub async fn append(&self, blob: Bytes) -> Result<AppendedEntry, ErrorCode> {
+        let _turn = self.write_turn.lock().await;
+        block_in_place(|| self.lock().append(blob))
+    }
+}
 
 /// Starts a replica's fetch task. Returns `None` in the simulator, which delivers fetches itself.
 type SpawnFetcher = Arc<dyn Fn(Replica) -> Option<JoinHandle<()>> + Send + Sync>;
@@ -90,7 +113,7 @@ impl ReplicaStorage for Storage {
             Some(replica) => replica,
             None => {
                 let log = Log::open(self.files.clone(), dir, log_path(*id, dir))?;
-                Arc::new(Mutex::new(PartitionReplica::new(*id, dir, log)))
+                Arc::new(SharedReplica::new(PartitionReplica::new(*id, dir, log)))
             }
         };
         replica.lock().assign(assigned);

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::broker::replicas::PartitionReplica;
+use quorate::broker::replicas::conformance::{self, ReplicaLogSuite};
 use quorate::controller::ControllerConfig;
 use quorate::controller::manager::ManagerHarness;
 use quorate::metadata::PartitionId;
 use quorate::protocol::messages::CreateTopicsRequest;
 use quorate::protocol::messages::create_topics::CreatableTopic;
-use quorate::storage::vfs::Vfs;
+use quorate::storage::vfs::{OsVfs, Vfs};
 use quorate::types::{NodeId, WallTime};
 use quorate_sim::RunOptions;
 use quorate_sim::data::{self, Replication};
@@ -38,6 +39,14 @@ fn a_bucket_is_placed_on_ssds_and_expires() {
     harness.call(&put(None)).unwrap();
     harness.call(&BucketRequest::Delete { topic }).unwrap();
     assert_eq!(BUCKETS.iter(harness.image()).count(), 1);
+}
+
+#[test]
+fn the_log_conforms_on_real_files() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = conformance::directory(temporary.path(), false);
+    let open = |name: &str| Log::open(Arc::new(OsVfs), &dir, dir.path().join(name));
+    ReplicaLogSuite::new().syncs_appends().check(open).unwrap();
 }
 
 struct Simulated;

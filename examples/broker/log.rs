@@ -100,12 +100,14 @@ impl ReplicaLog for PartitionLog {
         batches.map(|batch| Ok(log_entry(&batch.map_err(damaged)?))).collect()
     }
 
-    fn append(&mut self, entry: LogEntry) -> io::Result<()> {
-        let Ok(Some(header)) = UserBatchHeader::parse(&entry.data) else {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "an entry is not a batch"));
-        };
-        self.file()?.write_at(self.summary.size, &entry.data)?;
-        self.summary.add(&header);
+    fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
+        for entry in entries {
+            let Ok(Some(header)) = UserBatchHeader::parse(&entry.data) else {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "an entry is not a batch"));
+            };
+            self.file()?.write_at(self.summary.size, &entry.data)?;
+            self.summary.add(&header);
+        }
         Ok(())
     }
 
@@ -132,7 +134,7 @@ impl ReplicaLog for PartitionLog {
     }
 
     /// This broker never compacts, but it may copy a compacted log from an Apache Kafka leader.
-    fn is_compacted(&self) -> bool {
+    fn accepts_gaps(&self) -> bool {
         true
     }
 }

@@ -26,7 +26,7 @@ fn batch(producer_id: i64, producer_epoch: i16, base_sequence: i32) -> UserBatch
 }
 
 fn append(log: &mut PartitionLog, batch: &UserBatch, epoch: i32) {
-    log.append(log_entry(&batch.with_position(log.end(), LeaderEpoch(epoch)))).unwrap();
+    log.append(&[log_entry(&batch.with_position(log.end(), LeaderEpoch(epoch)))]).unwrap();
 }
 
 /// A log with a batch of producer 1 for each of these leader epochs.
@@ -143,4 +143,17 @@ fn an_unknown_producer_starts_at_any_sequence_unless_it_may_overtake_a_batch() {
 
     let check = |id| log.producers().check_sequence(batch(id, 0, 40).header(), false);
     assert_eq!([1, 2].map(check), [Err(ErrorCode::OutOfOrderSequenceNumber), Ok(())]);
+}
+
+#[test]
+fn the_log_conforms() {
+    let files = MemVfs::new();
+    files.create_dir_all(Path::new("/data")).unwrap();
+    quorate::broker::replicas::conformance::ReplicaLogSuite::new()
+        .cases(3)
+        .entries(|entry| log_entry(&batch(1, 0, 0).with_position(entry.offset, entry.epoch)))
+        .check(|name| {
+            PartitionLog::open(Arc::new(files.clone()), Path::new("/data").join(name), false)
+        })
+        .unwrap();
 }

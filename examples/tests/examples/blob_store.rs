@@ -36,6 +36,8 @@ struct Processes {
     controllers: String,
     first_node_port: u16,
     running: BTreeMap<i32, ChildGuard>,
+    /// Whether each sync of a data node takes 5 ms, and is listed in a file.
+    has_slow_syncs: bool,
 }
 
 impl Processes {
@@ -46,6 +48,7 @@ impl Processes {
             controllers: [0, 1, 2].map(|index| format!("127.0.0.1:{}", port + index)).join(","),
             first_node_port: free_base_port(),
             running: BTreeMap::new(),
+            has_slow_syncs: false,
         }
     }
 
@@ -56,6 +59,12 @@ impl Processes {
     fn start(&mut self, id: i32) {
         let role = if id <= 3 { "controller" } else { "node" };
         let mut command = Command::new(program("blob_store"));
+        if self.has_slow_syncs && role == "node" {
+            command = Command::new("strace");
+            command.args(["-Dfy", "--seccomp-bpf", "--trace=fsync,fdatasync"]);
+            command.args(["--inject=fsync,fdatasync:delay_exit=5000", "-o"]);
+            command.arg(self.path(id).with_extension("syncs")).arg(program("blob_store"));
+        }
         command
             .args(["--controllers", &self.controllers, role, &id.to_string()])
             .arg(self.path(id));
@@ -284,7 +293,14 @@ async fn slow_no_acknowledged_blob_is_lost_in_faults_and_maintenance() {
 
 /// Three data nodes with the topic `t`, whose first partition has 20 blobs.
 async fn start_with_blobs(partitions: usize, min_isr: usize) -> (Processes, Clients) {
-    let mut processes = Processes::new();
+    add_nodes_and_blobs(Processes::new(), partitions, min_isr).await
+}
+
+async fn add_nodes_and_blobs(
+    mut processes: Processes,
+    partitions: usize,
+    min_isr: usize,
+) -> (Processes, Clients) {
     [1, 2, 3, 11, 12, 13].into_iter().for_each(|id| processes.start(id));
     let clients = Clients::new(&processes).await;
     wait_until("the nodes run", || (11..=13).all(|id| clients.is_active(id))).await;
@@ -482,4 +498,48 @@ async fn idle_partitions_need_no_connections_and_delay_no_put() {
     assert!(many.routes.image().topics().are_all_in_sync());
     assert!((6..=12).contains(&connections));
     assert!(times[1][2500] <= times[0][2500] * 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark, which needs strace"]
+async fn a_large_copy_takes_few_syncs_and_delays_no_other_partition() {
+    let mut processes = Processes::new();
+    processes.has_slow_syncs = true;
+    let (mut processes, clients) = add_nodes_and_blobs(processes, 9, 2).await;
+    let (id, _) = clients.partitions().pop_first().unwrap();
+    processes.stop(13);
+    for round in 1..=600 {
+        futures_util::future::join_all((0..20).map(|_| clients.put("blob"))).await;
+        if round % 100 == 0 {
+            println!("{} of 12,000 blobs are stored", round * 20);
+        }
+    }
+
+    // Node 12 stops as soon as node 13 has opened the log into which it copies.
+    let path = processes.path(13).with_extension("syncs");
+    let count_syncs =
+        |part: &str| fs::read_to_string(&path).unwrap_or_default().matches(part).count();
+    let file = format!("{id}.blobs");
+    fs::remove_file(&path).unwrap();
+    processes.start(13);
+    wait_until("the copy begins", || count_syncs(&file) > 0).await;
+    processes.signal(12, "TERM");
+
+    let longest_put = async |partition| {
+        let mut longest = Duration::ZERO;
+        for _ in 0..20 {
+            let began = Instant::now();
+            while clients.router.put("t", partition, "blob".into()).await.is_err() {}
+            longest = longest.max(began.elapsed());
+            sleep(Duration::from_millis(200)).await;
+        }
+        longest
+    };
+    let waits = futures_util::future::join_all((1..9).map(longest_put)).await;
+    wait_until("the copy ends", || clients.partitions()[&id].is_in_isr(NodeId(13))).await;
+
+    println!("syncs: {} of the copy, {} of its node", count_syncs(&file), count_syncs("sync("));
+    println!("the longest put of each other partition: {waits:.2?}");
+    assert!(processes.read_log(NodeId(13), id).len() > 12_000);
+    assert!(count_syncs(&file) <= 300 && waits.iter().all(|wait| wait.as_secs() < 3));
 }

@@ -5,15 +5,14 @@ use quorate_sim::InvariantViolation;
 use super::*;
 
 const KEEPS_ITS_START: u8 = 1;
-const COMPACTS_DELETIONS: u8 = 2;
 const NEVER_REBUILDS: u8 = 3;
 const INSTALLS_NO_VALUES: u8 = 4;
 const SKIPS_SYNC_OF_CHECKPOINT: u8 = 5;
 
-struct Faulty<const COMPACTS: bool, const MISTAKE: u8>;
+struct Faulty<const MISTAKE: u8>;
 
-impl<const COMPACTS: bool, const MISTAKE: u8> Replication for Faulty<COMPACTS, MISTAKE> {
-    type Storage = Store<COMPACTS>;
+impl<const MISTAKE: u8> Replication for Faulty<MISTAKE> {
+    type Storage = Store;
     type Log = Log;
 
     fn new_storage(files: Arc<dyn Vfs>) -> Self::Storage {
@@ -37,7 +36,7 @@ impl<const COMPACTS: bool, const MISTAKE: u8> Replication for Faulty<COMPACTS, M
     }
 
     fn decode(data: &Bytes) -> Option<ClientWrite> {
-        Store::<COMPACTS>::decode(data)
+        Store::decode(data)
     }
 
     fn apply(store: &mut Self::Storage, id: PartitionId) -> Option<(LogPosition, String)> {
@@ -52,14 +51,10 @@ impl<const COMPACTS: bool, const MISTAKE: u8> Replication for Faulty<COMPACTS, M
 
     fn trim(store: &mut Self::Storage, id: PartitionId, offset: Offset) {
         let Partition { replica, state } = store.partitions.get_mut(&id).unwrap();
-        if matches!(MISTAKE, KEEPS_ITS_START | COMPACTS_DELETIONS) {
-            let _ = replica.save_checkpoint(state.applied, |log| log.store_checkpoint(state));
-        }
-
         let _ = match MISTAKE {
-            KEEPS_ITS_START => remove_committed(replica, |_| true),
-            COMPACTS_DELETIONS => replica.compact(Log::compact).and_then(|()| {
-                remove_committed(replica, |entry| entry.data.starts_with(b"delete"))
+            KEEPS_ITS_START => replica.save_checkpoint(state.applied, |log| {
+                log.entries.retain(|entry| entry.end >= state.applied.offset);
+                log.store_checkpoint(state)
             }),
             NEVER_REBUILDS => Ok(()),
             SKIPS_SYNC_OF_CHECKPOINT => {
@@ -93,28 +88,13 @@ impl<const COMPACTS: bool, const MISTAKE: u8> Replication for Faulty<COMPACTS, M
     }
 }
 
-/// Keeps the first entry of each epoch and the last committed entry, which the replica would miss.
-fn remove_committed(
-    replica: &mut PartitionReplica<Log>,
-    is_removed: fn(&LogEntry) -> bool,
-) -> Result<(), ErrorCode> {
-    replica.compact(|log, limit| {
-        let mut epoch = None;
-        log.entries.retain(|entry| {
-            let begins_epoch = epoch.replace(entry.epoch) != Some(entry.epoch);
-            begins_epoch || entry.end >= limit || !is_removed(entry)
-        });
-        Ok(())
-    })
-}
-
 /// The first violation of a store with this mistake. The correct store must pass the same seed.
-fn first_violation<const COMPACTS: bool, const MISTAKE: u8>() -> InvariantViolation {
+fn first_violation<const MISTAKE: u8>() -> InvariantViolation {
     for seed in 1..=20 {
-        let report = data::run::<Faulty<COMPACTS, MISTAKE>>(seed, RunOptions::default());
+        let report = data::run::<Faulty<MISTAKE>>(seed, RunOptions::default());
         if let Some(violation) = report.violation {
             println!("seed {seed}: {violation}");
-            assert_eq!(data::run::<Store<COMPACTS>>(seed, RunOptions::default()).violation, None);
+            assert_eq!(data::run::<Store>(seed, RunOptions::default()).violation, None);
             return violation;
         }
     }
@@ -126,7 +106,7 @@ fn check_histories(seeds: std::ops::Range<u64>) {
     for seed in seeds {
         let mut options = RunOptions::default();
         options.has_unsafe_settings = seed % 2 == 0;
-        let report = data::run::<Store<false>>(seed, options);
+        let report = data::run::<Store>(seed, options);
         assert!(report.violation.is_none(), "{report}");
         snapshots += report.stats.snapshots;
     }
@@ -146,7 +126,7 @@ fn slow_the_replicas_have_equal_states_under_faults_with_more_seeds() {
 
 #[test]
 fn a_store_that_removes_entries_without_moving_its_start_is_found() {
-    let violation = first_violation::<false, KEEPS_ITS_START>().to_string();
+    let violation = first_violation::<KEEPS_ITS_START>().to_string();
     assert!(
         violation.contains("without gaps") || violation.contains("lacks the offsets"),
         "{violation}"
@@ -155,28 +135,33 @@ fn a_store_that_removes_entries_without_moving_its_start_is_found() {
 
 #[test]
 #[ignore = "slow, so CI runs it"]
-fn slow_a_store_that_compacts_deletions_is_found() {
-    let violation = first_violation::<true, COMPACTS_DELETIONS>();
-    assert!(violation.invariant.contains("the same state"), "{violation}");
-}
-
-#[test]
-#[ignore = "slow, so CI runs it"]
 fn slow_a_store_that_never_rebuilds_its_state_is_found() {
-    let violation = first_violation::<false, NEVER_REBUILDS>();
+    let violation = first_violation::<NEVER_REBUILDS>();
     assert!(violation.invariant.contains("the same state"), "{violation}");
 }
 
 #[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_a_store_that_loses_the_values_of_a_snapshot_is_found() {
-    let violation = first_violation::<false, INSTALLS_NO_VALUES>();
+    let violation = first_violation::<INSTALLS_NO_VALUES>();
     assert!(violation.invariant.contains("the same state"), "{violation}");
 }
 
 #[test]
 #[ignore = "slow, so CI runs it"]
 fn slow_a_store_that_trims_before_its_checkpoint_is_durable_is_found() {
-    let violation = first_violation::<false, SKIPS_SYNC_OF_CHECKPOINT>();
+    let violation = first_violation::<SKIPS_SYNC_OF_CHECKPOINT>();
     assert!(violation.detail.contains("does not contain its checkpoint"), "{violation}");
+}
+
+#[test]
+fn the_log_conforms_on_real_files() {
+    let directory = tempfile::tempdir().unwrap();
+    conformance::ReplicaLogSuite::<Log>::new()
+        .cases(3)
+        .checkpoints(|log, applied| log.store_checkpoint(&State { applied, ..State::default() }))
+        .check(|name| {
+            Log::open(Arc::new(quorate::storage::vfs::OsVfs), directory.path().join(name))
+        })
+        .unwrap();
 }

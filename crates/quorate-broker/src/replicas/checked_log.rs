@@ -73,10 +73,9 @@ pub(super) trait CheckedLog: ReplicaLog {
 
         let mut next = from;
         for entry in &entries {
-            if entry.offset > next && !self.is_compacted() {
+            if entry.offset > next && !self.accepts_gaps() {
                 return invalid_log(format!(
-                    "lacks the offsets from {next} to {}; only a compacted log may remove entries \
-                     without moving its start",
+                    "lacks the offsets from {next} to {}; a log that removes entries must move its start",
                     entry.offset
                 ));
             }
@@ -93,7 +92,7 @@ pub(super) trait CheckedLog: ReplicaLog {
     /// The first offset between the snapshot position and `end` whose entry is compacted away.
     fn first_gap_before(&self, end: Offset) -> io::Result<Option<Offset>> {
         let mut next = self.snapshot_position().offset;
-        while self.is_compacted() && next < end {
+        while self.accepts_gaps() && next < end {
             for entry in self.checked_read(next, 1 << 20)? {
                 if entry.offset > next && next < end {
                     return Ok(Some(next));
@@ -104,13 +103,22 @@ pub(super) trait CheckedLog: ReplicaLog {
         Ok(None)
     }
 
-    fn checked_append(&mut self, entry: LogEntry) -> io::Result<()> {
-        let end = entry.end;
-        self.append(entry)?;
-        if self.end() != end {
-            return invalid_log(format!("ends at {} after an append up to {end}", self.end()));
+    fn checked_append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
+        let Some(last) = entries.last() else { return Ok(()) };
+        let old_end = self.end();
+        let result = self.append(entries);
+
+        let end = self.end();
+        match result {
+            Ok(()) if end != last.end => {
+                invalid_log(format!("ends at {end} after an append up to {}", last.end))
+            }
+            // The writers would be told that nothing was appended, and followers would copy it.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && end != old_end => {
+                invalid_log(format!("has kept a part of an append that it has refused: {error}"))
+            }
+            result => result,
         }
-        Ok(())
     }
 
     fn checked_reset(&mut self, start: LogPosition) -> io::Result<()> {
@@ -165,13 +173,6 @@ pub(super) trait CheckedLog: ReplicaLog {
         let old_end = self.end();
         let epochs = Vec::from_iter(self.epoch_ends());
 
-        // The entries around the high watermark, and the first entry of each epoch.
-        let offsets = [Offset(high_watermark.0 - 1), high_watermark, Offset::ZERO];
-        let mut required = Vec::new();
-        for offset in offsets.into_iter().chain(epochs.iter().map(|epoch| epoch.end)) {
-            required.push((offset, self.position_after(offset)?));
-        }
-
         let result = change(self);
         if result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::ResourceBusy) {
             return result;
@@ -190,23 +191,7 @@ pub(super) trait CheckedLog: ReplicaLog {
         }
 
         self.checked_read(start.offset, 1)?;
-        for (offset, position) in required {
-            if offset >= start.offset && self.position_after(offset)? != position {
-                return invalid_log(format!(
-                    "has removed the entry at {offset}; it must keep the first entry of each \
-                     epoch, its last committed entry, and all later entries"
-                ));
-            }
-        }
         result
-    }
-
-    /// The position after the first entry that ends after `offset`, if `offset` is in the log.
-    fn position_after(&self, offset: Offset) -> io::Result<Option<LogPosition>> {
-        if offset < self.start().offset {
-            return Ok(None);
-        }
-        Ok(self.checked_read(offset, 1)?.first().map(LogPosition::after))
     }
 }
 

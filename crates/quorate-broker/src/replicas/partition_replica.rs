@@ -115,6 +115,9 @@ pub struct PartitionReplica<L> {
     high_watermark: Offset,
     /// What the last response has told each follower's process.
     sent_high_watermarks: BTreeMap<NodeId, (BrokerEpoch, Offset)>,
+    released_end: Offset,
+    /// The number of snapshots that this follower has installed since it last caught up.
+    install_count: u64,
     has_failed: bool,
     is_closed: bool,
     /// The error of the last fetch, so that a lasting error is logged only once.
@@ -140,14 +143,26 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             leader_epoch: LeaderEpoch(-1),
             high_watermark: snapshot.offset,
             sent_high_watermarks: BTreeMap::new(),
+            released_end: Offset::ZERO,
+            install_count: 0,
             has_failed: false,
             is_closed: false,
             fetch_error: None,
         };
 
         let _ = replica.call_log_or_fail(|log| {
-            // A crash has cost unsynced entries, or has interrupted the install of a snapshot.
+            // A crash has interrupted the install of a snapshot.
             if snapshot.is_valid() && log.end() < snapshot.offset {
+                let dropped = log.start().offset..log.end();
+                if !dropped.is_empty() {
+                    tracing::warn!(
+                        "{partition}: dropping the entries from {} to {}, which end before the \
+                         checkpoint at {snapshot}; unless a crash has interrupted the install of a \
+                         snapshot, the log has lost synced entries",
+                        dropped.start,
+                        dropped.end
+                    );
+                }
                 log.checked_reset(snapshot)?;
             }
             log.check_bounds(snapshot.offset)
@@ -312,6 +327,9 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// [checkpoint](ReplicaLog::checkpoint). You may write a large checkpoint beforehand, without a
     /// lock on the replica, and only rename its file in `store`.
     ///
+    /// The log is synced first. **The checkpoint releases all entries before `position`:** a new
+    /// follower may begin there, however many entries this replica keeps.
+    ///
     /// # Errors
     /// `OFFSET_OUT_OF_RANGE`, without a call of `store`, if `position` is not in the committed log,
     /// for example after a truncation, or is inside a batch. `KAFKA_STORAGE_ERROR` if the log has
@@ -329,7 +347,10 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             return Err(ErrorCode::OffsetOutOfRange);
         }
 
+        self.released_end = self.released_end.max(position.offset);
         self.call_log(|log| {
+            // A log that a crash leaves shorter than its checkpoint would lose all its entries.
+            log.sync()?;
             log.checked_change(high_watermark, store)?;
             check_stored(log.checkpoint().unwrap_or_default(), position)
         })
@@ -344,7 +365,11 @@ impl<L: ReplicaLog> PartitionReplica<L> {
     /// # Errors
     /// `KAFKA_STORAGE_ERROR` if the log has failed.
     pub fn trim(&mut self, offset: Offset) -> Result<(), ErrorCode> {
-        let limit = self.removal_limit();
+        // A rebuild needs all entries after the checkpoint.
+        let limit =
+            self.log.checkpoint().map_or(self.high_watermark(), |checkpoint| checkpoint.offset);
+        self.released_end = self.released_end.max(offset.min(limit));
+
         self.call_log(|log| {
             let offset = log.entry_boundary(offset.min(limit).max(log.start().offset))?;
             let start = LogPosition { offset, last_epoch: log.epoch_before(offset) };
@@ -355,27 +380,10 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         })
     }
 
-    /// Calls `compact` to remove entries by [the rules of compaction](ReplicaLog::is_compacted).
-    /// Only the entries before the given offset count as committed there. That offset is the
-    /// checkpoint, or else the high watermark.
-    ///
-    /// # Errors
-    /// `KAFKA_STORAGE_ERROR` if the log has failed.
-    pub fn compact(
-        &mut self,
-        compact: impl FnOnce(&mut L, Offset) -> io::Result<()>,
-    ) -> Result<(), ErrorCode> {
-        let limit = self.removal_limit();
-        self.call_log(|log| {
-            // A crash must not lose both an entry and the later entry that has replaced it.
-            log.sync()?;
-            log.checked_change(limit, |log| compact(log, limit))
-        })
-    }
-
-    /// A rebuild needs all entries after the checkpoint.
-    fn removal_limit(&self) -> Offset {
-        self.log.checkpoint().map_or(self.high_watermark(), |checkpoint| checkpoint.offset)
+    /// The highest offset before which this value has released entries, by a trim, a checkpoint or
+    /// an install. A correct log never starts beyond the highest such offset of all its openings.
+    pub fn released_end(&self) -> Offset {
+        self.released_end
     }
 }
 
@@ -408,6 +416,32 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.append_batch(1, true, |_, _| data)
     }
 
+    /// Appends one entry for each item, in one call of the log. Several writers can thus share a
+    /// sync. This is no transaction: a crash or an election may keep only the first entries.
+    ///
+    /// # Errors
+    /// The errors of [`append`](Self::append), for all entries together.
+    pub fn append_all(
+        &mut self,
+        items: impl IntoIterator<Item = Bytes>,
+    ) -> Result<Vec<AppendedEntry>, ErrorCode> {
+        let isr = self.leader_isr(None)?;
+        isr.check_append(true)?;
+
+        let mut entries = Vec::new();
+        let mut offset = self.log.end();
+        for data in items {
+            let end = entry_end(offset, 1)?;
+            entries.push(LogEntry { offset, end, epoch: self.leader_epoch, data });
+            offset = end;
+        }
+
+        self.append_as_leader(&isr, &entries)?;
+        let appended =
+            |LogEntry { offset, end, .. }| AppendedEntry { offset, end, isr: isr.clone() };
+        Ok(entries.into_iter().map(appended).collect())
+    }
+
     /// Appends an entry that occupies `count` offsets, as a batch of Kafka's records does. `encode`
     /// receives the entry's offset and epoch, and returns its data. Unless `needs_min_isr` is set,
     /// the entry is appended even if the ISR is too small to commit it (`acks=1`).
@@ -425,19 +459,22 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         isr.check_append(needs_min_isr)?;
 
         let offset = self.log.end();
-        let end = match offset.0.checked_add(count.into()) {
-            Some(end) if count > 0 => Offset(end),
-            _ => return Err(ErrorCode::InvalidRecord),
-        };
-
+        let end = entry_end(offset, count)?;
         let epoch = self.leader_epoch;
-        let entry = LogEntry { offset, end, epoch, data: encode(offset, epoch) };
+        self.append_as_leader(
+            &isr,
+            &[LogEntry { offset, end, epoch, data: encode(offset, epoch) }],
+        )?;
+        Ok(AppendedEntry { offset, end, isr })
+    }
+
+    fn append_as_leader(&mut self, isr: &SharedIsr, entries: &[LogEntry]) -> Result<(), ErrorCode> {
         self.call_log(|log| {
-            log.checked_append(entry)?;
+            log.checked_append(entries)?;
             log.check_bounds(isr.high_watermark())
         })?;
-        isr.on_append(end);
-        Ok(AppendedEntry { offset, end, isr })
+        isr.on_append(self.log.end());
+        Ok(())
     }
 
     /// Reads about `max_bytes` of committed entries for a client, and at least one entry if there
@@ -637,6 +674,11 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             let name = &self.name;
             match result {
                 Ok(None) => {}
+                Ok(Some(at)) if self.install_count.is_power_of_two() => tracing::warn!(
+                    "{name}: needs another snapshot, at {at}, after installing {} without catching \
+                     up; broker {leader} must keep its entries for longer than a transfer takes",
+                    self.install_count
+                ),
                 Ok(Some(at)) => tracing::info!("{name}: needs broker {leader}'s snapshot at {at}"),
                 Err(error) => tracing::info!("{name}: cannot fetch from broker {leader}: {error}"),
             }
@@ -672,6 +714,10 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             return Err(ErrorCode::SnapshotNotFound);
         }
 
+        // As for any checkpoint, the entries that stay must be durable first.
+        self.call_log(L::sync)?;
+        self.released_end = self.released_end.max(position.offset);
+
         if position.offset < self.high_watermark {
             self.warn_of_lost_entries(position.offset);
         }
@@ -680,7 +726,7 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         self.high_watermark = self.high_watermark.min(position.offset);
         self.call_log_or_fail(|log| {
             // Entries that the leader has too stay, unless lost entries may have compacted them.
-            let keeps_entries = log.has_position(position) && !log.is_compacted();
+            let keeps_entries = log.has_position(position) && !log.accepts_gaps();
 
             // After a crash, `new` can repair a log that is shorter than its checkpoint, but not a
             // log that contradicts it.
@@ -697,6 +743,8 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         })?;
 
         self.high_watermark = position.offset;
+        self.install_count += 1;
+        self.fetch_error = None;
         Ok(())
     }
 
@@ -739,24 +787,31 @@ impl<L: ReplicaLog> PartitionReplica<L> {
         entries: Vec<LogEntry>,
         high_watermark: Offset,
     ) -> Result<(), ErrorCode> {
-        for entry in entries {
+        let mut end = self.log.end();
+        let mut last_epoch = self.log.epoch_before(end);
+        for entry in &entries {
             // The searches in the log rely on this order. An epoch after the requested epoch would
             // also let this replica append a lower epoch once it leads (KAFKA-18723).
-            let end = self.log.end();
             let has_later_offsets = end <= entry.offset && entry.offset < entry.end;
-            let epochs = self.log.epoch_before(end)..=Some(self.leader_epoch);
+            let epochs = last_epoch..=Some(self.leader_epoch);
             if !has_later_offsets || !epochs.contains(&Some(entry.epoch)) {
                 let entry =
-                    format!("an entry from {} to {}", entry.offset, LogPosition::after(&entry));
+                    format!("an entry from {} to {}", entry.offset, LogPosition::after(entry));
                 return Err(self.refuse_response(entry));
             }
 
             // This replica would join the ISR without the missing entries.
-            if entry.offset > end && !self.log.is_compacted() {
-                let gap = format!("a gap up to {}, and this log is not compacted", entry.offset);
+            if entry.offset > end && !self.log.accepts_gaps() {
+                let gap = format!("a gap up to {}, which this log does not accept", entry.offset);
                 return Err(self.refuse_response(gap));
             }
-            self.call_log(|log| log.checked_append(entry))?;
+            end = entry.end;
+            last_epoch = Some(entry.epoch);
+        }
+
+        self.call_log(|log| log.checked_append(&entries))?;
+        if end >= high_watermark {
+            self.install_count = 0;
         }
 
         // Rule 5.
@@ -815,6 +870,15 @@ impl<L: ReplicaLog> PartitionReplica<L> {
             self.high_watermark
         );
     }
+}
+
+fn entry_end(offset: Offset, count: i32) -> Result<Offset, ErrorCode> {
+    offset
+        .0
+        .checked_add(count.into())
+        .filter(|_| count > 0)
+        .map(Offset)
+        .ok_or(ErrorCode::InvalidRecord)
 }
 
 fn check_stored(checkpoint: LogPosition, expected: LogPosition) -> io::Result<()> {

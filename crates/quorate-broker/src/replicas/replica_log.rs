@@ -7,6 +7,8 @@ use quorate_types::{LeaderEpoch, Offset};
 
 use super::checked_log::invalid_log;
 
+pub(super) const NO_RESET: &str = "does not implement `ReplicaLog::reset`";
+
 /// The unit that a leader appends and a follower copies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -66,8 +68,9 @@ impl fmt::Display for LogPosition {
 /// Stores the entries of one [`PartitionReplica`](super::PartitionReplica), in the order of their
 /// offsets.
 ///
-/// A log makes no decisions: the replica tells it what to append and where to truncate. To test
-/// your log through crashes and power failures, use the module `data` of `quorate-sim`.
+/// A log makes no decisions: the replica tells it what to append and where to truncate. Test your
+/// log with `ReplicaLogSuite`, which needs the feature `conformance`. The module `data` of
+/// `quorate-sim` adds power failures.
 ///
 /// # Durability
 /// An append need not be synced, because the controller does not trust a replica whose broker has
@@ -96,7 +99,6 @@ impl fmt::Display for LogPosition {
 ///   [`reset`](Self::reset). A follower that is too far behind begins at the leader's start.
 /// - If you **apply the entries to a state**, also implement [`checkpoint`](Self::checkpoint). Such
 ///   a follower then installs the leader's checkpoint as a snapshot.
-/// - Only a log that [**compacts by key**](Self::is_compacted) may have gaps.
 ///
 /// Change a log only in calls from its replica. The replica checks the result, and goes offline if
 /// the log has visibly broken this contract.
@@ -122,12 +124,15 @@ pub trait ReplicaLog {
     /// See [the trait](Self#errors).
     fn read(&self, from: Offset, max_bytes: usize) -> io::Result<Vec<LogEntry>>;
 
-    /// Adds an entry at the end. The entry does not begin before [`end`](Self::end), and its epoch
-    /// is not lower than the last entry's.
+    /// Adds at least one entry at the end: all that a follower has received in one response, or
+    /// that a leader [appends together](super::PartitionReplica::append_all). If you sync appends,
+    /// sync once. No entry begins before its predecessor's end, or has a lower epoch.
+    ///
+    /// A crash may leave any prefix of the entries.
     ///
     /// # Errors
-    /// See [the trait](Self#errors).
-    fn append(&mut self, entry: LogEntry) -> io::Result<()>;
+    /// See [the trait](Self#errors). After `ResourceBusy`, the log must have none of the entries.
+    fn append(&mut self, entries: &[LogEntry]) -> io::Result<()>;
 
     /// Removes all entries that end after `end`, which is at least the start and the checkpoint,
     /// and below [`end`](Self::end). The replica calls [`sync`](Self::sync) next.
@@ -171,35 +176,29 @@ pub trait ReplicaLog {
     /// # Errors
     /// See [the trait](Self#errors). The default always fails.
     fn reset(&mut self, start: LogPosition) -> io::Result<()> {
-        invalid_log(format!("must restart at {start}, but does not implement `ReplicaLog::reset`"))
+        invalid_log(format!("must restart at {start}, but {NO_RESET}"))
     }
 
     /// The position of the durable copy of your state, which is the default position before the
     /// first checkpoint. `None` means that there is no state, so that old entries just expire.
     ///
-    /// The replica never trims or truncates past the checkpoint. If a crash has left the log
-    /// shorter than the checkpoint, the replica resets the log.
+    /// **A checkpoint releases all entries before it,** even those that you have not trimmed: a
+    /// follower that needs a snapshot begins there. If readers need old entries, as in a queue,
+    /// return `None`, or keep the checkpoint at the oldest entry that they need.
+    ///
+    /// The replica never trims or truncates past the checkpoint. If a crash during an install has
+    /// left the log shorter than the checkpoint, the replica resets the log.
     fn checkpoint(&self) -> Option<LogPosition> {
         None
     }
 
-    /// Whether the logs of this partition [compact by key](super::PartitionReplica::compact), and
-    /// therefore have gaps. A follower with any other log refuses a gap.
+    /// Whether an entry may begin after the end of the previous one. Return `true` only to follow a
+    /// stock Kafka leader that compacts its log. Any other follower refuses a gap.
     ///
-    /// An entry may be removed if a later committed entry replaces it, except for these entries:
-    /// - **The last committed entry.** All later entries can be truncated, and the log would then
-    ///   reuse committed offsets.
-    /// - **The first entry of each epoch.** A new follower would otherwise not learn where the
-    ///   epochs begin, and could overlook a divergence.
-    /// - **Every deletion.** A follower that was down would otherwise keep the key. Only trimming
-    ///   removes a deletion. The replica cannot check this rule, but the simulator does if it can
-    ///   compare your states.
-    ///
-    /// If an election loses a committed entry, the follower copies the entries again that it may
-    /// have replaced. That cannot help a replica that was still copying a compacted log, or one
-    /// that has crashed and has gaps after its checkpoint. As in Kafka, such a replica can then
-    /// lack a key.
-    fn is_compacted(&self) -> bool {
+    /// The log itself must not remove entries except by trimming. If an election loses committed
+    /// entries, the follower copies the log again from its first gap on, because a lost entry may
+    /// have replaced the entry in that gap.
+    fn accepts_gaps(&self) -> bool {
         false
     }
 }
@@ -231,8 +230,8 @@ impl ReplicaLog for Vec<LogEntry> {
         Ok(entries)
     }
 
-    fn append(&mut self, entry: LogEntry) -> io::Result<()> {
-        self.push(entry);
+    fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
+        self.extend_from_slice(entries);
         Ok(())
     }
 

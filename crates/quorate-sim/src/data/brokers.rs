@@ -42,10 +42,12 @@ pub(super) struct DataBroker<R: Replication> {
     /// Where the logs ended when they were last known to be durable, until the next process has
     /// opened them.
     closed_logs: BTreeMap<PartitionId, LogEnds>,
+    /// How far any process has trimmed, checkpointed or replaced each log.
+    released_ends: BTreeMap<PartitionId, Offset>,
 }
 
 #[derive(Clone, Copy)]
-struct LogEnds {
+pub(super) struct LogEnds {
     end: Offset,
     high_watermark: Offset,
 }
@@ -95,7 +97,13 @@ impl<R: Replication> DataBroker<R> {
             process: None,
             stopped_cleanly: None,
             closed_logs: BTreeMap::new(),
+            released_ends: BTreeMap::new(),
         }
+    }
+
+    /// After a removal, the next log of a partition rightly begins empty.
+    pub(super) fn forget_log_ends(&mut self) {
+        self.closed_logs.clear();
     }
 
     /// Deletes the files of all replicas. A replaced disk also lacks the mark of a clean stop.
@@ -270,6 +278,8 @@ impl<R: Replication> DataSimulation<R> {
 
     /// A job has its effect at its end, so the storage keeps its old roles until then.
     pub(super) fn finish_job(&mut self, id: NodeId, pid: u64) -> CheckResult {
+        // The job may close a replica, which then no longer says what it has released.
+        self.check_log_starts(id)?;
         let log_ends = self.log_ends(id);
         let Some(process) = self.process(id).filter(|process| process.pid == pid) else {
             return Ok(());
@@ -284,6 +294,7 @@ impl<R: Replication> DataSimulation<R> {
         process.log_ends = log_ends;
         self.nodes.note(Some(id), || format!("storage: {text}"));
         self.check_directories()?;
+        self.check_log_starts(id)?;
         self.check_reopened_logs(id)?;
         self.check_new_leaders(id)?;
 
@@ -309,7 +320,36 @@ impl<R: Replication> DataSimulation<R> {
         Ok(())
     }
 
-    fn log_ends(&mut self, broker: NodeId) -> BTreeMap<PartitionId, LogEnds> {
+    /// The archive fills in whatever precedes a log's start, so no other check would miss it.
+    pub(super) fn check_log_start(&mut self, broker: NodeId, id: PartitionId) -> CheckResult {
+        let Some(DataBroker { process: Some(process), released_ends, .. }) =
+            self.brokers.get_mut(&broker)
+        else {
+            return Ok(());
+        };
+
+        let released = released_ends.entry(id).or_default();
+        let start = R::with_replica(&mut process.storage, id, |replica| {
+            *released = replica.released_end().max(*released);
+            replica.log().start().offset
+        });
+        if let Some(start) = start.filter(|start| start > released) {
+            let detail =
+                format!("{broker} starts at {start}, and has released only up to {released}");
+            return Err(violation(
+                "a log removes only what was trimmed or checkpointed",
+                id,
+                detail,
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_log_starts(&mut self, broker: NodeId) -> CheckResult {
+        self.partitions.clone().into_iter().try_for_each(|id| self.check_log_start(broker, id))
+    }
+
+    pub(super) fn log_ends(&mut self, broker: NodeId) -> BTreeMap<PartitionId, LogEnds> {
         let ends = self.partitions.clone().into_iter().filter_map(|id| {
             let storage = &mut self.process(broker)?.storage;
             R::with_replica(storage, id, |replica| {

@@ -45,10 +45,11 @@ pub(super) struct PendingAppend {
 }
 
 impl<R: Replication> DataSimulation<R> {
-    pub(super) fn start_clients(&mut self) {
-        for producer in 0..self.partitions.len() * PRODUCERS_PER_PARTITION {
+    pub(super) fn start_producers(&mut self) {
+        for index in 0..self.partitions.len() * PRODUCERS_PER_PARTITION {
+            let producer = self.producers.len();
             self.producers.push(Producer {
-                partition: self.partitions[producer / PRODUCERS_PER_PARTITION],
+                partition: self.partitions[index / PRODUCERS_PER_PARTITION],
                 next_write: ClientWrite { client: producer as i64, sequence: 0 },
                 writes: Vec::new(),
                 awaited_responses: 0,
@@ -60,7 +61,6 @@ impl<R: Replication> DataSimulation<R> {
             });
             self.schedule(Duration::ZERO, DataEvent::SendProduce { producer, turn: 0 });
         }
-        self.schedule(Duration::ZERO, DataEvent::Consume);
     }
 
     /// A partition in the metadata of a broker, which may be out of date.

@@ -1,5 +1,5 @@
 //! Keeps every entry that a leader has appended, so that the invariants can see whole logs although
-//! the replicas trim and compact them.
+//! the replicas trim them.
 
 use std::collections::BTreeMap;
 
@@ -53,13 +53,7 @@ impl EntryArchive {
 
         let mut whole = Vec::new();
         self.fill(&mut whole, start)?;
-        for entry in stored {
-            if log.is_compacted() && entry.offset > whole.end() {
-                self.fill(&mut whole, LogPosition::after(&entry))?;
-                whole.pop();
-            }
-            whole.push(entry);
-        }
+        whole.extend(stored);
         Ok(whole)
     }
 

@@ -200,7 +200,7 @@ impl<R: Replication> DataSimulation<R> {
         }
     }
 
-    fn shuffled_brokers(&mut self) -> Vec<NodeId> {
+    pub(super) fn shuffled_brokers(&mut self) -> Vec<NodeId> {
         let mut brokers = self.brokers();
         self.nodes.rng.shuffle(&mut brokers);
         brokers

@@ -30,7 +30,7 @@ const VALID_ENTRIES: &str = "a log consists of intact entries without gaps";
 pub(super) struct LogContents {
     pub(super) broker: NodeId,
     pub(super) incarnation: IncarnationId,
-    /// Includes the entries that the replica has trimmed or compacted.
+    /// Includes the entries that the replica has trimmed.
     pub(super) entries: Vec<LogEntry>,
     pub(super) high_watermark: Offset,
 }
@@ -152,6 +152,12 @@ impl DataInvariants {
             if is_replaced && has_real_directory(&history.state, broker) {
                 history.replaced.insert(broker);
             }
+        }
+    }
+
+    pub(super) fn on_replicas_removed(&mut self, broker: NodeId) {
+        for history in self.partitions.values_mut() {
+            history.losses.logs.remove(&broker);
         }
     }
 

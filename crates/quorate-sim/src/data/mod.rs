@@ -7,7 +7,8 @@
 //! [`RunOptions::has_unsafe_settings`](crate::RunOptions::has_unsafe_settings) varies all of
 //! this. Producers retry each write until it is committed, and consumers read. The replicas trim
 //! their logs at random times, and the power can fail while they do so or while they install a
-//! snapshot.
+//! snapshot. After these faults, one broker loses and regains its replicas in reassignments, and
+//! the topic is deleted and created again. That broker may lose power meanwhile.
 //!
 //! | Invariant | Checked |
 //! |---|---|
@@ -17,6 +18,8 @@
 //! | With the default settings, no election is unclean while at most one replica has lost its disk, or has stopped uncleanly since the ISR was last full. | at changes of the metadata |
 //! | A shutdown without a fault of the storage is marked as clean. | at the next registration |
 //! | A clean stop loses no entry and keeps the high watermark, even if the power fails right after it. | when the next process opens the log |
+//! | No log starts beyond what its replica has trimmed, checkpointed or installed. | at each storage job, and with the records |
+//! | A removed replica is closed, and a topic inherits no entry from its namesake. | after each removal |
 //! | A directory or a replica fails only after a fault. | after each step |
 //! | Consumers see nothing above the high watermark, and nothing that a replica that can be elected lacks. | at their fetches |
 //! | Replicas agree below the lower of their high watermarks. | at changes of the metadata, faults and intervals |
@@ -42,6 +45,7 @@ mod faults;
 mod invariants;
 mod losses;
 mod manager_workload;
+mod removals;
 mod replication;
 mod run;
 mod settings;

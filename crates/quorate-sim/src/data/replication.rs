@@ -41,8 +41,8 @@ pub trait Replication {
     /// that a log has each client's writes once, and in order.
     const IS_IDEMPOTENT: bool = false;
 
-    /// Whether [`ReplicaLog::append`] makes each entry durable. The simulator then also checks that
-    /// no power failure shortens a log.
+    /// Whether [`ReplicaLog::append`] makes its entries durable. The simulator then also checks
+    /// that no power failure shortens a log.
     const SYNCS_APPENDS: bool = false;
 
     /// Creates the storage of a process that has just started. `files` has the log directories. A
@@ -86,8 +86,7 @@ pub trait Replication {
         None
     }
 
-    /// Saves a checkpoint, compacts, or whatever else your store does to remove old entries, and
-    /// trims the log up to about `offset`.
+    /// Saves a checkpoint if your store has a state, and trims the log up to about `offset`.
     fn trim(storage: &mut Self::Storage, partition: PartitionId, offset: Offset) {
         Self::with_replica(storage, partition, |replica| replica.trim(offset));
     }

@@ -65,7 +65,7 @@ pub fn run<R: Replication>(seed: u64, options: RunOptions) -> RunReport<DataStat
 
 /// Like [`run`], but with a manager in the controllers, which receives the requests of `workload`
 /// throughout. The active controller is also killed and cut off. A panic of the manager, or a tick
-/// that exceeds a batch, is a violation.
+/// that exceeds a batch, is a violation. Only your manager reassigns partitions or deletes topics.
 pub fn run_with_manager<R: Replication>(
     seed: u64,
     options: RunOptions,
@@ -155,7 +155,8 @@ impl<R: Replication> Workload for DataSimulation<R> {
 
     fn start(&mut self) -> CheckResult {
         self.create_topic()?;
-        self.start_clients();
+        self.start_producers();
+        self.schedule(Duration::ZERO, DataEvent::Consume);
         self.schedule(Duration::ZERO, DataEvent::CheckLogs);
         self.schedule(Duration::ZERO, DataEvent::ApplyAndTrim);
         self.call_manager()?;
@@ -174,6 +175,14 @@ impl<R: Replication> Workload for DataSimulation<R> {
 
         self.compare_replicas()?;
 
+        // The settings and rules of a manager's controller may forbid removals.
+        let has_removals = self.workload.is_none();
+        if has_removals {
+            self.reassign_partitions()?;
+            self.wait_until_writable()?;
+            self.compare_replicas()?;
+        }
+
         let lost = self.invariants.lost_writes();
         if R::SYNCS_APPENDS && !run.options.has_unsafe_settings && lost.total() > lost.ambiguous {
             return Err(InvariantViolation::new(
@@ -185,6 +194,12 @@ impl<R: Replication> Workload for DataSimulation<R> {
         // Elections rarely lose an applied entry, so random faults would not test a rebuild.
         if !self.states.is_empty() {
             self.lose_applied_entries()?;
+            self.wait_until_writable()?;
+            self.compare_replicas()?;
+        }
+
+        if has_removals {
+            self.recreate_topic()?;
             self.wait_until_writable()?;
             self.compare_replicas()?;
         }
@@ -278,7 +293,10 @@ impl<R: Replication> DataSimulation<R> {
         self.repair_storage()?;
         self.producers.iter_mut().for_each(|producer| producer.acknowledged = 0);
         self.wait_until("each producer gets an acknowledgement after the faults", |this| {
-            Ok(this.producers.iter().all(|producer| producer.acknowledged > 0))
+            Ok(this
+                .producers
+                .iter()
+                .all(|producer| producer.is_paused || producer.acknowledged > 0))
         })
     }
 
@@ -304,7 +322,7 @@ impl<R: Replication> DataSimulation<R> {
         Err(InvariantViolation::new(invariant, detail))
     }
 
-    fn create_topic(&mut self) -> CheckResult {
+    pub(super) fn create_topic(&mut self) -> CheckResult {
         let settings = self.invariants.settings;
         self.nodes.note(None, || format!("{settings:?}"));
         let mut request = create_topic_request(TOPIC, 1 + self.nodes.rng.index(3) as i32);
@@ -317,12 +335,12 @@ impl<R: Replication> DataSimulation<R> {
             if this.image().brokers().filter(|broker| broker.is_active()).count() == 3 {
                 this.nodes.send_to_controller(request.clone())?;
             }
-            let topic = this.image().topics().by_name(TOPIC);
-            let ids = topic.iter().flat_map(|topic| {
-                topic.partitions().map(|(index, _)| PartitionId::new(topic.id(), index))
-            });
+            let Some(topic) = this.image().topics().by_name(TOPIC) else {
+                return Ok(false);
+            };
+            let ids = topic.partitions().map(|(index, _)| PartitionId::new(topic.id(), index));
             this.partitions = ids.collect();
-            Ok(!this.partitions.is_empty())
+            Ok(true)
         })?;
         assert_eq!(self.image().features().is_elr_enabled(), settings.has_elr);
         Ok(())

@@ -243,6 +243,10 @@ impl<R: Replication> DataSimulation<R> {
         broker: NodeId,
         id: PartitionId,
     ) -> Option<Result<LogContents, InvariantViolation>> {
+        if let Err(violation) = self.check_log_start(broker, id) {
+            return Some(Err(violation));
+        }
+
         let process = self.brokers.get_mut(&broker)?.process.as_mut()?;
         let archive = self.archives.entry(id).or_default();
         R::with_replica(&mut process.storage, id, |replica| {

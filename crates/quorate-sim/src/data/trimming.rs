@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_broker::replicas::{LogPosition, NeededSnapshot, ReplicaLog};
+use quorate_broker::replicas::{LogPosition, NeededSnapshot};
 use quorate_metadata::PartitionId;
 use quorate_types::{NodeId, Offset};
 
@@ -68,10 +68,8 @@ impl<R: Replication> DataSimulation<R> {
         let Some(process) = self.process(broker) else {
             return Ok(None);
         };
-        let Some((high_watermark, end, is_compacted)) =
-            R::with_replica(&mut process.storage, id, |replica| {
-                (replica.high_watermark(), replica.log().end(), replica.log().is_compacted())
-            })
+        let Some(high_watermark) =
+            R::with_replica(&mut process.storage, id, |replica| replica.high_watermark())
         else {
             return Ok(None);
         };
@@ -79,16 +77,10 @@ impl<R: Replication> DataSimulation<R> {
             return Ok(Some(high_watermark));
         };
 
-        // The high watermark of a compacted log can lie in a gap.
-        if applied.offset != high_watermark && (!is_compacted || high_watermark == end) {
+        if applied.offset != high_watermark {
             let detail =
                 format!("{broker} is at {applied}, and has committed up to {high_watermark}");
             return Err(violation(ALL_APPLIED, id, detail));
-        }
-
-        // A replica that copies a compacted log lacks some values until it has caught up.
-        if is_compacted && applied.offset <= self.invariants.last_committed_offset(id) {
-            return Ok(Some(high_watermark));
         }
 
         let key = (id, applied.offset, applied.last_epoch);

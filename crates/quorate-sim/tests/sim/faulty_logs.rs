@@ -14,15 +14,22 @@ use quorate_types::{LeaderEpoch, Offset};
 const NO_MISTAKE: u8 = 0;
 const TRUNCATES_TOO_LITTLE: u8 = 1;
 const SKIPS_SYNC: u8 = 2;
+const DROPS_OLDER_HALF: u8 = 3;
+const IGNORES_REMOVALS: u8 = 4;
 
 /// Keeps its entries in memory, and writes all of them at each sync.
 struct Log {
     mistake: u8,
     file: Arc<dyn VfsFile>,
+    start: LogPosition,
     entries: Vec<LogEntry>,
 }
 
 impl ReplicaLog for Log {
+    fn start(&self) -> LogPosition {
+        self.start
+    }
+
     fn end(&self) -> Offset {
         self.entries.end()
     }
@@ -35,8 +42,8 @@ impl ReplicaLog for Log {
         self.entries.read(from, max_bytes)
     }
 
-    fn append(&mut self, entry: LogEntry) -> io::Result<()> {
-        self.entries.push(entry);
+    fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
+        self.entries.extend_from_slice(entries);
         Ok(())
     }
 
@@ -73,7 +80,10 @@ impl<const MISTAKE: u8> ReplicaStorage for Storage<MISTAKE> {
             let path = directory.path().join(partition.to_string());
             let file = self.files.open(&path, OpenMode::Write)?;
             let entries = serde_json::from_slice(&self.files.read_all(&path, u64::MAX)?);
-            let log = Log { mistake: MISTAKE, file, entries: entries.unwrap_or_default() };
+            let entries: Vec<LogEntry> = entries.unwrap_or_default();
+            let dropped = entries.get(entries.len() / 2).filter(|_| MISTAKE == DROPS_OLDER_HALF);
+            let start = dropped.map(LogPosition::after).unwrap_or_default();
+            let log = Log { mistake: MISTAKE, file, start, entries };
             self.replicas.insert(*partition, PartitionReplica::new(*partition, directory, log));
         }
 
@@ -81,8 +91,17 @@ impl<const MISTAKE: u8> ReplicaStorage for Storage<MISTAKE> {
         Ok(())
     }
 
-    fn remove(&mut self, _: PartitionId, _: &ReplicaDirectory, _: RemovalReason) -> io::Result<()> {
-        unreachable!("the workload moves no replica")
+    fn remove(
+        &mut self,
+        id: PartitionId,
+        directory: &ReplicaDirectory,
+        _: RemovalReason,
+    ) -> io::Result<()> {
+        if MISTAKE == IGNORES_REMOVALS {
+            return Ok(());
+        }
+        self.replicas.remove(&id);
+        self.files.remove(&directory.path().join(id.to_string()))
     }
 
     fn close(&mut self, directory: &ReplicaDirectory) -> io::Result<()> {
@@ -132,4 +151,15 @@ fn a_log_that_truncates_too_little_is_found() {
 fn a_log_that_skips_its_sync_at_a_clean_stop_is_found() {
     let violation = first_violation::<SKIPS_SYNC>();
     assert_eq!(violation.invariant, "a clean stop loses no entry", "{violation}");
+}
+
+#[test]
+fn a_log_that_drops_its_older_half_at_each_start_is_found() {
+    let violation = first_violation::<DROPS_OLDER_HALF>();
+    assert!(violation.invariant.contains("removes only what was trimmed"), "{violation}");
+}
+
+#[test]
+fn a_storage_that_ignores_removals_is_found() {
+    assert_eq!(first_violation::<IGNORES_REMOVALS>().invariant, "`remove` closes a replica");
 }

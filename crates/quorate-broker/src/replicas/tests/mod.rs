@@ -1,6 +1,7 @@
 //! The replicas of broker 1, with a metadata log and a storage that records its calls.
 
 mod directories;
+mod durability;
 mod failed_replicas;
 mod isr;
 mod jobs;

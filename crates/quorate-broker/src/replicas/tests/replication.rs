@@ -215,7 +215,7 @@ impl ReplicaLog for BrokenLog {
         Ok(log(&[0]))
     }
 
-    fn append(&mut self, _: LogEntry) -> io::Result<()> {
+    fn append(&mut self, _: &[LogEntry]) -> io::Result<()> {
         self.0()
     }
 

@@ -1,4 +1,4 @@
-//! Logs that are trimmed, checkpointed or compacted.
+//! Logs that are trimmed, checkpointed or have gaps.
 
 use std::io;
 
@@ -10,21 +10,21 @@ use crate::replicas::checked_log::CheckedLog;
 use crate::replicas::*;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct TrimmedLog {
-    start: LogPosition,
-    checkpoint: Option<LogPosition>,
-    entries: Vec<LogEntry>,
-    is_compacted: bool,
+pub(super) struct TrimmedLog {
+    pub start: LogPosition,
+    pub checkpoint: Option<LogPosition>,
+    pub entries: Vec<LogEntry>,
+    pub accepts_gaps: bool,
     /// The node crashes after so many resets and checkpoints.
-    steps_left: Option<usize>,
+    pub steps_left: Option<usize>,
 }
 
-fn position(epochs: &[i32], offset: usize) -> LogPosition {
+pub(super) fn position(epochs: &[i32], offset: usize) -> LogPosition {
     log(&epochs[..offset]).last().map(LogPosition::after).unwrap_or_default()
 }
 
 impl TrimmedLog {
-    fn new(epochs: &[i32], start: usize, checkpoint: Option<usize>) -> TrimmedLog {
+    pub fn new(epochs: &[i32], start: usize, checkpoint: Option<usize>) -> TrimmedLog {
         TrimmedLog {
             start: position(epochs, start),
             checkpoint: checkpoint.map(|offset| position(epochs, offset)),
@@ -40,7 +40,7 @@ impl TrimmedLog {
         Ok(())
     }
 
-    fn store(&mut self, position: LogPosition) -> io::Result<()> {
+    pub fn store(&mut self, position: LogPosition) -> io::Result<()> {
         self.step()?;
         self.checkpoint = self.checkpoint.map(|_| position);
         Ok(())
@@ -56,8 +56,8 @@ impl ReplicaLog for TrimmedLog {
         self.checkpoint
     }
 
-    fn is_compacted(&self) -> bool {
-        self.is_compacted
+    fn accepts_gaps(&self) -> bool {
+        self.accepts_gaps
     }
 
     fn end(&self) -> Offset {
@@ -74,8 +74,8 @@ impl ReplicaLog for TrimmedLog {
         self.entries.read(from, max_bytes)
     }
 
-    fn append(&mut self, entry: LogEntry) -> io::Result<()> {
-        ReplicaLog::append(&mut self.entries, entry)
+    fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
+        ReplicaLog::append(&mut self.entries, entries)
     }
 
     fn truncate(&mut self, end: Offset) -> io::Result<()> {
@@ -266,9 +266,9 @@ fn a_state_with_lost_entries_is_rebuilt_and_cannot_become_the_checkpoint() {
 fn a_change_that_breaks_the_contract_takes_the_replica_offline_with_a_reason() {
     const EPOCHS: [i32; 7] = [1, 1, 2, 2, 2, 2, 2];
     let check = |change: fn(&mut TrimmedLog), reason: &str| {
-        let log = TrimmedLog { is_compacted: true, ..TrimmedLog::new(&EPOCHS, 0, None) };
+        let log = TrimmedLog::new(&EPOCHS, 0, None);
         let mut follower = committed(log, 5);
-        let result = follower.compact(|log, _| {
+        let result = follower.save_checkpoint(LogPosition::default(), |log| {
             change(log);
             Ok(())
         });
@@ -278,12 +278,8 @@ fn a_change_that_breaks_the_contract_takes_the_replica_offline_with_a_reason() {
         assert_eq!(result.is_ok(), follower.fetch_request().is_some());
     };
 
-    check(|log| drop(log.entries.remove(1)), "first_failure: None");
-    check(|log| drop(log.entries.remove(3)), "first_failure: None");
-    check(|log| drop(log.entries.remove(0)), "removed the entry at 0");
-    check(|log| drop(log.entries.remove(2)), "removed the entry at 2");
-    check(|log| drop(log.entries.remove(4)), "removed the entry at 4");
-    check(|log| drop(log.entries.remove(5)), "removed the entry at 5");
+    check(|_| (), "first_failure: None");
+    check(|log| drop(log.entries.remove(0)), "lacks the offsets from 0 to 1");
     check(|log| drop(log.entries.pop()), "must keep its end");
     check(|log| log.trim(position(&EPOCHS, 6)).unwrap(), "after the high watermark");
     check(|log| log.trim(position(&[2, 2], 2)).unwrap(), "know the epoch before its start");
@@ -309,10 +305,10 @@ fn a_log_that_is_opened_with_a_broken_contract_goes_offline_unchanged() {
 fn a_gap_is_copied_only_between_compacted_logs_and_never_harms_the_follower() {
     for (leader_compacts, follower_compacts) in [(true, true), (true, false), (false, true)] {
         let mut log =
-            TrimmedLog { is_compacted: leader_compacts, ..TrimmedLog::new(&[1, 1, 1], 0, None) };
+            TrimmedLog { accepts_gaps: leader_compacts, ..TrimmedLog::new(&[1, 1, 1], 0, None) };
         log.entries.remove(1);
         let mut leader = replica(log, leading(EPOCH));
-        let log = TrimmedLog { is_compacted: follower_compacts, ..TrimmedLog::new(&[1], 0, None) };
+        let log = TrimmedLog { accepts_gaps: follower_compacts, ..TrimmedLog::new(&[1], 0, None) };
         let mut follower = replica(log, following());
 
         let result = follower.handle_fetch_response(fetch(&mut leader, &follower));
@@ -326,7 +322,7 @@ fn a_gap_is_copied_only_between_compacted_logs_and_never_harms_the_follower() {
 fn entries_that_a_lost_entry_has_replaced_are_copied_again() {
     for checkpoint in [None, Some(1)] {
         let compacted =
-            |epochs| TrimmedLog { is_compacted: true, ..TrimmedLog::new(epochs, 0, checkpoint) };
+            |epochs| TrimmedLog { accepts_gaps: true, ..TrimmedLog::new(epochs, 0, checkpoint) };
         let mut leader = replica(compacted(&[1, 1, 1]), leading(EPOCH));
         let mut log = compacted(&[1, 1, 1, 1]);
         log.entries.remove(1);

@@ -1,35 +1,15 @@
 //! A conformance suite for implementations of [`ReplicaStorage`].
-//!
-//! [`check_replica_storage`] makes random calls in an order that a broker could, restarts the
-//! storage now and then, and checks which replicas it recovers. The suite writes no records. The
-//! simulator with data in `quorate-sim` tests the replication of records.
-//!
-//! ```
-//! use quorate_broker::replicas::{ReplicaStorage, conformance};
-//!
-//! /// `open` creates your storage, as a new process does.
-//! fn check<S: ReplicaStorage>(open: fn() -> S) {
-//!     let directories = ["/first".into(), "/second".into()];
-//!     let restart = |old| {
-//!         drop(old);
-//!         open()
-//!     };
-//!     conformance::check_replica_storage(open(), restart, &directories, 42, 1000).unwrap();
-//! }
-//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use quorate_metadata::{MetadataImage, Partition, PartitionId};
-use quorate_types::{BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Rng, TopicId, Violation};
+use quorate_metadata::PartitionId;
+use quorate_types::{DirectoryId, LeaderEpoch, NodeId, Rng, TopicId, Violation};
 
-use super::notifications::Notifications;
-use super::{
-    AssignedReplica, FollowedLeader, PartitionIsr, RemovalReason, ReplicaDirectory, ReplicaRole,
-    ReplicaStorage,
+use crate::replicas::notifications::Notifications;
+use crate::replicas::{
+    AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
 };
 
 /// A property of every correct storage.
@@ -55,6 +35,22 @@ type Outcome<T = ()> = Result<T, (ReplicaStorageProperty, String)>;
 
 /// Makes `steps` random changes to a new storage. `directories` must exist and contain no replicas.
 /// `restart` receives the closed storage and returns the storage of the next process.
+///
+/// The suite checks which replicas the storage recovers, and writes no records.
+///
+/// ```
+/// use quorate_broker::replicas::{ReplicaStorage, conformance};
+///
+/// /// `open` creates your storage, as a new process does.
+/// fn check<S: ReplicaStorage>(open: fn() -> S) {
+///     let directories = ["/first".into(), "/second".into()];
+///     let restart = |old| {
+///         drop(old);
+///         open()
+///     };
+///     conformance::check_replica_storage(open(), restart, &directories, 42, 1000).unwrap();
+/// }
+/// ```
 ///
 /// # Errors
 /// The first violated property, or a property that the steps were too few to exercise.
@@ -215,37 +211,13 @@ impl Model {
     /// The replica with a random role in a new leader epoch.
     fn in_next_epoch(&mut self, id: PartitionId, directory: ReplicaDirectory) -> AssignedReplica {
         self.leader_epoch.0 += 1;
-        let role = match self.rng.below(3) {
-            0 => {
-                let partition = Partition {
-                    replicas: [BROKER].into_iter().collect(),
-                    isr: [BROKER].into_iter().collect(),
-                    leader_epoch: self.leader_epoch,
-                    ..Partition::default()
-                };
-                let isr = PartitionIsr::new(BROKER, &partition, &MetadataImage::default(), 1);
-                ReplicaRole::Leader(isr.into())
-            }
-            1 => ReplicaRole::Follower(FollowedLeader {
-                id: NodeId(2),
-                address: None,
-                follower: BROKER,
-                follower_epoch: BrokerEpoch(1),
-                is_in_isr: self.rng.one_in(2),
-            }),
-            _ => ReplicaRole::Idle,
+        let isr: &[NodeId] = match self.rng.below(3) {
+            0 => &[BROKER],
+            1 if self.rng.one_in(2) => &[NodeId(2), BROKER],
+            1 => &[NodeId(2)],
+            _ => &[],
         };
-
-        AssignedReplica {
-            closed: None,
-            description: None,
-            partition: id,
-            topic_name: Arc::from("topic"),
-            directory,
-            leader_epoch: self.leader_epoch,
-            role,
-            configs: BTreeMap::new(),
-        }
+        super::assignment(id, &directory, BROKER, isr, self.leader_epoch)
     }
 
     fn remove(&mut self, storage: &mut dyn ReplicaStorage) -> Outcome {

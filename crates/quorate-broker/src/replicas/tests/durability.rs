@@ -1,0 +1,185 @@
+//! What a replica writes and syncs, and what the suite for logs finds.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+use std::rc::Rc;
+
+use quorate_types::{ErrorCode, LeaderEpoch, MonoTime, Offset, Violation};
+
+use super::replication::{EPOCH, fetch, following, leading, log, replica};
+use super::trimming::{TrimmedLog, position};
+use crate::replicas::conformance::{ReplicaLogProperty, ReplicaLogSuite};
+use crate::replicas::*;
+
+/// Keeps its appends in memory until a sync.
+#[derive(Default)]
+struct BufferedLog {
+    disk: Rc<RefCell<TrimmedLog>>,
+    memory: TrimmedLog,
+    append_count: usize,
+    /// An append stores this many entries, and then fails with `ResourceBusy`.
+    busy_after: Option<usize>,
+}
+
+impl BufferedLog {
+    fn open(disk: &Rc<RefCell<TrimmedLog>>) -> BufferedLog {
+        BufferedLog { disk: disk.clone(), memory: disk.borrow().clone(), ..Default::default() }
+    }
+
+    fn store(&mut self, position: LogPosition) -> io::Result<()> {
+        self.disk.borrow_mut().store(position)?;
+        self.memory.store(position)
+    }
+}
+
+impl ReplicaLog for BufferedLog {
+    fn start(&self) -> LogPosition {
+        self.memory.start
+    }
+
+    fn checkpoint(&self) -> Option<LogPosition> {
+        self.memory.checkpoint
+    }
+
+    fn accepts_gaps(&self) -> bool {
+        self.memory.accepts_gaps
+    }
+
+    fn end(&self) -> Offset {
+        self.memory.end()
+    }
+
+    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.memory.epoch_at(offset)
+    }
+
+    fn read(&self, from: Offset, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+        self.memory.read(from, max_bytes)
+    }
+
+    fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
+        self.append_count += 1;
+        self.memory.append(&entries[..self.busy_after.unwrap_or(entries.len())])?;
+        self.busy_after.map_or(Ok(()), |_| Err(io::ErrorKind::ResourceBusy.into()))
+    }
+
+    fn truncate(&mut self, end: Offset) -> io::Result<()> {
+        self.memory.truncate(end)
+    }
+
+    fn trim(&mut self, start: LogPosition) -> io::Result<()> {
+        self.disk.borrow_mut().trim(start)?;
+        self.memory.trim(start)
+    }
+
+    fn reset(&mut self, start: LogPosition) -> io::Result<()> {
+        self.memory.reset(start)?;
+        self.sync()
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.disk.replace(self.memory.clone());
+        Ok(())
+    }
+}
+
+#[test]
+fn a_leaders_batch_and_a_fetch_response_are_one_append_each() {
+    let mut leader = replica(BufferedLog::default(), leading(EPOCH));
+    let mut follower = replica(BufferedLog::default(), following());
+    assert!(leader.append_all([]).unwrap().is_empty());
+    let appended = leader.append_all(vec!["blob".into(); 100]).unwrap();
+    assert!(appended.iter().map(|entry| entry.offset.0).eq(0..100));
+
+    for _ in 0..2 {
+        let (_, request) = follower.fetch_request().unwrap();
+        follower
+            .handle_fetch_response(leader.handle_fetch(MonoTime::ZERO, request, 1 << 20))
+            .unwrap();
+    }
+    assert_eq!(follower.high_watermark(), Offset(100));
+    assert_eq!([leader.log().append_count, follower.log().append_count], [1, 1]);
+}
+
+#[test]
+fn a_busy_log_stays_online_only_if_it_has_kept_nothing() {
+    for kept in [0, 1] {
+        let log = BufferedLog { busy_after: Some(kept), ..Default::default() };
+        let mut leader = replica(log, leading(EPOCH));
+        assert_eq!(
+            leader.append_all(vec!["blob".into(); 2]).err(),
+            Some(ErrorCode::KafkaStorageError)
+        );
+        assert_eq!(leader.directory().is_intact(), kept == 0);
+    }
+}
+
+#[test]
+fn a_crash_after_a_checkpoint_keeps_the_entries_before_it() {
+    const EPOCHS: [i32; 3] = [1, 1, 1];
+    for is_install in [false, true] {
+        // Only the first entry is synced. The leader lacks the last entry, and so the checkpoint.
+        let disk = Rc::new(RefCell::new(TrimmedLog::new(&[1], 0, Some(0))));
+        let memory = TrimmedLog::new(&EPOCHS, 0, Some(3));
+        let mut follower = replica(BufferedLog { memory, ..BufferedLog::open(&disk) }, following());
+        let mut leader = replica(TrimmedLog::new(&[1, 1], 0, Some(2)), leading(EPOCH));
+
+        let at = position(&EPOCHS, 2);
+        if is_install {
+            let needed = follower.handle_fetch_response(fetch(&mut leader, &follower));
+            follower.install_snapshot(needed.unwrap().unwrap(), at, |log| log.store(at)).unwrap();
+        } else {
+            follower.save_checkpoint(at, |log| log.store(at)).unwrap();
+        }
+
+        let restarted = replica(BufferedLog::open(&disk), following());
+        assert!(restarted.log().memory.entries.starts_with(&log(&[1, 1])));
+    }
+}
+
+/// Runs the suite on copies of `empty`, which `damage` changes at each opening.
+fn check_log(
+    empty: TrimmedLog,
+    damage: fn(&mut TrimmedLog),
+) -> Result<(), Violation<ReplicaLogProperty>> {
+    let mut suite = ReplicaLogSuite::new();
+    if empty.checkpoint.is_some() {
+        suite = suite.checkpoints(BufferedLog::store);
+    }
+
+    let mut disks = BTreeMap::new();
+    suite.check(|name| {
+        let disk = disks.entry(name.to_owned()).or_insert(Rc::new(RefCell::new(empty.clone())));
+        damage(&mut disk.borrow_mut());
+        Ok(BufferedLog::open(disk))
+    })
+}
+
+#[test]
+fn the_suite_accepts_a_log_that_loses_only_unsynced_entries() {
+    for (checkpoint, accepts_gaps) in [(None, false), (Some(0), false), (None, true)] {
+        check_log(TrimmedLog { accepts_gaps, ..TrimmedLog::new(&[], 0, checkpoint) }, |_| ())
+            .unwrap();
+    }
+}
+
+#[test]
+fn the_suite_names_what_a_reopening_loses() {
+    use ReplicaLogProperty::*;
+
+    let check = |property, damage| {
+        let violation = check_log(TrimmedLog::new(&[], 0, Some(0)), damage).unwrap_err();
+        assert_eq!(violation.property, property, "{violation}");
+        assert!(violation.case.lines().count() <= 10, "{violation}");
+    };
+
+    check(Start, |log| {
+        let middle = log.entries.get(log.entries.len() / 2).map(LogPosition::after);
+        log.trim(middle.unwrap_or(log.start)).unwrap();
+    });
+    check(Start, |log| log.start.last_epoch = None);
+    check(End, |log| drop(log.entries.pop()));
+    check(Entries, |log| log.entries.iter_mut().for_each(|entry| entry.data.truncate(65_535)));
+    check(Checkpoint, |log| log.checkpoint = Some(log.start));
+}
