@@ -3,8 +3,10 @@
 //! A restart ignores the batches before the end of the snapshot. So saving a snapshot is the one
 //! step that replaces the log, and no interrupted installation needs a repair.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, mem};
 
 use quorate_types::{Epoch, KRaftVersion, MonoTime, Offset, OffsetAndEpoch, Rng, VoterSet};
@@ -20,6 +22,12 @@ use crate::{
 /// Estimates of what a batch takes in a message besides its payload.
 const BATCH_HEADER_BYTES: usize = 128;
 const CONTROL_RECORD_BYTES: usize = 1024;
+
+/// A follower that has been silent for this long no longer holds back the deletion of records.
+const TRANSFER_IDLE_TIME: Duration = Duration::from_secs(30);
+
+/// A follower that is too slow ever to catch up must not fill the disk.
+const MAX_TRANSFER_TIME: Duration = Duration::from_secs(600);
 
 /// A [`Raft`] together with its [`RaftStorage`]. It performs all of a driver's duties that concern
 /// the disk, and leaves you the network and the clock.
@@ -51,7 +59,8 @@ const CONTROL_RECORD_BYTES: usize = 1024;
 pub struct StoredRaft<S: RaftStorage> {
     raft: Raft<S::Payload>,
     storage: S,
-    snapshot: Option<Snapshot>,
+    snapshot: Option<Arc<Snapshot>>,
+    transfers: BTreeMap<OffsetAndEpoch, Transfer>,
     /// The chunks of the leader's snapshot. After a crash, Raft fetches them again.
     partial_snapshot: Vec<u8>,
     /// Raft learns of a new start only after its pending outputs.
@@ -64,6 +73,14 @@ pub struct StoredRaft<S: RaftStorage> {
     unreported_seq: Option<DiskSeq>,
     reports: VecDeque<RaftInput<S::Payload>>,
     failure: Option<String>,
+}
+
+/// A snapshot that was offered to a follower. It stays available with the records after it, because
+/// under steady writes the follower would otherwise need one snapshot after another.
+struct Transfer {
+    snapshot: Arc<Snapshot>,
+    offered_at: MonoTime,
+    used_at: MonoTime,
 }
 
 /// What a state machine applies next.
@@ -81,8 +98,9 @@ pub enum CommittedData<'a, P> {
 }
 
 impl<S: RaftStorage> StoredRaft<S> {
-    /// Stores the initial voters of a quorum whose voters can change (KIP-853). Call this once on
-    /// each of these voters, when you create the cluster. Never call it for a replaced disk.
+    /// Stores the initial voters of a quorum whose voters can change (KIP-853). Each of these
+    /// voters needs this once, when you create the cluster. A later node can use bootstrap servers
+    /// instead. Never name a replaced disk as an initial voter, or it would start a second cluster.
     ///
     /// # Errors
     /// If the storage is not empty, or fails.
@@ -128,7 +146,8 @@ impl<S: RaftStorage> StoredRaft<S> {
         Ok(StoredRaft {
             raft,
             storage,
-            snapshot,
+            snapshot: snapshot.map(Arc::new),
+            transfers: BTreeMap::new(),
             partial_snapshot: Vec::new(),
             log_start,
             saved_epoch: epoch,
@@ -199,6 +218,8 @@ impl<S: RaftStorage> StoredRaft<S> {
         body: Response,
     ) -> Result<Option<PeerResponse<S::Payload>>, RaftStorageError> {
         self.stop_on_error(|node| {
+            node.track_transfers(&body);
+
             // Since Raft has decided, a later leader or a snapshot may have replaced the records.
             let mut batches = Vec::new();
             if let Response::Fetch(fetch) = &body
@@ -244,7 +265,8 @@ impl<S: RaftStorage> StoredRaft<S> {
     /// nothing if the latest snapshot is as new.
     ///
     /// Only the batches before the previous snapshot are deleted, so that a follower which lags
-    /// slightly needs no snapshot.
+    /// slightly needs no snapshot. While a follower catches up from an older snapshot, that
+    /// snapshot and the records after it stay too, for at most ten minutes.
     ///
     /// # Errors
     /// As for [`poll`](Self::poll). An `id` that names no committed batch changes nothing.
@@ -253,8 +275,8 @@ impl<S: RaftStorage> StoredRaft<S> {
         id: OffsetAndEpoch,
         data: &[u8],
     ) -> Result<(), RaftStorageError> {
-        let log_start = self.snapshot_end();
-        if id.offset <= log_start {
+        let previous = self.snapshot.as_ref().map(|snapshot| snapshot.id).unwrap_or_default();
+        if id.offset <= previous.offset {
             return Ok(());
         }
 
@@ -266,13 +288,21 @@ impl<S: RaftStorage> StoredRaft<S> {
             return Err(RaftStorageError::MissingBatch(id.offset));
         }
 
+        let now = self.raft.now;
+        self.transfers.retain(|_, transfer| {
+            now.since(transfer.used_at) < TRANSFER_IDLE_TIME
+                && now.since(transfer.offered_at) < MAX_TRANSFER_TIME
+        });
+        let earliest = self.transfers.keys().next().copied().unwrap_or(previous);
+        let log_start = earliest.offset;
+
         let (version, voters) = self.raft.version_and_voters_before(id.offset);
         let snapshot = Snapshot::new(id, version, voters, data);
         let size = snapshot.bytes.len() as u64;
         self.stop_on_error(|node| node.replace_snapshot(snapshot, log_start))?;
 
         self.reports.push_back(RaftInput::SnapshotAdded { id, size });
-        self.reports.push_back(RaftInput::LogStartMoved { log_start, earliest: id });
+        self.reports.push_back(RaftInput::LogStartMoved { log_start, earliest });
         Ok(())
     }
 
@@ -351,6 +381,7 @@ impl<S: RaftStorage> StoredRaft<S> {
         self.change().truncate(id.offset).map_err(failed("truncate"))?;
         self.sync()?;
         self.replace_snapshot(snapshot, id.offset)?;
+        self.transfers.clear();
 
         self.reports.push_back(RaftInput::SnapshotInstalled { id, voters, version });
         Ok(())
@@ -366,7 +397,7 @@ impl<S: RaftStorage> StoredRaft<S> {
         self.change().save_snapshot(&snapshot.bytes).map_err(failed("save_snapshot"))?;
         self.sync()?;
 
-        self.snapshot = Some(snapshot);
+        self.snapshot = Some(Arc::new(snapshot));
         self.log_start = log_start;
         self.change().delete_before(log_start).map_err(failed("delete_before"))
     }
@@ -430,8 +461,31 @@ impl<S: RaftStorage> StoredRaft<S> {
         Ok(())
     }
 
+    fn track_transfers(&mut self, response: &Response) {
+        let now = self.raft.now;
+        let Some(latest) = &self.snapshot else { return };
+        let needed = match response {
+            Response::FetchSnapshot(chunk) => chunk.id.offset,
+            Response::Fetch(fetch) => match &fetch.body {
+                FetchResult::Snapshot(id) => id.offset,
+                FetchResult::Records(range) if range.start < latest.id.offset => range.start,
+                _ => return,
+            },
+            _ => return,
+        };
+
+        if needed == latest.id.offset {
+            let transfer = Transfer { snapshot: latest.clone(), offered_at: now, used_at: now };
+            self.transfers.insert(latest.id, transfer);
+        } else if let Some((_, transfer)) =
+            self.transfers.iter_mut().rfind(|(id, _)| id.offset <= needed)
+        {
+            transfer.used_at = now;
+        }
+    }
+
     fn read_chunk(&self, response: &FetchSnapshotResponse) -> (u64, S::Payload) {
-        let snapshot = self.snapshot.as_ref().filter(|snapshot| snapshot.id == response.id);
+        let snapshot = self.transfers.get(&response.id).map(|transfer| &transfer.snapshot);
         let rest = snapshot.and_then(|snapshot| snapshot.bytes.get(response.position as usize..));
         let rest = rest.unwrap_or_default();
 

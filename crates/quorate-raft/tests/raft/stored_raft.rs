@@ -254,6 +254,41 @@ fn a_power_failure_at_any_call_loses_no_committed_record() {
     (0..40).for_each(|seed| run_with_power_failures(seed, if seed < 4 { 1 } else { 3 }));
 }
 
+#[test]
+fn a_follower_catches_up_although_a_transfer_outlasts_several_snapshots() {
+    const SLOW: usize = 2;
+    let mut now = MonoTime::ZERO;
+    let mut nodes = [0, 1, SLOW].map(|id| Node::new(open(id, 3, &Disk::default(), now).unwrap()));
+    let mut network = Network::default();
+    let mut delayed = Vec::new();
+
+    // The node is cut off at first. Then a chunk takes three steps, and a snapshot is due after
+    // five.
+    for step in 0..1200 {
+        now = now + Duration::from_millis(100);
+        for (id, node) in nodes.iter_mut().enumerate() {
+            append(&mut node.stored, now, 0);
+            network.messages.push_back((id, id, RaftInput::Tick));
+        }
+        if step % 3 == 0 || step > 600 {
+            network.messages.extend(delayed.drain(..).filter(|_| step > 400));
+        }
+
+        while let Some((from, id, input)) = network.messages.pop_front() {
+            if id == SLOW && from != SLOW {
+                delayed.push((id, id, input));
+            } else {
+                nodes[id].stored.raft_mut().handle(now, input);
+                nodes[id].run(id, now, &mut network).unwrap();
+            }
+        }
+        assert!(step != 600 || nodes[SLOW].state.len() > 500, "the follower does not catch up");
+    }
+
+    // Afterwards the leader deletes its old records again.
+    assert!(nodes.iter().all(|node| node.applied.offset - node.stored.raft().log_start() < 30));
+}
+
 /// A single voter with the committed batches 0..1, 1..3, 3..5 and 5..7.
 fn single_voter(disk: &Disk) -> StoredRaft<Disk> {
     let mut node = open(0, 1, disk, MonoTime::ZERO).unwrap();
