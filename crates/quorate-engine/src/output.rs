@@ -68,8 +68,8 @@ pub enum CommandError {
     /// aborted, before they were stable. They may be committed or not.
     #[error("the outcome is unknown")]
     OutcomeUnknown,
-    /// The controller panicked, a record could not be applied, or this node has failed. Nothing was
-    /// appended.
+    /// The controller panicked, a record could not be applied, a later step was too large, or this
+    /// node has failed. Nothing was appended, except by the earlier steps of a command in steps.
     #[error("the command failed")]
     Failed,
     /// Another command with this id is still pending, and is not affected. Nothing was appended.
@@ -89,7 +89,7 @@ pub enum EngineError<E, T> {
         /// The cause.
         cause: ErrorCause<E>,
     },
-    /// A command failed. Nothing was appended; its [`EngineOutput::Response`] follows.
+    /// A command failed. Its last step appended nothing; its [`EngineOutput::Response`] follows.
     #[error("a command failed in epoch {epoch}: {cause}")]
     Command {
         /// The epoch.

@@ -64,6 +64,8 @@ pub(crate) struct LeadershipLost;
 pub(crate) struct Job<C: CommandHandler> {
     pub kind: JobKind<C>,
     progress: Option<Progress>,
+    /// Whether a previous step has appended records.
+    has_appended: bool,
     /// The end of the log before the round of the first step. A command had arrived by then.
     log_end: Offset,
 }
@@ -216,7 +218,8 @@ impl<C: CommandHandler> RoundContext<'_, C> {
             if let JobKind::Command(command) = &kind {
                 round.bytes += C::command_size(&command.command);
             }
-            self.run_controller_job(round, Job { kind, progress: None, log_end })?;
+            let job = Job { kind, progress: None, has_appended: false, log_end };
+            self.run_controller_job(round, job)?;
         }
 
         if can_run_step && let Some(job) = self.leader.paused_jobs.pop_front() {
@@ -304,13 +307,13 @@ impl<C: CommandHandler> RoundContext<'_, C> {
         let base = self.leader.speculative.end();
         let (outcome, mut proposal) = match self.call_controller(round, &job) {
             Ok(handled) => handled,
-            Err(cause) => return self.fail_job(round, job.kind, cause),
+            Err(cause) => return self.fail_job(round, job, cause),
         };
 
         let has_panicked = proposal.caught_panic.is_some();
         if let Some(cause) = proposal.caught_panic.take().map(ErrorCause::Panicked) {
             let JobKind::Command(QueuedCommand { id, .. }) = job.kind else {
-                return self.fail_job(round, job.kind, cause);
+                return self.fail_job(round, job, cause);
             };
             self.report_error(EngineError::Command { epoch: self.leader.epoch, id, cause });
         }
@@ -341,7 +344,7 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 round.records_since_restore_point.push(proposal.records);
                 finished
             }
-            Err(LogAppendError::TooLarge) => self.fail_job(round, job.kind, ErrorCause::TooLarge),
+            Err(LogAppendError::TooLarge) => self.fail_job(round, job, ErrorCause::TooLarge),
             Err(LogAppendError::NotLeader) => {
                 if let JobKind::Command(command) = job.kind {
                     // The earlier steps of a paused command are in the log and may still be
@@ -473,21 +476,21 @@ impl<C: CommandHandler> RoundContext<'_, C> {
     fn fail_job(
         &mut self,
         round: &mut RoundProgress<C>,
-        job: JobKind<C>,
+        job: Job<C>,
         cause: ErrorCause<C::Error>,
     ) -> Result<(), LeadershipLost> {
         self.undo_proposal(round);
 
         let epoch = self.leader.epoch;
-        match job {
+        match job.kind {
             JobKind::Command(command) => {
                 let controller = self.controller;
                 let soft = &mut self.leader.soft;
                 let reverted = catch_panic(|| controller.on_command_failed(soft));
 
                 // A command that is too large is the client's error, and nothing that an operator
-                // has to see.
-                if matches!(cause, ErrorCause::TooLarge) {
+                // has to see. But that response promises that nothing has changed.
+                if matches!(cause, ErrorCause::TooLarge) && !job.has_appended {
                     self.respond_with_error(command.id, CommandError::TooLarge);
                 } else {
                     self.fail_command(command.id, cause);
@@ -616,8 +619,12 @@ impl<C: CommandHandler> RoundContext<'_, C> {
                 if has_records {
                     self.leader.on_step_appended(self.now, end);
                 }
-                let progress = Some(progress);
-                self.leader.paused_jobs.push_back(Job { kind, progress, log_end: job.log_end });
+                self.leader.paused_jobs.push_back(Job {
+                    kind,
+                    progress: Some(progress),
+                    has_appended: job.has_appended || has_records,
+                    log_end: job.log_end,
+                });
             }
 
             (_, JobOutcome::Bootstrapped) => {

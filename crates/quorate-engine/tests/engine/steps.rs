@@ -183,6 +183,20 @@ fn a_long_command_fails_when_its_leader_steps_down() {
 }
 
 #[test]
+fn a_step_that_is_too_large_does_not_claim_that_nothing_was_appended() {
+    let mut node = node_with_small_steps();
+    let long = node.submit(acquire_in_steps(1, 9));
+    node.process();
+    node.commit();
+
+    node.log.inner.max_batch_records = 0;
+    node.process();
+
+    assert_eq!(responses(&mut node), [rejected(long, CommandError::Failed)]);
+    assert_eq!(node.engine.state().held.len(), 3);
+}
+
+#[test]
 fn a_task_in_steps_runs_once_at_a_time() {
     let mut node = node_with_small_steps();
     node.submit(acquire_all(8, 1, true));
