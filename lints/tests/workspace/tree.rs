@@ -24,12 +24,14 @@ pub fn crates() -> Vec<(String, PathBuf)> {
     crates
 }
 
-/// The crates, and the packages `quorate-NAME` in the directories `NAME` beside them, which are not
-/// published.
+/// The crates, and the other packages of the workspace, which are not published.
 pub fn packages() -> Vec<(String, PathBuf)> {
     let others = ["benches", "examples", "fuzz", "lints", "test-support"]
         .map(|it| (format!("quorate-{it}"), root().join(it)));
-    crates().into_iter().chain(others.into_iter().filter(|(_, path)| path.exists())).collect()
+    let example = ("raft-processes".to_owned(), root().join("examples/raft_processes"));
+
+    let others = others.into_iter().chain([example]).filter(|(_, path)| path.exists());
+    crates().into_iter().chain(others).collect()
 }
 
 /// All Rust files below a directory, sorted.
