@@ -36,8 +36,8 @@ use crate::nodes::event_handler::log_broker_events;
 use crate::nodes::log_directories::{CheckedDirectories, DirectoryLock, check_log_directories};
 use crate::nodes::observer::{ANONYMOUS_REPLICA_ID, open_memory_log};
 use crate::nodes::{
-    LatestMetadata, RunningController, check_derived_raft_fields, check_snapshot_config,
-    describe_login_limit, run_blocking,
+    ControllerSpec, LatestMetadata, RunningController, check_derived_raft_fields,
+    check_snapshot_config, describe_login_limit, run_blocking,
 };
 
 /// The timeout of the first registration: in effect none.
@@ -174,19 +174,19 @@ impl BrokerSpec {
     /// authorizer would therefore open a part of the APIs to every client.
     fn complete_authorizer(&mut self) -> Result<(), StartError> {
         let router = &mut self.router;
-        let controller = self.controller.as_mut().map(|spec| &mut spec.config);
-        if let Some(controller) = &controller
+        if let Some(ControllerSpec { config: controller, plugin_settings, .. }) = &self.controller
             && router.authorizer.is_none()
             && router.authorizer_plugin.is_none()
         {
             router.authorizer.clone_from(&controller.authorizer);
             router.authorizer_plugin = controller.plugins.authorizer().cloned();
+            self.plugin_settings.clone_from(plugin_settings);
         }
         if router.authorizer_plugin.is_some() {
             self.plugin_settings.apply(&mut router.authorizer)?;
         }
 
-        if let Some(controller) = controller
+        if let Some(ControllerSpec { config: controller, .. }) = &mut self.controller
             && controller.plugins.authorizer().is_none()
         {
             controller.authorizer = controller.authorizer.take().or(router.authorizer.clone());
