@@ -302,7 +302,7 @@ pub enum NodeFailure {
     #[error("{0}")]
     Disk(String),
     /// A committed record or a snapshot cannot be applied. Start a version of the program that can
-    /// apply it.
+    /// apply it, or change the setting that the text names.
     #[error("{0}")]
     CannotApply(String),
     /// The configuration of the node does not fit its cluster or its directory. The text says what

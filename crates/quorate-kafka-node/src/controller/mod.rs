@@ -409,7 +409,7 @@ impl ControllerNode {
         self.check_tables_feature(now);
     }
 
-    /// Checks at once whether tables can be enabled, or stops a controller without tables.
+    /// Checks at once whether tables can be enabled.
     /// Called when the published metadata or the retired controllers change, and when this
     /// controller becomes active.
     fn check_tables_feature(&mut self, now: Now) {
