@@ -83,7 +83,11 @@ impl ActiveController {
         self.process().pop()
     }
 
-    /// Processes and commits the queued commands. Returns their responses.
+    fn has_work(&self) -> bool {
+        self.engine.deadline().is_some_and(|due| due <= NOW)
+    }
+
+    /// Processes and commits one round. Returns its responses.
     fn process(&mut self) -> Vec<Response> {
         let mut responses = Vec::new();
         self.engine.process(NOW, WALL, &mut self.log);
@@ -119,8 +123,12 @@ impl ActiveController {
         for create in creates {
             self.submit(create);
         }
-        let responses = self.process();
-        assert_eq!(responses.len(), count, "each create has a response");
+
+        let mut responses = 0;
+        while self.has_work() {
+            responses += self.process().len();
+        }
+        assert_eq!(responses, count, "each create has a response");
     }
 }
 
@@ -155,7 +163,7 @@ fn bench_create_topics(criterion: &mut Criterion) {
         active.create_topics(first);
         assert_eq!(active.engine.state().topics().len(), 1, "the topic was created");
         group.throughput(Throughput::Elements(count as u64));
-        group.bench_function(BenchmarkId::new("creates-in-a-round", count), |bencher| {
+        group.bench_function(BenchmarkId::new("queued-creates", count), |bencher| {
             // Building the requests is not measured. The state grows with each iteration.
             let active = std::cell::RefCell::new(&mut active);
             bencher.iter_batched(
@@ -188,7 +196,7 @@ fn longest_round(topics: usize, num_partitions: i32, spread: &str) -> Duration {
     );
 
     let mut longest = Duration::ZERO;
-    while active.engine.deadline().is_some_and(|due| due <= NOW) {
+    while active.has_work() {
         let began = Instant::now();
         active.process();
         longest = longest.max(began.elapsed());
@@ -205,6 +213,7 @@ fn bench_large_requests(criterion: &mut Criterion) {
         ("striped", "", 5_000, 1),
         ("labels", "region,zone", 3_000, 1),
         ("labels", "region,zone", 100, 90),
+        ("labels", "region,zone", 1, 9_990),
     ] {
         group.bench_function(format!("{placer}-{topics}x{partitions}"), |bencher| {
             bencher.iter_custom(|runs| {
