@@ -159,7 +159,9 @@ class LostDisksSuite:
         # Kafka would accept this broker's next assignment, and then elect the empty replica.
         self.brokers[LEADER].server.terminate(60)
         self.quorum.node.server.terminate(30)
-        Controller(self.quorum, 1, self.quorum.node.address, "jvm", log_name="kafka").start().wait_until_ready_for_tools()
+        Controller(
+            self.quorum, 1, self.quorum.node.address, "jvm", log_name="kafka"
+        ).start().wait_until_ready_for_tools()
         self.quorate(1, "topics elect --execute --timeout 60", "only an active controller of quorate")
 
         # Kafka's election cannot name a winner, so only the best replica keeps running.
