@@ -14,7 +14,9 @@ use tokio::time::Instant;
 use crate::raft_node::new_rng;
 use crate::transport::{Message, Transport};
 
+/// The node ids of the voters.
 pub const VOTERS: [i32; 3] = [1, 2, 3];
+/// How long a client waits for one response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -23,6 +25,7 @@ const PORT_COUNT: u16 = 16;
 
 /// Dropping this kills the nodes, and deletes their files.
 pub struct Processes {
+    /// The processes by node id.
     pub running: BTreeMap<i32, Process>,
     program: PathBuf,
     root: TempDir,
@@ -72,10 +75,12 @@ impl Processes {
         Ok(())
     }
 
+    /// Ends a node with `kill -9`, and keeps its files.
     pub fn kill(&mut self, id: i32) {
         self.running.remove(&id);
     }
 
+    /// Sends an application's request to a node once, and returns the response.
     pub async fn call(&self, id: i32, request: Vec<u8>) -> Result<Vec<u8>> {
         let transport = Transport::new(&self.cluster_id);
         transport.call(self.address(id), Message::Application(request), REQUEST_TIMEOUT).await
@@ -91,10 +96,12 @@ impl Processes {
         .await
     }
 
+    /// What a node has logged since its latest start.
     pub fn log(&self, id: i32) -> Result<String> {
         Ok(fs::read_to_string(self.directory(id).join("node.log"))?)
     }
 
+    /// Where a node keeps its files.
     pub fn directory(&self, id: i32) -> PathBuf {
         self.root.path().join(id.to_string())
     }

@@ -24,10 +24,13 @@ use crate::transport::{Message, Responder, Transport};
 /// This is tiny, so that a short run has snapshots. Kafka writes one after 20 MB of records.
 pub const RECORDS_PER_SNAPSHOT: i64 = 30;
 
+/// The options that every node has.
 #[derive(clap::Args)]
 pub struct NodeArgs {
+    /// A name that all nodes of one cluster share.
     #[arg(long)]
     pub cluster_id: String,
+    /// The node id, which is unique in the cluster.
     #[arg(long)]
     pub id: i32,
     /// An existing directory, for this node alone.
@@ -77,13 +80,18 @@ fn raft_config(args: &NodeArgs, directory: DirectoryId) -> Config {
     config
 }
 
+/// Seeds a generator from the operating system.
 pub fn new_rng() -> Result<Rng> {
     Ok(Rng::new(getrandom::u64()?))
 }
 
+/// Joins Raft to its disk, the network and the clock.
 pub struct RaftNode {
+    /// Raft with its storage.
     pub stored: StoredRaft<RedbStorage>,
+    /// The connections to other nodes, which the application may also use.
     pub transport: Transport,
+    /// Identifies this node's disk.
     pub directory_id: DirectoryId,
     started_at: Instant,
     bootstrap: Vec<String>,
@@ -121,6 +129,7 @@ impl RaftNode {
         })
     }
 
+    /// The time since this node has started.
     pub fn now(&self) -> MonoTime {
         MonoTime::ZERO + self.started_at.elapsed()
     }

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 const LOG: TableDefinition<i64, &[u8]> = TableDefinition::new("log");
 const VALUES: TableDefinition<&str, &[u8]> = TableDefinition::new("values");
 
+/// Collects all writes in one transaction, which `sync` commits.
 pub struct RedbStorage {
     // Fields are dropped in this order, and the database waits for its transaction.
     transaction: Option<WriteTransaction>,
@@ -20,6 +21,7 @@ pub struct RedbStorage {
 }
 
 impl RedbStorage {
+    /// Opens the database, or creates an empty one.
     pub fn open(file: &Path) -> Result<RedbStorage> {
         let database =
             Database::create(file).with_context(|| format!("cannot open {}", file.display()))?;
@@ -33,11 +35,13 @@ impl RedbStorage {
         Ok(RedbStorage { transaction: Some(database.begin_write()?), database })
     }
 
+    /// Reads a value beside the log.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>> {
         let values = self.transaction()?.open_table(VALUES)?;
         Ok(values.get(key)?.map(|bytes| postcard::from_bytes(bytes.value())).transpose()?)
     }
 
+    /// Writes a value beside the log. The value is durable after the next `sync`.
     pub fn put(&mut self, key: &str, value: impl Serialize) -> Result<()> {
         self.transaction()?.open_table(VALUES)?.insert(key, &*postcard::to_allocvec(&value)?)?;
         Ok(())

@@ -19,9 +19,12 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 /// Without a limit, a peer could make this node allocate any amount of memory.
 pub const MAX_MESSAGE_BYTES: usize = 8 << 20;
 
+/// A request to a node.
 #[derive(Serialize, Deserialize)]
 pub enum Message {
+    /// A request from another node's Raft.
     Raft(rpc::Request),
+    /// A request that the application encodes and handles.
     Application(Vec<u8>),
 }
 
@@ -29,6 +32,7 @@ pub enum Message {
 pub struct Responder(oneshot::Sender<Vec<u8>>);
 
 impl Responder {
+    /// Responds to the request.
     pub fn send(self, response: Vec<u8>) {
         // A caller that is gone needs no response.
         let _ = self.0.send(response);
@@ -37,6 +41,7 @@ impl Responder {
 
 type Connection = Framed<TcpStream, LengthDelimitedCodec>;
 
+/// Sends and receives the messages of one cluster. Clones share their connections.
 #[derive(Clone)]
 pub struct Transport {
     cluster_id: String,
@@ -44,6 +49,7 @@ pub struct Transport {
 }
 
 impl Transport {
+    /// Creates a transport without connections.
     pub fn new(cluster_id: &str) -> Transport {
         Transport { cluster_id: cluster_id.to_owned(), idle: Arc::default() }
     }

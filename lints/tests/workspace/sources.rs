@@ -259,8 +259,12 @@ fn all_packages_use_the_lints_of_the_workspace() {
     assert_eq!(lints["rust"]["missing_docs"].as_str(), Some("warn"));
 
     for (name, path) in tree::packages() {
-        let inherits = manifest(&path).get("lints").and_then(|it| it.get("workspace")?.as_bool());
-        assert_eq!(inherits, Some(true), "{name} lacks `[lints] workspace = true`");
+        let own = manifest(&path).remove("lints");
+        let inherits = own.as_ref().and_then(|own| own.get("workspace")?.as_bool()) == Some(true);
+
+        // An example that users copy cannot refer to the workspace, so it repeats the lints.
+        let repeats = own.as_ref() == Some(lints);
+        assert!(inherits || repeats, "{name} lacks `[lints] workspace = true`");
     }
 }
 

@@ -30,10 +30,20 @@ use crate::transport::Message;
 /// The interval of heartbeats, health checks, and the reports of standbys.
 const INTERVAL: Duration = Duration::from_millis(300);
 
+/// What a standby or a client sends to a broker.
 #[derive(Serialize, Deserialize)]
 pub enum AgentRequest {
     /// From a standby to its primary. Only such a report brings the standby back into the ISR.
-    CaughtUp { topic: TopicId, leader_epoch: LeaderEpoch, standby: NodeId, epoch: BrokerEpoch },
+    CaughtUp {
+        /// The database.
+        topic: TopicId,
+        /// The epoch of the primary that the standby follows.
+        leader_epoch: LeaderEpoch,
+        /// The broker of the standby.
+        standby: NodeId,
+        /// The registration of that broker.
+        epoch: BrokerEpoch,
+    },
     /// From a client. The response is a [`Routes`].
     Routes,
 }

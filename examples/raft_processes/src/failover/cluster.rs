@@ -10,9 +10,12 @@ use super::broker::{AgentRequest, Routes};
 use super::databases::{DatabaseRequest, Databases};
 use crate::processes::{Processes, REQUEST_TIMEOUT, VOTERS, retry};
 
+/// The node ids of the brokers.
 pub const BROKERS: [i32; 3] = [11, 12, 13];
 
+/// Dropping the cluster kills its nodes.
 pub struct Cluster {
+    /// The processes of all nodes.
     pub processes: Processes,
     /// The controllers that the client tries. The one that has responded last is first.
     pub controllers: Vec<i32>,
@@ -21,6 +24,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// Creates a cluster, and waits until it has three voters and three unfenced brokers.
     pub async fn start(program: &Path) -> Result<Cluster> {
         let processes = Processes::create(program)?;
         let mut cluster = Cluster { processes, controllers: VOTERS.into(), max_level: 1 };
@@ -35,6 +39,7 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Starts or restarts controllers and brokers.
     pub fn start_nodes(&mut self, ids: impl IntoIterator<Item = i32>) -> Result<()> {
         for id in ids {
             let role = if BROKERS.contains(&id) {
@@ -47,10 +52,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// Creates a database.
     pub async fn create(&mut self, name: &str) -> Result<()> {
         self.call(&DatabaseRequest::Create { name: name.into(), owner: "shop".into() }).await
     }
 
+    /// Sends a request to the manager, and waits until its changes are committed.
     pub async fn call(&mut self, request: &DatabaseRequest) -> Result<()> {
         match self.send(encode_request::<Databases>(request, REQUEST_TIMEOUT)?.into()).await? {
             Response::CallManager(response) => Ok(decode_response::<Databases>(response)?),

@@ -37,12 +37,26 @@ impl ReplicaPlacer for ByPriority {
 /// The owner of each database.
 pub const OWNERS: Table<String, String> = Table::new("owners");
 
+/// What a client sends to the manager.
 #[derive(Serialize, Deserialize)]
 pub enum DatabaseRequest {
-    Create { name: String, owner: String },
-    SwitchOver { name: String, primary: NodeId },
+    /// Creates a database with three replicas.
+    Create {
+        /// Also the name of its topic.
+        name: String,
+        /// The team that uses the database.
+        owner: String,
+    },
+    /// Changes the primary of a database.
+    SwitchOver {
+        /// The name of the database.
+        name: String,
+        /// The new primary, which must be in sync.
+        primary: NodeId,
+    },
 }
 
+/// The manager, which creates databases and switches their primaries.
 pub struct Databases;
 
 impl Manager for Databases {
@@ -64,6 +78,7 @@ impl Manager for Databases {
     }
 }
 
+/// Composes the controller. `max_level` is the highest program level that this node supports.
 pub fn config(max_level: i16) -> ControllerConfig {
     let plugins = Plugins::default().with_placer(ByPriority).with_manager(Databases);
     let mut config = ControllerConfig::new(plugins.with_program_levels(1..=max_level));
