@@ -17,10 +17,6 @@ use super::{
 };
 use crate::output;
 
-/// The operations of IncrementalAlterConfigs.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
-
 /// Show or change the settings of a topic, the defaults of the cluster, or a node's log levels.
 ///
 /// All changes of one command take effect together. With ACLs, the principal needs DescribeConfigs
@@ -117,14 +113,10 @@ impl Configs {
     }
 
     fn alter(&self, resource: &ConfigResource) -> anyhow::Result<()> {
-        let set = self.set.iter().map(|(name, value)| (name, SET, Some(value.clone())));
-        let changes = set.chain(self.delete.iter().map(|name| (name, DELETE, None)));
-        let configs = changes.clone().map(|(name, config_operation, value)| AlterableConfig {
-            name: name.clone(),
-            config_operation,
-            value,
-            ..Default::default()
-        });
+        let set = self.set.iter().map(|(name, value)| (name, Some(value.clone())));
+        let changes = set.chain(self.delete.iter().map(|name| (name, None)));
+        let configs =
+            changes.clone().map(|(name, value)| AlterableConfig::set_or_delete(name, value));
         let resource = AlterConfigsResource {
             resource_type: resource.kind.0,
             resource_name: resource.name.to_string(),
@@ -145,10 +137,10 @@ impl Configs {
 
         let result = response.responses.first().context(NO_RESULT)?;
         check_error(result.error_code, &result.error_message)?;
-        for (name, operation, _) in changes {
+        for (name, value) in changes {
             output::print_line(format_args!(
                 "{name} {}",
-                if operation == SET { "set" } else { "deleted" }
+                if value.is_some() { "set" } else { "deleted" }
             ));
         }
         Ok(())

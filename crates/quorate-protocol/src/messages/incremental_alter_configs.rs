@@ -42,6 +42,17 @@ pub struct AlterableConfig {
     pub unknown_tags: UnknownTags,
 }
 
+impl AlterableConfig {
+    /// Sets the config to `value`, or deletes it if that is `None`.
+    pub fn set_or_delete(name: &str, value: Option<String>) -> AlterableConfig {
+        const SET: i8 = 0;
+        const DELETE: i8 = 1;
+
+        let config_operation = if value.is_some() { SET } else { DELETE };
+        AlterableConfig { name: name.to_owned(), config_operation, value, ..Default::default() }
+    }
+}
+
 /// The response to [`IncrementalAlterConfigsRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Message)]
 #[message(key = 44, versions = 0..=1, flexible = 1)]

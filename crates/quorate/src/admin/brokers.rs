@@ -16,10 +16,6 @@ use quorate_types::{ErrorCode, NodeId};
 
 use super::{AdminClient, AdminError, check_error};
 
-/// The operations of IncrementalAlterConfigs.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
-
 /// Brokers and workers. Unless a method says otherwise, it needs AlterConfigs on the cluster.
 impl AdminClient {
     /// Marks a broker or worker for draining: the node gives up its leaderships, shards and
@@ -173,12 +169,7 @@ impl AdminClient {
                 })?;
             }
 
-            configs.push(AlterableConfig {
-                name: key.to_owned(),
-                config_operation: if value.is_some() { SET } else { DELETE },
-                value,
-                ..Default::default()
-            });
+            configs.push(AlterableConfig::set_or_delete(key, value));
         }
 
         let resource = broker.map_or_else(ConfigResource::cluster, broker_resource);

@@ -18,7 +18,7 @@ use quorate::protocol::messages::{
 };
 use quorate::types::ErrorCode;
 
-use super::super::{ClientArgs, RemoteError, error_text, reject_retriable_error};
+use super::super::{ClientArgs, RemoteError, check_error, error_text, reject_retriable_error};
 use super::source::ClusterSource;
 use super::throttle::{
     BROKER_RESOURCE, THROTTLE_RATE_KEYS, ThrottleRates, describe_configs_resource,
@@ -462,10 +462,8 @@ pub fn list_reassignments(
         ..Default::default()
     };
     let response = send_to_controller(client, &request, |response| response.error_code)?;
-    match response.error_code {
-        ErrorCode::None => Ok(response),
-        code => Err(anyhow!(error_text(code, &response.error_message))),
-    }
+    check_error(response.error_code, &response.error_message)?;
+    Ok(response)
 }
 
 /// The log directories of a broker and their replicas of these partitions, or all replicas.

@@ -393,14 +393,7 @@ fn alter_configs_resource(
     name: String,
     values: impl Iterator<Item = (&'static str, Option<String>)>,
 ) -> AlterConfigsResource {
-    const SET: i8 = 0;
-    const DELETE: i8 = 1;
-    let configs = values.map(|(key, value)| AlterableConfig {
-        name: key.to_owned(),
-        config_operation: if value.is_some() { SET } else { DELETE },
-        value,
-        ..Default::default()
-    });
+    let configs = values.map(|(key, value)| AlterableConfig::set_or_delete(key, value));
     AlterConfigsResource {
         resource_type: kind,
         resource_name: name,
