@@ -4,13 +4,17 @@
 //! drops and reopens your storage in between, and compares each read with a model. A failure lists
 //! a short sequence of calls that reproduces it.
 //!
-//! ```no_run
-//! # use quorate_raft::MemoryRaftStorage;
-//! # fn open(_: &std::path::Path) -> std::io::Result<MemoryRaftStorage> { unimplemented!() }
-//! # let directory = std::path::Path::new("");
+//! ```
+//! use std::io;
+//! use std::path::Path;
+//!
+//! use quorate_raft::RaftStorage;
 //! use quorate_raft::conformance::RaftStorageSuite;
 //!
-//! RaftStorageSuite::new().check(|name| open(&directory.join(name))).unwrap();
+//! /// `open` opens your storage at a path, or creates it.
+//! fn check<S: RaftStorage<Payload = Vec<u8>>>(root: &Path, open: fn(&Path) -> io::Result<S>) {
+//!     RaftStorageSuite::new().check(|name| open(&root.join(name))).unwrap();
+//! }
 //! ```
 //!
 //! # What the suite cannot see

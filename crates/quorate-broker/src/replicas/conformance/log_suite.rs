@@ -37,13 +37,17 @@ pub(super) type StoreCheckpoint<L> = fn(&mut L, LogPosition) -> io::Result<()>;
 /// methods that your log implements. It drops and reopens the log in between, and compares it with
 /// a model. A failure lists a short sequence of calls that reproduces it.
 ///
-/// ```no_run
-/// # use quorate_broker::replicas::LogEntry;
-/// # fn open(_: &std::path::Path) -> std::io::Result<Vec<LogEntry>> { unimplemented!() }
-/// # let directory = std::path::Path::new("");
+/// ```
+/// use std::io;
+/// use std::path::Path;
+///
+/// use quorate_broker::replicas::ReplicaLog;
 /// use quorate_broker::replicas::conformance::ReplicaLogSuite;
 ///
-/// ReplicaLogSuite::new().check(|name| open(&directory.join(name))).unwrap();
+/// /// `open` opens your log at a path, or creates it.
+/// fn check<L: ReplicaLog>(directory: &Path, open: fn(&Path) -> io::Result<L>) {
+///     ReplicaLogSuite::new().check(|name| open(&directory.join(name))).unwrap();
+/// }
 /// ```
 ///
 /// The suite cannot cut the power or interrupt a call. So it cannot see a missing `fsync`, a buffer
