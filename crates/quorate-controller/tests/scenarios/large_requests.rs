@@ -146,6 +146,15 @@ fn failures(response: &CreateTopicsResponse) -> Vec<(&str, ErrorCode)> {
     results.filter(|(_, code)| !code.is_none()).collect()
 }
 
+#[test]
+fn an_invalid_name_is_rejected_after_a_similar_name_in_the_same_request() {
+    let mut cluster = TestController::with_brokers(1);
+    let topics = vec![placed_topic("__", 1, 1), placed_topic("..", 1, 1)];
+
+    let response = cluster.send_request(CreateTopicsRequest { topics, ..Default::default() });
+    assert_eq!(failures(&response), [("..", ErrorCode::InvalidTopicException)]);
+}
+
 /// Counts its calls, and chooses the least loaded broker.
 struct CountingPlacer(Arc<AtomicU64>);
 

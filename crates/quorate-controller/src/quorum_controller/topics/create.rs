@@ -169,7 +169,8 @@ fn create_topic(
     pass: &mut Pass<CreatableTopicResult>,
     topic: &CreatableTopic,
 ) -> Result<CreatableTopicResult, ItemError> {
-    // As in Kafka, the topics of one request do not collide with each other.
+    // As in Kafka, the topics of one request do not collide with each other. `plan_topic` still
+    // checks that the name is valid and free.
     let similar = proposal.state().topics().find_name_collision(&topic.name);
     if !similar.is_some_and(|name| pass.created.contains(&**name)) {
         check_new_topic_name(proposal.state(), &topic.name)?;
