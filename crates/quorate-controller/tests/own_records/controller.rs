@@ -165,6 +165,7 @@ impl CommandHandler for SearchController {
                 let response = self.cluster().handle_heartbeat(proposal, request, *received_at)?;
                 Ok(Response::Heartbeat(response))
             }
+
             Command::AlterPartition(request) => {
                 let response = self.replication().handle_alter_partition(
                     proposal,
@@ -178,6 +179,7 @@ impl CommandHandler for SearchController {
                     self.replication().handle_assign_replicas_to_dirs(proposal, request)?;
                 Ok(Response::AssignDirectories(response))
             }
+
             Command::CreateIndex { topic, schema } => {
                 let result = self.create_index(proposal, topic, schema);
                 Ok(Response::Admin(ItemError::separate(result)?))

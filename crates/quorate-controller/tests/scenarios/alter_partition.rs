@@ -148,6 +148,7 @@ fn invalid_proposals_are_rejected_with_the_first_error() {
     assert!(!cluster.shut_down_broker(4));
     let wide = cluster.create_assigned_topic("wide", &[&[1, 2]]);
     let _ = wide;
+
     let good = isr_proposal(&cluster, "t", &[1, 2]);
     let cases: Vec<RejectedCase<RequestPartitionData>> = vec![
         (ErrorCode::UnknownTopicOrPartition, |p| p.partition_index = 1),
@@ -165,6 +166,7 @@ fn invalid_proposals_are_rejected_with_the_first_error() {
         (ErrorCode::IneligibleReplica, |p| p.new_isr_with_epochs[1].broker_id = 3),
         (ErrorCode::IneligibleReplica, |p| p.new_isr_with_epochs[1].broker_epoch -= 1),
     ];
+
     for (at, (expected, change)) in cases.into_iter().enumerate() {
         let mut bad = good.clone();
         change(&mut bad);
@@ -176,6 +178,7 @@ fn invalid_proposals_are_rejected_with_the_first_error() {
         );
         assert_eq!(cluster.node.end(), end, "case {at}");
     }
+
     assert_eq!(
         send_isr_proposal(&mut cluster, 2, topic, good.clone()).error_code,
         ErrorCode::InvalidRequest
@@ -184,6 +187,7 @@ fn invalid_proposals_are_rejected_with_the_first_error() {
         let response = send_isr_proposal(&mut cluster, 1, unknown, good.clone());
         assert_eq!(response.error_code, ErrorCode::UnknownTopicId);
     }
+
     let stale: AlterPartitionResponse = cluster.send_request(AlterPartitionRequest {
         broker_id: 1,
         broker_epoch: cluster.broker_epoch(1) - 1,

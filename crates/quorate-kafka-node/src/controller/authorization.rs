@@ -135,17 +135,20 @@ pub(crate) fn error_response(request: Request, error: &ApiError) -> Option<Respo
         Request::BeginQuorumEpoch(_) => with_code!(BeginQuorumEpochResponse, error),
         Request::EndQuorumEpoch(_) => with_code!(EndQuorumEpochResponse, error),
         Request::UpdateRaftVoter(_) => with_code!(UpdateRaftVoterResponse, error),
+
         Request::AddRaftVoter(_) => with_message!(AddRaftVoterResponse, error),
         Request::RemoveRaftVoter(_) => with_message!(RemoveRaftVoterResponse, error),
         Request::TransferLeader(_) => with_message!(TransferLeaderResponse, error),
         Request::DescribeQuorum(_) => with_message!(DescribeQuorumResponse, error),
         Request::DescribeCluster(_) => with_message!(DescribeClusterResponse, error),
+
         Request::SaslHandshake(_) => with_code!(SaslHandshakeResponse, error),
         Request::SaslAuthenticate(_) => with_message!(SaslAuthenticateResponse, error),
         Request::DescribeDelegationToken(_) => with_code!(DescribeDelegationTokenResponse, error),
         Request::DescribeUserScramCredentials(_) => {
             with_message!(DescribeUserScramCredentialsResponse, error)
         }
+
         Request::DescribeConfigs(request) => {
             let failed =
                 |resource: describe_configs::DescribeConfigsResource| DescribeConfigsResult {
