@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use quorate_broker::lifecycle::LifecycleOutput;
+use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput};
 use quorate_broker::replicas::{
     AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
     ReplicaStorageConfig,
 };
-use quorate_broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId, LifecycleConfig};
+use quorate_broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId};
 use quorate_engine::CommandId;
 use quorate_metadata::{Delta, Loader, MetadataImage, PartitionId};
 use quorate_types::{IncarnationId, MonoTime, NodeId, Offset, Rng};

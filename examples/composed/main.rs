@@ -11,7 +11,8 @@ mod search;
 mod tests;
 
 use anyhow::{Context, ensure};
-use quorate_broker::{BrokerInput, BrokerState};
+use quorate_broker::BrokerInput;
+use quorate_broker::lifecycle::BrokerState;
 use quorate_metadata::{ConfigKind, MetadataVersion};
 
 use crate::cluster::{Cluster, set_config_request, upgrade_request};

@@ -1,14 +1,4 @@
-//! A broker: all parts of this crate together.
-//!
-//! The broker does no I/O: the driver passes inputs to it, executes its outputs, and runs the jobs
-//! of its storage. Outputs are queued in order, so the driver can take them after several inputs.
-//!
-//! A new image is published in this order:
-//! 1. to the cache, which clients read. A client that finds a leader too early gets
-//!    `NOT_LEADER_OR_FOLLOWER` and retries. In the other order, old metadata would send a client
-//!    back to the old leader;
-//! 2. to the [replicas](crate::replicas), whose storage gets a job;
-//! 3. when that job is done, to the lifecycle, whose heartbeats report the image's offset.
+//! Joins the parts of this crate, and passes the outputs of each part to the others.
 
 mod registration_check;
 #[cfg(test)]
@@ -114,7 +104,17 @@ pub enum BrokerOutput {
     Warning(String),
 }
 
-/// A broker. See the [module](self).
+/// A broker: all parts of this crate together.
+///
+/// The broker does no I/O: the driver passes inputs to it, executes its outputs, and runs the jobs
+/// of its storage. Outputs are queued in order, so the driver can take them after several inputs.
+///
+/// A new image is published in this order:
+/// 1. to the cache, which clients read. A client that finds a leader too early gets
+///    `NOT_LEADER_OR_FOLLOWER` and retries. In the other order, old metadata would send a client
+///    back to the old leader;
+/// 2. to the [replicas](crate::replicas), whose storage gets a job;
+/// 3. when that job is done, to the lifecycle, whose heartbeats report the image's offset.
 #[derive(Debug)]
 #[doc(alias = "BrokerMetadataPublisher")]
 pub struct Broker {

@@ -18,7 +18,7 @@ pub const FILE_NAME: &str = ".kafka_cleanshutdown";
 
 /// The end and the high watermark of each [`PartitionReplica`](crate::replicas::PartitionReplica)
 /// at a clean shutdown. Pass [`Broker::closed_replicas`](crate::Broker::closed_replicas) on to the
-/// [next process](crate::LifecycleConfig::closed_replicas).
+/// [next process](crate::lifecycle::LifecycleConfig::closed_replicas).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClosedReplicas(pub(crate) BTreeMap<PartitionId, ClosedReplica>);
 

@@ -13,8 +13,9 @@
 //! ```
 //! use std::time::Duration;
 //!
+//! use quorate_broker::lifecycle::{BrokerState, LifecycleConfig};
 //! use quorate_broker::replicas::ReplicaStorageConfig;
-//! use quorate_broker::{Broker, BrokerInput, BrokerOutput, BrokerState, LifecycleConfig};
+//! use quorate_broker::{Broker, BrokerInput, BrokerOutput};
 //! use quorate_controller::{ControllerCommand, QuorumController};
 //! use quorate_engine::SingleNode;
 //! use quorate_types::{IncarnationId, NodeId, Rng};
@@ -87,24 +88,19 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-pub mod broker;
+mod broker;
 pub mod cache;
 pub mod clean_shutdown;
 pub mod directory_assignments;
 pub mod isr;
 pub mod lifecycle;
-pub mod outbound_requests;
+mod outbound_requests;
 pub mod replicas;
 pub mod shards;
 #[cfg(test)]
 mod testing;
 
 pub use broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId};
-pub use cache::{
-    ApiVersionManager, ClientContext, MetadataCache, MetadataCacheConfig, MetadataResult,
-    find_coordinator,
-};
-pub use lifecycle::{BrokerLifecycleManager, BrokerState, LifecycleConfig, ShutdownReason};
 pub use outbound_requests::RequestNumber;
 
 /// For quorate's own nodes, which drive workers and share API handling between brokers and

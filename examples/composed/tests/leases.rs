@@ -9,7 +9,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use quorate_broker::__private::{ShardRunner, WorkerConfig};
-use quorate_broker::{Broker, BrokerInput, LifecycleConfig};
+use quorate_broker::lifecycle::LifecycleConfig;
+use quorate_broker::{Broker, BrokerInput};
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use quorate_protocol::messages::{CreateTopicsRequest, Request};

@@ -12,7 +12,7 @@ use quorate_protocol::extensions::Extension;
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_types::MonoTime;
 
-use crate::LifecycleConfig;
+use crate::lifecycle::LifecycleConfig;
 
 /// How often a warning is repeated while its cause lasts.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);

@@ -28,8 +28,8 @@ const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 #[doc(hidden)]
 impl Broker {
     /// Creates a worker, without starting it. A worker has no directories, and the interval and the
-    /// [timeout](crate::BrokerLifecycleManager::request_timeout) of its heartbeats are derived from
-    /// its session timeout.
+    /// [timeout](crate::lifecycle::BrokerLifecycleManager::request_timeout) of its heartbeats are
+    /// derived from its session timeout.
     ///
     /// The driver must run the worker's [calls](Broker::poll_shard_call), and set a
     /// [waker](Broker::set_waker).

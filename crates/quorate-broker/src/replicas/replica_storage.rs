@@ -136,8 +136,8 @@ pub enum ReplicaRole {
 pub struct FollowedLeader {
     /// The leader.
     pub id: NodeId,
-    /// The [address](crate::LifecycleConfig::address) that the leader advertises for your own
-    /// protocol, or else `host:port` of its Kafka listener for other brokers.
+    /// The [address](crate::lifecycle::LifecycleConfig::address) that the leader advertises for
+    /// your own protocol, or else `host:port` of its Kafka listener for other brokers.
     pub address: Option<String>,
     /// This broker.
     pub follower: NodeId,

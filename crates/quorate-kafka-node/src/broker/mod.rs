@@ -18,12 +18,11 @@ use std::task::Waker;
 use quorate_broker::__private::{
     FIRST_WORKER_HEARTBEAT_INTERVAL, LeaseClock, ShardCall, ShardCallResult, WorkerConfig,
 };
+use quorate_broker::cache::MetadataCacheConfig;
 use quorate_broker::clean_shutdown::ClosedReplicas;
 use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput, ShutdownReason};
 use quorate_broker::replicas::{ReplicaStorageConfig, StorageJob, StorageJobResult};
-use quorate_broker::{
-    Broker, BrokerInput, BrokerOutput, BrokerRequestId, MetadataCacheConfig, clean_shutdown,
-};
+use quorate_broker::{Broker, BrokerInput, BrokerOutput, BrokerRequestId, clean_shutdown};
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{Features, PartitionId};
 use quorate_node::connection_pool::ConnIdAllocator;

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_broker::{ApiVersionManager, Broker, BrokerInput, BrokerState};
+use quorate_broker::cache::ApiVersionManager;
+use quorate_broker::lifecycle::BrokerState;
+use quorate_broker::{Broker, BrokerInput};
 use quorate_node::connection_pool::OutboundError;
 use quorate_node::events::NodeEvent;
 use quorate_node::io::{NodeOutput, Now};

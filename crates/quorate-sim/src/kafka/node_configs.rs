@@ -3,7 +3,8 @@
 
 use std::path::Path;
 
-use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
+use quorate_broker::cache::MetadataCacheConfig;
+use quorate_broker::lifecycle::LifecycleConfig;
 use quorate_controller::{ControllerConfig, QuorumController};
 use quorate_engine::EngineConfig;
 use quorate_kafka_node::broker::BrokerNodeConfig;

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate::broker::cache::MetadataCacheConfig;
+use quorate::broker::lifecycle::LifecycleConfig;
 use quorate::broker::replicas::ReplicaStorageConfig;
-use quorate::broker::{LifecycleConfig, MetadataCacheConfig};
 use quorate::engine::EngineConfig;
 use quorate::protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, RequestHeader, decode_response, encode_request,

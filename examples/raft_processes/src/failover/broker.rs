@@ -8,12 +8,12 @@ use std::io;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use quorate_broker::lifecycle::LifecycleOutput;
+use quorate_broker::lifecycle::{LifecycleConfig, LifecycleOutput};
 use quorate_broker::replicas::{
     AssignedReplica, RemovalReason, ReplicaDirectory, ReplicaRole, ReplicaStorage,
     ReplicaStorageConfig,
 };
-use quorate_broker::{Broker, BrokerInput, BrokerOutput, LifecycleConfig};
+use quorate_broker::{Broker, BrokerInput, BrokerOutput};
 use quorate_metadata::{
     Delta, Loader, MetadataImage, PartitionId, ProgramLevels, decode_snapshot, encode_snapshot,
 };

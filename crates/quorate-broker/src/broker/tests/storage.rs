@@ -6,8 +6,9 @@ use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, Crea
 use quorate_types::{DirectoryId, NodeId};
 
 use super::cluster::BrokersWithController;
+use crate::BrokerInput;
+use crate::lifecycle::ShutdownReason;
 use crate::testing::broker_directory;
-use crate::{BrokerInput, ShutdownReason};
 
 fn partition(cluster: &BrokersWithController, topic: &str, index: i32) -> Partition {
     cluster

@@ -23,7 +23,7 @@ mod session;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_broker::{ApiVersionManager, MetadataCache};
+use quorate_broker::cache::{ApiVersionManager, MetadataCache};
 use quorate_controller::{NodeSetting, TopicConfigKeys};
 use quorate_metadata::authorizer::{AuthorizerConfig, AuthorizerPlugin, ClientAuthorizer};
 use quorate_protocol::messages::ApiKey;

@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
+use quorate_broker::cache::MetadataCacheConfig;
+use quorate_broker::lifecycle::LifecycleConfig;
 use quorate_broker::replicas::ReplicaStorageConfig;
-use quorate_broker::{Broker, BrokerInput, BrokerOutput, LifecycleConfig, MetadataCacheConfig};
+use quorate_broker::{Broker, BrokerInput, BrokerOutput};
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, PartitionId};
 use quorate_protocol::messages::{BrokerRegistrationResponse, FetchRequest};

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_broker::__private::{LeaseClock, ShardCall, ShardCallResult, WorkerConfig};
-use quorate_broker::{LifecycleConfig, MetadataCacheConfig};
+use quorate_broker::cache::MetadataCacheConfig;
+use quorate_broker::lifecycle::LifecycleConfig;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::events::KafkaEvent;
 use quorate_kafka_node::metrics::KafkaMetrics;

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_broker::MetadataCacheConfig;
+use quorate_broker::cache::MetadataCacheConfig;
 use quorate_broker::replicas::ReplicaStorage;
 use quorate_config::ConfigKey;
 use quorate_kafka_node::broker::routing::RouterConfig;

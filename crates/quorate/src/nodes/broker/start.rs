@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_broker::LifecycleConfig;
+use quorate_broker::lifecycle::LifecycleConfig;
 use quorate_broker::replicas::ReplicaStorageConfig;
 use quorate_kafka_node::broker::{BrokerNode, BrokerNodeConfig};
 use quorate_kafka_node::startup::read_clean_shutdown;
