@@ -1,5 +1,8 @@
 //! Edge cases of images and deltas.
 
+mod partitions;
+mod registrations;
+mod settings;
 mod tables;
 
 use crate::common::*;

@@ -4,7 +4,8 @@ use crate::common::*;
 use quorate_engine::{DecodedBatch, ReplicatedState};
 use quorate_metadata::{
     Delta, Features, LoadedSnapshot, Loader, MetadataImage, MetadataStateMachine, MetadataVersion,
-    SnapshotBatches, SnapshotLoadError, SnapshotLoader, SnapshotRecords,
+    ProgramLevels, SnapshotBatches, SnapshotLoadError, SnapshotLoader, SnapshotRecords,
+    decode_snapshot, encode_snapshot,
 };
 use quorate_protocol::records::*;
 use quorate_protocol::snapshot::{SnapshotHeader, SnapshotWriter};
@@ -330,4 +331,43 @@ fn an_unsupported_level_is_neither_published_nor_put_into_a_snapshot() {
         loader.publish(&mut |_: &Delta, _: &MetadataImage, _| panic!("published")).unwrap_err();
     }
     assert!(loader.snapshot().is_none());
+}
+
+#[test]
+fn an_encoded_snapshot_is_loaded_whole_or_in_chunks_after_an_abandoned_one() {
+    let records = vec![feature(MetadataVersion::FEATURE, 29), topic("a", 1)];
+    let mut loader = Loader::new(Default::default());
+    loader.apply_committed(&[batch(0, records.clone())]).unwrap();
+    let bytes = encode_snapshot(&loader.snapshot().unwrap()).unwrap();
+
+    let loaded = decode_snapshot(OffsetAndEpoch::new(2, 1), &bytes).unwrap();
+    assert_eq!((&loaded.image, loaded.warning()), (&image(records), None));
+
+    let mut loading = None;
+    let mut load = |end, chunk: &[u8]| {
+        SnapshotLoader::load_chunk(&mut loading, OffsetAndEpoch::new(end, 1), chunk.to_vec().into())
+            .unwrap()
+    };
+    assert!(load(1, &bytes[..30]).is_none());
+    assert!(bytes.chunks(30).all(|chunk| load(2, chunk).is_none()));
+    assert_eq!(load(2, &[]).unwrap().image, loaded.image);
+}
+
+#[test]
+fn only_the_first_image_waits_for_the_leader_and_only_for_its_first_offset() {
+    let mut loader = Loader::new(Default::default());
+    loader.update_leader_high_watermark(Offset(1));
+    loader.update_leader_high_watermark(Offset(2));
+    loader.apply_committed(&[batch(0, vec![feature(Features::TABLES, 1)])]).unwrap();
+    loader.update_leader_high_watermark(Offset(3));
+    assert_eq!(poll_topics(&mut loader), Some((vec![], 1)));
+
+    // A record that is still missing could raise the level to this node's minimum.
+    loader.set_program_levels(ProgramLevels::new(2..=2));
+    loader.apply_committed(&[batch(1, vec![topic("a", 1)])]).unwrap();
+    assert_eq!(poll_topics(&mut loader), Some((vec!["a".into()], 2)));
+
+    loader.apply_committed(&[batch(2, vec![topic("b", 2), begin_transaction()])]).unwrap();
+    assert_eq!(loader.stable_end(), Offset(3));
+    assert!(loader.publish(&mut |_: &_, _: &_, _| panic!("the level is too low")).is_err());
 }

@@ -6,6 +6,7 @@ use quorate_engine::ReplicatedState;
 use quorate_metadata::{
     InvalidRecordKind, MetadataImage, MetadataStateMachine, MetadataVersion, SnapshotRecords, Topic,
 };
+use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::records::*;
 use quorate_types::{Offset, TopicId, Uuid};
 
@@ -108,4 +109,27 @@ pub fn reload_from_snapshot(image: &MetadataImage) -> Result<MetadataImage, Box<
 
 pub fn topic_names<'a>(topics: impl Iterator<Item = Topic<'a>>) -> Vec<String> {
     topics.map(|topic| topic.name().to_string()).collect()
+}
+
+pub fn listener(name: &str, port: u16) -> Listener {
+    Listener { name: name.into(), host: "host".into(), port, ..Default::default() }
+}
+
+/// Sets a configuration of one broker, or of all brokers if the name is empty.
+pub fn broker_config(broker: &str, key: &str, value: &str) -> MetadataRecord {
+    ConfigRecord {
+        resource_type: 4,
+        resource_name: broker.into(),
+        name: key.into(),
+        value: Some(value.into()),
+        ..Default::default()
+    }
+    .into()
+}
+
+/// A worker whose epoch is its id.
+pub fn worker(id: i32, registration: WorkerRegistration) -> RegisterBrokerRecord {
+    let mut record = broker(id, id.into());
+    registration.add_to(&mut record.unknown_tags);
+    record
 }
