@@ -175,6 +175,21 @@ fn replace_data_loss_event(event: ClusterEvent) -> ClusterEvent {
     }
 }
 
+/// Whether the event starts a replica anew, because its directory has failed. That loses the
+/// replica's records, and a partition that has lost its last copy must stay offline.
+fn replaces_failed_replica(image: &MetadataImage, event: &ClusterEvent) -> bool {
+    let ClusterEvent::Assign { broker, .. } = *event else {
+        return false;
+    };
+    let broker = image.broker(NodeId(broker)).expect("no broker is unregistered");
+
+    all_partitions(image)
+        .iter()
+        .filter(|(_, partition)| partition.leader.is_none())
+        .filter_map(|(_, partition)| partition.directory(broker.id))
+        .any(|directory| !directory.is_reserved() && !broker.has_online_dir(directory))
+}
+
 /// Restarts the broker after a clean shutdown.
 fn clean_restart_event(broker: i32) -> ClusterEvent {
     ClusterEvent::Register { broker, clean: true, without: None }
@@ -193,7 +208,9 @@ proptest! {
             if let ClusterEvent::Register { broker, .. } = event {
                 expire_session(&mut cluster, broker);
             }
-            apply_event(&mut cluster, event);
+            if !replaces_failed_replica(cluster.image(), &event) {
+                apply_event(&mut cluster, event);
+            }
         }
         for broker in 1..=BROKER_COUNT {
             cluster.unfence_broker(broker);
