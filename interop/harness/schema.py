@@ -205,6 +205,7 @@ class Schemas:
         self.requests = {}
         self.responses = {}
         self.records = {}
+        self.by_name = {}
         self._structs = {}
         for jar, folder in (("kafka-clients", "common/message/"), ("kafka-metadata", "common/metadata/")):
             with zipfile.ZipFile(kafka.home / "libs" / f"{jar}-{kafka.version}.jar") as archive:
@@ -214,6 +215,7 @@ class Schemas:
 
     def _add(self, schema):
         kind, name = schema["type"], schema["name"]
+        self.by_name[name] = schema
         if kind == "request":
             self.requests[name.removesuffix("Request")] = schema
         elif kind == "response":
@@ -233,7 +235,7 @@ class Schemas:
         out = bytearray(struct.pack(">hhih", schema["apiKey"], version, correlation_id, len(client)) + client)
         if self._flexible(schema, version):
             out += b"\0"
-        self._struct(schema, version).write(body, out)
+        self.struct(schema, version).write(body, out)
         return bytes(out)
 
     def response(self, api, version, data):
@@ -242,7 +244,7 @@ class Schemas:
         source = Reader(data, 4)
         if self._flexible(schema, version) and api != "ApiVersions":
             assert source.uvarint() == 0, "a response header has no tagged fields"
-        body = self._struct(schema, version).read(source)
+        body = self.struct(schema, version).read(source)
         return body, len(data) - source.at
 
     def record(self, value):
@@ -251,13 +253,14 @@ class Schemas:
         frame, key, version = source.uvarint(), source.uvarint(), source.uvarint()
         assert frame == 1, f"frame version {frame}"
         schema = self.records[key]
-        return schema["name"], version, self._struct(schema, version).read(source)
+        return schema["name"], version, self.struct(schema, version).read(source)
 
     @staticmethod
     def _flexible(schema, version):
         return version in Versions(schema["flexibleVersions"])
 
-    def _struct(self, schema, version):
+    def struct(self, schema, version):
+        """The fields of a message in one version."""
         key = schema["name"], version
         if key not in self._structs:
             structs = {entry["name"]: entry["fields"] for entry in schema.get("commonStructs", ())}
