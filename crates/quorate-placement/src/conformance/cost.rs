@@ -1,6 +1,6 @@
 //! Checks [`PlacerProperty::LinearCost`]: how the CPU time of a call grows with its input.
 //!
-//! Only the ratio of two times counts, so the verdict is the same on slow and fast machines. With
+//! A call fails only if it is slow enough to do harm, and its time has grown quadratically. With
 //! four times the input, a linear placer takes 4 times as long, a placer that sorts about 5.5
 //! times, and a quadratic placer up to 16 times.
 
@@ -19,6 +19,9 @@ use crate::placer::PlacementError;
 
 /// The largest input is divided by these. A quadratic placer usually fails before the last.
 const DIVISORS: [usize; 4] = [64, 16, 4, 1];
+
+/// No growth matters while a call with the largest input is faster than this.
+const HARMLESS_TIME: Duration = Duration::from_millis(50);
 
 const MAX_RATIO: f64 = 10.0;
 
@@ -58,7 +61,7 @@ impl Runner<'_> {
             let time = self.measure(&mut case, QUICK_TIME)?;
             if let Some((smaller, smaller_time)) = previous.replace((case.clone(), time)) {
                 has_compared = true;
-                if time.div_duration_f64(smaller_time) > SUSPICIOUS_RATIO {
+                if time > HARMLESS_TIME && time.div_duration_f64(smaller_time) > SUSPICIOUS_RATIO {
                     let middle = Arc::new(reduce(workload, largest, 2 * divisor));
                     self.compare_carefully([smaller, middle, case])?;
                 }
@@ -125,7 +128,8 @@ impl Runner<'_> {
 }
 
 fn is_quadratic([small, middle, large]: [Duration; 3]) -> bool {
-    large.div_duration_f64(small) > MAX_RATIO
+    large > HARMLESS_TIME
+        && large.div_duration_f64(small) > MAX_RATIO
         && middle.div_duration_f64(small) > MAX_DOUBLING_RATIO
         && large.div_duration_f64(middle) > MAX_DOUBLING_RATIO
 }

@@ -54,7 +54,7 @@ pub enum PlacerProperty {
     UnfencedFirst,
     /// Recommended: the CPU time of a call does not grow quadratically with the brokers or with the
     /// partitions. A placer runs on Raft's thread, so a call of seconds deposes the leader. Sorting
-    /// all brokers for each partition is fine.
+    /// all brokers for each partition is fine, and so is any call below 50 ms.
     LinearCost,
     /// Recommended: every rack has replicas, if there are many partitions.
     AllRacksUsed,

@@ -265,3 +265,14 @@ fn the_placer_of_the_readme_passes_by_both_routes() {
     ssd_suite().check(&placer).unwrap();
     check_with_proptest(&ssd_suite(), &placer).unwrap();
 }
+
+#[test]
+fn a_quadratic_cost_of_a_few_milliseconds_is_harmless() {
+    let placer = FnPlacer(|rng, spec, brokers| {
+        // This takes 4 ms for 1,920 brokers, on any machine.
+        let start = std::time::Instant::now();
+        while start.elapsed().as_nanos() < brokers.len().pow(2) as u128 {}
+        place_striped(rng, spec, &brokers[..9])
+    });
+    PlacerSuite::new().check_property(PlacerProperty::LinearCost, &placer).unwrap();
+}
