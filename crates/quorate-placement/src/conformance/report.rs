@@ -54,6 +54,9 @@ pub struct PlacerReport {
     pub broker_outage: Option<OfflinePartitions>,
     /// The rack whose failure takes the most partitions offline, if any does.
     pub rack_outage: Option<OfflinePartitions>,
+    /// The largest number of partitions that the failure of one rack reduces to a single unfenced
+    /// replica. With a minimum ISR of 2, they refuse writes.
+    pub single_replicas_after_rack_failure: usize,
     /// The number of different sets of replicas (*copysets*).
     pub replica_sets: usize,
     /// The probability, from 0 to 1, that a partition loses all its replicas if as many random
@@ -221,6 +224,11 @@ fn measure(
         broker_outage: worst_outage(&single_brokers),
         rack_outage: worst_outage(&racks)
             .filter(|_| brokers.iter().any(|broker| broker.rack.is_some())),
+        single_replicas_after_rack_failure: racks
+            .iter()
+            .map(|failed| count_single_replicas(brokers, &partitions, failed))
+            .max()
+            .unwrap_or(0),
         replica_sets,
         loss_probability: replica_sets as f64 / possible_sets.round(),
         call_time: time.div_f64(topics as f64),
@@ -278,6 +286,18 @@ fn find_offline(
     let count = partitions.iter().filter(|replicas| replicas.iter().all(is_down)).count();
     let failed = failed.iter().map(|at| brokers[*at].id).collect();
     (count > 0).then_some(OfflinePartitions { failed, count })
+}
+
+fn count_single_replicas(
+    brokers: &[UsableBroker],
+    partitions: &[Vec<usize>],
+    failed: &[usize],
+) -> usize {
+    let is_reduced = |replicas: &&Vec<usize>| {
+        let unfenced = replicas.iter().filter(|at| !brokers[**at].fenced);
+        unfenced.clone().count() > 1 && unfenced.filter(|at| !failed.contains(at)).count() == 1
+    };
+    partitions.iter().filter(is_reduced).count()
 }
 
 fn fail_over(
@@ -392,6 +412,9 @@ impl PlacementReport {
             }),
             self.row("  go offline when a broker fails", |placer| offline(&placer.broker_outage)),
             self.row("  go offline when a rack fails", |placer| offline(&placer.rack_outage)),
+            self.row("  are left with one replica when a rack fails", |placer| {
+                placer.single_replicas_after_rack_failure.to_string()
+            }),
             self.row("  get the same new leader when a broker fails", |placer| {
                 increase(&placer.broker_failure)
             }),

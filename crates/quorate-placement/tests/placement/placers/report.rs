@@ -142,3 +142,14 @@ fn a_large_cluster_gets_a_summary_with_its_extremes() {
     let text = suite.report(&[("striped", &StripedPlacer)], 3, 300, 3).unwrap().to_string();
     assert!(text.lines().count() < 30 && text.contains("900 (fair: 9) on broker 0"), "{text}");
 }
+
+#[test]
+fn two_replicas_in_one_rack_leave_one_when_that_rack_fails() {
+    let two_racks = FnPlacer(|rng, spec, brokers| place_striped(rng, spec, &brokers[..4]));
+    let suite = PlacerSuite::new().cluster(brokers(&[3, 3, 3]));
+    let report =
+        suite.report(&[("striped", &StripedPlacer), ("two racks", &two_racks)], 7, 12, 3).unwrap();
+
+    let counts = report.placers.iter().map(|placer| placer.single_replicas_after_rack_failure);
+    assert_eq!(Vec::from_iter(counts), [0, 84]);
+}
