@@ -113,7 +113,7 @@ impl Case {
         mut self: Arc<Case>,
         mut violation: Violation<PlacerProperty>,
         check: impl Fn(&Arc<Case>) -> Checked,
-    ) -> Violation<PlacerProperty> {
+    ) -> (Arc<Case>, Violation<PlacerProperty>) {
         let mut work = 0;
         'simplify: loop {
             for change in simplifications(self.brokers.len()) {
@@ -126,7 +126,7 @@ impl Case {
                 for seed in [self.seed].into_iter().chain(1..SHRINK_SEEDS) {
                     work += simpler.brokers.len() + simpler.spec.partitions.max(0) as usize;
                     if work > MAX_SHRINK_WORK {
-                        return violation;
+                        return (self, violation);
                     }
 
                     Arc::make_mut(&mut simpler).seed = seed;
@@ -138,7 +138,7 @@ impl Case {
                     }
                 }
             }
-            return violation;
+            return (self, violation);
         }
     }
 }

@@ -314,6 +314,7 @@ impl PlacerSuite {
             }
             Ok(())
         })
+        .map_err(explain_if_optional)
     }
 
     fn enabled_properties(&self) -> Checked<Vec<PlacerProperty>> {
@@ -349,6 +350,18 @@ impl PlacerSuite {
             ..TopicDescription::new(&self.topic_name(number))
         }
     }
+}
+
+fn explain_if_optional(mut violation: Violation<PlacerProperty>) -> Violation<PlacerProperty> {
+    let property = violation.property;
+    if property > PlacerProperty::Custom && !violation.is_unchecked {
+        violation.details += &format!(
+            "\nThis property is optional: a controller works without it. Switch it off with \
+             `.without(PlacerProperty::{property:?})` on your `PlacerSuite`, or all optional \
+             properties with `.required_only()`."
+        );
+    }
+    violation
 }
 
 /// Expands to one test for each [`PlacerProperty`](crate::conformance::PlacerProperty) of a placer.

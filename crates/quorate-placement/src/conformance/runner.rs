@@ -70,7 +70,7 @@ impl Runner<'_> {
         })?;
         match failure {
             Some((case, checked, violation)) => {
-                Err(case.shrink(violation, |simpler| self.check_case(simpler, &checked)))
+                Err(case.shrink(violation, |simpler| self.check_case(simpler, &checked)).1)
             }
             None => Ok(()),
         }

@@ -7,8 +7,8 @@
 //! would often miss.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use proptest::prelude::*;
 use proptest::strategy::{NewTree, ValueTree};
@@ -18,7 +18,7 @@ use quorate_types::{DirectoryId, Rng, Violation};
 use super::cases::{Case, LARGE_CASE_INTERVAL, LOAD_ENDS};
 use super::runner::Runner;
 use super::scenarios::Scenario;
-use super::{PlacerProperty, PlacerSuite};
+use super::{PlacerProperty, PlacerSuite, explain_if_optional};
 use crate::placer::{PlacementSpec, ReplicaPlacer, UsableBroker};
 use crate::topic::TopicDescription;
 
@@ -45,6 +45,9 @@ pub struct PlacerCase {
     variants: Vec<Scenario>,
     /// Whether the public fields only show the first call of the scenario.
     is_only_scenario: bool,
+    /// Where a failed check leaves its shrunk call. proptest keeps the seed while it shrinks, so on
+    /// its own it gets stuck at a large case if the placer uses random numbers.
+    shrunk: Arc<OnceLock<Arc<Case>>>,
 }
 
 impl PlacerCase {
@@ -63,11 +66,19 @@ impl PlacerCase {
         let properties = self.suite.enabled_properties()?;
         Runner::run(&self.suite, placer, |runner| {
             if !self.is_only_scenario {
-                runner.check_case(&Arc::new(self.to_case()), &properties).or_else(|violation| {
+                let case = Arc::new(self.to_case());
+                runner.check_case(&case, &properties).or_else(|violation| {
                     // A missing label explains such a violation better.
                     if violation.property > PlacerProperty::Custom {
                         runner.require_meaningful_cases(&properties, self.suite.seed)?;
                     }
+
+                    self.shrunk.get_or_init(|| {
+                        case.shrink(violation.clone(), |simpler| {
+                            runner.check_case(simpler, &properties)
+                        })
+                        .0
+                    });
                     Err(violation)
                 })?;
 
@@ -82,11 +93,21 @@ impl PlacerCase {
             let property = shown.find(|property| properties.contains(property));
             property.map_or(Ok(()), |property| runner.require_accepted_scenario(*property))
         })
+        .map_err(explain_if_optional)
     }
 
     fn new(case: Case, suite: Arc<PlacerSuite>, variants: Vec<Scenario>) -> PlacerCase {
         let Case { seed, topic, spec, brokers } = case;
-        PlacerCase { seed, topic, spec, brokers, suite, variants, is_only_scenario: false }
+        PlacerCase {
+            seed,
+            topic,
+            spec,
+            brokers,
+            suite,
+            variants,
+            is_only_scenario: false,
+            shrunk: Arc::default(),
+        }
     }
 
     fn to_case(&self) -> Case {
@@ -106,11 +127,14 @@ struct CaseTree<T> {
     call: T,
     variants: Vec<Scenario>,
     stage: ShrinkStage,
+    shrunk: Arc<OnceLock<Arc<Case>>>,
 }
 
 #[derive(Clone, Copy)]
 enum ShrinkStage {
     Whole,
+    /// Tries the call that the suite has shrunk.
+    ShrunkCall,
     /// Tries whether the call fails alone.
     OnlyCall,
     /// The call has failed alone, and shrinks.
@@ -131,7 +155,7 @@ impl<S: Strategy<Value = PlacerCase>> Strategy for WithScenario<S> {
         let turn =
             self.case_count.fetch_add(1, Ordering::Relaxed) % SCENARIO_PERIOD.max(groups.len());
         let variants = groups.into_iter().nth(turn).unwrap_or_default();
-        Ok(CaseTree { call, variants, stage: ShrinkStage::Whole })
+        Ok(CaseTree { call, variants, stage: ShrinkStage::Whole, shrunk: Arc::default() })
     }
 }
 
@@ -139,7 +163,11 @@ impl<T: ValueTree<Value = PlacerCase>> ValueTree for CaseTree<T> {
     type Value = PlacerCase;
 
     fn current(&self) -> PlacerCase {
-        let call = self.call.current();
+        let call = PlacerCase { shrunk: self.shrunk.clone(), ..self.call.current() };
+        if let (ShrinkStage::ShrunkCall, Some(case)) = (self.stage, self.shrunk.get()) {
+            return PlacerCase::new(Case::clone(case), call.suite, Vec::new());
+        }
+
         match self.stage {
             ShrinkStage::OnlyCall | ShrinkStage::ShrinkingCall => call,
             ShrinkStage::OnlyVariant(at) if at < self.variants.len() => {
@@ -157,20 +185,22 @@ impl<T: ValueTree<Value = PlacerCase>> ValueTree for CaseTree<T> {
     fn simplify(&mut self) -> bool {
         match self.stage {
             ShrinkStage::Whole => {
-                self.stage = ShrinkStage::OnlyCall;
+                self.stage =
+                    self.shrunk.get().map_or(ShrinkStage::OnlyCall, |_| ShrinkStage::ShrunkCall);
                 true
             }
             ShrinkStage::OnlyCall | ShrinkStage::ShrinkingCall => {
                 self.stage = ShrinkStage::ShrinkingCall;
                 self.call.simplify()
             }
-            ShrinkStage::OnlyVariant(_) => false,
+            ShrinkStage::ShrunkCall | ShrinkStage::OnlyVariant(_) => false,
         }
     }
 
     fn complicate(&mut self) -> bool {
         self.stage = match self.stage {
             ShrinkStage::ShrinkingCall => return self.call.complicate(),
+            ShrinkStage::ShrunkCall => ShrinkStage::OnlyCall,
             ShrinkStage::OnlyCall => ShrinkStage::OnlyVariant(0),
             ShrinkStage::OnlyVariant(at) if at < self.variants.len() => {
                 ShrinkStage::OnlyVariant(at + 1)

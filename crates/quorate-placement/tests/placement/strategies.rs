@@ -2,9 +2,11 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestError, TestRunner};
-use quorate_placement::conformance::{PlacerCase, PlacerSuite};
-use quorate_placement::{ReplicaPlacer, StripedPlacer};
-use quorate_types::Rng;
+use quorate_placement::conformance::{PlacerCase, PlacerProperty, PlacerSuite};
+use quorate_placement::{
+    PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, UsableBroker,
+};
+use quorate_types::{NodeId, Rng};
 
 fn labeled_suite() -> PlacerSuite {
     PlacerSuite::new().topic("logs-*", &[("a", "b")]).label("disk", &["ssd"]).weights(&[3, 7])
@@ -54,4 +56,38 @@ fn failures_shrink_to_two_brokers_and_one_partition() {
 #[ignore = "slow, so CI runs it"]
 fn slow_failures_shrink_to_two_brokers_and_one_partition_with_more_seeds() {
     check_shrinking(500);
+}
+
+struct IgnoresRacks;
+
+impl ReplicaPlacer for IgnoresRacks {
+    fn place(
+        &self,
+        rng: &mut Rng,
+        topic: &dyn TopicDescriber,
+        spec: PlacementSpec,
+        brokers: &[UsableBroker],
+    ) -> Result<Vec<Vec<NodeId>>, PlacementError> {
+        let mut brokers = brokers.to_vec();
+        brokers.iter_mut().for_each(|broker| broker.rack = None);
+        StripedPlacer.place(rng, topic, spec, &brokers)
+    }
+}
+
+#[test]
+fn a_random_placer_gets_a_small_counterexample_and_learns_how_to_skip_the_property() {
+    const ADVICE: &str = ".without(PlacerProperty::RackSpread)";
+    assert!(PlacerSuite::new().check(&IgnoresRacks).unwrap_err().details.contains(ADVICE));
+
+    // Only single calls shrink, so the properties of whole clusters are off.
+    let later = PlacerProperty::ALL.into_iter().filter(|other| *other > PlacerProperty::RackSpread);
+    let suite = later.fold(PlacerSuite::new(), PlacerSuite::without);
+    let mut runner = TestRunner::deterministic();
+    for _ in 0..20 {
+        let config = Config { failure_persistence: None, ..Config::default() };
+        let failure = TestRunner::new_with_rng(config, runner.new_rng())
+            .run(&suite.any_case(), |case| Ok(case.check(&IgnoresRacks)?));
+        let Err(TestError::Fail(reason, case)) = failure else { panic!("{failure:?}") };
+        assert!(case.brokers.len() <= 5 && reason.message().contains(ADVICE), "{reason}");
+    }
 }
