@@ -25,6 +25,7 @@ pub struct Args {
     pub data_dir: Option<PathBuf>,
 
     /// Listen on this port and the following ones, controllers first. The default is any free port.
+    /// An existing cluster keeps its ports.
     #[arg(long, value_name = "PORT")]
     pub base_port: Option<u16>,
 

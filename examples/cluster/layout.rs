@@ -73,7 +73,7 @@ pub struct Layout {
 
 impl Layout {
     /// The cluster of a data directory, or a new one. An existing cluster cannot be started with a
-    /// different size.
+    /// different size or on other ports.
     pub fn open(args: &Args, data_dir: &Path) -> anyhow::Result<Layout> {
         fs::create_dir_all(data_dir)
             .with_context(|| format!("cannot create {}", data_dir.display()))?;
@@ -117,16 +117,16 @@ impl Layout {
         let invalid = || format!("{} is invalid; remove it", file.display());
         let value: Value = serde_json::from_str(text).with_context(invalid)?;
 
-        let nodes = |kind: &str, base: Option<u16>| -> anyhow::Result<Vec<NodeConfig>> {
+        let nodes = |kind: &str| -> anyhow::Result<Vec<NodeConfig>> {
             let items = value[format!("{kind}s")].as_array().with_context(invalid)?;
             let mut nodes = Vec::new();
-            for (item, index) in items.iter().zip(0u16..) {
+            for item in items {
                 let id = i32::try_from(item["id"].as_i64().with_context(invalid)?)?;
                 let port = u16::try_from(item["port"].as_i64().with_context(invalid)?)?;
                 let directory = item["directory_id"].as_str().with_context(invalid)?;
                 nodes.push(NodeConfig {
                     id: NodeId(id),
-                    port: base.map_or(port, |base| base.saturating_add(index)),
+                    port,
                     directory_id: DirectoryId(directory.parse()?),
                     log_dir: data_dir.join(format!("{kind}-{id}")),
                 });
@@ -136,11 +136,8 @@ impl Layout {
 
         let layout = Layout {
             cluster_id: value["cluster_id"].as_str().with_context(invalid)?.to_owned(),
-            controllers: nodes("controller", args.base_port)?,
-            brokers: nodes(
-                "broker",
-                args.base_port.map(|base| base.saturating_add(args.controllers)),
-            )?,
+            controllers: nodes("controller")?,
+            brokers: nodes("broker")?,
             file: file.to_owned(),
             is_new: false,
         };
@@ -152,6 +149,19 @@ impl Layout {
                 "{} holds a cluster of {controllers} controllers and {brokers} brokers; start it with \
                  --controllers {controllers} --brokers {brokers}, or choose another directory",
                 data_dir.display()
+            );
+        }
+
+        // The voters find each other at the addresses in their log.
+        let ports = layout.controllers.iter().chain(&layout.brokers).map(|node| node.port);
+        if let Some(base) = args.base_port
+            && ports.clone().ne((base..=u16::MAX).take(controllers + brokers))
+        {
+            bail!(
+                "{} holds a cluster on the ports {:?}, which cannot change; start it without \
+                 --base-port, or choose another directory",
+                data_dir.display(),
+                Vec::from_iter(ports)
             );
         }
         Ok(layout)

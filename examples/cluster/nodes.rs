@@ -96,10 +96,6 @@ impl Nodes {
         for (id, listener) in listeners {
             nodes.start_node(id, listener)?;
         }
-
-        // Changed ports are saved only now that the controllers have locked their directories. A
-        // second process on the same data fails before it gets here.
-        nodes.layout.save()?;
         Ok((nodes, events))
     }
 

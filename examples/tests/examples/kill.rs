@@ -148,7 +148,7 @@ fn a_second_process_with_the_same_data_fails_and_changes_nothing() {
     };
     let other_port = free_base_port().to_string();
     let on_other_ports = run_second(&["--base-port", &other_port]);
-    assert!(on_other_ports.contains("another process"), "{on_other_ports}");
+    assert!(on_other_ports.contains("without --base-port"), "{on_other_ports}");
     assert!(on_other_ports.contains(&*data.path().to_string_lossy()), "{on_other_ports}");
     let on_same_ports = run_second(&[]);
     assert!(on_same_ports.contains(&format!("127.0.0.1:{port}")), "{on_same_ports}");
@@ -156,6 +156,9 @@ fn a_second_process_with_the_same_data_fails_and_changes_nothing() {
     assert_eq!(layout, fs::read_to_string(data.path().join("cluster.json")).unwrap());
     topics.insert("after".to_owned(), create_topic(&client, "after").unwrap());
     cluster.kill();
+
+    // The ports cannot change while the cluster is stopped either.
+    run_second(&["--base-port", &other_port]);
     let cluster = ClusterProcess::start(data.path(), port).unwrap();
     cluster.wait_for_topics(0, &topics).unwrap();
 }
