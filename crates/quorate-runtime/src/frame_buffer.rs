@@ -35,8 +35,19 @@ pub(crate) fn peek_frame(buffer: &[u8], max_bytes: usize) -> io::Result<Option<&
     let announced = i32::from_be_bytes(*prefix);
     let length = usize::try_from(announced).ok();
     let Some(length) = length.filter(|length| *length <= max_bytes) else {
-        let what =
-            format!("the peer announced a frame of {announced} bytes; the limit is {max_bytes}");
+        let what = match prefix {
+            // The header of a TLS alert or handshake.
+            [21 | 22, 3, 0..=4, _] => {
+                "the peer speaks TLS, but this side does not; give both the same security protocol"
+                    .to_owned()
+            }
+            b"GET " | b"HEAD" | b"POST" | b"PUT " | b"OPTI" | b"PRI " | b"HTTP" => {
+                "the peer speaks HTTP instead of Kafka's protocol; check the port".to_owned()
+            }
+            _ => {
+                format!("the peer announced a frame of {announced} bytes; the limit is {max_bytes}")
+            }
+        };
         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
     };
     Ok(rest.get(..length))
@@ -62,6 +73,13 @@ pub(crate) fn next_frame(buffer: &mut BytesMut, max_bytes: usize) -> io::Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn other_protocols_are_named() {
+        for (start, name) in [(&b"\x16\x03\x01\x02"[..], "TLS"), (b"GET /metrics", "HTTP")] {
+            assert!(peek_frame(start, 100 << 20).unwrap_err().to_string().contains(name));
+        }
+    }
 
     #[test]
     fn only_whole_frames_are_returned() {
