@@ -265,7 +265,11 @@ impl PeerContacts {
             .partition(|address| self.stalled_addresses.contains_key(address));
         let lost = unreachable.iter().filter(|address| !hosts.has_name_server_problem(address));
         let missing = lost.count() + usize::from(has_new_disk);
-        let may_need_recovery = !voters.is_empty() && missing * 2 >= voters.ids().count();
+
+        // A node with an empty log has no sign that the quorum has ever formed.
+        let has_formed = local.raft.log_end().0 > 0 || has_new_disk;
+        let may_need_recovery =
+            has_formed && !voters.is_empty() && missing * 2 >= voters.ids().count();
         if self.has_advised_recovery || (self.has_warned_of_no_leader && !may_need_recovery) {
             return;
         }
@@ -288,6 +292,16 @@ impl PeerContacts {
             text += &format!(
                 "; the nodes at {} run but do not vote, so their disks may hang: see their logs",
                 list(&stalled)
+            );
+        }
+        if let Some(own) = local.config.raft.endpoints.first()
+            && let Some(voter) = voters.get(local.config.raft.local.id)
+            && let Some(listed) = voter.endpoint(&own.name).filter(|listed| listed.port != own.port)
+        {
+            text += &format!(
+                "; this node has the port {}, but the voters (controller.quorum.voters, or the \
+                 log) list it with the port {}",
+                own.port, listed.port
             );
         }
         if local.lacks_voters() {

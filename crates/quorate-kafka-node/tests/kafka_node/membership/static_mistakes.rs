@@ -34,6 +34,37 @@ fn without_a_leader_the_missing_key_is_named_and_no_recovery_is_advised() {
     }
 }
 
+#[test]
+fn voters_that_listen_on_other_ports_than_their_entries_name_both_and_advise_no_recovery() {
+    let ids = [1, 2, 3].map(controller);
+    let voters = VoterSet::from_iter(ids.map(|id| {
+        let mut listed = endpoint(id, "CONTROLLER");
+        listed.port = 777;
+        (
+            id,
+            Voter {
+                directory: None,
+                endpoints: vec![listed],
+                kraft_versions: VersionRange::default(),
+            },
+        )
+    }));
+
+    let mut cluster = TestCluster::empty();
+    for id in ids {
+        add_controller(&mut cluster, id);
+        cluster.config(id).static_voters = Some(voters.clone());
+        cluster.start(id);
+    }
+
+    cluster.run_for(Duration::from_secs(30));
+    for id in ids {
+        assert!(!has_warned(&cluster, id, "quorate recover"));
+        assert!(has_warned(&cluster, id, &format!("has the port {}", address(id).port)));
+        assert!(has_warned(&cluster, id, "list it with the port 777"));
+    }
+}
+
 /// Starts the first broker, but with the id of a voter.
 fn start_broker_as(cluster: &mut TestCluster, id: NodeId, static_voters: Option<VoterSet>) {
     let disk = MemVfs::new();
