@@ -128,6 +128,11 @@
 //! | `test-util` | helpers for your tests, such as `ManagerHarness` |
 //! | `conformance` | test suites for your implementations of the traits |
 //!
+//! The feature `tls` enables the provider `ring` of rustls. If your program also enables the
+//! default provider, its own `ClientConfig::builder()` panics, because rustls cannot choose. To
+//! avoid that, call `rustls::crypto::ring::default_provider().install_default()` at the start of
+//! `main`.
+//!
 //! # The supporting crates
 //!
 //! [`engine`], [`placement`], [`protocol`], [`storage`], [`client`] and [`types`] can also be used

@@ -17,8 +17,11 @@ const SOURCE_ENDINGS: [&str; 7] = [".rs", ".py", ".md", ".toml", ".patch", ".yml
 const FOREIGN_NAMES: &[&str] = &[
     "AWS_READ_TIMEOUT",
     "ClassNotFoundException",
+    "ClientConfig::builder()",
     "ErrorsPerSec",
     "EventQueueProcessingTimeMs",
+    "LLVM_COV",
+    "LLVM_PROFDATA",
     "NoSuchAlgorithmException",
     "NoSuchProviderException",
     "NotEnoughReplicasException",
