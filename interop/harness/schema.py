@@ -84,7 +84,7 @@ class Field:
         if "flexibleVersions" in entry:
             flexible = version in Versions(entry["flexibleVersions"])
         self.flexible = flexible
-        self.tag = entry["tag"] if version in Versions(entry.get("taggedVersions")) else None
+        self.tag = int(entry["tag"]) if version in Versions(entry.get("taggedVersions")) else None
         self.type = entry["type"].removeprefix("[]")
         self.is_array = entry["type"].startswith("[]")
         self.struct = None
