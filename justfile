@@ -42,6 +42,22 @@ public-api:
 mutants *names:
     mutants/run "$@"
 
+# List the lines of a crate that its own tests never run. It needs cargo-llvm-cov.
+coverage crate:
+    cargo llvm-cov --package "$1" --show-missing-lines
+
+# The same for the lines that have changed since a commit. It also needs diff-cover.
+coverage-of-change crate base="main":
+    cargo llvm-cov --package "$1" --lcov --output-path target/lcov.info && diff-cover target/lcov.info --compare-branch "$2"
+
+# Run a crate's own tests on every hundredth generated mutant; `sample` is from 0 to 99. It needs cargo-mutants.
+mutation-sample crate sample="0":
+    cargo mutants --package "$1" --sharding round-robin --shard "$2/100"
+
+# The same on all mutants of the lines that have changed since a commit.
+mutation-of-change crate base="main":
+    mkdir -p target && git diff --merge-base "$2" >target/change.diff && cargo mutants --package "$1" --in-diff target/change.diff
+
 # Fuzz `log`, `rpc`, `sasl` or `settings`. It needs cargo-fuzz and a nightly toolchain.
 fuzz target seconds="60":
     fuzz/run "$1" "$2"
