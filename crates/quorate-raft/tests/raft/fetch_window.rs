@@ -7,8 +7,8 @@ use quorate_raft::rpc::{self, FetchResult};
 use quorate_raft::{Config, OutboundId, RequestId, RpcError};
 use quorate_types::{ErrorCode, Offset, OffsetAndEpoch, VoterSet};
 
-use crate::node::{Batch, Input, batch, replica_key};
-use crate::test_node::{TestNode, config, empty_disk, three_voters};
+use crate::node::{Batch, Input, batch, directory, replica_key};
+use crate::test_node::{TestNode, config, dynamic_disk, empty_disk, three_voters};
 
 pub fn config_with_window() -> Config {
     let mut config = config();
@@ -21,7 +21,12 @@ fn node() -> TestNode {
 }
 
 /// A fetch of a replica that knows the high watermark 1.
-fn fetch_request(leader: &TestNode, replica: i32, offset: i64, window: u8) -> rpc::FetchRequest {
+pub fn fetch_request(
+    leader: &TestNode,
+    replica: i32,
+    offset: i64,
+    window: u8,
+) -> rpc::FetchRequest {
     let epoch = leader.raft.epoch();
     rpc::FetchRequest {
         replica: Some(replica_key(replica)),
@@ -239,5 +244,64 @@ fn each_response_restarts_the_timeout_of_the_waiting_fetches() {
         follower.advance_time(Duration::from_millis(900));
         respond(&mut follower, call, FetchResult::Nothing);
         assert_eq!(follower.take_fetch().1.window, 3);
+    }
+}
+
+#[test]
+fn a_transfer_ends_the_oldest_fetch_of_a_window_that_is_not_cancelled() {
+    let mut leader = leader();
+    leader.handle_input(Input::RequestCancelled { from: RequestId(1) });
+    let body = rpc::Request::TransferLeader(None);
+    leader.handle_input(Input::Request { from: RequestId(4), body });
+
+    assert_eq!(responses(&mut leader), [(2, 0..0)]);
+}
+
+#[test]
+fn a_fetch_that_does_not_fit_the_window_is_served_as_a_single_fetch() {
+    // The window is full, is larger than the leader's offer, or belongs to another disk.
+    for (waiting, disk, window) in [(3, 1, 3), (1, 1, 4), (1, 2, 1)] {
+        let mut leader = TestNode::leader(config_with_window(), dynamic_disk(&[1, 2, 3]));
+        for id in 1..=waiting {
+            let request =
+                rpc::FetchRequest { high_watermark: Offset(3), ..fetch_request(&leader, 2, 3, 3) };
+            leader.handle_input(Input::Request {
+                from: RequestId(id),
+                body: rpc::Request::Fetch(request),
+            });
+        }
+
+        let mut request = fetch_request(&leader, 2, 1, window);
+        request.replica.as_mut().unwrap().directory = Some(directory(2, disk));
+        leader.handle_input(Input::Request {
+            from: RequestId(4),
+            body: rpc::Request::Fetch(request),
+        });
+        assert_eq!(responses(&mut leader), [(4, 1..3)]);
+    }
+}
+
+#[test]
+fn a_follower_acknowledges_each_sync_while_later_records_wait_for_the_disk() {
+    let (mut follower, calls) = follower();
+    follower.is_disk_working = false;
+    respond(&mut follower, calls[0], record(1));
+    let upto = follower.raft.last_disk_seq();
+    respond(&mut follower, calls[1], record(2));
+
+    follower.handle_input(Input::Durable { upto });
+    assert_eq!(follower.take_fetch().1.offset, Offset(2));
+}
+
+#[test]
+fn an_observer_and_a_voter_with_a_pending_update_open_no_window() {
+    for id in [9, 1] {
+        let mut config = config_with_window();
+        config.local = replica_key(id);
+        let mut follower = TestNode::follower(config, empty_disk(three_voters()));
+
+        let (call, _) = follower.take_fetch();
+        respond(&mut follower, call, record(0));
+        assert_eq!(follower.take_fetch().1.window, 1);
     }
 }

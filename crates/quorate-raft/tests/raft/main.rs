@@ -1,6 +1,8 @@
 //! Tests of the Raft state machine: one node, or a cluster in virtual time with a simulated network
 //! and disks.
 
+mod addresses;
+mod campaigns;
 mod cluster;
 mod disk;
 mod disk_replacement;
@@ -11,6 +13,8 @@ mod durability;
 mod elections_and_commits;
 mod fetch_window;
 mod invariants;
+mod leader;
+mod leader_search;
 mod leader_transfer;
 mod lease;
 mod malformed_messages;
@@ -29,3 +33,4 @@ mod test_node;
 mod trace;
 mod transitions;
 mod voter_confirmation;
+mod voter_requests;

@@ -1,18 +1,14 @@
 //! Changes of the voter set, and observers.
 
-use std::time::Duration;
-
-use quorate_raft::{Role, rpc};
-use quorate_types::{Epoch, ErrorCode, NodeId, Offset, OffsetAndEpoch, ReplicaKey};
+use quorate_raft::{DiskReplacement, Role, rpc};
+use quorate_types::{
+    ControlRecord, Epoch, ErrorCode, KRaftVersion, NodeId, Offset, OffsetAndEpoch, ReplicaKey,
+};
 
 use crate::cluster::{NetworkConditions, SimulatedQuorum};
 use crate::elections_and_commits::{SECOND, election_state, followers};
-use crate::node::{directory, endpoint, replica_key, voters};
-use crate::test_node::{TestNode, config, disk_with_log, empty_disk};
-
-fn ms(n: u64) -> Duration {
-    Duration::from_millis(n)
-}
+use crate::node::{Output, directory, endpoint, replica_key, voters};
+use crate::test_node::{TestNode, config, disk_with_log, dynamic_disk, empty_disk, ms};
 
 #[test]
 fn voter_changes_wait_for_the_high_watermark_and_for_earlier_changes() {
@@ -222,5 +218,52 @@ fn a_removed_voter_campaigns_although_a_voter_update_follows_its_uncommitted_rem
 
         let is_led = |it: &SimulatedQuorum| it.leader().is_some_and(|id| id != removed);
         assert!(cluster.run_until(SECOND * 30, is_led), "seed {seed}: two of three voters run");
+    }
+}
+
+#[test]
+fn a_truncation_restores_and_reports_the_previous_voters_and_version() {
+    let mut node = TestNode::follower(config(), empty_disk(voters(&[1, 2, 3], false)));
+    node.replicate(ControlRecord::KRaftVersion(KRaftVersion::DYNAMIC), None);
+    node.replicate(ControlRecord::Voters(voters(&[1, 2, 3], true)), None);
+
+    for (end, epoch, version) in [(1, 1, KRaftVersion::DYNAMIC), (0, 0, KRaftVersion::STATIC)] {
+        let voters = voters(&[1, 2, 3], false);
+        assert_eq!(node.raft.version_and_voters_before(Offset(end)), (version, &voters));
+
+        let (call, _) = node.take_fetch();
+        node.outputs.clear();
+        let diverging = rpc::FetchResult::Diverging(OffsetAndEpoch::new(end, epoch));
+        node.respond_to_fetch(call, diverging, None);
+        assert!(node.outputs.contains(&Output::VotersChanged { version, voters }));
+    }
+}
+
+#[test]
+fn a_controller_is_joining_until_its_addition_is_committed() {
+    let mut config = config();
+    config.disk_replacement = DiskReplacement::InProgress;
+    let mut node = TestNode::follower(config, dynamic_disk(&[2, 3]));
+    assert!(node.raft.is_joining());
+
+    for (committed, is_joining) in [(0, true), (1, false)] {
+        node.replicate(ControlRecord::Voters(voters(&[1, 2, 3], true)), Some(committed));
+        assert_eq!(node.raft.is_joining(), is_joining);
+        assert_eq!(node.raft.disk_replacement() == DiskReplacement::InProgress, is_joining);
+    }
+}
+
+#[test]
+fn auto_join_needs_a_controller_with_an_endpoint_and_a_dynamic_quorum() {
+    for (is_controller, endpoints, disk) in [
+        (false, vec![endpoint(1)], dynamic_disk(&[2, 3])),
+        (true, vec![], dynamic_disk(&[2, 3])),
+        (true, vec![endpoint(1)], empty_disk(voters(&[2, 3], false))),
+    ] {
+        let mut config = config();
+        config.auto_join = true;
+        config.is_controller = is_controller;
+        config.endpoints = endpoints;
+        assert!(!TestNode::follower(config, disk).raft.is_joining());
     }
 }

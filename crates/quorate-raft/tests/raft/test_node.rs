@@ -3,9 +3,13 @@
 use std::time::Duration;
 
 use quorate_raft::{
-    Config, DiskSeq, ElectionState, OutboundId, PersistentState, RequestId, Role, RpcError, rpc,
+    Config, Destination, DiskSeq, ElectionState, LogSummary, OutboundId, PersistentState,
+    RequestId, Role, RpcError, rpc,
 };
-use quorate_types::{Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng, VoterSet};
+use quorate_types::{
+    ControlRecord, Epoch, ErrorCode, KRaftVersion, MonoTime, NodeId, Offset, OffsetAndEpoch, Rng,
+    VoterSet,
+};
 
 use crate::node::{
     Batch, DiskOp, Input, Output, Payload, Raft, batch, endpoint, replica_key, voters,
@@ -40,6 +44,18 @@ pub fn empty_disk(voters: VoterSet) -> PersistentState {
     PersistentState { static_voters: Some(voters), ..PersistentState::default() }
 }
 
+/// A newly formatted disk in a dynamic quorum.
+pub fn dynamic_disk(ids: &[i32]) -> PersistentState {
+    let id = OffsetAndEpoch::new(0, 0);
+    let voters = Some(voters(ids, true));
+    let log = LogSummary::after_snapshot::<()>(id, 0, voters, KRaftVersion::DYNAMIC, &[]);
+    PersistentState { log: log.unwrap(), ..PersistentState::default() }
+}
+
+pub fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
 /// A disk with this election state and `end` records, in epochs with these start offsets.
 pub fn disk_with_log(election: ElectionState, epochs: &[(i32, i64)], end: i64) -> PersistentState {
     let mut state = empty_disk(three_voters());
@@ -48,6 +64,11 @@ pub fn disk_with_log(election: ElectionState, epochs: &[(i32, i64)], end: i64) -
     let epochs = epochs.iter().map(|(epoch, start)| (Epoch(*epoch), Offset(*start)));
     state.log.epochs = epochs.collect();
     state
+}
+
+/// The response as a peer receives it, without records and snapshot bytes.
+pub fn without_payload(response: rpc::Response) -> rpc::PeerResponse<Payload> {
+    response.into_peer_response(|_| [], |_| (0, Payload::Nothing)).expect("a response to a peer")
 }
 
 impl TestNode {
@@ -69,6 +90,21 @@ impl TestNode {
         };
         node.process_outputs();
         node
+    }
+
+    /// A leader that has committed its first records together with voter 2.
+    pub fn leader(config: Config, state: PersistentState) -> TestNode {
+        let mut node = TestNode::with_state(config, state);
+        node.become_leader();
+        node.acknowledge(2);
+        node
+    }
+
+    /// A follower of node 2 in epoch 1.
+    pub fn follower(config: Config, state: PersistentState) -> TestNode {
+        let leader = Some(NodeId(2));
+        let election = Some(ElectionState { epoch: Epoch(1), leader, ..ElectionState::default() });
+        TestNode::with_state(config, PersistentState { election, ..state })
     }
 
     /// Takes all outputs, and completes the disk operations if the disk works.
@@ -143,9 +179,7 @@ impl TestNode {
 
     /// Sends a request. Returns the response if it is available at once.
     pub fn send_request(&mut self, body: rpc::Request) -> Option<rpc::Response> {
-        self.request_count += 1;
-        let from = RequestId(self.request_count);
-        self.handle_input(Input::Request { from, body });
+        let from = self.submit(body);
         self.take_response(from)
     }
 
@@ -161,6 +195,55 @@ impl TestNode {
             Output::SendResponse { body, .. } => Some(body),
             _ => None,
         }
+    }
+
+    /// Sends a request, and leaves its response in the outputs.
+    pub fn submit(&mut self, body: rpc::Request) -> RequestId {
+        self.request_count += 1;
+        let from = RequestId(self.request_count);
+        self.handle_input(Input::Request { from, body });
+        from
+    }
+
+    /// Takes the response to a request, and returns its error code.
+    pub fn take_error(&mut self, request: RequestId) -> Option<ErrorCode> {
+        match self.take_response(request)? {
+            rpc::Response::TransferLeader(response) => Some(response.error),
+            response => Some(without_payload(response).error()),
+        }
+    }
+
+    /// Sends a request, and returns the error code of the immediate response.
+    pub fn error_for(&mut self, body: rpc::Request) -> ErrorCode {
+        let request = self.submit(body);
+        self.take_error(request).expect("an immediate response")
+    }
+
+    /// Takes the requests that the node has sent to the address `endpoint(host)`.
+    pub fn take_requests_to(&mut self, host: i32) -> Vec<(OutboundId, rpc::Request)> {
+        let mut requests = Vec::new();
+        self.outputs.retain(|output| match output {
+            Output::SendRequest { call, to: Destination::Node { endpoints, .. }, body, .. }
+                if *endpoints == [endpoint(host)] =>
+            {
+                requests.push((*call, body.clone()));
+                false
+            }
+            _ => true,
+        });
+        requests
+    }
+
+    /// Responds with nothing but an error code, an epoch and its leader.
+    pub fn respond_with(
+        &mut self,
+        (call, request): (OutboundId, rpc::Request),
+        error: ErrorCode,
+        epoch: i32,
+        leader: Option<i32>,
+    ) {
+        let response = request.error_response(error, self.leader_and_epoch(epoch, leader));
+        self.respond(call, without_payload(response));
     }
 
     /// Takes the requests that the node has sent.
@@ -293,6 +376,18 @@ impl TestNode {
             Some(rpc::Response::Fetch(response)) => Some(response),
             _ => None,
         }
+    }
+
+    /// A replica fetches from the end of this leader's log.
+    pub fn acknowledge(&mut self, replica: i32) {
+        self.receive_fetch(replica, self.raft.log_end().0, self.epoch());
+    }
+
+    /// The leader responds to the last fetch with a control record.
+    pub fn replicate(&mut self, record: ControlRecord, high_watermark: Option<i64>) {
+        let (call, fetch) = self.take_fetch();
+        let batch = Batch::control(fetch.offset, fetch.epoch, vec![record], Payload::Nothing);
+        self.respond_to_fetch(call, rpc::FetchResult::Records(vec![batch]), high_watermark);
     }
 
     /// The leader responds to a fetch of this node.

@@ -37,14 +37,14 @@ fn start_empty_controller(
     key
 }
 
-fn removal(id: NodeId) -> rpc::Request {
+pub fn removal(id: NodeId) -> rpc::Request {
     rpc::Request::RemoveVoter(rpc::RemoveVoterRequest {
         voter: replica_key(id.0),
         replacement: None,
     })
 }
 
-fn addition(voter: ReplicaKey) -> rpc::Request {
+pub fn addition(voter: ReplicaKey) -> rpc::Request {
     let endpoints = vec![endpoint(voter.id.0)];
     rpc::Request::AddVoter(rpc::AddVoterRequest { voter, endpoints, ack_when_committed: true })
 }
