@@ -11,7 +11,7 @@ use quorate_types::{
 };
 
 use crate::elections_and_commits::election_state;
-use crate::node::{DiskOp, Input, Output, Payload, Raft, batch, voters};
+use crate::node::{Batch, DiskOp, Input, Output, Payload, Raft, batch, voters};
 use crate::test_node::{TestNode, config, disk_with_log};
 
 fn id(offset: i64, epoch: i32) -> OffsetAndEpoch {
@@ -105,6 +105,9 @@ fn a_false_report_is_named_and_commits_nothing() {
             FatalError::UncoveredDeletion { log_start: Offset(5), covered: Offset(3) },
         ),
         (moved(3, id(5, 2)), FatalError::UnknownSnapshot { id: id(5, 2) }),
+        (moved(3, id(5, 1)), FatalError::UnknownSnapshot { id: id(5, 1) }),
+        (moved(3, id(3, 3)), FatalError::UnknownSnapshot { id: id(3, 3) }),
+        (added(id(0, 3)), FatalError::SnapshotOfOtherLog { id: id(0, 3) }),
         (installed(id(9, 2)), FatalError::UnrequestedInstallation { id: id(9, 2) }),
     ] {
         let mut node = with_unsynced_record();
@@ -200,7 +203,7 @@ fn an_empty_snapshot_is_served_and_installed() {
 
 #[test]
 fn a_transfer_ends_if_the_snapshot_is_deleted_or_rewritten() {
-    for (len, size) in [(0, 10), (7, 12)] {
+    for (len, size) in [(0, 10), (6, 10), (7, 12)] {
         let mut node = fetching_snapshot(follower_state());
         node.is_disk_working = true;
         send_chunk(&mut node, 5, 10);
@@ -211,9 +214,12 @@ fn a_transfer_ends_if_the_snapshot_is_deleted_or_rewritten() {
 
 #[test]
 fn a_fetch_response_has_the_batches_that_fit_and_at_least_one() {
-    for (batch_bytes, expected) in
-        [(1, vec![1, 2, 3, 4]), (400_000, vec![1, 2]), (u64::MAX, vec![1])]
-    {
+    for (batch_bytes, expected) in [
+        (1, vec![1, 2, 3, 4]),
+        (400_000, vec![1, 2]),
+        (512 * 1024, vec![1, 2]),
+        (u64::MAX, vec![1]),
+    ] {
         let response = Response::Fetch(leader().receive_fetch(3, 1, 1).unwrap());
         let endless_log = |_| (0..).map(|base| (batch_bytes, batch(base, 1, 1)));
         let response = response.into_peer_response(endless_log, |_| unreachable!());
@@ -296,7 +302,12 @@ fn batches_that_form_no_log_are_refused() {
 
 #[test]
 fn a_summary_that_contradicts_itself_is_refused() {
-    let mistakes: [fn(&mut LogSummary); 7] = [
+    let mistakes: [fn(&mut LogSummary); 12] = [
+        |log| log.start = Offset(6),
+        |log| (log.start, log.epochs[0].1) = (Offset(-1), Offset(-1)),
+        |log| log.epochs.push((Epoch(1), Offset(3))),
+        |log| log.epochs.push((Epoch(2), Offset(0))),
+        |log| log.epochs.push((Epoch(2), Offset(5))),
         |log| log.epochs.clear(),
         |log| log.epochs[0].1 = Offset(2),
         |log| log.epochs[0].0 = Epoch(-1),
@@ -373,4 +384,98 @@ fn an_idle_leader_is_asked_to_respond_before_the_request_times_out() {
     let mut config = config();
     config.request_timeout = Duration::from_millis(300);
     assert!(TestNode::with_state(config, follower_state()).take_fetch().1.max_wait_ms < 300);
+}
+
+#[test]
+fn a_fetch_response_ends_before_the_batches_of_a_later_leader() {
+    let response = Response::Fetch(leader().receive_fetch(3, 2, 1).unwrap());
+    let replaced_log = |_| [(1, batch(2, 1, 2)), (1, batch(3, 2, 3))];
+    let response = response.into_peer_response(replaced_log, |_| unreachable!());
+    assert_eq!(response.unwrap().records_end(), Some(Offset(3)));
+}
+
+#[test]
+fn a_follower_is_silent_while_it_writes_a_chunk_or_installs_a_snapshot() {
+    let mut node = fetching_snapshot(follower_state());
+    send_chunk(&mut node, 5, 10);
+    assert_eq!(node.take_requests(), []);
+
+    node.sync_disk();
+    send_chunk(&mut node, 5, 10);
+    let last_chunk = DiskSeq(node.raft.last_disk_seq().0 - 1);
+    node.handle_input(Input::Durable { upto: last_chunk });
+    assert_eq!(node.take_requests(), []);
+    node.advance_time(config().fetch_timeout);
+    assert_eq!(node.role(), Role::Follower);
+
+    let voters = Some(voters(&[1, 2, 4], true));
+    let version = KRaftVersion::DYNAMIC;
+    node.handle_input(Input::SnapshotInstalled { id: id(9, 2), voters: voters.clone(), version });
+    assert!(node.outputs.contains(&Output::VotersChanged { version, voters: voters.unwrap() }));
+    assert_eq!(node.high_watermark(), Some(9));
+}
+
+#[test]
+fn the_installation_of_another_snapshot_or_of_an_empty_voter_set_is_fatal() {
+    for (id, error) in [
+        (id(8, 2), FatalError::UnrequestedInstallation { id: id(8, 2) }),
+        (id(9, 2), FatalError::SnapshotWithoutVoters { id: id(9, 2) }),
+    ] {
+        let mut node = fetching_snapshot(follower_state());
+        send_chunk(&mut node, 10, 10);
+        let voters = Some(voters(&[], true));
+        node.handle_input(Input::SnapshotInstalled { id, voters, version: KRaftVersion::DYNAMIC });
+        assert_eq!(fatal_error(&node), Some(error));
+    }
+}
+
+#[test]
+fn a_chunk_that_does_not_continue_the_snapshot_is_not_written() {
+    for (end, position, len) in [(8, 0, 5), (9, 1, 5), (9, 0, 0), (9, 0, 11)] {
+        let mut node = fetching_snapshot(follower_state());
+        let (call, _) = node.take_requests().remove(0);
+        let seq = node.raft.last_disk_seq();
+
+        let chunk = rpc::PeerFetchSnapshotResponse {
+            error: ErrorCode::None,
+            leadership: node.leader_and_epoch(2, Some(2)),
+            id: id(end, 2),
+            size: 10,
+            position,
+            len,
+            payload: Payload::Nothing,
+        };
+        node.respond(call, PeerResponse::FetchSnapshot(chunk));
+        assert_eq!(node.raft.last_disk_seq(), seq);
+    }
+}
+
+#[test]
+fn a_chunk_is_refused_for_an_old_epoch_a_deleted_snapshot_or_a_position_at_the_end() {
+    let mut node = leader();
+    node.handle_input(Input::SnapshotAdded { id: id(3, 2), size: 10 });
+    node.handle_input(Input::SnapshotAdded { id: id(5, 2), size: 10 });
+    node.handle_input(Input::LogStartMoved { log_start: Offset(2), earliest: id(5, 2) });
+
+    for (epoch, id, position, error) in [
+        (Epoch(1), id(5, 2), 0, ErrorCode::FencedLeaderEpoch),
+        (Epoch(2), id(3, 2), 10, ErrorCode::SnapshotNotFound),
+        (Epoch(2), id(5, 2), 10, ErrorCode::PositionOutOfRange),
+    ] {
+        let fetch = rpc::FetchSnapshotRequest { replica: None, epoch, id, position, max_bytes: 1 };
+        assert_eq!(node.error_for(Request::FetchSnapshot(fetch)), error);
+    }
+}
+
+#[test]
+fn a_summary_keeps_the_control_records_from_the_end_of_its_snapshot() {
+    let record = ControlRecord::Voters(voters(&[1, 2], true));
+    let batches = [0, 1, 2]
+        .map(|base| Batch::control(Offset(base), Epoch(1), vec![record.clone()], Payload::Nothing));
+    let voters = Some(voters(&[1, 2], true));
+    let log = LogSummary::after_snapshot(id(2, 1), 1, voters, KRaftVersion::DYNAMIC, &batches);
+
+    // The snapshot's version and voters have the offset before its end.
+    let offsets = Vec::from_iter(log.unwrap().control_records.iter().map(|(at, _)| at.0));
+    assert_eq!(offsets, [1, 1, 2]);
 }

@@ -190,3 +190,34 @@ fn a_fetch_waits_until_the_latest_epoch_is_durable() {
     node.sync_disk();
     assert_eq!(node.take_fetch().1.epoch, Epoch(2));
 }
+
+#[test]
+fn a_possible_voter_acknowledges_only_durable_records() {
+    // A controller that the leader may have added, and a broker that is in the voter set.
+    for (id, is_controller) in [(9, true), (1, false)] {
+        let mut config = Config::new(replica_key(id));
+        config.is_controller = is_controller;
+        let mut node = TestNode::follower(config, empty_disk(three_voters()));
+        node.is_disk_working = false;
+
+        let (call, _) = node.take_fetch();
+        node.respond_to_fetch(call, records(0, 1, 1), None);
+        assert_eq!(node.take_requests(), []);
+    }
+}
+
+#[test]
+fn an_epoch_is_not_reported_after_the_sync_of_an_earlier_epoch_or_after_a_failed_sync() {
+    let mut node = TestNode::new();
+    node.is_disk_working = false;
+    node.send_begin_quorum_epoch(1, 2);
+    let upto = node.raft.last_disk_seq();
+    node.send_begin_quorum_epoch(2, 3);
+    node.handle_input(Input::Durable { upto });
+    assert_eq!(node.take_response(node.last_request_id()), None);
+
+    node.handle_input(Input::DiskFailed { seq: node.raft.last_disk_seq() });
+    node.sync_disk();
+    assert_eq!(node.take_response(node.last_request_id()), None);
+    assert_eq!(node.raft.describe_quorum(node.now).leadership, rpc::LeaderAndEpoch::default());
+}

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_raft::Role;
+use quorate_raft::{ReadId, Role, rpc};
+use quorate_types::{Epoch, ErrorCode, NodeId, Offset, ReplicaKey};
 
 use crate::cluster::{NetworkConditions, SimulatedQuorum};
+use crate::node::{Input, Output, directory};
+use crate::test_node::{TestNode, config, dynamic_disk};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -52,4 +55,43 @@ fn a_single_voter_confirms_a_read_at_once() {
     let leader = cluster.wait_for_leader();
     cluster.read(leader);
     assert_eq!(cluster.reads_confirmed, 1);
+}
+
+#[test]
+fn each_read_needs_a_new_majority_even_if_it_reuses_an_id() {
+    let accept = |node: &mut TestNode, voter| {
+        let request = node.take_requests_to(voter).remove(0);
+        node.respond_with(request, ErrorCode::None, 1, Some(1));
+        assert_eq!(node.take_requests_to(voter), [], "a voter is asked once for each read");
+    };
+    let mut node = TestNode::leader(config(), dynamic_disk(&[1, 2, 3, 4, 5]));
+    node.acknowledge(3);
+    accept(&mut node, 2);
+    accept(&mut node, 3);
+
+    for id in [1, 2, 2].map(ReadId) {
+        node.outputs.clear();
+        node.handle_input(Input::Read { id });
+        accept(&mut node, 2);
+        assert!(!node.outputs.iter().any(|output| matches!(output, Output::ReadConfirmed { .. })));
+
+        accept(&mut node, 3);
+        assert_eq!(node.outputs, [Output::ReadConfirmed { upto: id, end: Offset(3) }]);
+    }
+}
+
+#[test]
+fn a_voter_in_a_later_epoch_or_with_another_disk_does_not_confirm_a_leader() {
+    for (epoch, disk, error) in
+        [(0, 1, ErrorCode::FencedLeaderEpoch), (1, 2, ErrorCode::InvalidVoterKey)]
+    {
+        let begin = rpc::BeginQuorumEpochRequest {
+            voter: Some(ReplicaKey::new(NodeId(1), Some(directory(1, disk)))),
+            leader: NodeId(2),
+            epoch: Epoch(epoch),
+            endpoints: Vec::new(),
+        };
+        let mut node = TestNode::follower(config(), dynamic_disk(&[1, 2, 3]));
+        assert_eq!(node.error_for(rpc::Request::BeginQuorumEpoch(begin)), error);
+    }
 }

@@ -227,3 +227,42 @@ fn impossible_epochs_are_not_adopted() {
     node.announce_leader(i32::MAX, 3);
     assert_eq!(node.epoch(), 3);
 }
+
+#[test]
+fn an_unusable_fetch_result_changes_nothing_and_starts_a_backoff() {
+    use rpc::FetchResult::{Diverging, Records, Snapshot};
+    let id = OffsetAndEpoch::new;
+    for body in [
+        Records(vec![batch(2, 1, 4)]),
+        Diverging(id(0, -1)),
+        Diverging(id(1, 2)),
+        Diverging(id(2, 2)),
+        Snapshot(id(0, 2)),
+        Snapshot(id(i64::MAX, 2)),
+        Snapshot(id(9, 0)),
+    ] {
+        let (mut node, call) = follower();
+        node.respond_to_fetch(call, Records(vec![batch(0, 2, 2)]), None);
+
+        let (call, _) = node.take_fetch();
+        node.respond_to_fetch(call, body.clone(), None);
+        assert_eq!(
+            (node.raft.log_end(), node.take_requests_to(2)),
+            (Offset(2), vec![]),
+            "{body:?}"
+        );
+    }
+}
+
+#[test]
+fn a_fetch_response_of_another_epoch_or_without_the_leader_appends_nothing() {
+    for (epoch, leader) in [(2, Some(2)), (4, Some(2)), (3, None)] {
+        let (mut node, call) = follower();
+        let mut response = fetch_response(ErrorCode::None, node.leader_and_epoch(epoch, leader));
+        if let rpc::PeerResponse::Fetch(fetch) = &mut response {
+            fetch.body = rpc::FetchResult::Records(vec![batch(0, 1, 2)]);
+        }
+        node.respond(call, response);
+        assert_eq!(node.raft.log_end(), Offset(0), "epoch {epoch}");
+    }
+}

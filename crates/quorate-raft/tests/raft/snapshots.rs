@@ -78,3 +78,20 @@ fn a_snapshot_of_a_future_epoch_is_not_fetched() {
     let requests = node.take_requests();
     assert!(!requests.iter().any(|(_, request)| matches!(request, Request::FetchSnapshot(_))));
 }
+
+#[test]
+fn a_snapshot_is_fetched_only_if_it_is_new_and_contains_the_committed_records() {
+    for (end, epoch, is_fetched) in
+        [(3, 1, false), (4, 1, false), (4, 2, false), (5, 1, true), (5, 2, true)]
+    {
+        let mut state = disk_with_log(election_state(2, Some(2), None), &[(1, 0)], 4);
+        state.log.snapshots.insert(OffsetAndEpoch::new(4, 1), 1);
+        let mut node = TestNode::with_state(config(), state);
+
+        let (call, _) = node.take_fetch();
+        node.respond_to_fetch(call, FetchResult::Snapshot(OffsetAndEpoch::new(end, epoch)), None);
+        let requests = node.take_requests();
+        assert_eq!(matches!(requests[..], [(_, Request::FetchSnapshot(_))]), is_fetched);
+        assert_eq!(node.raft.has_live_leader(), is_fetched);
+    }
+}

@@ -10,7 +10,7 @@ use quorate_raft::{
     CommittedData, Config, Destination, ElectionState, MemoryRaftStorage, OutboundId, RaftBatch,
     RaftInput, RaftOutput, RaftStorage, RaftStorageError, RequestId, StoredRaft,
 };
-use quorate_types::{MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Rng, VoterSet};
+use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Rng, VoterSet};
 
 const ELECTION: usize = 0;
 const SNAPSHOT: usize = 1;
@@ -377,5 +377,45 @@ fn the_suite_names_the_lost_part_in_a_short_sequence() {
         let violation = quorate_raft::conformance::RaftStorageSuite::new().check(open).unwrap_err();
         assert_eq!(violation.property, property);
         assert!(violation.case.lines().count() <= 12, "{violation}");
+    }
+}
+
+#[test]
+fn only_a_storage_without_a_vote_a_snapshot_and_records_is_formatted() {
+    let voters = VoterSet::of_ids([0]);
+    let mut used = Disk::default();
+    StoredRaft::format(&mut used, &voters).unwrap();
+    single_voter(&used);
+
+    for part in [ELECTION, SNAPSHOT, LOG] {
+        let mut disk = Disk::default();
+        disk.0.borrow_mut().written[part] = used.0.borrow().written[part].clone();
+        assert!(matches!(StoredRaft::format(&mut disk, &voters), Err(RaftStorageError::NotEmpty)));
+    }
+}
+
+#[test]
+fn a_snapshot_that_is_not_newer_than_the_last_is_ignored() {
+    let disk = Disk::default();
+    let mut node = single_voter(&disk);
+    node.save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
+    let before = disk.0.borrow().written.clone();
+
+    for end in [3, 5] {
+        node.save_snapshot(OffsetAndEpoch::new(end, 1), b"late").unwrap();
+    }
+    assert_eq!(disk.0.borrow().written, before);
+}
+
+#[test]
+fn a_stored_batch_of_another_epoch_or_without_records_is_not_applied() {
+    for (count, epoch) in [(2, 2), (0, 1)] {
+        let mut disk = Disk::default();
+        let mut node = single_voter(&disk);
+        disk.truncate(Offset(5)).unwrap();
+        disk.append(&[RaftBatch::data(Offset(5), count, Epoch(epoch), Vec::new())]).unwrap();
+
+        let result = node.read_committed(Offset(5));
+        assert!(matches!(result, Err(RaftStorageError::MissingBatch(Offset(5)))));
     }
 }
