@@ -146,4 +146,16 @@ mod tests {
             assert!(Snapshot::decode(bytes[..position].to_vec()).is_none());
         }
     }
+
+    #[test]
+    fn an_intact_snapshot_of_another_format_version_is_refused() {
+        let id = OffsetAndEpoch::new(1, 1);
+        let original = Snapshot::new(id, KRaftVersion::STATIC, &VoterSet::default(), &[]).bytes;
+
+        for version in [FORMAT_VERSION, FORMAT_VERSION + 1] {
+            let mut bytes = [&version.to_be_bytes(), &original[8..original.len() - 8]].concat();
+            bytes.extend(checksum(&bytes).to_be_bytes());
+            assert_eq!(Snapshot::decode(bytes).is_some(), version == FORMAT_VERSION);
+        }
+    }
 }

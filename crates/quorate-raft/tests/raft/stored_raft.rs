@@ -3,14 +3,18 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorate_raft::rpc::{self, FetchResult, Request, Response};
 use quorate_raft::{
     CommittedData, Config, Destination, ElectionState, MemoryRaftStorage, OutboundId, RaftBatch,
     RaftInput, RaftOutput, RaftStorage, RaftStorageError, RequestId, StoredRaft,
 };
-use quorate_types::{Epoch, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Rng, VoterSet};
+use quorate_types::{
+    Epoch, ErrorCode, MonoTime, NodeId, Offset, OffsetAndEpoch, ReplicaKey, Rng, VoterSet,
+};
 
 const ELECTION: usize = 0;
 const SNAPSHOT: usize = 1;
@@ -418,4 +422,199 @@ fn a_stored_batch_of_another_epoch_or_without_records_is_not_applied() {
         let result = node.read_committed(Offset(5));
         assert!(matches!(result, Err(RaftStorageError::MissingBatch(Offset(5)))));
     }
+}
+
+/// Polls the node until it is idle.
+fn drain(node: &mut StoredRaft<Disk>) -> Result<(), RaftStorageError> {
+    while node.poll(MonoTime::ZERO)?.is_some() {}
+    Ok(())
+}
+
+/// A response of node 1 as the leader of `epoch`, before its records are read.
+fn fetch_response(epoch: i32, body: FetchResult<Range<Offset>>) -> Response {
+    Response::Fetch(rpc::FetchResponse {
+        error: ErrorCode::None,
+        leadership: leadership(epoch),
+        high_watermark: None,
+        log_start: Offset::ZERO,
+        max_bytes: 10_000,
+        body,
+        max_window: 1,
+    })
+}
+
+fn leadership(epoch: i32) -> rpc::LeaderAndEpoch {
+    rpc::LeaderAndEpoch { epoch: Epoch(epoch), leader: Some(NodeId(1)), endpoints: Vec::new() }
+}
+
+/// Completes a response with the records `from..7`. Returns the end of the records that it reads.
+fn serve(
+    node: &mut StoredRaft<Disk>,
+    epoch: i32,
+    from: i64,
+) -> Result<Option<Offset>, RaftStorageError> {
+    let body = fetch_response(epoch, FetchResult::Records(Offset(from)..Offset(7)));
+    Ok(node.peer_response(RequestId(0), body)?.unwrap().records_end())
+}
+
+#[test]
+fn a_response_from_an_earlier_epoch_or_for_deleted_records_is_sent_without_records() {
+    // The restarted leader resigns into epoch 2, and wins epoch 3.
+    let disk = single_voter(&Disk::default()).into_storage();
+    let mut node = single_voter(&disk);
+    for end in [3, 5] {
+        node.save_snapshot(OffsetAndEpoch::new(end, 1), b"state").unwrap();
+    }
+
+    // The storage is not read for such a response, so a bad sector goes unnoticed.
+    for (epoch, from, end) in [(3, 3, Some(Offset(7))), (1, 3, None), (3, 1, None)] {
+        disk.0.borrow_mut().fails_reads = end.is_none();
+        assert_eq!(serve(&mut node, epoch, from).unwrap(), end, "{from} in epoch {epoch}");
+    }
+}
+
+#[test]
+fn a_fetch_of_a_lost_batch_stops_the_leader_but_a_fetch_within_a_batch_does_not() {
+    let mut disk = Disk::default();
+    let mut node = single_voter(&disk);
+    assert_eq!(serve(&mut node, 1, 6).unwrap(), None);
+
+    disk.truncate(Offset(5)).unwrap();
+    assert!(matches!(serve(&mut node, 1, 1), Err(RaftStorageError::MissingBatch(Offset(5)))));
+}
+
+#[test]
+fn a_transfer_keeps_its_records_until_it_is_idle_for_30_seconds_or_ten_minutes_old() {
+    for (used_at, saved_at, log_start) in [(0, 29, 1), (0, 30, 3), (590, 599, 1), (590, 600, 3)] {
+        let time = |seconds| MonoTime::ZERO + Duration::from_secs(seconds);
+        let mut node = single_voter(&Disk::default());
+        let offered = OffsetAndEpoch::new(1, 1);
+        node.save_snapshot(offered, b"state").unwrap();
+        node.peer_response(RequestId(0), fetch_response(1, FetchResult::Snapshot(offered)))
+            .unwrap();
+        node.save_snapshot(OffsetAndEpoch::new(3, 1), b"state").unwrap();
+
+        node.raft_mut().handle(time(used_at), RaftInput::Tick);
+        serve(&mut node, 1, 1).unwrap();
+
+        node.raft_mut().handle(time(saved_at), RaftInput::Tick);
+        node.save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
+        while node.poll(time(saved_at)).unwrap().is_some() {}
+        assert_eq!(node.raft().log_start(), Offset(log_start), "after {saved_at} s");
+    }
+}
+
+/// A node with the records 0..11 of epoch 1, which has just learned that node 1 leads epoch 3.
+fn new_follower(disk: &Disk) -> StoredRaft<Disk> {
+    let mut node = single_voter(disk);
+    (0..2).for_each(|value| append(&mut node, MonoTime::ZERO, value));
+    drain(&mut node).unwrap();
+
+    let mut node = open(0, 3, disk, MonoTime::ZERO).unwrap();
+    drain(&mut node).unwrap();
+    let body = Request::BeginQuorumEpoch(rpc::BeginQuorumEpochRequest {
+        voter: None,
+        leader: NodeId(1),
+        epoch: Epoch(3),
+        endpoints: Vec::new(),
+    });
+    node.raft_mut().handle(MonoTime::ZERO, RaftInput::Request { from: RequestId(0), body });
+    node
+}
+
+/// Responds to the node's next request as soon as it is sent.
+fn respond(
+    node: &mut StoredRaft<Disk>,
+    response: Response,
+    chunk: &[u8],
+) -> Result<(), RaftStorageError> {
+    let response = response.into_peer_response(|_| [], |_| (chunk.len() as u64, chunk.to_vec()));
+    loop {
+        let output = node.poll(MonoTime::ZERO)?.expect("a request");
+        if let RaftOutput::SendRequest { call, .. } = output {
+            let result = Ok(response.unwrap());
+            node.raft_mut().handle(MonoTime::ZERO, RaftInput::Response { call, result });
+            return Ok(());
+        }
+    }
+}
+
+/// The leader offers a snapshot that ends at `offered_end`, and sends the snapshot that ends at 8.
+fn transfer_snapshot(
+    node: &mut StoredRaft<Disk>,
+    offered_end: i64,
+) -> Result<(), RaftStorageError> {
+    let mut disk = single_voter(&Disk::default()).into_storage();
+    single_voter(&disk).save_snapshot(OffsetAndEpoch::new(8, 3), b"state").unwrap();
+    let bytes = disk.read_snapshot().unwrap().unwrap();
+
+    let id = OffsetAndEpoch::new(offered_end, 3);
+    let chunk = rpc::FetchSnapshotResponse {
+        error: ErrorCode::None,
+        leadership: leadership(3),
+        id,
+        size: bytes.len() as u64,
+        position: 0,
+        max_bytes: 100,
+    };
+    respond(node, fetch_response(3, FetchResult::Snapshot(id)), &[])?;
+    respond(node, Response::FetchSnapshot(chunk), &bytes)?;
+    drain(node)
+}
+
+#[test]
+fn a_snapshot_with_another_id_than_offered_leaves_the_log_unchanged() {
+    let disk = Disk::default();
+    let result = transfer_snapshot(&mut new_follower(&disk), 9);
+
+    assert!(matches!(result, Err(RaftStorageError::DamagedTransfer)));
+    assert_eq!(open(0, 3, &disk, MonoTime::ZERO).unwrap().raft().log_end(), Offset(11));
+}
+
+/// Cuts the power at each write of `action`, with the loss of each unsynced part. The node must
+/// restart with one of the `log_ends`.
+fn check_restarts(
+    start: fn(&Disk) -> StoredRaft<Disk>,
+    action: fn(&mut StoredRaft<Disk>) -> Result<(), RaftStorageError>,
+    log_ends: &[i64],
+) {
+    for lost in [ELECTION, SNAPSHOT, LOG] {
+        for writes in 0..10 {
+            let disk = Disk::default();
+            let mut node = start(&disk);
+            disk.0.borrow_mut().writes_until_failure = Some(writes);
+            assert!(action(&mut node).is_ok() || writes < 9, "the last run is complete");
+
+            let DiskState { mut written, durable, .. } = disk.0.take();
+            written[lost] = durable[lost].clone();
+            disk.0.borrow_mut().written = written;
+            let end = open(0, 3, &disk, MonoTime::ZERO).unwrap().raft().log_end();
+            assert!(log_ends.contains(&end.0), "{end} after {writes} writes");
+        }
+    }
+}
+
+#[test]
+fn an_interrupted_installation_leaves_the_old_log_its_truncation_or_the_snapshot() {
+    check_restarts(new_follower, |node| transfer_snapshot(node, 8), &[11, 9, 8]);
+}
+
+#[test]
+fn a_single_voter_syncs_its_epoch_before_it_writes_its_first_record() {
+    check_restarts(|disk| open(0, 1, disk, MonoTime::ZERO).unwrap(), drain, &[0, 1]);
+}
+
+#[test]
+fn a_restart_syncs_what_it_finds_and_deletes_the_batches_before_the_snapshot() {
+    let mut disk = Disk::default();
+    single_voter(&disk).save_snapshot(OffsetAndEpoch::new(5, 1), b"state").unwrap();
+    disk.append(&[RaftBatch::data(Offset(7), 1, Epoch(1), Vec::new())]).unwrap();
+
+    let node = open(0, 3, &disk, MonoTime::ZERO).unwrap();
+    assert!(disk.0.borrow_mut().durable[LOG].read_batch(Offset(7)).unwrap().is_some());
+    assert_eq!(disk.read_batch(Offset::ZERO).unwrap().unwrap().base, Offset(5));
+
+    let epochs = [4, 5, 8, 9].map(|end| node.raft().epoch_before(Offset(end)));
+    assert_eq!(epochs, [None, Some(Epoch(1)), Some(Epoch(1)), None]);
+    assert_eq!(node.raft().voters().len(), 3, "a snapshot does not store static voters");
 }
