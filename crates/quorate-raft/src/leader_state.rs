@@ -219,4 +219,19 @@ mod tests {
         }
         assert!(leader_state.record_contact(NodeId(4), NodeId(1), &others));
     }
+
+    #[test]
+    fn at_the_limit_of_replicas_only_new_observers_are_ignored() {
+        let key = |id| ReplicaKey::new(NodeId(id as i32), None);
+        let mut leader_state = LeaderState::new(Offset(0));
+        leader_state.progress =
+            (0..MAX_REPLICAS).map(|id| (key(id), ReplicaProgress::default())).collect();
+
+        for (id, is_voter, is_recorded) in
+            [(MAX_REPLICAS, false, false), (0, false, true), (MAX_REPLICAS, true, true)]
+        {
+            leader_state.record_fetch(MonoTime(1), key(id), is_voter, Offset(5), Offset(5));
+            assert_eq!(leader_state.progress_of(key(id)).end.is_some(), is_recorded, "{id}");
+        }
+    }
 }

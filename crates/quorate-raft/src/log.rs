@@ -453,6 +453,33 @@ mod tests {
         );
     }
 
+    #[test]
+    fn the_end_of_an_epoch_that_this_log_lacks_does_not_truncate_earlier_epochs() {
+        assert_eq!(two_epoch_log().truncation_point(OffsetAndEpoch::new(2, 2)), Offset(4));
+    }
+
+    #[test]
+    fn only_a_snapshot_at_the_log_start_names_the_epoch_before_the_first_record() {
+        let snapshot = OffsetAndEpoch::new(4, 1);
+        let mut log = two_epoch_log();
+        log.add_snapshot(snapshot, 100);
+        assert_eq!(log.end_offset_for_epoch(Epoch(0)), OffsetAndEpoch::new(0, 0));
+
+        log.advance_start(Offset(4), snapshot);
+        assert_eq!(log.end_offset_for_epoch(Epoch(2)), snapshot);
+    }
+
+    #[test]
+    fn the_bounds_of_a_batch_are_forgotten_with_its_records() {
+        let mut log = two_epoch_log();
+        log.truncate(Offset(4), DiskSeq(2));
+        assert!(log.splits_batch(Offset(2)));
+        assert!(!log.splits_batch(Offset(6)));
+
+        log.reset_to_snapshot(OffsetAndEpoch::new(2, 5), 100);
+        assert!(!log.splits_batch(Offset(2)));
+    }
+
     /// A log of batches (epoch, number of records), with ascending epochs.
     fn log_of(batches: &[(i32, i64)]) -> Log {
         let mut log = Log::default();

@@ -305,3 +305,34 @@ fn an_observer_and_a_voter_with_a_pending_update_open_no_window() {
         assert_eq!(follower.take_fetch().1.window, 1);
     }
 }
+
+#[test]
+fn a_damaged_batch_closes_the_window_after_the_intact_batches_are_appended() {
+    for (has_damaged_batch, window) in [(false, 3), (true, 1)] {
+        let (mut follower, calls) = follower();
+        let response = rpc::PeerFetchResponse {
+            error: ErrorCode::None,
+            leadership: follower.leader_and_epoch(1, Some(2)),
+            high_watermark: None,
+            body: record(1),
+            has_damaged_batch,
+            max_window: 3,
+        };
+        follower.respond(calls[0], rpc::PeerResponse::Fetch(response));
+
+        let (_, fetch) = follower.take_fetch();
+        assert_eq!((fetch.offset, fetch.window), (Offset(2), window));
+    }
+}
+
+#[test]
+fn a_voter_asks_another_peer_for_the_leader_only_when_its_log_is_durable() {
+    let (mut follower, calls) = follower();
+    follower.is_disk_working = false;
+    respond(&mut follower, calls[0], record(1));
+    follower.fail_request(calls[1], RpcError::TimedOut);
+    assert_eq!(follower.take_requests(), []);
+
+    follower.sync_disk();
+    assert_eq!(follower.take_requests_to(3).len(), 1);
+}

@@ -219,3 +219,38 @@ fn the_leadership_is_not_transferred_during_a_voter_change_or_to_a_removed_voter
         assert_eq!(node.role(), Role::Leader);
     }
 }
+
+#[test]
+fn a_resigning_leader_prefers_the_successor_with_the_longest_log() {
+    let mut node = leader();
+    node.append(1);
+    node.acknowledge(3);
+    node.handle_input(Input::Resign { epoch: Epoch(1) });
+
+    let (_, last) = node.take_requests().pop().unwrap();
+    let successors = [3, 2].map(replica_key);
+    assert!(matches!(last, Request::EndQuorumEpoch(end) if end.successors == successors));
+}
+
+#[test]
+fn the_replicated_end_needs_a_majority_without_the_leader() {
+    let mut node = leader();
+    assert_eq!(node.raft.replicated_end(), None);
+
+    node.is_disk_working = false;
+    node.append(1);
+    for (replica, end) in [(3, 3), (9, 3), (2, 4)] {
+        node.acknowledge(replica);
+        assert_eq!(node.raft.replicated_end(), Some(Offset(end)));
+    }
+}
+
+#[test]
+fn static_voters_are_reported_as_ignored_only_if_the_log_has_voters_too() {
+    let mut both = dynamic_disk(&[1, 2]);
+    both.static_voters = Some(three_voters());
+
+    assert!(TestNode::with_state(config(), both).raft.ignores_static_voters());
+    assert!(!leader().raft.ignores_static_voters());
+    assert!(!TestNode::new().raft.ignores_static_voters());
+}

@@ -5,8 +5,9 @@ use std::time::Duration;
 use quorate_raft::{Config, Destination, Role, RpcError, rpc};
 use quorate_types::{ErrorCode, NodeId, Offset, OffsetAndEpoch};
 
-use crate::node::{Output, Payload, batch, endpoint, replica_key};
-use crate::test_node::{TestNode, config, disk_with_log, empty_disk, three_voters};
+use crate::elections_and_commits::election_state;
+use crate::node::{DiskOp, Output, Payload, batch, endpoint, replica_key};
+use crate::test_node::{TestNode, config, disk_with_log, dynamic_disk, empty_disk, three_voters};
 
 fn fetch_response(error: ErrorCode, leadership: rpc::LeaderAndEpoch) -> rpc::PeerResponse<Payload> {
     rpc::PeerResponse::Fetch(rpc::PeerFetchResponse {
@@ -265,4 +266,105 @@ fn a_fetch_response_of_another_epoch_or_without_the_leader_appends_nothing() {
         node.respond(call, response);
         assert_eq!(node.raft.log_end(), Offset(0), "epoch {epoch}");
     }
+}
+
+#[test]
+fn a_response_with_only_a_damaged_batch_is_a_failed_fetch() {
+    let (mut node, call) = follower();
+    let mut response = fetch_response(ErrorCode::None, node.leader_and_epoch(3, Some(2)));
+    if let rpc::PeerResponse::Fetch(fetch) = &mut response {
+        fetch.has_damaged_batch = true;
+    }
+
+    node.respond(call, response);
+    assert_eq!(node.take_requests_to(2), []);
+    assert_eq!(node.raft.deadline(), Some(node.now + config().retry_backoff));
+}
+
+#[test]
+fn a_failed_voter_update_is_retried_unless_the_leader_does_not_support_it() {
+    for (error, is_retried) in [
+        (RpcError::TimedOut, true),
+        (RpcError::Unsupported, false),
+        (RpcError::Refused(ErrorCode::UnsupportedVersion), false),
+    ] {
+        let mut node = TestNode::follower(config(), empty_disk(three_voters()));
+        let mut update_count = 0;
+        for _ in 0..30 {
+            node.advance_time(config().fetch_timeout / 10);
+            for (call, request) in node.take_requests() {
+                if matches!(request, rpc::Request::UpdateVoter(_)) {
+                    update_count += 1;
+                    node.fail_request(call, error);
+                } else {
+                    node.respond_to_fetch(call, rpc::FetchResult::Nothing, None);
+                }
+            }
+        }
+
+        assert!(update_count > 0);
+        assert_eq!(update_count > 1, is_retried, "{error:?}");
+    }
+}
+
+#[test]
+fn a_large_epoch_is_adopted_only_in_small_steps_and_up_to_a_limit() {
+    let half = i32::MAX / 2;
+    let limit = i32::MAX / 4 * 3;
+    for (own, step, is_adopted) in
+        [(half, 1024, true), (half, 1025, false), (limit - 1, 1, true), (limit - 1, 2, false)]
+    {
+        let state = disk_with_log(election_state(own, Some(2), None), &[], 0);
+        let mut node = TestNode::with_state(config(), state);
+        node.announce_leader(own + step, 3);
+        assert_eq!(node.epoch() > own, is_adopted, "{own} + {step}");
+    }
+}
+
+#[test]
+fn a_truncation_ends_at_the_predicted_offset_and_restarts_the_fetch_timeout() {
+    let state = disk_with_log(election_state(3, Some(2), None), &[(1, 0), (2, 4)], 9);
+    let mut node = TestNode::with_state(Config::new(replica_key(1)), state);
+    let theirs = OffsetAndEpoch::new(6, 1);
+    assert_eq!(node.raft.truncation_point(theirs), Offset(4));
+
+    let (call, _) = node.take_fetch();
+    node.advance_time(config().fetch_timeout * 3 / 4);
+    node.respond_to_fetch(call, rpc::FetchResult::Diverging(theirs), None);
+    node.advance_time(config().fetch_timeout * 3 / 4);
+    assert_eq!((node.raft.log_end(), node.role()), (Offset(4), Role::Follower));
+}
+
+#[test]
+fn only_a_controller_with_an_outdated_entry_sends_a_voter_update() {
+    for (is_controller, has_new_versions) in [(true, true), (true, false), (false, true)] {
+        let mut config = config();
+        config.is_controller = is_controller;
+        config.kraft_versions.min += i16::from(has_new_versions);
+        let mut node = TestNode::follower(config, dynamic_disk(&[1, 2, 3]));
+
+        let mut has_updated = false;
+        for _ in 0..10 {
+            node.advance_time(Duration::from_millis(300));
+            for (call, request) in node.take_requests() {
+                has_updated |= matches!(request, rpc::Request::UpdateVoter(_));
+                node.respond_to_fetch(call, rpc::FetchResult::Nothing, None);
+            }
+        }
+        assert_eq!(has_updated, is_controller && has_new_versions);
+    }
+}
+
+#[test]
+fn a_leader_without_an_endpoint_is_saved_when_a_peer_names_it_for_the_current_epoch() {
+    let state = disk_with_log(election_state(3, None, None), &[], 0);
+    let mut node = TestNode::with_state(config(), state);
+    let (call, _) = node.take_fetch();
+    let leadership = node.leader_and_epoch(3, Some(8));
+    node.respond(call, fetch_response(ErrorCode::NotLeaderOrFollower, leadership));
+
+    let Some(DiskOp::SaveElection(saved)) = node.disk_ops.last() else {
+        panic!("nothing is saved")
+    };
+    assert_eq!((node.role(), saved.leader), (Role::Unattached, Some(NodeId(8))));
 }
