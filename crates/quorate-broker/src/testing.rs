@@ -2,9 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Wake;
 
 use quorate_engine::ReplicatedState;
 use quorate_metadata::{MetadataImage, MetadataStateMachine, PartitionId};
+use quorate_protocol::extensions::{Extension, WorkerRegistration};
 use quorate_protocol::records::{
     BrokerRegistrationChangeRecord, ConfigRecord, FeatureLevelRecord, Listener, MetadataRecord,
     PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord, RemoveTopicRecord, TopicRecord,
@@ -86,6 +90,12 @@ impl TestMetadataLog {
         };
         change(&mut record);
         self.push_record(MetadataRecord::RegisterBroker(record))
+    }
+
+    pub(crate) fn add_worker(&mut self, id: i32, session_ms: u64) -> &mut TestMetadataLog {
+        let worker =
+            WorkerRegistration { session_timeout_ms: session_ms as i64, ..Default::default() };
+        self.add_broker_with(id, |record| worker.add_to(&mut record.unknown_tags))
     }
 
     /// Changes a registration: fenced 1 or −1 (unfenced), in controlled shutdown 1.
@@ -241,5 +251,21 @@ impl ReplicaStorage for EmptyStorage {
 
     fn close(&mut self, _: &ReplicaDirectory) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// A waker that counts how often it is woken.
+#[derive(Default)]
+pub(crate) struct WakeCounter(AtomicUsize);
+
+impl WakeCounter {
+    pub(crate) fn count(&self) -> usize {
+        self.0.load(Ordering::SeqCst)
+    }
+}
+
+impl Wake for WakeCounter {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::SeqCst);
     }
 }

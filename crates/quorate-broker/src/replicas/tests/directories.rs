@@ -141,3 +141,22 @@ fn the_replicas_of_a_directory_that_was_replaced_are_created_again() {
     add_partition(&mut test, 0, broker_directory(9));
     assert_eq!(test.publish(), ["recover 1", "lead t-0@0"]);
 }
+
+#[test]
+fn a_directory_that_fails_before_or_during_a_job_receives_no_further_work() {
+    let mut test = with_two_directories();
+    test.publish();
+    add_partition(&mut test, 0, broker_directory(1));
+    test.apply_metadata();
+    let job = test.replicas.poll_job().expect("a job");
+    add_partition(&mut test, 1, broker_directory(1));
+    test.apply_metadata();
+
+    test.replicas.directories().next().unwrap().fail("no space");
+    test.finish_job(job);
+    assert_eq!(test.run_jobs(), ["idle t-0@0"]);
+
+    test.log.set_topic_config("t", "retention.ms", "5");
+    (2..5).for_each(|index| add_partition(&mut test, index, DirectoryId::UNASSIGNED));
+    assert_eq!(test.publish(), ["lead t-2@0", "lead t-3@0", "lead t-4@0"]);
+}

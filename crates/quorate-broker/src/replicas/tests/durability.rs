@@ -183,3 +183,11 @@ fn the_suite_names_what_a_reopening_loses() {
     check(Entries, |log| log.entries.iter_mut().for_each(|entry| entry.data.truncate(65_535)));
     check(Checkpoint, |log| log.checkpoint = Some(log.start));
 }
+
+#[test]
+fn closing_a_replica_syncs_its_log() {
+    let mut leader = replica(BufferedLog::default(), leading(EPOCH));
+    drop(leader.append("blob".into()).unwrap());
+    leader.close().unwrap();
+    assert_eq!(leader.log().disk.borrow().end(), Offset(1));
+}

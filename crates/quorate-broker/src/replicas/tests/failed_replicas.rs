@@ -82,3 +82,21 @@ fn a_lost_replica_stays_offline_if_a_copy_may_be_an_older_one() {
         assert!(warnings(&test.take_outputs())[0].contains("may have a newer copy than /d1"));
     }
 }
+
+#[test]
+fn a_failure_affects_neither_another_copy_nor_a_later_replica_of_the_partition() {
+    let mut test = with_two_directories();
+    add_partition(&mut test, 0, broker_directory(1));
+    test.publish();
+    let directories = Vec::from_iter(test.replicas.directories().cloned());
+    directories[1].fail_replica(partition_id(1, 0), "bad checksum");
+    assert_eq!(reported_directories(&mut test), []);
+
+    // The failed replica moves away, and comes back to the directory that it has left empty.
+    directories[0].fail_replica(partition_id(1, 0), "bad checksum");
+    test.run_jobs();
+    test.log.add_partition(1, 0, &[2], &[2]);
+    test.publish();
+    add_partition(&mut test, 0, DirectoryId::UNASSIGNED);
+    assert_eq!(test.publish(), ["lead t-0@0"]);
+}

@@ -2,15 +2,15 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Waker};
 
-use quorate_metadata::LeaderRecovery;
+use quorate_metadata::{ConfigKind, LeaderRecovery};
+use quorate_protocol::records::ConfigRecord;
 use quorate_types::{ErrorCode, LeaderEpoch, PartitionEpoch};
 
 use super::*;
 use crate::isr::{CommittedIsr, IsrChange};
-use crate::testing::partition_id;
+use crate::testing::{WakeCounter, partition_id};
 
 /// Broker 1, which leads a partition with replicas on brokers 1, 2 and 3.
 struct Leader {
@@ -369,17 +369,9 @@ fn a_fetch_is_checked() {
     assert_eq!(fetch(&isr, 2, 0, 0), Err(ErrorCode::FencedLeaderEpoch));
     assert_eq!(fetch(&isr, 2, 2, 0), Err(ErrorCode::UnknownLeaderEpoch));
     assert_eq!(fetch(&isr, 4, 1, 0), Err(ErrorCode::UnknownLeaderEpoch), "not a replica yet");
+    assert_eq!(fetch(&isr, 2, 1, -1), Err(ErrorCode::OffsetOutOfRange));
     assert_eq!(fetch(&isr, 2, 1, 1), Err(ErrorCode::OffsetOutOfRange));
     assert_eq!(fetch(&leader.isr, 2, 0, 0), Err(ErrorCode::NotLeaderOrFollower), "the old epoch");
-}
-
-#[derive(Default)]
-struct WakeCounter(AtomicUsize);
-
-impl Wake for WakeCounter {
-    fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::SeqCst);
-    }
 }
 
 #[test]
@@ -390,9 +382,9 @@ fn a_proposal_wakes_the_broker_and_other_calls_do_not() {
 
     leader.append(1);
     leader.fetch(2, 1);
-    assert_eq!(wakes.0.load(Ordering::SeqCst), 0);
+    assert_eq!(wakes.count(), 0);
     leader.fetch(3, 1);
-    assert_eq!(wakes.0.load(Ordering::SeqCst), 1);
+    assert_eq!(wakes.count(), 1);
 }
 
 #[test]
@@ -411,11 +403,11 @@ fn waiters_are_woken_by_a_commit_and_by_the_end_of_the_epoch() {
     assert!(pin!(leader.isr.committed(Offset(3))).poll(context).is_pending());
 
     leader.change_metadata(|log| log.change_partition(1, 0, &[1], None));
-    assert_eq!(wakes.0.load(Ordering::SeqCst), 1);
+    assert_eq!(wakes.count(), 1);
     assert_eq!(first.poll(context), Poll::Ready(Ok(())));
 
     leader.change_metadata(|log| log.change_partition(1, 0, &[1], Some(-1)));
-    assert_eq!(wakes.0.load(Ordering::SeqCst), 2, "the third waiter was dropped");
+    assert_eq!(wakes.count(), 2, "the third waiter was dropped");
     assert_eq!(second.poll(context), Poll::Ready(Err(ErrorCode::NotLeaderOrFollower)));
 }
 
@@ -454,4 +446,101 @@ fn a_broker_that_is_dropped_ends_its_leaderships() {
     let refused = Err(ErrorCode::NotLeaderOrFollower);
     assert_eq!(committed.poll(&mut context), Poll::Ready(refused));
     assert_eq!(isr.check_append(false), refused);
+}
+
+#[test]
+fn a_pending_proposal_survives_unrelated_metadata_and_a_lagging_member() {
+    let mut leader = Leader::new(&[1, 2]);
+    leader.fetch(2, 0);
+    leader.fetch(3, 0);
+    leader.respond(Err(ErrorCode::IneligibleReplica));
+    assert_eq!(leader.take_proposed(), [1, 2, 3], "the response was for an earlier proposal");
+
+    leader.append(1);
+    leader.change_metadata(|log| log.add_broker(5));
+    leader.advance_to(60_000);
+    let outputs = leader.test.take_outputs();
+    assert!(matches!(outputs[..], [ReplicasOutput::Applied { .. }]), "{outputs:?}");
+    assert_eq!(leader.isr.update(PartitionIsr::take_proposal), None);
+}
+
+#[test]
+fn a_leader_that_sees_a_newer_epoch_neither_commits_nor_proposes() {
+    let mut leader = Leader::with_log_end(&[1], 5);
+    assert_eq!(leader.high_watermark(), 5);
+    leader.fetch(2, 5);
+
+    // A fenced follower does not hold the high watermark back.
+    leader.test.log.change_registration(2, 1, 0);
+    leader.test.apply_metadata();
+    let image = &leader.test.log.change_partition(1, 0, &[1], Some(1)).image;
+    let partition = image.topics().partition(partition_id(1, 0)).unwrap();
+    leader.isr.update(|isr| isr.apply_metadata(&partition, image, 1));
+    leader.advance_to(60_000);
+    leader.append(6);
+    assert_eq!((leader.high_watermark(), leader.take_proposed()), (5, vec![]));
+}
+
+#[test]
+fn a_follower_outside_the_isr_delays_commits_only_while_it_may_join() {
+    let ends: [fn(&mut Leader); 3] = [
+        |leader| leader.advance_to(60_000),
+        |leader| {
+            leader.change_metadata(|log| {
+                log.add_partition_with(1, 0, &[1, 3], &[1], |record| record.partition_epoch = 1)
+            })
+        },
+        |leader| {
+            leader.change_metadata(|log| log.change_registration(2, 1, 0));
+            leader.change_metadata(|log| log.unfence_broker(2));
+        },
+    ];
+    for end_wait in ends {
+        // An old version of Fetch has no broker epoch.
+        let mut leader = Leader::new(&[1]);
+        let isr = &leader.isr;
+        isr.on_follower_fetch(at(0), NodeId(2), BrokerEpoch(-1), LeaderEpoch(0), Offset(0))
+            .unwrap();
+        assert_eq!(leader.take_proposed(), [1, 2]);
+        leader.respond(Err(ErrorCode::IneligibleReplica));
+        leader.append(1);
+        assert_eq!(leader.high_watermark(), 0);
+
+        end_wait(&mut leader);
+        assert_eq!(leader.high_watermark(), 1);
+        leader.append(2);
+        assert_eq!(leader.high_watermark(), 2);
+    }
+}
+
+#[test]
+fn a_new_minimum_isr_of_the_cluster_or_the_broker_applies_at_once() {
+    for resource in ["", "1"] {
+        let mut leader = Leader::new(&[1]);
+        let record = ConfigRecord {
+            resource_type: ConfigKind::BROKER.0,
+            resource_name: resource.into(),
+            name: "min.insync.replicas".into(),
+            value: Some("2".into()),
+            ..Default::default()
+        };
+        leader.change_metadata(|log| log.push_record(record.into()));
+
+        let mut replica = replication::replica(Vec::new(), ReplicaRole::Leader(leader.isr));
+        assert_eq!(replica.append("a".into()).err(), Some(ErrorCode::NotEnoughReplicas));
+        assert_eq!(replica.append_all(["a".into()]).err(), Some(ErrorCode::NotEnoughReplicas));
+    }
+}
+
+#[test]
+fn all_waiters_for_the_same_offset_are_woken() {
+    let mut leader = Leader::new(&[1]);
+    let wakes = Arc::new(WakeCounter::default());
+    let mut waiters = [1, 1].map(|end| Box::pin(leader.isr.committed(Offset(end))));
+    for waiter in &mut waiters {
+        assert!(waiter.as_mut().poll(&mut Context::from_waker(&wakes.clone().into())).is_pending());
+    }
+
+    leader.append(1);
+    assert_eq!(wakes.count(), 2);
 }

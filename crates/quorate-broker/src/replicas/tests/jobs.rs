@@ -87,6 +87,9 @@ fn in_a_controlled_shutdown_a_follower_outside_the_isr_stops_fetching() {
     test.replicas.on_shutdown_started();
     test.log.change_partition(1, 0, &[2], Some(2));
     assert_eq!(test.publish(), ["idle t-0@1"]);
+
+    test.log.add_partition(1, 1, &[2, 1], &[2, 1]);
+    assert_eq!(test.publish(), ["follow t-1@0"], "commits wait for a member of the ISR");
 }
 
 #[test]
@@ -188,4 +191,55 @@ fn a_crash_is_not_repaired_by_a_process_that_stops_before_it_assigns_its_replica
     test.replicas.close();
     test.run_jobs();
     assert!(test.replicas.is_closed() && !test.replicas.is_repaired());
+}
+
+#[test]
+fn a_deletion_or_a_lost_registration_ends_a_leadership_at_once() {
+    for is_deleted in [true, false] {
+        let mut test = TestReplicas::new();
+        let id = partition_id(1, 0);
+        test.log.add_topic(1, "t").add_partition(1, 0, &[1], &[1]);
+        test.publish();
+
+        let _ = if is_deleted { test.log.remove_topic(1) } else { test.log.add_broker(1) };
+        test.apply_metadata();
+        assert_eq!(test.isr_of(id).check_append(false), Err(ErrorCode::NotLeaderOrFollower));
+        assert!(test.take_outputs().contains(&ReplicasOutput::WithdrawIsr(id)));
+    }
+}
+
+#[test]
+fn a_stop_during_the_recovery_assigns_nothing_and_reports_no_offset() {
+    let mut test = TestReplicas::with_directories(&[1]);
+    test.log.add_topic(1, "t").add_partition(1, 0, &[1], &[1]);
+    test.apply_metadata();
+    let recover = test.replicas.poll_job().expect("a job");
+
+    test.replicas.close();
+    test.finish_job(recover);
+    assert_eq!(test.run_jobs(), ["recover 1", "close"]);
+    assert_eq!(test.take_outputs(), [ReplicasOutput::RecoveryStarted]);
+}
+
+#[test]
+fn an_image_without_work_is_not_applied_before_the_running_job() {
+    let mut test = TestReplicas::new();
+    test.log.add_topic(1, "t").add_partition(1, 0, &[1], &[1]);
+    test.apply_metadata();
+    let _running = test.replicas.poll_job();
+
+    test.log.add_broker(4);
+    test.apply_metadata();
+    assert_eq!(applied_ends(&mut test), []);
+}
+
+#[test]
+fn a_new_registration_restores_the_roles_without_a_second_recovery() {
+    let mut test = TestReplicas::new();
+    test.log.add_topic(1, "t").add_partition(1, 0, &[1], &[1]).add_broker(1);
+    assert!(test.replicas.is_repaired());
+    assert_eq!(test.publish(), ["idle t-0@0"]);
+
+    test.replicas.on_registered(BrokerEpoch(test.log.broker_epoch(1)));
+    assert_eq!(test.run_jobs(), ["lead t-0@0"]);
 }

@@ -1,9 +1,12 @@
 //! Replicas that have less at the start than the last clean stop has left.
 
+use quorate_protocol::extensions::{Extension, LogReportsResponse};
+use quorate_protocol::messages::BrokerHeartbeatResponse;
 use quorate_types::LeaderEpoch;
 
-use super::directories::{reported_directories, with_two_directories};
+use super::directories::{add_partition, reported_directories, with_two_directories};
 use super::*;
+use crate::RequestNumber;
 use crate::clean_shutdown::{ClosedReplica, ClosedReplicas};
 use crate::testing::partition_id;
 
@@ -79,4 +82,90 @@ fn a_failed_replica_whose_files_are_gone_is_reported_as_incomplete() {
     });
     test.publish();
     assert_eq!(reported_directories(&mut test), [(0, DirectoryId::INCOMPLETE)]);
+}
+
+#[test]
+fn a_clean_stop_records_the_present_end_and_not_that_of_an_earlier_close() {
+    let (mut test, mut replica) = start(21);
+    let id = partition_id(1, 0);
+    PartitionReplica::new(id, replica.directory(), Vec::new()).close().unwrap();
+    test.take_outputs();
+
+    test.replicas.close();
+    let close = test.replicas.poll_job().unwrap();
+    replica.close().unwrap();
+    test.finish_job(close);
+    assert_eq!(test.replicas.closed_replicas().0[&id].end, Offset(21));
+    assert_eq!((replica.fetch_request(), test.replicas.deadline()), (None, None));
+}
+
+#[test]
+fn a_missing_replica_keeps_its_broker_fenced_only_while_the_controller_would_prefer_it() {
+    for (version, isr, elr, last_known_elr, is_preferred) in [
+        (29, vec![2], vec![1], vec![], true),
+        (29, vec![], vec![], vec![1], true),
+        (29, vec![], vec![], vec![2], false),
+        (29, vec![2], vec![], vec![1], false),
+        // This metadata version has no way to report the loss.
+        (14, vec![2, 1], vec![], vec![], false),
+    ] {
+        // Partition 1 is no longer assigned to this broker.
+        let closed = ClosedReplica { end: Offset(20), high_watermark: Offset(15) };
+        let closed = ClosedReplicas([0, 1].map(|index| (partition_id(1, index), closed)).into());
+        let mut test = with_two_directories();
+        test.replicas = test.replicas.with_closed_replicas(closed);
+        test.log.set_feature_level("metadata.version", version);
+        test.log.add_partition_with(1, 0, &[1, 2], &isr, |partition| {
+            partition.eligible_leader_replicas = Some(elr);
+            partition.last_known_elr = Some(last_known_elr);
+        });
+        test.publish();
+
+        let outputs = test.take_outputs();
+        assert!(outputs.iter().any(|output| matches!(output, ReplicasOutput::EntriesLost(_))));
+        assert_eq!(may_be_unfenced(&outputs), !is_preferred);
+        assert_eq!(test.replicas.closed_replicas().0.len(), usize::from(is_preferred));
+
+        test.log.remove_topic(1);
+        test.publish();
+        assert!(may_be_unfenced(&test.take_outputs()));
+        assert!(test.replicas.closed_replicas().0.is_empty());
+    }
+}
+
+#[test]
+fn a_broker_stays_fenced_while_the_metadata_shows_a_working_replica_as_lost() {
+    let mut test = with_two_directories();
+    add_partition(&mut test, 0, DirectoryId::LOST);
+    test.storage.on_disk = vec![(partition_id(1, 0), broker_directory(1))];
+    test.publish();
+    assert!(!may_be_unfenced(&test.take_outputs()) && test.replicas.is_repaired());
+
+    test.log.remove_topic(1);
+    test.publish();
+    assert!(may_be_unfenced(&test.take_outputs()));
+}
+
+#[test]
+fn a_log_is_not_reported_if_it_fails_or_its_epoch_changes_during_the_job() {
+    for (fails, has_new_epoch) in [(false, false), (true, false), (false, true)] {
+        let mut test = TestReplicas::new();
+        let mut response = BrokerHeartbeatResponse::default();
+        LogReportsResponse::default().add_to(&mut response.unknown_tags);
+        test.replicas.log_reporter.add_to_heartbeat(RequestNumber(0), &mut Default::default());
+        test.replicas.log_reporter.on_response(RequestNumber(0), &response);
+
+        test.log.add_topic(1, "t").add_partition(1, 0, &[1], &[]);
+        test.apply_metadata();
+        let job = test.replicas.poll_job().unwrap();
+        test.storage.broken = fails.then(|| broker_directory(1));
+        test.log.change_partition(1, 0, &[], has_new_epoch.then_some(-1));
+        test.apply_metadata();
+        test.finish_job(job);
+        assert_eq!(test.replicas.log_reporter.has_unsent_reports(), !fails && !has_new_epoch);
+
+        test.log.remove_topic(1);
+        test.publish();
+        assert!(!test.replicas.log_reporter.has_unsent_reports());
+    }
 }

@@ -4,8 +4,7 @@
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Wake, Waker};
+use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -15,6 +14,7 @@ use quorate_types::{
 };
 
 use crate::replicas::*;
+use crate::testing::WakeCounter;
 
 const ID: PartitionId = PartitionId { topic: TopicId(Uuid::ZERO), index: 0 };
 pub(super) const EPOCH: i32 = 100;
@@ -250,21 +250,12 @@ fn a_broken_log_takes_its_replica_or_its_directory_offline() {
     }
 }
 
-#[derive(Default)]
-struct WakeCount(AtomicUsize);
-
-impl Wake for WakeCount {
-    fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::SeqCst);
-    }
-}
-
 #[test]
 fn a_waiting_fetch_is_woken_by_an_append_or_a_resignation_and_returns_what_is_new() {
     for resigns in [false, true] {
         let (mut leader, mut follower) = pair(&[0], &[0]);
         let (_, request) = follower.fetch_request().unwrap();
-        let wakes = Arc::new(WakeCount::default());
+        let wakes = Arc::new(WakeCounter::default());
         let waker = Waker::from(wakes.clone());
         let context = &mut Context::from_waker(&waker);
 
@@ -281,7 +272,7 @@ fn a_waiting_fetch_is_woken_by_an_append_or_a_resignation_and_returns_what_is_ne
         } else {
             drop(leader.append("new".into()).unwrap());
         }
-        assert_eq!(wakes.0.load(Ordering::SeqCst), 1);
+        assert_eq!(wakes.count(), 1);
         assert!(ready.as_mut().poll(context).is_ready());
 
         drop(ready);
@@ -305,4 +296,29 @@ fn a_high_watermark_survives_a_lagging_leader_and_an_epoch_that_never_starts() {
     isr.update(PartitionIsr::resign);
     assign(&mut follower, EPOCH + 1, ReplicaRole::Leader(isr));
     assert_eq!(follower.high_watermark(), Offset(2));
+}
+
+#[test]
+fn only_a_leader_serves_reads_and_only_up_to_the_high_watermark() {
+    let (mut leader, follower) = pair(&[0, 0, 0], &[0, 0]);
+    fetch(&mut leader, &follower);
+    assert_eq!(leader.read_committed(Offset(0), 1 << 20), Ok(log(&[0, 0])));
+    assert_eq!(leader.read_committed(Offset(0), 1), Ok(log(&[0])));
+    assert_eq!(leader.read_committed(Offset(3), 1), Ok(Vec::new()));
+    assert_eq!(leader.read_committed(Offset(4), 1), Err(ErrorCode::OffsetOutOfRange));
+
+    assign(&mut leader, EPOCH + 1, following());
+    assert_eq!(leader.read_committed(Offset(0), 1), Err(ErrorCode::NotLeaderOrFollower));
+    assert_eq!(leader.high_watermark(), Offset(2));
+
+    leader.directory().fail("no space");
+    assert_eq!(leader.read_unapplied(LogPosition::default(), 1), Err(ErrorCode::KafkaStorageError));
+}
+
+#[test]
+fn an_empty_batch_is_refused_and_a_fetch_without_room_reads_nothing() {
+    let (mut leader, follower) = pair(&[0], &[]);
+    let appended = leader.append_batch(0, true, |_, _| Bytes::new());
+    assert_eq!(appended.err(), Some(ErrorCode::InvalidRecord));
+    assert!(leader.handle_fetch(MonoTime::ZERO, follower.fetch_request().unwrap().1, 0).is_empty());
 }

@@ -280,6 +280,7 @@ fn a_change_that_breaks_the_contract_takes_the_replica_offline_with_a_reason() {
 
     check(|_| (), "first_failure: None");
     check(|log| drop(log.entries.remove(0)), "lacks the offsets from 0 to 1");
+    check(|log| log.entries.truncate(4), "ends at 4, before");
     check(|log| drop(log.entries.pop()), "must keep its end");
     check(|log| log.trim(position(&EPOCHS, 6)).unwrap(), "after the high watermark");
     check(|log| log.trim(position(&[2, 2], 2)).unwrap(), "know the epoch before its start");
@@ -346,4 +347,55 @@ fn an_earlier_snapshot_keeps_the_common_entries_and_demands_a_rebuild_at_once() 
     follower.install_snapshot(needed, snapshot, |log| log.store(snapshot)).unwrap();
     assert!(follower.log().entries.starts_with(&leader.log().entries));
     assert_eq!(follower.read_unapplied(position(&old, 3), 1), Ok(Unapplied::Rebuild(snapshot)));
+}
+
+#[test]
+fn a_trim_and_a_checkpoint_release_only_committed_entries() {
+    let epochs = [1, 1, 1];
+    let mut follower = committed(TrimmedLog::new(&epochs, 0, Some(1)), 2);
+    follower.trim(Offset(3)).unwrap();
+
+    for (offset, result, released) in [(3, Err(ErrorCode::OffsetOutOfRange), 1), (2, Ok(()), 2)] {
+        let at = position(&epochs, offset);
+        assert_eq!(follower.save_checkpoint(at, |log| log.store(at)), result);
+        assert_eq!(follower.released_end(), Offset(released));
+    }
+}
+
+#[test]
+fn a_consumer_has_diverged_only_if_the_log_contradicts_what_it_has_read() {
+    let leader = replica(TrimmedLog::new(&[2, 2, 4], 2, None), leading(EPOCH));
+
+    // In the last case, ListOffsets has given the consumer the epoch of the next entry.
+    for (end, epoch, has_diverged) in [(2, 1, true), (1, 1, false), (3, 2, true), (2, 4, false)] {
+        let divergence = leader.find_divergence(Offset(end), LeaderEpoch(epoch));
+        assert_eq!(divergence.is_some(), has_diverged, "offset {end} in epoch {epoch}");
+    }
+}
+
+#[test]
+fn a_truncation_inside_a_committed_batch_lowers_the_high_watermark_to_its_start() {
+    let entries = vec![LogEntry { end: Offset(3), ..log(&[1]).remove(0) }];
+    let mut follower = committed(TrimmedLog { entries, ..TrimmedLog::default() }, 3);
+    let mut leader = replica(log(&[1]), leading(EPOCH));
+    follower.handle_fetch_response(fetch(&mut leader, &follower)).unwrap();
+    assert_eq!(follower.high_watermark(), Offset(0));
+}
+
+#[test]
+fn an_install_refuses_an_older_snapshot_and_treats_no_error_of_the_log_as_temporary() {
+    for kind in [io::ErrorKind::ResourceBusy, io::ErrorKind::StorageFull] {
+        let mut leader = replica(TrimmedLog::new(&[EPOCH; 2], 2, Some(2)), leading(EPOCH));
+        let mut follower = replica(TrimmedLog::new(&[1; 3], 0, Some(3)), following());
+        let needed =
+            follower.handle_fetch_response(fetch(&mut leader, &follower)).unwrap().unwrap();
+        let older = follower.install_snapshot(needed, position(&[EPOCH], 1), |_| unreachable!());
+        assert_eq!(older, Err(ErrorCode::SnapshotNotFound));
+
+        follower.install_snapshot(needed, needed.position(), |_| Err(kind.into())).unwrap_err();
+
+        assert!(follower.fetch_request().is_none());
+        assert_eq!(follower.directory().has_failed(), kind == io::ErrorKind::StorageFull);
+        assert_eq!([follower.high_watermark(), follower.released_end()], [Offset(2); 2]);
+    }
 }
