@@ -1,7 +1,12 @@
 //! The calls and the lease of a worker, with a metadata log that the tests write.
 
+mod concurrency;
+mod leave;
+mod runner;
+
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,11 +16,9 @@ use std::time::Duration;
 use quorate_metadata::__private::{deleted_topic_record, shard_failure_record};
 use quorate_metadata::shards::{ShardFailure, ShardPhase};
 use quorate_metadata::{Delta, Features, MetadataImage, MetadataVersion};
-use quorate_protocol::extensions::{
-    Extension, LeaseRenewal, ShardReport, ShardReports, WorkerRegistration,
-};
+use quorate_protocol::extensions::{Extension, LeaseRenewal, ShardReport, ShardReports};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
-use quorate_types::{BrokerEpoch, MonoTime, NodeId};
+use quorate_types::{BrokerEpoch, ErrorCode, MonoTime, NodeId};
 
 use super::call::Method;
 use super::{
@@ -23,11 +26,17 @@ use super::{
     WorkerConfig,
 };
 use crate::RequestNumber;
-use crate::testing::{TestMetadataLog, partition_id, topic_id};
+use crate::testing::{TestMetadataLog, WakeCounter, partition_id, topic_id};
 
 const ME: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
 const SESSION_MS: u64 = 10_000;
+const CALL_TIMEOUT_MS: u64 = 30_000;
+
+// The phases in which `ME` has to make a call.
+const PREPARING: ShardPhase = ShardPhase::Preparing { owner: OTHER, target: ME };
+const OPENING: ShardPhase = ShardPhase::Opening { owner: ME };
+const CLOSING: ShardPhase = ShardPhase::Closing { owner: ME, target: Some(OTHER) };
 
 /// The worker `ME`, and a topic with three shards that `OTHER` owns.
 struct Worker {
@@ -41,11 +50,7 @@ impl Worker {
     fn new(calls_max: usize) -> Worker {
         let mut log = TestMetadataLog::new();
         log.set_feature_level(Features::TABLES, 1).add_topic(1, "t");
-        log.add_broker_with(ME.0, |record| {
-            let worker =
-                WorkerRegistration { session_timeout_ms: SESSION_MS as i64, ..Default::default() };
-            worker.add_to(&mut record.unknown_tags);
-        });
+        log.add_worker(ME.0, SESSION_MS);
         for index in 0..3 {
             log.add_partition(1, index, &[OTHER.0], &[OTHER.0]);
         }
@@ -87,6 +92,17 @@ impl Worker {
         self.publish();
     }
 
+    /// Creates the shards that do not exist yet.
+    fn set_phases(&mut self, indexes: Range<i32>, phase: ShardPhase) {
+        for index in indexes {
+            if self.log.image.topics().partition(partition_id(1, index)).is_none() {
+                self.log.add_partition(1, index, &[OTHER.0], &[OTHER.0]);
+            }
+            self.write_phase(index, phase);
+        }
+        self.publish();
+    }
+
     /// Sends a heartbeat whose response takes that long. Returns the kinds of its reports.
     fn heartbeat(&mut self, delay_ms: u64) -> Vec<i8> {
         let mut request = BrokerHeartbeatRequest::default();
@@ -117,6 +133,21 @@ impl Worker {
 
     fn finish(&mut self, call: &ShardCall) {
         self.shards.on_call_done(ShardCallResult { shard: call.shard.id, result: Ok(()) });
+    }
+
+    fn fail(&mut self, call: &ShardCall) {
+        let result = Err("bad sector".into());
+        self.shards.on_call_done(ShardCallResult { shard: call.shard.id, result });
+    }
+
+    fn start_calls(&mut self) -> Vec<ShardCall> {
+        std::iter::from_fn(|| self.next_call()).collect()
+    }
+
+    /// Lets the running calls time out, and returns the kinds of the reports.
+    fn time_out(&mut self) -> Vec<i8> {
+        self.pass_ms(CALL_TIMEOUT_MS);
+        self.heartbeat(0)
     }
 
     /// Completes the next call, and returns its method.
@@ -156,6 +187,10 @@ fn the_lease_counts_from_the_sending_and_is_a_tenth_shorter_than_the_session() {
 fn an_open_shard_follows_the_number_of_shards_and_the_deletion_of_its_topic() {
     let mut worker = Worker::new(8);
     let grant = worker.open(0);
+    assert_eq!(grant.shard_count(), 3);
+
+    worker.log.add_topic(0, "other").add_partition(0, 0, &[OTHER.0], &[OTHER.0]);
+    worker.publish();
     assert_eq!(grant.shard_count(), 3);
 
     worker.log.add_partition(1, 3, &[OTHER.0], &[OTHER.0]);
@@ -387,6 +422,13 @@ fn poll<F: Future>(future: &mut Pin<Box<F>>) -> Poll<F::Output> {
     future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
 }
 
+/// Polls a future that must be pending, and returns its waker.
+fn poll_pending(future: &mut Pin<Box<impl Future>>) -> Arc<WakeCounter> {
+    let wakes = Arc::new(WakeCounter::default());
+    assert!(future.as_mut().poll(&mut Context::from_waker(&wakes.clone().into())).is_pending());
+    wakes
+}
+
 #[test]
 fn requests_share_only_a_check_of_the_storage_that_began_after_them() {
     let mut worker = Worker::new(8);
@@ -493,4 +535,187 @@ fn a_lease_that_expires_before_each_response_is_reported_as_missing() {
         let reports = ShardReports::find_in(&request.unknown_tags).unwrap();
         assert_eq!(reports.lacks_lease, is_missing, "{round_trip_ms} ms");
     }
+}
+
+#[test]
+fn waiting_requests_are_woken_unless_they_were_dropped() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    worker.pass_ms(SESSION_MS);
+
+    let (checks, storage) = Default::default();
+    let [mut checking, mut waiting] = [(); 2].map(|()| confirm(&grant, &checks, &storage));
+    poll_pending(&mut checking);
+    let wakes = poll_pending(&mut waiting);
+    drop(checking);
+    assert_eq!(wakes.count(), 1);
+
+    let mut requests = [(); 3].map(|()| Box::pin(grant.closing()));
+    let wakes = requests.each_mut().map(poll_pending);
+    let [dropped, ..] = requests;
+    drop(dropped);
+    grant.release("the disk is full");
+    assert_eq!(wakes.map(|wakes| wakes.count()), [0, 1, 1]);
+}
+
+#[test]
+fn a_failed_call_is_reported_and_repeated_only_for_a_new_assignment() {
+    for (phase, report, methods) in [
+        (PREPARING, ShardReport::PREPARE_FAILED, &["discard", "prepare"][..]),
+        (OPENING, ShardReport::FAILED, &["open"]),
+    ] {
+        let mut worker = Worker::new(8);
+        worker.set_phase(0, phase);
+        let call = worker.next_call().unwrap();
+        worker.fail(&call);
+        assert_eq!(worker.heartbeat(0), [report]);
+        assert_eq!(worker.shards.take_warnings().len(), 1);
+        assert!(worker.next_call().is_none() && worker.shards.deadline().is_none());
+
+        worker.set_phase(0, phase);
+        for method in methods {
+            let call = worker.next_call().unwrap();
+            assert_eq!(call.method_name(), *method);
+            worker.finish(&call);
+        }
+        assert!(worker.shards.take_warnings().is_empty());
+    }
+}
+
+#[test]
+fn a_call_for_an_earlier_assignment_reports_nothing() {
+    for phase in [PREPARING, OPENING] {
+        for end_call in [Worker::finish, Worker::fail] {
+            let mut worker = Worker::new(8);
+            worker.set_phase(0, phase);
+            let call = worker.next_call().unwrap();
+            worker.set_phase(0, phase);
+
+            end_call(&mut worker, &call);
+            assert!(worker.heartbeat(0).is_empty(), "{phase:?}");
+        }
+    }
+}
+
+#[test]
+fn a_prepared_shard_is_kept_until_its_owner_has_closed_it() {
+    let mut worker = Worker::new(8);
+    worker.set_phase(0, PREPARING);
+    worker.complete_call();
+    worker.set_phase(0, ShardPhase::Closing { owner: OTHER, target: Some(ME) });
+    assert!(worker.next_call().is_none() && !worker.shards.is_closed());
+
+    worker.set_phase(0, OPENING);
+    assert!(matches!(worker.complete_call(), Method::Open(_)));
+}
+
+#[test]
+fn a_close_names_its_reason_and_ends_the_grant_before_the_report() {
+    for (shutting_down, target, expected) in [
+        (0, None, CloseReason::Moved),
+        (1, Some(OTHER), CloseReason::Moved),
+        (1, None, CloseReason::WorkerStops),
+    ] {
+        let mut worker = Worker::new(8);
+        let grant = worker.open(0);
+        worker.log.change_registration(ME.0, 0, shutting_down);
+        worker.set_phase(0, ShardPhase::Closing { owner: ME, target });
+
+        assert!(matches!(worker.complete_call(), Method::Close(reason) if reason == expected));
+        assert_eq!(grant.check(), Err(NotOwner::NotOpen));
+        assert_eq!(worker.heartbeat(0), [ShardReport::CLOSED]);
+    }
+}
+
+#[test]
+fn a_release_during_a_flush_lets_the_successor_wait_for_the_flush() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    worker.set_phase(0, CLOSING);
+    let close = worker.next_call().unwrap();
+
+    grant.release("a write has failed");
+    worker.pass_ms(0);
+    assert!(worker.heartbeat(0).is_empty());
+    worker.finish(&close);
+    assert_eq!(worker.heartbeat(0), [ShardReport::CLOSED]);
+}
+
+#[test]
+fn a_release_fails_its_own_grant_once_and_no_later_grant() {
+    for (phase, report) in [(CLOSING, ShardReport::FAILED), (OPENING, ShardReport::OPENED)] {
+        let mut worker = Worker::new(8);
+        worker.open(0).release("a write has failed");
+        if phase == CLOSING {
+            worker.pass_ms(0);
+        }
+        worker.set_phase(0, phase);
+
+        assert!(matches!(worker.complete_call(), Method::Close(CloseReason::Lost)));
+        worker.start_calls().iter().for_each(|call| worker.finish(call));
+        assert_eq!(worker.heartbeat(0), [report]);
+    }
+}
+
+#[test]
+fn an_error_or_a_late_response_neither_acknowledges_reports_nor_renews_the_lease() {
+    for (number, error_code) in [(7, ErrorCode::NotController), (6, ErrorCode::None)] {
+        let mut worker = Worker::new(8);
+        worker.set_phases(0..2, OPENING);
+        worker.complete_call();
+        worker.pass_ms(9000);
+
+        worker.shards.add_to_heartbeat(RequestNumber(7), &mut Default::default());
+        let mut response = BrokerHeartbeatResponse { error_code, ..Default::default() };
+        LeaseRenewal::default().add_to(&mut response.unknown_tags);
+        worker.shards.on_response(RequestNumber(number), &response.into());
+        assert!(worker.next_call().is_none(), "an open waits for the lease");
+        assert_eq!(worker.shards.deadline(), None);
+
+        assert_eq!(worker.heartbeat(0), [ShardReport::OPENED]);
+        assert!(worker.next_call().is_some());
+    }
+}
+
+#[test]
+fn reports_that_exceed_one_heartbeat_follow_at_once() {
+    let mut worker = Worker::new(1000);
+    worker.set_phases(0..ShardReports::MAX_REPORTS as i32 + 1, OPENING);
+    worker.start_calls().iter().for_each(|call| worker.finish(call));
+
+    for count in [ShardReports::MAX_REPORTS, 1] {
+        assert_eq!(worker.shards.deadline(), Some(MonoTime::ZERO));
+        assert_eq!(worker.heartbeat(0).len(), count);
+    }
+    assert_eq!(worker.shards.deadline(), None);
+}
+
+#[test]
+fn only_a_new_broker_epoch_ends_the_lease_and_its_pending_renewals() {
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    worker.shards.on_registered(BrokerEpoch(worker.log.broker_epoch(ME.0)));
+    assert_eq!(grant.check(), Ok(()));
+
+    worker.log.add_worker(ME.0, SESSION_MS);
+    worker.heartbeat(0);
+    worker.shards.on_registered(BrokerEpoch(worker.log.broker_epoch(ME.0)));
+    worker.publish();
+    assert_eq!(worker.shards.lease_expires_at(), Some(MonoTime::ZERO));
+}
+
+#[test]
+fn a_worker_that_is_dropped_or_replaced_ends_its_grants() {
+    let grant = Worker::new(8).open(0);
+    assert_eq!(grant.check(), Err(NotOwner::NotOpen));
+
+    let mut worker = Worker::new(8);
+    let grant = worker.open(0);
+    worker.log.add_worker(ME.0, SESSION_MS);
+    worker.publish();
+    assert_eq!(grant.check(), Err(NotOwner::NotOpen));
+
+    worker.complete_call();
+    worker.set_phase(1, OPENING);
+    assert!(worker.next_call().is_none(), "the shard belongs to the other process");
 }
