@@ -1,7 +1,9 @@
 //! Brokers in a cluster with lost messages, crashes and leader elections.
 
 mod cluster;
+mod scripted;
 mod storage;
+mod worker;
 
 use std::collections::BTreeMap;
 
