@@ -158,3 +158,33 @@ fn assignments_of_removed_replicas_are_not_sent() {
     assignments.tick(at(100));
     assert_eq!((assignments.poll(), assignments.deadline()), (None, None));
 }
+
+#[test]
+fn errors_and_timeouts_prolong_the_backoff_until_a_request_succeeds() {
+    let mut assignments = AssignmentsManager::new(NodeId(1));
+    assignments.queue_assignment(at(0), partition_id(1, 0), directory(1));
+    assert_eq!(assignments.deadline(), None, "not registered");
+    let mut now = at(100);
+    assignments.on_registered(now, BrokerEpoch(7));
+
+    // No response names the replica, so its assignment stays queued.
+    let error = Some(ErrorCode::NotController);
+    for (outcome, wait) in [(error, 100), (None, 200), (Some(ErrorCode::None), 100), (error, 100)] {
+        let (id, _) = assignments.poll().expect("sent");
+        if let Some(error_code) = outcome {
+            let response = AssignReplicasToDirsResponse { error_code, ..Default::default() };
+            assignments.on_response(now, id, Some(response), |_| true);
+        } else {
+            now = now + REQUEST_TIMEOUT;
+            assignments.tick(now);
+        }
+
+        now = now + Duration::from_millis(wait);
+        assert_eq!(assignments.deadline(), Some(now));
+        assignments.tick(now);
+    }
+
+    assignments.queue_assignment(now, partition_id(1, 1), directory(1));
+    assignments.tick(now + BATCH_DELAY);
+    assert_eq!(std::iter::from_fn(|| assignments.poll()).count(), 1, "one request at a time");
+}

@@ -297,6 +297,27 @@ fn topics_that_a_client_may_not_describe_have_no_details() {
     let result = request_metadata(&log, &client, &request);
     assert_eq!(topic_errors(&result.response.topics), [(None, denied)]);
     assert_eq!(result.response.topics[0].topic_id, topic_id(2).0);
+
+    let cache = cache_from_log(&log);
+    for (names, error) in [(&[][..], ErrorCode::None), (&["__consumer_offsets"], denied)] {
+        let request = topic_pages::paged_request(names, 9, None);
+        let topics = cache.describe_topic_partitions(&client, &request).topics;
+        assert!(
+            topics.iter().map(|topic| (topic.error_code, topic.is_internal)).eq([(error, false)])
+        );
+    }
+}
+
+#[test]
+fn a_missing_topic_is_created_only_if_that_is_enabled_and_the_topic_is_not_internal() {
+    for (auto_create_topics, count) in [(true, 1), (false, 0)] {
+        let config = MetadataCacheConfig { auto_create_topics, ..Default::default() };
+        let cache = MetadataCache::new("cluster", config);
+        let client = ClientContext::unrestricted(PLAINTEXT, 0);
+        let request = metadata_request(&["new", "__consumer_offsets"]);
+        let result = cache.handle_metadata_request(&client, &request, &mut Rng::new(1));
+        assert_eq!(result.topics_to_create.len(), count);
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod default_config;
 mod network_faults;
 
+use quorate_protocol::extensions::BrokerLabels;
 use quorate_protocol::messages::{BrokerHeartbeatResponse, BrokerRegistrationResponse};
 use quorate_types::{
     BrokerEpoch, DirectoryId, ErrorCode, IncarnationId, MonoTime, NodeId, Offset, Uuid,
@@ -564,4 +565,100 @@ fn a_broker_stops_instead_of_publishing_an_unsupported_level() {
 
     assert_eq!(broker.lifecycle().state(), BrokerState::ShuttingDown);
     assert_eq!(broker.metadata_cache().image().program_level(), 1);
+}
+
+#[test]
+fn a_reported_directory_failure_does_not_stop_the_broker() {
+    let mut test = TestBroker::running();
+    test.handle_input(100, LifecycleInput::DirectoryFailed(directory(9)));
+    test.respond_to_heartbeat(101, true, false);
+    test.handle_input(60_000, LifecycleInput::Tick);
+    assert_eq!(test.events, []);
+}
+
+#[test]
+fn a_broker_asks_for_its_session_timeout_and_sends_three_heartbeats_in_that_time() {
+    for (timeout_ms, interval_ms) in [(3000, 1000), (9000, 2000), (0, 2000)] {
+        let mut test = TestBroker::running();
+        test.tick_if_idle(3000);
+        assert!(BrokerSession::find_in(&test.sent_heartbeat().unknown_tags).is_some());
+
+        let mut response = BrokerHeartbeatResponse::default();
+        BrokerSession { timeout_ms, ..Default::default() }.add_to(&mut response.unknown_tags);
+        test.respond(3000, response.into());
+        assert_eq!((test.deadline_ms(), test.pending_request), (Some(3000 + interval_ms), None));
+    }
+}
+
+#[test]
+fn only_consecutive_stale_epoch_errors_confirm_an_image_without_the_registration() {
+    for (second_error, is_lost) in [(ErrorCode::None, false), (ErrorCode::StaleBrokerEpoch, true)] {
+        let mut test = TestBroker::running();
+        let errors = [ErrorCode::StaleBrokerEpoch, second_error, ErrorCode::StaleBrokerEpoch];
+        for (now, error) in [3000, 5000, 7000].into_iter().zip(errors) {
+            test.tick_if_idle(now);
+            test.reject_heartbeat(now, error);
+        }
+
+        test.handle_input(9000, published_input(90, None));
+        assert_eq!((test.has_sent_registration(), test.broker.is_fenced()), (is_lost, true));
+    }
+}
+
+#[test]
+fn repeated_or_late_inputs_do_not_disturb_the_shutdown_of_a_fenced_broker() {
+    let mut test = TestBroker::running();
+    test.respond_to_heartbeat(3000, true, true);
+    test.handle_input(3000, LifecycleInput::BeginControlledShutdown);
+    test.respond_to_heartbeat(3000, true, true);
+
+    for input in
+        [LifecycleInput::Start, LifecycleInput::WantFence(false), LifecycleInput::RegisterAgain]
+    {
+        test.handle_input(3001, input);
+        assert_eq!(test.deadline_ms(), Some(3050));
+    }
+}
+
+#[test]
+fn a_rejected_registration_is_retried_early_only_if_a_manager_is_found() {
+    let error = ErrorCode::DuplicateBrokerRegistration;
+    let mut test = TestBroker::new();
+    test.handle_input(0, LifecycleInput::Start);
+    test.respond(0, registration_response(error, -1));
+    assert_eq!(test.events.last(), Some(&LifecycleOutput::RegistrationRejected(error)));
+
+    test.handle_input(1, LifecycleInput::DirectoryFailed(directory(3)));
+    test.handle_input(1, LifecycleInput::RegisterAgain);
+    assert_eq!(test.pending_request, None);
+    test.handle_input(1, LifecycleInput::ManagerFound);
+    assert!(has_sent_tables(&test));
+}
+
+#[test]
+fn a_timeout_doubles_only_for_the_registration_of_a_worker() {
+    for (mut test, is_worker, seconds) in [
+        (TestBroker::new(), true, 4),
+        (TestBroker::new(), false, 2),
+        (TestBroker::running(), true, 2),
+    ] {
+        test.broker.config.worker = is_worker.then(Default::default);
+        test.handle_input(3000, LifecycleInput::Start);
+        test.disconnect(5000);
+        assert_eq!(test.broker.request_timeout(), Duration::from_secs(seconds));
+    }
+}
+
+#[test]
+fn a_registration_differs_from_kafkas_only_with_labels_a_weight_or_an_address() {
+    let plain = || TestBroker::new().broker.config;
+    for (config, is_sent) in [
+        (plain(), false),
+        (LifecycleConfig { labels: [("disk".into(), "ssd".into())].into(), ..plain() }, true),
+        (LifecycleConfig { weight: Some(2), ..plain() }, true),
+        (LifecycleConfig { address: Some("here:1".into()), ..plain() }, true),
+    ] {
+        let request = config.registration_request(false);
+        assert_eq!(BrokerLabels::find_in(&request.unknown_tags).is_some(), is_sent);
+    }
 }
