@@ -4,16 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_protocol::extensions::{Extension, LogReports, LogReportsResponse};
+use quorate_protocol::messages::alter_partition::{ResponsePartitionData, ResponseTopicData};
 use quorate_protocol::messages::{
-    BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
-    BrokerRegistrationResponse,
+    AlterPartitionResponse, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
+    BrokerRegistrationRequest, BrokerRegistrationResponse,
 };
-use quorate_protocol::records::Feature;
+use quorate_protocol::records::{Feature, Listener};
 use quorate_types::{ErrorCode, IncarnationId, NodeId, Uuid};
 
 use crate::broker::*;
+use crate::replicas::ReplicaRole;
 use crate::shards::LeaseClock;
-use crate::testing::{EmptyStorage, TestMetadataLog, broker_directory};
+use crate::testing::{
+    EmptyStorage, TestMetadataLog, WakeCounter, broker_directory, partition_id, topic_id,
+};
 
 pub(super) struct ScriptedBroker {
     pub(super) broker: Broker,
@@ -23,6 +27,9 @@ pub(super) struct ScriptedBroker {
     pub(super) registrations: Vec<BrokerRegistrationRequest>,
     pub(super) events: Vec<LifecycleOutput>,
     pub(super) warnings: Vec<String>,
+    storage: EmptyStorage,
+    /// The requests to which the test itself responds, or `None` if it expects no such request.
+    pending: Option<Vec<(BrokerRequestId, Request)>>,
     micros: Arc<AtomicU64>,
 }
 
@@ -41,9 +48,19 @@ impl ScriptedBroker {
 
         let response =
             BrokerHeartbeatResponse { is_caught_up: true, is_fenced: false, ..Default::default() };
-        let (registrations, events, warnings) = Default::default();
+        let (registrations, events, warnings, storage, pending) = Default::default();
         let log = log.clone();
-        ScriptedBroker { broker, log, response, registrations, events, warnings, micros }
+        ScriptedBroker {
+            broker,
+            log,
+            response,
+            registrations,
+            events,
+            warnings,
+            storage,
+            pending,
+            micros,
+        }
     }
 
     pub(super) fn now(&self) -> MonoTime {
@@ -71,7 +88,7 @@ impl ScriptedBroker {
         let mut heartbeats = Vec::new();
         loop {
             while let Some(job) = self.broker.poll_storage_job() {
-                self.broker.on_storage_job_done(now, job.run(&mut EmptyStorage::default()));
+                self.broker.on_storage_job_done(now, job.run(&mut self.storage));
             }
             match self.broker.poll() {
                 Some(BrokerOutput::Send { id, request }) => {
@@ -85,7 +102,13 @@ impl ScriptedBroker {
                             let broker_epoch = self.log.broker_epoch(1);
                             BrokerRegistrationResponse { broker_epoch, ..Default::default() }.into()
                         }
-                        other => panic!("unexpected {other:?}"),
+                        other => {
+                            let Some(pending) = &mut self.pending else {
+                                panic!("unexpected {other:?}")
+                            };
+                            pending.push((id, other));
+                            continue;
+                        }
                     };
                     self.broker.handle(now, BrokerInput::Response { id, response: Some(response) });
                 }
@@ -94,6 +117,14 @@ impl ScriptedBroker {
                 None => return heartbeats,
             }
         }
+    }
+
+    fn take_request(&mut self) -> Option<(BrokerRequestId, Request)> {
+        self.pending.as_mut()?.pop()
+    }
+
+    fn role(&self, index: i32) -> ReplicaRole {
+        self.storage.replicas[&partition_id(1, index)].role.clone()
     }
 
     fn set_controller_epoch(&mut self, controller_epoch: i32) {
@@ -231,5 +262,148 @@ fn an_address_that_the_registration_of_this_process_lacks_is_logged_every_ten_mi
     for (ms, count) in [(590_000, 1), (10_000, 2)] {
         test.pass_ms(ms);
         assert_eq!(test.warnings.len(), count);
+    }
+}
+
+#[test]
+fn a_follower_uses_the_inter_broker_listener_or_else_the_first_listener_of_its_broker() {
+    for (configured, address) in [(None, "localhost:9002"), (Some("INTERNAL"), "inside:7")] {
+        let internal = Listener {
+            name: "INTERNAL".into(),
+            host: "inside".into(),
+            port: 7,
+            ..Default::default()
+        };
+        let mut log = TestMetadataLog::new();
+        log.add_broker(1).add_broker_with(2, |record| record.end_points.insert(0, internal));
+        log.add_topic(1, "t").add_partition(1, 0, &[2, 1], &[2, 1]);
+
+        let mut storage = ReplicaStorageConfig::new(vec![(broker_directory(1), "/data".into())]);
+        storage.inter_broker_listener = configured.map(str::to_owned);
+        let mut test = ScriptedBroker::start(&log, |mut config, _| {
+            let own = log.image.broker(NodeId(1)).unwrap();
+            config.listeners.extend(own.endpoint("PLAINTEXT").cloned());
+            Broker::with_storage(config, Default::default(), storage)
+        });
+        test.publish();
+
+        let ReplicaRole::Follower(leader) = test.role(0) else { panic!("it does not follow") };
+        assert_eq!(leader.address.as_deref(), Some(address));
+    }
+}
+
+#[test]
+fn an_isr_proposal_wakes_the_driver_and_is_retried_until_the_leader_has_the_response() {
+    let mut test = with_storage();
+    let wakes = Arc::new(WakeCounter::default());
+    test.broker.set_waker(wakes.clone().into());
+    test.pending = Some(Vec::new());
+    test.log.add_broker(2).unfence_broker(2).add_partition(1, 0, &[1, 2], &[1]);
+    test.log.set_topic_config("t", "min.insync.replicas", "2");
+    test.publish();
+
+    let ReplicaRole::Leader(isr) = test.role(0) else { panic!("it does not lead") };
+    let epoch = BrokerEpoch(test.log.broker_epoch(2));
+    isr.on_follower_fetch(test.now(), NodeId(2), epoch, isr.leader_epoch(), isr.epoch_start())
+        .unwrap();
+    assert_eq!(wakes.count(), 1);
+    test.pass_ms(0);
+    let (_, lost) = test.take_request().expect("a proposal");
+
+    test.pass_ms(isr::REQUEST_TIMEOUT.as_millis() as u64);
+    assert_eq!(test.take_request(), None, "the retry waits for its backoff");
+
+    // An error of the whole request overrides the results of its partitions.
+    for (error_code, append) in [
+        (ErrorCode::StaleBrokerEpoch, Err(ErrorCode::NotEnoughReplicas)),
+        (ErrorCode::None, Ok(())),
+    ] {
+        test.pass_ms(1000);
+        let (id, retry) = test.take_request().expect("a retry");
+        assert_eq!(retry, lost);
+
+        let partitions = vec![ResponsePartitionData {
+            leader_id: 1,
+            isr: vec![1, 2],
+            partition_epoch: 1,
+            ..Default::default()
+        }];
+        let topic = ResponseTopicData { topic_id: topic_id(1).0, partitions, ..Default::default() };
+        let response =
+            AlterPartitionResponse { error_code, topics: vec![topic], ..Default::default() };
+        test.handle(BrokerInput::Response { id, response: Some(response.into()) });
+        assert_eq!(isr.check_append(true), append);
+    }
+}
+
+#[test]
+fn a_failed_directory_assignment_is_retried_until_the_replica_leaves() {
+    let mut test = with_storage();
+    test.pending = Some(Vec::new());
+    test.log.add_partition_with(1, 0, &[1], &[1], |partition| {
+        partition.directories = vec![DirectoryId::UNASSIGNED.0];
+    });
+    test.publish();
+
+    for _ in 0..2 {
+        test.pass_ms(1000);
+        let (id, request) = test.take_request().expect("an assignment");
+        assert!(matches!(request, Request::AssignReplicasToDirs(_)));
+        test.handle(BrokerInput::Response { id, response: None });
+    }
+
+    test.log.remove_topic(1);
+    test.publish();
+    test.pass_ms(1000);
+    assert_eq!(test.take_request(), None);
+}
+
+#[test]
+fn a_broker_in_a_controlled_shutdown_stops_following_when_it_leaves_the_isr() {
+    let mut test = with_storage();
+    test.log.add_broker(2).add_partition(1, 0, &[2, 1], &[2, 1]);
+    test.publish();
+    test.pass_ms(2000);
+    test.handle(BrokerInput::BeginControlledShutdown);
+    assert!(matches!(test.role(0), ReplicaRole::Follower(_)));
+
+    test.log.change_partition(1, 0, &[2], None);
+    test.publish();
+    assert_eq!(test.role(0), ReplicaRole::Idle);
+}
+
+#[test]
+fn a_broker_can_ask_to_be_fenced_and_to_be_unfenced_again() {
+    let mut test = with_storage();
+    test.publish();
+    for is_wanted in [true, false] {
+        test.handle(BrokerInput::WantFence(is_wanted));
+        assert_eq!(test.pass_ms(2000)[0].want_fence, is_wanted);
+    }
+}
+
+#[test]
+fn a_stopped_broker_waits_only_for_its_storage_to_close() {
+    let mut test = with_storage();
+    test.publish();
+    test.broker.handle(test.now(), BrokerInput::Stop);
+    let timeout = test.broker.lifecycle().config().controlled_shutdown_timeout;
+    assert_eq!(test.broker.deadline(), Some(test.now() + timeout));
+
+    let close = test.broker.poll_storage_job().expect("a job");
+    assert!(!close.is_assignment());
+    test.broker.on_storage_job_done(test.now(), close.run(&mut test.storage));
+    assert_eq!(test.broker.deadline(), None);
+}
+
+/// The storage may remove damaged records only after a crash.
+#[test]
+fn a_directory_counts_as_closed_cleanly_only_with_the_epoch_of_the_previous_process() {
+    for (previous_epoch, is_clean) in [(None, false), (Some(BrokerEpoch(5)), true)] {
+        let storage = ReplicaStorageConfig::new(vec![(broker_directory(1), "/data".into())]);
+        let mut config = LifecycleConfig::new(NodeId(1), "cluster", IncarnationId(Uuid::ZERO));
+        config.previous_broker_epoch = previous_epoch;
+        let broker = Broker::with_storage(config, Default::default(), storage);
+        assert_eq!(broker.replicas().directories().next().unwrap().was_closed_cleanly(), is_clean);
     }
 }
