@@ -126,6 +126,7 @@ mod tests {
 
         assert_eq!(decode(file, 42).unwrap().encode(BrokerEpoch(42)), file);
         assert_eq!(decode(file, 43), None);
+        assert_eq!(decode(&file.replace("[0,", "[1,"), 42), None, "an unknown version");
         assert_eq!(decode(&file.replace("18", "21"), 42), None);
         assert!((0..file.len()).all(|length| decode(&file[..length], 42).is_none()));
     }

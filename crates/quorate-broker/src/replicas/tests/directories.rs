@@ -160,3 +160,34 @@ fn a_directory_that_fails_before_or_during_a_job_receives_no_further_work() {
     (2..5).for_each(|index| add_partition(&mut test, index, DirectoryId::UNASSIGNED));
     assert_eq!(test.publish(), ["lead t-2@0", "lead t-3@0", "lead t-4@0"]);
 }
+
+#[test]
+fn a_copy_in_a_working_directory_is_used_although_another_directory_is_offline() {
+    for (found, ignored_count) in [(&[9][..], 0), (&[1, 9], 1)] {
+        let mut test =
+            TestReplicas::with_config(&[1, 9], |config| config.has_offline_directory = true);
+        let id = partition_id(1, 0);
+        test.log.add_topic(1, "t");
+        add_partition(&mut test, 0, broker_directory(1));
+        test.storage.on_disk = found.iter().map(|n| (id, broker_directory(*n))).collect();
+        test.publish();
+
+        assert_eq!(test.storage.replicas[&id].directory.id(), broker_directory(found[0]));
+        let mut outputs = test.take_outputs();
+        outputs.retain(|output| matches!(output, ReplicasOutput::CopyIgnored { .. }));
+        assert_eq!(outputs.len(), ignored_count);
+    }
+}
+
+#[test]
+fn directories_are_reported_as_soon_as_the_metadata_version_has_them() {
+    let mut test = with_two_directories();
+    test.log.add_partition_with(1, 0, &[1, 2], &[1, 2], |partition| {
+        partition.directories = vec![DirectoryId::MIGRATING.0; 2];
+    });
+    for (version, expected) in [(14, vec![]), (29, vec![(0, broker_directory(1))])] {
+        test.log.set_feature_level("metadata.version", version);
+        test.publish();
+        assert_eq!(reported_directories(&mut test), expected);
+    }
+}

@@ -100,3 +100,13 @@ fn a_failure_affects_neither_another_copy_nor_a_later_replica_of_the_partition()
     add_partition(&mut test, 0, DirectoryId::UNASSIGNED);
     assert_eq!(test.publish(), ["lead t-0@0"]);
 }
+
+#[test]
+fn a_leader_that_the_storage_does_not_start_goes_offline() {
+    let mut test = TestReplicas::new();
+    test.storage.skips_start = true;
+    test.log.add_topic(1, "t").add_partition(1, 0, &[1], &[1]);
+
+    assert_eq!(test.publish(), ["lead t-0@0", "idle t-0@0"]);
+    assert!(warnings(&test.take_outputs())[0].contains("SharedIsr::start"));
+}

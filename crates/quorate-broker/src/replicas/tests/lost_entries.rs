@@ -169,3 +169,61 @@ fn a_log_is_not_reported_if_it_fails_or_its_epoch_changes_during_the_job() {
         assert!(!test.replicas.log_reporter.has_unsent_reports());
     }
 }
+
+/// The controller keeps the placeholder until there is a leader, which may have to be this broker.
+#[test]
+fn a_replica_with_a_placeholder_directory_does_not_keep_its_broker_fenced() {
+    // The replica is not created again while its entries may be in a failed directory.
+    for (broken, reported) in [(None, broker_directory(1)), (Some(9), DirectoryId::LOST)] {
+        let closed = ClosedReplica { end: Offset(20), high_watermark: Offset(15) };
+        let closed = ClosedReplicas([(partition_id(1, 0), closed)].into());
+        let mut test = with_two_directories();
+        test.replicas = test.replicas.with_closed_replicas(closed);
+        test.storage.broken = broken.map(broker_directory);
+        test.log.add_partition_with(1, 0, &[1, 2], &[], |partition| {
+            partition.last_known_elr = Some(vec![1]);
+            partition.directories[0] = DirectoryId::INCOMPLETE.0;
+        });
+        test.publish();
+
+        let outputs = test.take_outputs();
+        assert!(outputs.contains(&ReplicasOutput::ReportDirectory(partition_id(1, 0), reported)));
+        assert!(may_be_unfenced(&outputs));
+    }
+}
+
+#[test]
+fn logs_are_reported_only_after_the_response_to_the_latest_heartbeat_of_this_registration() {
+    let mut test = TestReplicas::new();
+    test.log.add_topic(1, "t").add_partition(1, 0, &[1], &[]);
+    test.publish();
+    let mut response = BrokerHeartbeatResponse::default();
+    LogReportsResponse::default().add_to(&mut response.unknown_tags);
+
+    let reporter = &mut test.replicas.log_reporter;
+    reporter.add_to_heartbeat(RequestNumber(0), &mut Default::default());
+    reporter.add_to_heartbeat(RequestNumber(1), &mut Default::default());
+    assert!(!reporter.on_response(RequestNumber(0), &response));
+    assert!(reporter.on_response(RequestNumber(1), &response));
+
+    for (epoch, is_due) in [(test.log.broker_epoch(1), true), (99, false)] {
+        test.replicas.on_registered(BrokerEpoch(epoch));
+        assert_eq!(test.replicas.log_reporter.has_unsent_reports(), is_due);
+    }
+}
+
+#[test]
+fn a_clean_stop_does_not_record_the_end_of_an_ignored_copy() {
+    let mut test = with_two_directories();
+    let id = partition_id(1, 0);
+    add_partition(&mut test, 0, broker_directory(1));
+    test.publish();
+
+    test.replicas.close();
+    let close = test.replicas.poll_job().unwrap();
+    let directories = Vec::from_iter(test.replicas.directories());
+    PartitionReplica::new(id, directories[1], replication::log(&[0])).close().unwrap();
+    PartitionReplica::new(id, directories[0], replication::log(&[0, 0])).close().unwrap();
+    test.finish_job(close);
+    assert_eq!(test.replicas.closed_replicas().0[&id].end, Offset(2));
+}

@@ -38,6 +38,8 @@ struct RecordingStorage {
     broken: Option<DirectoryId>,
     /// Whether the failing calls panic instead of returning an error.
     panics: bool,
+    /// Whether the storage fails to start the ISR of a new leader.
+    skips_start: bool,
 }
 
 impl RecordingStorage {
@@ -65,7 +67,9 @@ impl ReplicaStorage for RecordingStorage {
     fn assign(&mut self, replica: &AssignedReplica) -> io::Result<()> {
         let verb = match &replica.role {
             ReplicaRole::Leader(isr) => {
-                isr.start(self.log_end, Offset::ZERO);
+                if !self.skips_start {
+                    isr.start(self.log_end, Offset::ZERO);
+                }
                 "lead"
             }
             ReplicaRole::Follower(_) => "follow",

@@ -17,6 +17,16 @@ pub(super) struct TrimmedLog {
     pub accepts_gaps: bool,
     /// The node crashes after so many resets and checkpoints.
     pub steps_left: Option<usize>,
+    pub defect: Option<Defect>,
+}
+
+/// A way in which a log breaks its contract.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Defect {
+    ReadReturnsNothing,
+    ReadStartsTooEarly,
+    ResetKeepsEntries,
+    ResetForgetsEpoch,
 }
 
 pub(super) fn position(epochs: &[i32], offset: usize) -> LogPosition {
@@ -71,7 +81,11 @@ impl ReplicaLog for TrimmedLog {
 
     fn read(&self, from: Offset, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
         assert!((self.start.offset..self.end()).contains(&from));
-        self.entries.read(from, max_bytes)
+        match self.defect {
+            Some(Defect::ReadReturnsNothing) => Ok(Vec::new()),
+            Some(Defect::ReadStartsTooEarly) => self.entries.read(Offset(from.0 - 1), max_bytes),
+            _ => self.entries.read(from, max_bytes),
+        }
     }
 
     fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
@@ -91,7 +105,12 @@ impl ReplicaLog for TrimmedLog {
 
     fn reset(&mut self, start: LogPosition) -> io::Result<()> {
         self.step()?;
-        self.entries.clear();
+        if self.defect != Some(Defect::ResetKeepsEntries) {
+            self.entries.clear();
+        }
+        if self.defect == Some(Defect::ResetForgetsEpoch) {
+            return self.trim(LogPosition { last_epoch: None, ..start });
+        }
         self.trim(start)
     }
 
@@ -398,4 +417,40 @@ fn an_install_refuses_an_older_snapshot_and_treats_no_error_of_the_log_as_tempor
         assert_eq!(follower.directory().has_failed(), kind == io::ErrorKind::StorageFull);
         assert_eq!([follower.high_watermark(), follower.released_end()], [Offset(2); 2]);
     }
+}
+
+#[test]
+fn a_read_or_a_reset_that_breaks_the_contract_is_invalid_data() {
+    let broken = |defect| TrimmedLog { defect: Some(defect), ..TrimmedLog::new(&[1, 1], 0, None) };
+    for defect in [Defect::ReadReturnsNothing, Defect::ReadStartsTooEarly] {
+        let error = broken(defect).checked_read(Offset(1), 1).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+    }
+    for defect in [Defect::ResetKeepsEntries, Defect::ResetForgetsEpoch] {
+        let error = broken(defect).checked_reset(position(&[1], 1)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+    }
+}
+
+#[test]
+fn a_compacted_log_keeps_no_entries_when_it_installs_an_earlier_snapshot() {
+    let mut leader = replica(TrimmedLog::new(&[1, 1], 0, Some(1)), leading(EPOCH));
+    let compacted = TrimmedLog { accepts_gaps: true, ..TrimmedLog::new(&[1, 1, 1], 0, Some(3)) };
+    let mut follower = replica(compacted, following());
+    let needed = follower.handle_fetch_response(fetch(&mut leader, &follower)).unwrap().unwrap();
+    let snapshot = position(&[1], 1);
+
+    follower.install_snapshot(needed, snapshot, |log| log.store(snapshot)).unwrap();
+    assert_eq!((follower.log().start, follower.log().entries.len()), (snapshot, 0));
+}
+
+#[test]
+fn a_truncation_of_uncommitted_entries_keeps_the_entries_after_a_gap() {
+    let mut leader = replica(log(&[1, 1, 1]), leading(EPOCH));
+    let mut compacted = TrimmedLog { accepts_gaps: true, ..TrimmedLog::new(&[1; 4], 0, None) };
+    compacted.entries.remove(1);
+    let mut follower = committed(compacted, 3);
+
+    follower.handle_fetch_response(fetch(&mut leader, &follower)).unwrap();
+    assert_eq!([follower.log().end(), follower.high_watermark()], [Offset(3); 2]);
 }
