@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_metadata::Features;
 use quorate_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, encode_response};
 use quorate_types::{ErrorCode, KRaftVersion, NodeId, VersionRange};
 
@@ -157,4 +158,25 @@ fn a_client_that_expects_another_broker_must_bootstrap_again() {
         assert_eq!((version, response.error_code), (5, expected), "{request:?}");
         assert_eq!(response.api_keys.is_empty(), expected != ErrorCode::None);
     }
+}
+
+#[test]
+fn a_single_version_in_common_with_the_controller_is_offered() {
+    let mut apis = api_version_manager();
+    let of_controller = BTreeMap::from([(19, version_range(7, 9))]);
+    apis.set_controller_apis(&of_controller);
+    assert_eq!(apis.controller_apis(), Some(&of_controller));
+    assert_eq!(apis.offered_versions(19), Some(version_range(7, 7)));
+}
+
+#[test]
+fn tables_are_supported_with_a_manager_and_a_level_of_0_is_not_finalized() {
+    let cache = cache_from_log(log_with_three_brokers().set_feature_level(Features::TABLES, 1));
+    let apis = api_version_manager();
+    let request = api_versions_request();
+    let (_, response) =
+        cache.handle_api_versions_request(NodeId(1), &apis, 4, Some(&request), KRaftVersion(0));
+
+    assert!(response.supported_features.iter().any(|feature| feature.name == Features::TABLES));
+    assert!(response.finalized_features.iter().all(|feature| feature.name != Features::KRAFT));
 }

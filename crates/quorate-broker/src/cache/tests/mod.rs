@@ -411,3 +411,47 @@ fn there_is_no_coordinator_in_any_version() {
         }
     }
 }
+
+/// Allows to describe everything, and any other operation only on the resource with this name.
+struct OwnerOf(&'static str);
+
+impl Authorizer for OwnerOf {
+    fn authorize(&self, action: &Action<'_>, _: &MetadataImage) -> AuthorizationResult {
+        if action.operation == AclOperation::DESCRIBE || action.resource_name == self.0 {
+            return AuthorizationResult::Allowed;
+        }
+        AuthorizationResult::Denied
+    }
+}
+
+#[test]
+fn automatic_creation_needs_the_permission_on_either_the_cluster_or_the_topic() {
+    let log = TestMetadataLog::new();
+    for (resource, allow_auto_topic_creation, error, created_count) in [
+        ("kafka-cluster", true, ErrorCode::UnknownTopicOrPartition, 1),
+        ("new", true, ErrorCode::UnknownTopicOrPartition, 1),
+        ("other", true, ErrorCode::TopicAuthorizationFailed, 0),
+        ("other", false, ErrorCode::UnknownTopicOrPartition, 0),
+    ] {
+        let plugin = AuthorizerPlugin::new(OwnerOf(resource));
+        let authorizer =
+            ClientAuthorizer::new(None, Some(&plugin), &log.image, &Principal::anonymous(), "");
+        let client = ClientContext { listener: PLAINTEXT, api_version: 13, authorizer };
+        let request = MetadataRequest { allow_auto_topic_creation, ..metadata_request(&["new"]) };
+
+        let result = request_metadata(&log, &client, &request);
+        assert_eq!(topic_errors(&result.response.topics), [(Some("new"), error)], "{resource}");
+        assert_eq!(result.topics_to_create.len(), created_count);
+    }
+}
+
+#[test]
+fn before_version_12_a_topic_must_have_a_name_and_no_id() {
+    for (name, topic_id) in [(None, Uuid::ZERO), (Some("orders".to_owned()), topic_id(1).0)] {
+        let topic = MetadataRequestTopic { name, topic_id, ..Default::default() };
+        let request = MetadataRequest { topics: Some(vec![topic]), ..Default::default() };
+        let client = ClientContext::unrestricted(PLAINTEXT, 11);
+        let result = request_metadata(&log_with_three_brokers(), &client, &request);
+        assert_eq!(result.response.topics[0].error_code, ErrorCode::InvalidRequest);
+    }
+}
