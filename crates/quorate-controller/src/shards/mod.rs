@@ -49,6 +49,8 @@ mod phases;
 mod placement;
 mod reports;
 pub(crate) mod successors;
+#[cfg(test)]
+pub(crate) mod tests;
 mod topics;
 mod trials;
 mod workers;

@@ -75,6 +75,10 @@ fn the_breaker_follows_its_table() {
 
     let table: &[(&[Step], WorkerRank)] = &[
         (&[Assign, Open], Probing),
+        (&[Assign, Assign, Hang(4)], Suspended),
+        (&[Assign, Hang(5), Wait(1)], Probing),
+        (&[Settle, Fail, Fail, Wait(59), Fail], Suspended),
+        (&[FailTrial, Settle, Fail], Trusted),
         (&[Assign, Open, Settle], Trusted),
         (&[Assign, Hang(4)], Probing),
         (&[Assign, Hang(5)], Suspended),
@@ -121,6 +125,8 @@ fn the_causes_of_an_ejection_are_independent() {
 
     let table: &[(&[Step], Option<EjectionCause>)] = &[
         (&[FailTrial], None),
+        (&[Lease(true), Wait(9), Lease(false)], None),
+        (&[Lease(false), Wait(2), Lease(false)], None),
         (&[Settle, Fail, Confirm], None),
         (&[FailTrial, Confirm, Wait(600)], Some(FailedShards)),
         (&[FailTrial, Confirm, Settle], None),
@@ -235,6 +241,9 @@ fn a_quarantine_needs_a_proven_process_and_a_second_test_if_workers_restart() {
         (&[(New, 9), (New, 9), (New, 1), (Proven, 1)], Running(3), Some(FailedBothTests)),
         (&[(Proven, 9), (Proven, 9), (Proven, 1)], Last(3), Some(NoWorkerToSpare)),
         (&[(Proven, 9), (Proven, 1)], Last(2), Some(NoWorkerToSpare)),
+        (&[(Proven, 64), (Proven, 1)], Last(2), Some(NoWorkerToSpare)),
+        (&[(Proven, 65), (Proven, 1)], Last(2), None),
+        (&[(New, 9), (Proven, 1)], Last(2), None),
     ];
     for (crashes, others, reason) in table {
         assert_eq!(history_after(crashes, *others).1, *reason, "{crashes:?}");
@@ -406,4 +415,37 @@ fn a_restart_after_a_shard_has_crashed_it_is_no_new_worker_despite_further_lost_
     losses.on_loss(true, LossCause::NoShard, at(5));
     assert!(losses.on_proven());
     assert!(!losses.on_proven());
+}
+
+#[test]
+fn a_suspect_that_outlasts_its_crash_delay_is_cleared_unless_it_has_failed_a_test() {
+    for (among, is_suspect) in [(9, false), (1, true)] {
+        let (mut history, _) = history_after(&[(New, among); 3], Running(3));
+        history.on_crash_delay_survived();
+        assert_eq!(history.is_suspect(), is_suspect);
+    }
+}
+
+#[test]
+fn a_test_explains_a_crash_from_the_open_of_its_suspect_until_the_crash_delay_has_passed() {
+    let mut activity = Activity::default();
+    activity.on_test_started(shard(0));
+    activity.on_opened(shard(1), Duration::ZERO, at(0));
+    activity.on_opened(shard(0), 2 * SECOND, at(1));
+
+    for (now, is_testing, cause) in [(1, true, None), (2, true, Some(shard(0))), (3, false, None)] {
+        activity.on_heartbeat(at(now));
+        let owned = (0..2).map(|index| (shard(index), false));
+        assert_eq!(activity.to_crash(owned, |_| Some(2 * SECOND)).only_cause(), cause);
+        assert_eq!(activity.is_testing(|_| false), is_testing);
+    }
+}
+
+#[test]
+fn an_address_is_flaky_for_a_minute_after_its_second_loss_without_a_shard() {
+    let mut losses = SessionLosses::default();
+    for is_flaky in [false, true] {
+        losses.on_loss(true, LossCause::NoShard, at(0));
+        assert_eq!([59, 60].map(|now| losses.is_flaky(at(now))), [is_flaky, false]);
+    }
 }
