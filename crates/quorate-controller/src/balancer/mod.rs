@@ -27,6 +27,8 @@ mod plan;
 mod recent_moves;
 mod status;
 mod steady_loads;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -3,15 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_controller::BalancerEvent::{Blocked, PlanFailed};
 use quorate_controller::manager::{Manager, ManagerHarness, TopicSpec, Tx};
-use quorate_controller::{ApiError, ControllerConfig, Plugins};
+use quorate_controller::{ApiError, BalancerStatus, ControllerConfig, Plugins};
 use quorate_metadata::balancing::BrokerMark;
 use quorate_placement::LabelPlacer;
 use quorate_placement::balancer::{
     Balancer, BalancerPlan, ClusterView, Move, MoveLimits, MoveReason,
 };
+use quorate_protocol::extensions::ShardReport;
 use quorate_types::{NodeId, Rng};
 use serde::{Deserialize, Serialize};
+
+use crate::marks::set_broker_config;
+use crate::shards::{STEP, Shards};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -272,4 +277,74 @@ fn a_balancer_that_panics_or_proposes_nonsense_costs_only_its_plan() {
         cluster.fence_broker(NodeId(1));
         assert_eq!(shards(&cluster, 2), 4);
     }
+}
+
+/// Moves every movable shard of worker 1 to worker 2, and describes its view as an obstacle.
+struct ToSecondWorker;
+
+impl Balancer for ToSecondWorker {
+    fn next_moves(&self, view: &ClusterView<'_>, _: &MoveLimits) -> BalancerPlan {
+        let [from, to] = [1, 2].map(NodeId);
+        let movable = view.shards().filter(|(_, shard)| shard.is_movable && shard.owner == from);
+        let moves = movable.map(|(topic, shard)| {
+            let partition = shard.index;
+            Move { topic: topic.id, partition, from, to, reason: MoveReason::Load }
+        });
+
+        let mut plan = BalancerPlan::from(Vec::from_iter(moves));
+        let state = view.brokers[1].state;
+        plan.obstacles.push(format!("{state:?}\n{} {}", plan.moves.len(), view.is_balancing));
+        plan.is_balancing = true;
+        plan
+    }
+}
+
+/// Computes the next plan. Returns the tenths of a second until it began, and the status after it.
+fn next_plan(cluster: &mut Shards) -> Option<(u32, BalancerStatus)> {
+    let (delay, job) = (1..20).find_map(|delay| {
+        cluster.0.node.advance_time(STEP);
+        Some((delay, cluster.0.node.hold_jobs().pop()?))
+    })?;
+    job.run();
+    cluster.0.node.advance_time(STEP / 10);
+    Some((delay, cluster.0.node.soft_state().balancer.status().clone()))
+}
+
+#[test]
+fn the_status_and_the_events_follow_a_move_from_its_plan_to_its_failure() {
+    let mut cluster = Shards::with_plugins(3, 2, Plugins::default().with_balancer(ToSecondWorker));
+    let configure = |cluster: &mut Shards, broker, key, value| {
+        assert!(set_broker_config(&mut cluster.0, broker, key, Some(value)).is_none());
+    };
+    configure(&mut cluster, "", "quorate.balancer.moves.max", "2");
+
+    // The third move exceeds the limit, and a new worker accepts only the first.
+    let (_, status) = next_plan(&mut cluster).unwrap();
+    assert_eq!((status.plan_count, status.last_plan_time, status.failure), (1, STEP / 10, None));
+    assert_eq!((status.moves_in_flight, status.dropped_move_count), (1, 2));
+    assert_eq!(status.started_moves["load"], 1);
+
+    // Plans follow each other quickly while a shard moves.
+    let (delay, status) = next_plan(&mut cluster).unwrap();
+    assert_eq!((delay, status.obstacles), (1, vec!["Cordoned 2 true".to_owned()]));
+
+    // The shard of a failed move is held back.
+    cluster.report(2, 0, ShardReport::PREPARE_FAILED);
+    let (delay, status) = next_plan(&mut cluster).unwrap();
+    assert_eq!((delay, status.moves_in_flight, status.failed_move_count), (1, 0, 1));
+    assert_eq!(status.obstacles[0], "Cordoned 2 true");
+
+    // The controller drains a marked worker itself. An unchanged cluster needs no further plan.
+    configure(&mut cluster, "1", "quorate.mark", "drain");
+    cluster.heartbeat(2, Vec::new(), |request| request.want_fence = true);
+    let (delay, status) = next_plan(&mut cluster).unwrap();
+    assert_eq!((delay, status.obstacles[0].as_str()), (10, "Fenced 0 true"));
+    assert_eq!(next_plan(&mut cluster), None);
+
+    let balancer = &mut cluster.0.node.soft_state_mut().balancer;
+    let events = Vec::from_iter(std::iter::from_fn(|| balancer.take_event()));
+    let [Blocked { .. }, started, PlanFailed { .. }, Blocked { .. }] = &events[..] else {
+        panic!("each change is reported once: {events:?}");
+    };
+    assert_eq!(started.to_string(), "the balancer has started 1 move(s): t-0 from 1 to 2 (load)");
 }
