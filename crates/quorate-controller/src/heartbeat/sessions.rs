@@ -577,4 +577,37 @@ mod tests {
         sessions.on_broker_fenced(BROKER, at_ms(9001));
         assert_eq!(sessions.get(BROKER).and_then(|state| state.last_heartbeat), None);
     }
+
+    #[test]
+    fn a_worker_is_overdue_after_half_a_session_of_silence_or_lag() {
+        for (applied, last_on_time) in [(9, 3000), (8, 2000)] {
+            let mut sessions = manager_with_broker();
+            sessions.set_timeout(BROKER, Duration::from_secs(4));
+            sessions.record_renewal(BROKER, Offset(10), at_ms(0));
+            sessions.on_broker_disconnected(BROKER);
+            sessions.record_heartbeat(BROKER, BrokerEpoch(7), at_ms(1000), Some(Offset(applied)));
+
+            assert!(!sessions.is_overdue(BROKER, at_ms(last_on_time)));
+            assert!(sessions.is_overdue(BROKER, at_ms(last_on_time + 1)));
+        }
+    }
+
+    #[test]
+    fn a_crash_is_fenced_once_and_outlasts_an_older_heartbeat_but_not_a_new_epoch() {
+        let mut sessions = manager_with_broker();
+        sessions.record_heartbeat(BROKER, BrokerEpoch(7), at_ms(0), None);
+        let crash = Crash { detected_at: at_ms(500), session_end: at_ms(2500), is_fenced: false };
+        sessions.brokers.get_mut(&BROKER).unwrap().crash = Some(crash);
+        sessions.record_heartbeat(BROKER, BrokerEpoch(7), at_ms(499), None);
+        sessions.on_broker_registered(BROKER, BrokerEpoch(7));
+        assert!(sessions.is_overdue(BROKER, at_ms(500)));
+
+        sessions.on_broker_fenced(BROKER, at_ms(500));
+        sessions.extend_sessions_after_stall(at_ms(3000));
+        assert_eq!(sessions.expired_brokers(at_ms(7000)).count(), 0);
+
+        sessions.record_heartbeat(BROKER, BrokerEpoch(8), at_ms(7000), None);
+        let is_alive = |epoch| sessions.is_alive(BROKER, BrokerEpoch(epoch), at_ms(8000));
+        assert_eq!([7, 8].map(is_alive), [false, true]);
+    }
 }
