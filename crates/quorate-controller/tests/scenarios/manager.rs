@@ -646,3 +646,22 @@ fn the_placer_sees_the_labels_and_racks_of_the_brokers_in_a_harness() {
     let replicas = |id| harness.image().topics().broker_counts(NodeId(id)).replicas;
     assert_eq!([3, 4].map(replicas), [6, 0]);
 }
+
+#[test]
+fn invalid_changes_are_refused_with_their_documented_errors() {
+    let mut cluster = harness(|tx, _| {
+        create(tx, "books")?;
+        let reserved = Table::<usize, usize>::new(quorate_metadata::shards::RESERVED_TABLE_PREFIX);
+        for (result, code) in [
+            (tx.put(reserved, &1, &1), ErrorCode::InvalidRequest),
+            (tx.move_shard("books", 0, NodeId(1)), ErrorCode::InvalidRequest),
+            (tx.label_broker(NodeId(1), "a=b,c", Some("d")), ErrorCode::InvalidConfig),
+            (tx.label_broker(NodeId(1), "a", Some("b,c=d")), ErrorCode::InvalidConfig),
+            (tx.restore_broker(NodeId(9)), ErrorCode::BrokerIdNotRegistered),
+        ] {
+            assert_eq!(result.map_err(|error| error.code), Err(code));
+        }
+        Ok(String::new())
+    });
+    call(&mut cluster, "").unwrap();
+}
