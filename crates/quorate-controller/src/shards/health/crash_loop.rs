@@ -8,6 +8,9 @@
 //! | lost once | the same | looping |
 //! | looping | a session lasts for [`FAILURE_MEMORY`] | lost once |
 //! | any | no session is lost for [`LOSS_MEMORY`] | stable |
+//!
+//! The third rule also applies to the session that has just been lost. So a worker that runs for
+//! that long between its crashes is not in a crash loop.
 
 use std::time::Duration;
 
