@@ -591,3 +591,108 @@ fn tls_and_sasl_settings_can_be_changed_only_for_brokers() {
     let protect = [(0, "quorate.protected.topics", Some("orders"))];
     assert_eq!(cluster.alter_configs((BROKER, CONTROLLER), &protect), ErrorCode::InvalidConfig);
 }
+
+/// A request that validates one new value.
+pub fn validation_request(
+    resource: (i8, &str),
+    key: &str,
+    value: &str,
+) -> IncrementalAlterConfigsRequest {
+    use quorate_protocol::messages::incremental_alter_configs::{
+        AlterConfigsResource, AlterableConfig,
+    };
+    let config =
+        AlterableConfig { name: key.into(), value: Some(value.into()), ..Default::default() };
+    let resources = vec![AlterConfigsResource {
+        resource_type: resource.0,
+        resource_name: resource.1.into(),
+        configs: vec![config],
+        ..Default::default()
+    }];
+    IncrementalAlterConfigsRequest { resources, validate_only: true, ..Default::default() }
+}
+
+#[test]
+fn values_are_checked_for_their_length_their_owner_and_whether_brokers_can_load_them() {
+    let mut cluster = cluster_with_topic();
+    cluster.node.log_mut().other_voters = Some(vec![NodeId(101)]);
+    let observer = ControllerRegistrationRequest { controller_id: 102, ..Default::default() };
+    let _: ControllerRegistrationResponse = cluster.send_request(observer);
+
+    let long = "x".repeat(32_768);
+    for (resource, key, value, refusal) in [
+        ((BROKER, "101"), "a", &long[1..], None),
+        ((BROKER, "102"), "a", "1", None),
+        ((BROKER, "101"), "a", &long, Some("maximum value size")),
+        ((BROKER, "101"), "quorate.registered.weight", "1", Some("Only the node itself")),
+        ((BROKER, "101"), "ssl.protocol", "TLS", Some("SIGHUP")),
+        ((BROKER, "101"), "sasl.jaas.config", "x", Some("restart it")),
+        ((BROKER, ""), "ssl.protocol", "TLS", Some("whole cluster")),
+        ((TOPIC, "t"), "segment.index.bytes", "11", Some("less than 12 bytes")),
+        ((TOPIC, "t"), "cordoned.log.dirs", "/a", Some("Unknown topic config")),
+    ] {
+        let request = validation_request(resource, key, value);
+        let response: IncrementalAlterConfigsResponse = cluster.send_request(request);
+        let message = response.responses[0].error_message.as_ref();
+        match refusal {
+            Some(reason) => assert!(message.unwrap().contains(reason), "{message:?}"),
+            None => assert_eq!(message, None),
+        }
+    }
+}
+
+#[test]
+fn appended_members_are_split_as_in_java() {
+    let mut cluster = TestController::new();
+    for (stored, appended, expected) in [("", "a", "a"), ("a", ",", "a"), ("a", "", "a,")] {
+        cluster.alter_configs((BROKER, ""), &[(0, "metric.reporters", Some(stored))]);
+        cluster.alter_configs((BROKER, ""), &[(2, "metric.reporters", Some(appended))]);
+        assert_eq!(cluster.image().configs().cluster_config("metric.reporters"), Some(expected));
+    }
+}
+
+#[test]
+fn a_node_shows_no_secrets_and_no_unset_internal_keys_or_quotas() {
+    let mut cluster = cluster_with_topic();
+    for node in ["", "1"] {
+        let code = cluster.alter_configs((BROKER, node), &[(0, "plugin.key", Some("hush"))]);
+        assert_eq!(code, NoError);
+
+        let shown = format!("{:?}", describe_resource(&cluster, BROKER, node, None));
+        assert!(shown.contains("plugin.key"));
+        for hidden in ["hush", "log.initial.task.delay.ms", "leader.replication.throttled.rate"] {
+            assert!(!shown.contains(hidden), "{hidden}");
+        }
+    }
+    assert!(!format!("{:?}", node_settings()).contains("hush"));
+}
+
+#[test]
+fn the_cluster_is_described_with_only_its_own_values_that_take_effect() {
+    let mut cluster = TestController::without_elr(0);
+    let paused = quorate_metadata::balancing::PAUSED_CONFIG;
+    let changes =
+        [(0, "message.max.bytes", Some("9")), (0, "node.id", Some("9")), (0, paused, Some("true"))];
+    assert_eq!(cluster.alter_configs((BROKER, ""), &changes), NoError);
+
+    let configs = describe_resource(&cluster, BROKER, "", None).configs;
+    let shown = configs.iter().map(|key| (&*key.name, key.read_only, key.synonyms.len()));
+    assert_eq!(Vec::from_iter(shown), [("message.max.bytes", false, 1), (paused, false, 1)]);
+
+    // Other resources have no such defaults.
+    for kind in [GROUP, METRICS] {
+        let result = describe_resource(&cluster, kind, "", None);
+        assert_eq!(result.error_code, ErrorCode::InvalidRequest);
+    }
+}
+
+#[test]
+fn an_internal_key_of_a_group_is_described_if_the_group_or_the_node_sets_it() {
+    let key = "share.assignor.offload.enable";
+    for (resource, name) in [((GROUP, "g"), key), ((BROKER, ""), &format!("group.{key}"))] {
+        let mut cluster = TestController::new();
+        cluster.alter_configs(resource, &[(0, name, Some("false"))]);
+        let configs = describe_resource(&cluster, GROUP, "g", Some(&[key])).configs;
+        assert_eq!(configs[0].value.as_deref(), Some("false"));
+    }
+}

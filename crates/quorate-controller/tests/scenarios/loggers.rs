@@ -3,10 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use quorate_controller::{LogLevel, Loggers};
-use quorate_types::ErrorCode;
+use quorate_controller::__private::{
+    DescribeConfigsContext, alter_broker_loggers, describe_configs,
+};
+use quorate_controller::{ControllerConfig, LogLevel, Loggers, QuorumController};
+use quorate_engine::CommandHandler;
+use quorate_metadata::authorizer::ClientAuthorizer;
+use quorate_protocol::messages::describe_configs::DescribeConfigsResource;
+use quorate_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsResponse};
+use quorate_types::{ErrorCode, NodeId};
 
 use crate::cluster::TestController;
+use crate::configs::{TOPIC, validation_request};
 
 /// A program with two loggers.
 #[derive(Debug, Default)]
@@ -56,4 +64,55 @@ fn log_levels_are_changed_without_records() {
     assert_eq!(cluster.alter_configs(node, &changes), ErrorCode::None);
     assert_eq!(shown(), [LogLevel::Warn, LogLevel::Warn]);
     assert_eq!(cluster.node.end(), end, "nothing is written");
+}
+
+#[test]
+fn a_standby_changes_log_levels_and_validate_only_changes_none() {
+    let program = Arc::new(TestLoggers::default());
+    let mut config = ControllerConfig::default();
+    config.loggers = Some(program.clone());
+    let mut active = TestController::with_config(|own| *own = config.clone());
+    let mut standby = QuorumController::new("test", config);
+    standby.set_node_id(NodeId(3000));
+    let alter =
+        |request: &_| alter_broker_loggers(&standby, request, &ClientAuthorizer::allow_all());
+
+    let mut request = validation_request((8, "3000"), "root", "WARN");
+    let response: IncrementalAlterConfigsResponse = active.send_request(request.clone());
+    assert_eq!(response.responses[0].error_code, ErrorCode::None);
+    assert_eq!(alter(&request), Some(response));
+    assert_eq!(program.logger_levels()["root"], LogLevel::Info);
+
+    request.validate_only = false;
+    alter(&request);
+    assert_eq!(program.logger_levels()["root"], LogLevel::Warn);
+
+    // Only the active controller handles other resources.
+    request.resources.extend(validation_request((TOPIC, "t"), "retention.ms", "1").resources);
+    assert_eq!(alter(&request), None);
+    assert_eq!(alter(&Default::default()), None);
+}
+
+#[test]
+fn a_node_describes_only_its_own_loggers() {
+    let context = DescribeConfigsContext {
+        image: &Default::default(),
+        node_id: NodeId(1),
+        static_configs: &BTreeMap::new(),
+        described_settings: &[],
+        topic_config_keys: &Default::default(),
+        loggers: Some(&TestLoggers::default()),
+        authorizer: ClientAuthorizer::allow_all(),
+    };
+    let resources = ["1", "2", ""].map(|name| DescribeConfigsResource {
+        resource_type: 8,
+        resource_name: name.into(),
+        ..Default::default()
+    });
+    let request = DescribeConfigsRequest { resources: resources.into(), ..Default::default() };
+
+    let results = describe_configs(&context, &request).results;
+    assert_eq!(results[0].configs[0].value.as_deref(), Some("INFO"));
+    assert!(results[1].error_message.as_ref().unwrap().starts_with("Unexpected broker id"));
+    assert_eq!(results[2].error_message.as_deref(), Some("Broker id must not be empty"));
 }

@@ -9,6 +9,7 @@ mod bootstrap;
 mod broken_workers;
 mod brokers;
 mod cluster;
+mod commands;
 mod common_causes;
 mod configs;
 mod conformance;

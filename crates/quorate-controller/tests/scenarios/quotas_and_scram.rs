@@ -1,5 +1,6 @@
 //! Client quotas and SCRAM credentials.
 
+use quorate_controller::__private::hosts_to_resolve;
 use quorate_metadata::QuotaEntity;
 use quorate_protocol::messages::alter_client_quotas::{EntityData, OpData, RequestEntryData};
 use quorate_protocol::messages::alter_user_scram_credentials::{
@@ -247,4 +248,28 @@ fn scram_needs_its_metadata_version() {
     let mut cluster = TestController::at_metadata_version(10);
     let results = alter_credentials(&mut cluster, vec![], vec![rfc7677_credential("bob")]);
     assert_eq!(results, [("bob".to_string(), ErrorCode::UnsupportedVersion)]);
+}
+
+#[test]
+fn validate_only_checks_quotas_without_changing_them() {
+    let mut cluster = TestController::new();
+    let end = cluster.node.end();
+    let entry = |user, rate| quota_entry(&[("user", Some(user))], &[("producer_byte_rate", rate)]);
+    let entries = vec![entry("alice", Some(5.0)), entry("bob", Some(0.0))];
+
+    let request = AlterClientQuotasRequest { entries, validate_only: true, ..Default::default() };
+    let response: AlterClientQuotasResponse = cluster.send_request(request);
+
+    assert_eq!(response.entries[0].error_code, ErrorCode::None);
+    assert_eq!(response.entries[1].error_code, ErrorCode::InvalidRequest);
+    assert_eq!(quota_value(&cluster, &[("user", Some("alice"))], "producer_byte_rate"), None);
+    assert_eq!(cluster.node.end(), end);
+}
+
+#[test]
+fn only_the_host_names_of_address_entities_are_resolved() {
+    let parts = [("ip", Some("gateway")), ("ip", Some("10.0.0.1")), ("user", Some("alice"))];
+    let entries = parts.map(|part| quota_entry(&[part], &[])).into();
+    let hosts = hosts_to_resolve(&AlterClientQuotasRequest { entries, ..Default::default() });
+    assert_eq!(Vec::from_iter(hosts), ["gateway"]);
 }

@@ -207,3 +207,16 @@ fn a_denial_for_one_interface_applies_to_all_interfaces() {
         assert_eq!(matched_clients(host, AclPermission::ALLOW), "------", "{host}");
     }
 }
+
+#[test]
+fn a_new_topic_skips_an_invalid_default_and_shows_the_internal_keys_that_it_sets() {
+    let mut cluster = cluster_with_value((BROKER, ""), "log.cleanup.policy", "shred");
+    cluster.start_brokers(1);
+    let own = ("internal.segment.bytes", "100");
+    let created = cluster.create_topic(crate::cluster::assigned_topic("t", &[&[1]], &[own]));
+
+    let configs = created.configs.unwrap();
+    for (name, value) in [own, ("cleanup.policy", "delete")] {
+        assert!(configs.iter().any(|key| key.name == name && key.value.as_deref() == Some(value)));
+    }
+}
