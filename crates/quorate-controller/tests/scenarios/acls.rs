@@ -347,3 +347,19 @@ fn acl_requests_are_rejected_without_an_authorizer() {
     assert_eq!(response.error_code, ErrorCode::SecurityDisabled);
     assert!(cluster.image().acls().is_empty());
 }
+
+#[test]
+fn a_filter_needs_a_known_type_and_permission_and_matches_an_exact_rule() {
+    let mut cluster = cluster_with_authorizer();
+    create_acls(&mut cluster, vec![topic_read_acl(LITERAL, "t")]);
+    let any = topic_acl_filter(FILTER_ANY, None);
+    let filters = vec![
+        DeleteAclsFilter { resource_type_filter: 0, ..any.clone() },
+        DeleteAclsFilter { permission_type: 0, ..any.clone() },
+        DeleteAclsFilter { operation: 3, permission_type: 3, ..any },
+    ];
+
+    let results = delete_acls(&mut cluster, filters);
+    assert_eq!([results[0].error_code, results[1].error_code], [ErrorCode::InvalidRequest; 2]);
+    assert_eq!(matched_resource_names(&results[2]), ["t"]);
+}

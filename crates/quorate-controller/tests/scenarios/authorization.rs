@@ -1,8 +1,11 @@
 //! Permissions on the resources that a request names.
 
 use quorate_controller::__private::{
-    DescribeClusterContext, DescribeConfigsContext, describe_cluster, describe_configs,
+    DescribeClusterContext, DescribeConfigsContext, denied_cluster_operation, describe_cluster,
+    describe_configs,
 };
+use quorate_controller::Plugins;
+use quorate_metadata::AclOperation;
 use quorate_metadata::authorizer::{AuthorizerConfig, ClientAuthorizer, Principal};
 use quorate_protocol::messages::alter_configs::AlterConfigsResource as LegacyResource;
 use quorate_protocol::messages::create_acls::AclCreation;
@@ -14,9 +17,9 @@ use quorate_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig,
 };
 use quorate_protocol::messages::{
-    AlterConfigsRequest, AlterConfigsResponse, CreatePartitionsRequest, CreatePartitionsResponse,
-    DescribeClusterRequest, DescribeConfigsRequest, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResponse,
+    AlterConfigsRequest, AlterConfigsResponse, ApiKey, CreatePartitionsRequest,
+    CreatePartitionsResponse, DescribeClusterRequest, DescribeConfigsRequest,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use quorate_types::ErrorCode::None as NoError;
 use quorate_types::{ErrorCode, NodeId, Uuid};
@@ -414,5 +417,22 @@ fn denials_take_precedence_and_prefixes_and_hosts_match() {
     ] {
         let results = create_topics_as_alice(&mut cluster, &[name]);
         assert_eq!(results[0].error_code, error, "{name}");
+    }
+}
+
+#[test]
+fn write_on_the_managers_topic_allows_only_calls_of_the_manager() {
+    let cluster = cluster_with_acls(&[(TOPIC_RESOURCE, "orders", AclOperation::WRITE.0)]);
+    let config = AuthorizerConfig::default();
+    let alice = Principal::user("alice");
+    let authorizer = ClientAuthorizer::new(Some(&config), None, cluster.image(), &alice, "");
+
+    for (topic, api, is_allowed) in [
+        ("orders", ApiKey::CallManager, true),
+        ("orders", ApiKey::CreateAcls, false),
+        ("secrets", ApiKey::CallManager, false),
+    ] {
+        let plugins = Plugins::default().with_manager_acl_topic(topic);
+        assert_eq!(denied_cluster_operation(&plugins, &authorizer, api).is_none(), is_allowed);
     }
 }

@@ -1,9 +1,12 @@
 //! The first records of a log.
 
+use std::time::Duration;
+
 use quorate_controller::__private::bootstrap_records;
+use quorate_controller::records::feature_level_record;
 use quorate_controller::{ControllerConfig, QuorumController};
-use quorate_engine::{Engine, EngineConfig, Log, MemoryLog};
-use quorate_metadata::MetadataVersion;
+use quorate_engine::{Engine, EngineConfig, Log, MemoryLog, SingleNode};
+use quorate_metadata::{Features, MetadataVersion};
 use quorate_protocol::records::{
     BeginTransactionRecord, FeatureLevelRecord, MetadataRecord, TopicRecord, VersionedRecord,
 };
@@ -119,4 +122,32 @@ fn the_next_leader_aborts_an_open_transaction() {
     assert_eq!(written[1], "BeginTransactionRecord");
     assert_eq!(written[2..8], ["FeatureLevelRecord"; 6]);
     assert_eq!(written[8..], ["ConfigRecord", "EndTransactionRecord"]);
+}
+
+#[test]
+fn a_zero_interval_prevents_the_bootstrap_unless_it_means_never() {
+    let mut config = ControllerConfig::default();
+    config.max_idle_interval = Some(Duration::ZERO);
+    assert_eq!(config.validate(), Ok(()));
+
+    config.mutation_quota_window = Duration::ZERO;
+    let node = SingleNode::new(QuorumController::new("test", config), 1);
+    assert!(!node.errors().is_empty() && node.records_from(Offset::ZERO).is_empty());
+}
+
+#[test]
+fn given_bootstrap_records_replace_the_defaults_for_tables_and_elr() {
+    for given in [None, Some(vec![feature_level_record(Features::ELR, 0)])] {
+        let cluster = TestController::with_config(|config| {
+            config.shards_enable = true;
+            config.bootstrap_records = given.clone();
+        });
+
+        let records = cluster.all_records().into_iter();
+        let has_tables = records
+            .take_while(|record| !matches!(record, MetadataRecord::EndTransaction(_)))
+            .any(|record| record == feature_level_record(Features::TABLES, 1).data);
+        let has_minimum = cluster.image().configs().cluster_config("min.insync.replicas").is_some();
+        assert_eq!([has_tables, has_minimum], [given.is_none(); 2]);
+    }
 }

@@ -1,7 +1,7 @@
 //! UpdateFeatures and AllocateProducerIds.
 
 use quorate_controller::__private::bootstrap_records;
-use quorate_controller::{ControllerConfig, QuorumController};
+use quorate_controller::{ControllerConfig, Plugins, QuorumController};
 use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{Features, MetadataVersion};
 use quorate_protocol::messages::create_topics::CreatableTopicConfig;
@@ -314,4 +314,137 @@ fn producer_ids_are_allocated_in_blocks_of_a_thousand() {
     let stale = AllocateProducerIdsRequest { broker_epoch: 0, ..request };
     let response: AllocateProducerIdsResponse = cluster.send_request(stale);
     assert_eq!(response.error_code, ErrorCode::StaleBrokerEpoch);
+}
+
+/// The features of a node with tables, whose program supports the levels 1 to `max`.
+fn program_features(max: i16) -> Vec<Feature> {
+    let ranges = program_config(max).feature_ranges();
+    ranges.iter().map(|(name, levels)| Feature::new(name, *levels)).collect()
+}
+
+fn program_config(max: i16) -> ControllerConfig {
+    let mut config = ControllerConfig::new(Plugins::default().with_program_levels(1..=max));
+    config.shards_enable = true;
+    config
+}
+
+fn register_controller(
+    cluster: &mut TestController,
+    controller_id: i32,
+    features: Vec<Feature>,
+) -> ErrorCode {
+    let request = ControllerRegistrationRequest { controller_id, features, ..Default::default() };
+    cluster.send_request::<ControllerRegistrationResponse>(request).error_code
+}
+
+fn register_program_broker(cluster: &mut TestController, id: i32, max: i16) -> ErrorCode {
+    let mut request = cluster.registration_request(id);
+    request.features = program_features(max);
+    cluster.send_registration(&request).error_code
+}
+
+/// The active controller supports the program levels up to 4, and controller 101 up to 2.
+fn cluster_at_program_level_2() -> TestController {
+    let mut cluster = TestController::new();
+    register_controller(&mut cluster, 101, program_features(2));
+    cluster.node.fail_over_to(QuorumController::new(crate::cluster::CLUSTER_ID, program_config(4)));
+    cluster.advance_time(1000);
+    assert_eq!(cluster.image().program_level(), 2, "the highest level that all nodes support");
+    cluster
+}
+
+#[test]
+fn the_program_level_rises_only_if_all_nodes_in_service_support_it() {
+    let mut cluster = cluster_at_program_level_2();
+    let can_upgrade =
+        |cluster: &mut _| update_feature(cluster, Features::PROGRAM, 3, UPGRADE).is_none();
+    assert!(!can_upgrade(&mut cluster));
+
+    // A broker still counts if a controller with its id has retired.
+    cluster.node.soft_state_mut().retired_controllers = vec![NodeId(101)];
+    assert_eq!(register_program_broker(&mut cluster, 101, 2), NoError);
+    assert!(!can_upgrade(&mut cluster));
+
+    cluster.unregister_broker(101);
+    cluster.node.log_mut().other_voters = Some(vec![NodeId(102)]);
+    assert!(!can_upgrade(&mut cluster));
+
+    // The registration of the active controller may stem from its previous process.
+    register_controller(&mut cluster, 3000, program_features(2));
+    register_controller(&mut cluster, 102, program_features(3));
+    assert!(can_upgrade(&mut cluster));
+}
+
+#[test]
+fn the_program_level_needs_tables_never_falls_and_keeps_out_older_nodes() {
+    let bad = ErrorCode::InvalidUpdateVersion;
+    let without_tables = [(Features::TABLES, 0, UPGRADE), (Features::PROGRAM, 1, UPGRADE)];
+    let message = update_features(&mut TestController::new(), &without_tables).error_message;
+    assert!(message.unwrap().contains("Only a cluster with a manager"));
+
+    let mut cluster = cluster_at_program_level_2();
+    register_controller(&mut cluster, 101, program_features(9));
+    for (level, upgrade_type, expected) in [
+        (1, UNSAFE_DOWNGRADE, bad),
+        (2, SAFE_DOWNGRADE, NoError),
+        (3, SAFE_DOWNGRADE, bad),
+        (5, UPGRADE, bad),
+        (4, UPGRADE, NoError),
+    ] {
+        let code = update_feature(&mut cluster, Features::PROGRAM, level, upgrade_type);
+        assert_eq!(code, expected, "level {level}");
+    }
+
+    for (max, expected) in [(3, ErrorCode::UnsupportedVersion), (4, NoError)] {
+        assert_eq!(register_program_broker(&mut cluster, 1, max), expected);
+        assert_eq!(register_controller(&mut cluster, 102, program_features(max)), expected);
+    }
+}
+
+#[test]
+fn only_enabling_elr_needs_a_newer_metadata_version_and_unknown_features_are_rejected() {
+    let mut cluster = cluster_that_supports_tables(MetadataVersion::V3_6_IV2);
+
+    // Controllers cannot register at this version, so the levels of other voters do not count.
+    cluster.node.log_mut().other_voters = Some(vec![NodeId(101)]);
+    for (feature, level, is_valid) in [
+        (Features::ELR, 0, true),
+        (Features::ELR, 1, false),
+        (Features::TABLES, 0, true),
+        ("group.version", 1, true),
+        ("no.such.version", 0, false),
+    ] {
+        let code = update_feature(&mut cluster, feature, level, UPGRADE);
+        assert_eq!(code.is_none(), is_valid, "{feature} at {level}");
+    }
+}
+
+#[test]
+fn enabling_elr_keeps_the_clusters_minimum_and_other_configurations() {
+    let mut cluster = TestController::without_elr(1);
+    let records = cluster.record_names_written_by(|cluster| {
+        cluster.alter_configs((4, ""), &[(0, "min.insync.replicas", Some("2"))]);
+        cluster.alter_configs((4, "1"), &[(0, "num.io.threads", Some("9"))]);
+        assert_eq!(update_feature(cluster, Features::ELR, 1, UPGRADE), NoError);
+    });
+    assert_eq!(records.len(), 3, "one record for each request: {records:?}");
+}
+
+#[test]
+fn tables_ignore_a_retired_controller_and_the_previous_process_of_the_active_controller() {
+    let mut cluster = TestController::new();
+    for id in [0, 3000] {
+        assert_eq!(register_controller(&mut cluster, id, Vec::new()), NoError);
+    }
+    cluster.node.fail_over_to(QuorumController::new(crate::cluster::CLUSTER_ID, program_config(1)));
+    cluster.node.soft_state_mut().retired_controllers = vec![NodeId(0)];
+
+    cluster.advance_time(2000);
+    assert!(cluster.image().features().has_tables());
+    assert_eq!(cluster.image().features().level(Features::PROGRAM), 0, "level 1 needs no record");
+
+    let mut features = program_features(1);
+    let tables = features.iter_mut().find(|feature| feature.name == Features::TABLES);
+    tables.unwrap().max_supported_version = 0;
+    assert_eq!(register_controller(&mut cluster, 0, features), ErrorCode::UnsupportedVersion);
 }

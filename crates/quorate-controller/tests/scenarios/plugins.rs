@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_controller::{AlterConfigPolicy, ApiError, CreateTopicPolicy, NewTopic, Plugins};
+use quorate_controller::{
+    AlterConfigPolicy, ApiError, CreateTopicPolicy, NewTopic, NewTopicReplicas, Plugins,
+};
 use quorate_engine::CommandError;
-use quorate_metadata::ConfigResource;
+use quorate_metadata::authorizer::{Action, AuthorizationResult, Authorizer};
+use quorate_metadata::{ConfigResource, MetadataImage};
 use quorate_placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, StripedPlacer, TopicDescriber, UsableBroker,
 };
@@ -191,4 +194,42 @@ fn a_policy_error_without_a_code_is_a_policy_violation() {
     let refused = cluster.create_topic(placed_topic("t", 1, 1));
     assert_eq!(refused.error_code, ErrorCode::PolicyViolation);
     assert_eq!(refused.error_message.as_deref(), Some("t"));
+}
+
+struct DenyAll;
+
+impl Authorizer for DenyAll {
+    fn authorize(&self, _: &Action<'_>, _: &MetadataImage) -> AuthorizationResult {
+        AuthorizationResult::Denied
+    }
+}
+
+#[test]
+fn an_authorizer_plugin_applies_without_any_settings() {
+    let mut cluster = TestController::with_plugins(Plugins::default().with_authorizer(DenyAll));
+    assert_eq!(cluster.unregister_broker(1), ErrorCode::ClusterAuthorizationFailed);
+
+    // The metadata topic has one error, whoever requests it.
+    let result = cluster.create_topic(placed_topic("__cluster_metadata", 1, 1));
+    assert_eq!(result.error_code, ErrorCode::InvalidRequest);
+}
+
+struct OnlyManualAssignments;
+
+impl CreateTopicPolicy for OnlyManualAssignments {
+    fn check(&self, topic: &NewTopic<'_>) -> Result<(), ApiError> {
+        let is_manual = matches!(topic.replicas, NewTopicReplicas::Manual(_));
+        if is_manual { Ok(()) } else { Err(ErrorCode::PolicyViolation.into()) }
+    }
+}
+
+#[test]
+fn a_policy_sees_whether_the_client_has_chosen_the_replicas() {
+    let plugins = Plugins::default().with_create_topic_policy(OnlyManualAssignments);
+    let mut cluster = TestController::with_plugins(plugins);
+    cluster.start_brokers(1);
+
+    cluster.create_assigned_topic("manual", &[&[1]]);
+    let placed = cluster.create_topic(placed_topic("placed", 1, 1));
+    assert_eq!(placed.error_code, ErrorCode::PolicyViolation);
 }

@@ -387,3 +387,25 @@ fn expired_tokens_are_removed_a_thousand_at_a_time() {
     let lengths: Vec<usize> = removed.iter().map(|batch| batch.records.len()).collect();
     assert_eq!(lengths, [1000, 1000, 100]);
 }
+
+#[test]
+fn a_token_is_valid_in_its_last_millisecond_and_a_stranger_cannot_expire_it() {
+    let mut cluster = cluster_with_tokens();
+    let request = CreateDelegationTokenRequest { max_lifetime_ms: 10, ..token_request(&[]) };
+    let secret = create_token(&mut cluster, request).hmac;
+    let (code, _) = cluster.as_user("mallory", |cluster| expire_token(cluster, &secret, -1));
+    assert_eq!(code, ErrorCode::DelegationTokenOwnerMismatch);
+
+    cluster.advance_time(10);
+    assert_eq!(expire_token(&mut cluster, &secret, 0), (NoError, 0));
+    assert_eq!(renew_token(&mut cluster, &secret, 5), (NoError, 0));
+}
+
+#[test]
+fn a_client_that_is_either_authenticated_or_forwarded_can_create_a_token() {
+    let mut cluster = cluster_with_tokens();
+    for (user, is_forwarded) in [("alice", false), ("ANONYMOUS", true)] {
+        cluster.request_context = RequestContext { is_forwarded, ..forwarded_context(user, None) };
+        assert_eq!(create_token(&mut cluster, token_request(&[])).error_code, NoError);
+    }
+}
