@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::CommandHandler as _;
-use quorate_protocol::extensions::{BrokerSession, Extension};
+use quorate_protocol::extensions::{BrokerSession, Extension, LogReports, LogReportsResponse};
 use quorate_protocol::messages::broker_registration::BrokerRegistrationRequest;
 use quorate_protocol::messages::controller_registration::{
     ControllerRegistrationRequest, Listener as ControllerListener,
@@ -12,7 +12,7 @@ use quorate_protocol::messages::controller_registration::{
 use quorate_protocol::messages::{BrokerHeartbeatRequest, ControllerRegistrationResponse, Request};
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::ErrorCode::None as NoError;
-use quorate_types::{BrokerEpoch, ErrorCode, NodeId, Offset};
+use quorate_types::{BrokerEpoch, DirectoryId, ErrorCode, NodeId, Offset};
 
 use crate::cluster::{CLUSTER_ID, RejectedCase, TestController, broker_directory, fixed_uuid};
 
@@ -363,4 +363,52 @@ fn only_a_broker_that_asks_is_told_the_session_timeout() {
     BrokerSession::default().add_to(&mut request.unknown_tags);
     let response = cluster.send_heartbeat(request);
     assert_eq!(BrokerSession::find_in(&response.unknown_tags).unwrap().timeout_ms, 9000);
+}
+
+#[test]
+fn broker_id_0_is_valid_and_a_placeholder_directory_is_not() {
+    let mut cluster = TestController::new();
+    assert_eq!(register_with(&mut cluster, |request| request.broker_id = 0), NoError);
+
+    let placeholder = DirectoryId(broker_directory(9)).placeholder().0;
+    let code = register_with(&mut cluster, |request| request.log_dirs = vec![placeholder]);
+    assert_eq!(code, ErrorCode::InvalidRegistration);
+}
+
+#[test]
+fn a_broker_that_reports_logs_learns_of_a_failover() {
+    let mut cluster = TestController::with_brokers(1);
+    let mut request = cluster.heartbeat_request(1);
+    LogReports::default().add_to(&mut request.unknown_tags);
+    cluster.node.fail_over();
+
+    let response = LogReportsResponse::find_in(&cluster.send_heartbeat(request).unknown_tags);
+    assert_eq!(response.unwrap().controller_epoch, cluster.node.log().epoch().0);
+}
+
+#[test]
+fn a_stalled_controller_gives_brokers_time_for_a_heartbeat() {
+    let mut cluster = TestController::with_brokers(1);
+    cluster.node.stall(Duration::from_secs(60));
+    cluster.advance_time(2000);
+    assert!(!cluster.is_fenced(1));
+}
+
+#[test]
+fn an_expired_heartbeat_extends_the_session_only_if_it_is_authorized() {
+    let cluster = TestController::with_brokers(1);
+    let mut config = ControllerConfig::default();
+    config.authorizer = Some(Default::default());
+    let controller = QuorumController::new(CLUSTER_ID, config);
+    let mut soft = controller.new_soft_state(cluster.image(), cluster.node.now());
+    let later = cluster.node.now() + Duration::from_secs(5);
+
+    for is_authorized in [false, true] {
+        let mut command = ControllerCommand::new(cluster.heartbeat_request(1), later);
+        command.context.is_api_authorized = is_authorized;
+        controller.on_command_expired(&mut soft, cluster.image(), &command);
+
+        let session = soft.managers.sessions.get(NodeId(1)).unwrap();
+        assert_eq!(session.last_heartbeat == Some(later), is_authorized);
+    }
 }

@@ -2,13 +2,16 @@
 
 use quorate_controller::{ControllerCommand, ControllerConfig, QuorumController, RequestContext};
 use quorate_engine::{
-    CommandId, Engine, EngineConfig, EngineOutput, MemoryLog, Priority, SingleNode,
+    CommandId, Confirmation, Engine, EngineConfig, EngineOutput, Log, LogAppendError, MemoryLog,
+    Priority, SingleNode,
 };
+use quorate_protocol::extensions::{Extension, ShardReports};
 use quorate_protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, Request};
 use quorate_protocol::records::VersionedRecord;
-use quorate_types::{MonoTime, Offset, Rng, WallTime};
+use quorate_types::{Epoch, MonoTime, NodeId, Offset, Rng, WallTime};
 
 use crate::cluster::{CLUSTER_ID, TestController, fixed_uuid, placed_topic};
+use crate::operator_settings::{cluster_with_shards, register_ephemeral};
 
 /// Four unfenced brokers, each of which needs many steps to leave its partitions.
 fn filled_cluster() -> TestController {
@@ -27,7 +30,14 @@ struct SlowQuorum {
 impl SlowQuorum {
     /// Takes over after the records of `log` before `end`.
     fn from_log(log: &MemoryLog<VersionedRecord>, end: Offset) -> SlowQuorum {
-        let mut config = ControllerConfig::default();
+        SlowQuorum::with_config(ControllerConfig::default(), log, end)
+    }
+
+    fn with_config(
+        mut config: ControllerConfig,
+        log: &MemoryLog<VersionedRecord>,
+        end: Offset,
+    ) -> SlowQuorum {
         config.max_idle_interval = None;
         let mut limits = EngineConfig::default();
         limits.max_step_records = 2;
@@ -155,4 +165,52 @@ fn an_early_response_equals_that_of_a_new_leader_without_the_uncommitted_records
         }
     }
     assert!(early_responses > 100, "{early_responses}");
+}
+
+/// The log of a leader that is cut off from the other voters, and so gets no confirmation.
+struct IsolatedLog(Offset);
+
+impl<R> Log<R> for IsolatedLog {
+    fn node_id(&self) -> NodeId {
+        NodeId(3000)
+    }
+
+    fn end(&self) -> Offset {
+        self.0
+    }
+
+    fn confirm_leadership(&mut self) -> Confirmation {
+        Confirmation::AfterRead(1)
+    }
+
+    fn append(&mut self, _: Epoch, _: Offset, _: &[&[R]]) -> Result<(), LogAppendError> {
+        unreachable!("a rejected heartbeat writes no records")
+    }
+
+    fn resign(&mut self, _: Epoch) {}
+}
+
+/// A rejection from a deposed controller would make a worker give up its shards.
+#[test]
+fn only_the_response_to_a_worker_waits_for_a_confirmation_of_the_leadership() {
+    let mut cluster = cluster_with_shards();
+    register_ephemeral(&mut cluster, 7);
+    let mut config = ControllerConfig::default();
+    config.shards_enable = true;
+
+    for (broker_id, has_reports, is_held) in [(7, false, true), (8, true, true), (8, false, false)]
+    {
+        let SlowQuorum { mut engine, log, .. } =
+            SlowQuorum::with_config(config.clone(), cluster.node.log(), cluster.node.end());
+        let mut request = BrokerHeartbeatRequest { broker_id, ..Default::default() };
+        if has_reports {
+            ShardReports::default().add_to(&mut request.unknown_tags);
+        }
+
+        let command = ControllerCommand::new(request, MonoTime::ZERO);
+        engine.submit(CommandId(1), Priority::Heartbeat, command, None);
+        engine.process(MonoTime::ZERO, WallTime(0), &mut IsolatedLog(log.end()));
+        let mut outputs = std::iter::from_fn(|| engine.poll());
+        assert_eq!(outputs.any(|output| matches!(output, EngineOutput::Response { .. })), !is_held);
+    }
 }

@@ -4,11 +4,13 @@
 use std::time::Duration;
 
 use quorate_engine::EngineConfig;
+use quorate_protocol::messages::elect_leaders::TopicPartitions;
 use quorate_protocol::messages::{
     AssignReplicasToDirsRequest, AssignReplicasToDirsResponse, BrokerHeartbeatRequest,
-    BrokerHeartbeatResponse, BrokerRegistrationRequest, UnregisterBrokerRequest,
-    assign_replicas_to_dirs as dirs,
+    BrokerHeartbeatResponse, BrokerRegistrationRequest, ElectLeadersRequest, ElectLeadersResponse,
+    UnregisterBrokerRequest, assign_replicas_to_dirs as dirs,
 };
+use quorate_protocol::records::MetadataRecord;
 use quorate_types::{ErrorCode, NodeId};
 
 use crate::alter_partition::set_isr;
@@ -267,4 +269,92 @@ fn repeated_heartbeats_do_not_interrupt_the_elections_after_unfencing() {
             assert_eq!(partition.leader, has_replica.then_some(NodeId(1)), "{name}-{index}");
         }
     }
+}
+
+#[test]
+fn a_step_with_more_records_than_a_batch_is_split() {
+    let operations: [fn(&mut TestController); 4] = [
+        |cluster| cluster.fence_broker(1),
+        |cluster| advance_with_heartbeats(cluster, &[2], 11_000),
+        |cluster| assert_eq!(cluster.unregister_broker(1), ErrorCode::None),
+        |cluster| {
+            cluster.fence_broker(2);
+            cluster.fence_broker(1);
+            advance_with_heartbeats(cluster, &[2], 11_000);
+            cluster.register_broker(1);
+            cluster.elect_leaders(1, None);
+        },
+    ];
+    for operation in operations {
+        let mut limits = EngineConfig::default();
+        limits.max_batch_records = 3;
+        let mut cluster = TestController::with_engine_limits(limits, |_| {});
+        cluster.start_brokers(2);
+        cluster.create_assigned_topic("a", &[&[1, 2], &[1, 2]]);
+        cluster.create_assigned_topic("b", &[&[1, 2], &[1, 2]]);
+
+        operation(&mut cluster);
+        assert_eq!(cluster.image().topics().broker_counts(NodeId(2)).leaders, 4);
+    }
+}
+
+#[test]
+fn partitions_that_need_no_record_also_end_a_step() {
+    let mut cluster = cluster_with_step_size(2);
+    cluster.start_brokers(1);
+    cluster.create_topic(placed_topic("t", 20, 1));
+    cluster.fence_broker(1);
+
+    let partitions = (0..20).collect();
+    let named = TopicPartitions { topic: "t".into(), partitions, ..Default::default() };
+    for topic_partitions in [None, Some(vec![named])] {
+        let request =
+            ElectLeadersRequest { election_type: 1, topic_partitions, ..Default::default() };
+        let id = cluster.submit_request(request);
+        assert_eq!(cluster.take_response::<ElectLeadersResponse>(id), None);
+
+        cluster.advance_time(0);
+        let response: ElectLeadersResponse = cluster.take_response(id).unwrap();
+        assert_eq!(response.replica_election_results[0].partition_result.len(), 20);
+    }
+}
+
+#[test]
+fn a_broker_that_is_being_unregistered_stays_inactive_although_it_sends_heartbeats() {
+    let mut cluster = filled_cluster(1);
+    cluster.submit_request(BrokerHeartbeatRequest {
+        want_fence: true,
+        ..cluster.heartbeat_request(1)
+    });
+    cluster.submit_request(UnregisterBrokerRequest { broker_id: 1, ..Default::default() });
+    cluster.node.stall(Duration::from_millis(1));
+
+    let records = cluster.records_written_by(|cluster| {
+        cluster.unfence_broker(1);
+        assert_eq!(cluster.create_topic(placed_topic("new", 8, 1)).error_code, ErrorCode::None);
+        cluster.advance_time(0);
+    });
+    for record in records {
+        assert!(!matches!(record.data, MetadataRecord::PartitionChange(new) if new.leader == 1));
+    }
+}
+
+#[test]
+fn an_outdated_heartbeat_does_not_overwrite_the_cordoned_directories() {
+    let mut limits = EngineConfig::default();
+    limits.max_step_records = 1;
+    let version = quorate_metadata::MetadataVersion::LATEST.level();
+    let mut cluster = TestController::at_metadata_version_with_limits(version, limits);
+    cluster.start_brokers(1);
+    cluster.create_topic(placed_topic("t", 20, 1));
+    cluster.fence_broker(1);
+
+    for cordoned in [vec![crate::cluster::broker_directory(1)], Vec::new()] {
+        let mut request = cluster.heartbeat_request(1);
+        request.cordoned_log_dirs = Some(cordoned);
+        cluster.submit_request(request);
+        cluster.node.stall(Duration::from_millis(1));
+    }
+    cluster.advance_time(0);
+    assert!(cluster.broker(1).is_placeable());
 }

@@ -11,14 +11,14 @@ use quorate_protocol::messages::BrokerRegistrationRequest;
 use quorate_protocol::records::Feature;
 use quorate_types::{ErrorCode, NodeId};
 
-use crate::cluster::TestController;
+use crate::cluster::{TestController, assigned_topic, placed_topic};
 use crate::marks::set_broker_config;
 
 const FIXED_ID: i32 = 7;
 const DRAWN_ID: i32 = (1 << 30) + 7;
 const HOUR_MS: u64 = 3_600_000;
 
-fn cluster_with_shards() -> TestController {
+pub fn cluster_with_shards() -> TestController {
     TestController::with_config(|config| {
         config.shards_enable = true;
         config.max_idle_interval = None;
@@ -47,7 +47,7 @@ fn register(cluster: &mut TestController, mut request: BrokerRegistrationRequest
     assert_eq!(cluster.send_registration(&request).error_code, ErrorCode::None);
 }
 
-fn register_ephemeral(cluster: &mut TestController, id: i32) {
+pub fn register_ephemeral(cluster: &mut TestController, id: i32) {
     let request =
         worker(cluster, id, WorkerRegistration { is_ephemeral: true, ..Default::default() });
     register(cluster, request, "tier=trusted,zone=a");
@@ -238,4 +238,59 @@ fn a_heartbeat_supplies_what_kafkas_controller_has_not_stored() {
         cluster.send_heartbeat(request);
         assert_eq!(cluster.image().advertised_address(NodeId(1)), stored);
     }
+}
+
+fn start_fenced_session(cluster: &mut TestController, id: i32) {
+    let mut request = cluster.heartbeat_request(id);
+    request.current_metadata_offset = 0;
+    ShardReports::default().add_to(&mut request.unknown_tags);
+    let response = cluster.send_heartbeat(request);
+    assert!(response.error_code.is_none() && response.is_fenced);
+}
+
+#[test]
+fn a_worker_needs_tables_no_directories_and_the_end_of_its_previous_session() {
+    let mut cluster = cluster_with_shards();
+    let mut request = worker(&mut cluster, FIXED_ID, Default::default());
+    let response = TestController::new().send_registration(&request);
+    assert_eq!(response.error_code, ErrorCode::UnsupportedVersion);
+
+    request.log_dirs = vec![crate::cluster::broker_directory(FIXED_ID)];
+    assert_eq!(cluster.send_registration(&request).error_code, ErrorCode::InvalidRegistration);
+
+    // Only a broker can prove a clean shutdown with its epoch.
+    register_ephemeral(&mut cluster, FIXED_ID);
+    start_fenced_session(&mut cluster, FIXED_ID);
+    let mut request = worker(&mut cluster, FIXED_ID, Default::default());
+    request.previous_broker_epoch = cluster.broker_epoch(FIXED_ID);
+    let response = cluster.send_registration(&request);
+    assert_eq!(response.error_code, ErrorCode::DuplicateBrokerRegistration);
+}
+
+#[test]
+fn a_worker_without_shards_holds_no_lease_and_gets_no_replicas() {
+    let mut cluster = cluster_with_shards();
+    let with_lease = WorkerRegistration { has_lease: true, ..Default::default() };
+    let request = worker(&mut cluster, FIXED_ID, with_lease);
+    register(&mut cluster, request, "");
+    start_fenced_session(&mut cluster, FIXED_ID);
+    cluster.start_brokers(1);
+
+    let assigned = cluster.create_topic(assigned_topic("t", &[&[1, FIXED_ID]], &[]));
+    assert_eq!(assigned.error_code, ErrorCode::InvalidReplicaAssignment);
+    let placed = cluster.create_topic(placed_topic("t", 1, 2));
+    assert!(placed.error_message.unwrap().contains("Workers get only topics"));
+
+    assert_eq!(cluster.unregister_broker(FIXED_ID), ErrorCode::None);
+}
+
+#[test]
+fn the_settings_of_a_drawn_id_do_not_expire_while_it_is_registered() {
+    let mut cluster = cluster_with_shards();
+    let request = worker(&mut cluster, DRAWN_ID, Default::default());
+    register(&mut cluster, request, "zone=a");
+    distrust(&mut cluster, DRAWN_ID);
+
+    skip_hours(&mut cluster, 25);
+    assert_distrusted(&cluster, DRAWN_ID);
 }

@@ -1,5 +1,6 @@
 //! Controlled shutdown and failed log directories.
 
+use quorate_controller::usable_brokers;
 use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_protocol::records::MetadataRecord;
 use quorate_types::{DirectoryId, ErrorCode, NodeId};
@@ -175,4 +176,38 @@ fn only_the_epoch_of_a_clean_shutdown_lets_a_new_process_register_at_once() {
 
     cluster.fence_broker(1);
     assert_eq!(register(&mut cluster, epoch), duplicate, "a copy of the directory");
+}
+
+/// Otherwise a cluster of three brokers could not create topics during a rolling restart.
+#[test]
+fn a_broker_that_has_stopped_cleanly_gets_new_replicas_again() {
+    let mut cluster = TestController::with_brokers(2);
+    cluster.create_assigned_topic("t", &[&[1, 2]]);
+    assert!(!cluster.shut_down_broker(1));
+    assert_eq!(usable_brokers(cluster.image()).len(), 1);
+
+    cluster.unfence_broker(2);
+    assert!(cluster.shut_down_broker(1));
+    assert!(cluster.is_fenced(1) && cluster.broker(1).in_controlled_shutdown);
+
+    let created = cluster.create_topic(crate::cluster::placed_topic("wide", 1, 2));
+    assert_eq!(created.error_code, ErrorCode::None);
+    assert_eq!(cluster.partition_state("wide"), "2 [2]");
+
+    cluster.advance_time(10_000);
+    cluster.start_brokers(1);
+    cluster.create_assigned_topic("after-restart", &[&[1]]);
+    assert_eq!(usable_brokers(cluster.image()).len(), 2);
+}
+
+#[test]
+fn a_failed_directory_leads_again_only_after_a_new_registration() {
+    let mut cluster = TestController::with_brokers(1);
+    cluster.create_assigned_topic("t", &[&[1]]);
+    fail_directories(&mut cluster, 1, &[broker_directory(1)]);
+    assert_eq!(cluster.partition("t", 0).leader, None);
+
+    cluster.advance_time(10_000);
+    cluster.start_brokers(1);
+    assert_eq!(cluster.partition("t", 0).leader, Some(NodeId(1)));
 }

@@ -1,5 +1,6 @@
 //! Creating and deleting topics, and creating partitions.
 
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_protocol::messages::create_partitions::CreatePartitionsTopic;
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
@@ -14,6 +15,7 @@ use crate::cluster::{
     TestController, assigned_topic, broker_directory, fixed_uuid, node_list, placed_topic,
     topic_config,
 };
+use crate::operator_settings::cluster_with_shards;
 
 /// The replicas of new partitions.
 type Assignments<'a> = &'a [&'a [i32]];
@@ -436,4 +438,67 @@ fn a_protected_topic_is_deleted_neither_by_name_nor_by_id() {
     cluster.delete_topics(&[(Some("orders"), Uuid::ZERO), (Some("scratch"), Uuid::ZERO)]);
     let topics = cluster.image().topics();
     assert!(topics.by_name("orders").is_some() && topics.by_name("scratch").is_none());
+}
+
+#[test]
+fn an_invalid_number_of_replicas_or_partitions_is_explained() {
+    let mut cluster = TestController::with_config(|config| config.default_replication_factor = 3);
+    cluster.start_brokers(2);
+    let too_many = vec![&[1][..]; 10_001];
+    for (topic, reason) in [
+        (placed_topic("t", 1, 0), "must be larger than 0"),
+        (placed_topic("t", 1, -1), "3 time(s)"),
+        (assigned_topic("t", &[&[1, 2, 1]], &[]), "more than once"),
+        (CreatableTopic { replication_factor: 1, ..assigned_topic("t", &[&[1]], &[]) }, "not set"),
+        (assigned_topic("t", &too_many, &[]), "Excessively large"),
+        (placed_topic("t", 10_001, 1), "Excessively large"),
+    ] {
+        let message = cluster.create_topic(topic).error_message.unwrap();
+        assert!(message.contains(reason), "{message}");
+        assert!(!message.contains(" 0 broker(s)"), "none is cordoned or drained: {message}");
+    }
+
+    cluster.create_assigned_topic("t", &[&[1], &[2]]);
+    for (count, reason) in [(2, "already has 2"), (1, "would not be an increase")] {
+        let result = cluster.create_partitions("t", count, None).results.remove(0);
+        assert!(result.error_message.unwrap().contains(reason));
+    }
+}
+
+#[test]
+fn a_topic_that_a_request_names_three_times_is_not_deleted() {
+    let mut cluster = TestController::with_brokers(1);
+    let by_id = (None, cluster.create_assigned_topic("t", &[&[1]]).0);
+    for third in [by_id, (Some("t"), Uuid::ZERO)] {
+        let errors = deletion_errors(&mut cluster, &[by_id, by_id, third]);
+        assert!(errors.iter().all(|(_, code)| *code == ErrorCode::InvalidRequest), "{errors:?}");
+    }
+}
+
+#[test]
+fn new_partitions_inherit_the_leader_epoch_only_in_a_cluster_with_tables() {
+    for (mut cluster, epoch) in [(TestController::new(), 0), (cluster_with_shards(), 1)] {
+        cluster.start_brokers(2);
+        cluster.create_assigned_topic("t", &[&[1, 2]]);
+        cluster.fence_broker(1);
+
+        cluster.create_partitions("t", 2, None);
+        assert_eq!(cluster.partition("t", 1).leader_epoch.0, epoch);
+    }
+}
+
+#[test]
+fn shards_must_be_enabled_and_are_neither_assigned_nor_added_during_a_deletion() {
+    let topic = assigned_topic("t", &[], &[(SINGLE_OWNER_CONFIG, "true")]);
+    let refused = TestController::new().create_topic(topic.clone());
+    assert_eq!(refused.error_code, ErrorCode::InvalidConfig);
+
+    let mut cluster = cluster_with_shards();
+    cluster.start_brokers(1);
+    assert_eq!(cluster.create_topic(topic).replication_factor, 1);
+    assert_ne!(partitions_error(&mut cluster, "t", 2, Some(&[&[1]])), NoError);
+    assert_eq!(partitions_error(&mut cluster, "t", 2, None), NoError);
+
+    delete_topic(&mut cluster, "t");
+    assert_eq!(partitions_error(&mut cluster, "t", 3, None), ErrorCode::UnknownTopicOrPartition);
 }
