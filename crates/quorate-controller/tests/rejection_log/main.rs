@@ -16,7 +16,8 @@ use quorate_protocol::messages::broker_registration::{Feature, Listener};
 use quorate_protocol::messages::create_topics::CreatableTopic;
 use quorate_protocol::messages::{
     AlterPartitionRequest, ApiKey, AssignReplicasToDirsRequest, BrokerHeartbeatRequest,
-    BrokerRegistrationRequest, ControllerRegistrationRequest, CreateTopicsRequest, Request,
+    BrokerRegistrationRequest, ControllerRegistrationRequest, CreateTopicsRequest,
+    ElectLeadersRequest, Request,
 };
 use quorate_types::{ErrorCode, MonoTime, NodeId, Rng};
 
@@ -229,4 +230,61 @@ fn a_minimum_isr_that_the_stored_default_overrides_is_reported_once() {
         }
     });
     assert_lines_contain(&lines, &["quorate configs --cluster --set min.insync.replicas=3"]);
+}
+
+#[test]
+fn a_broker_that_does_not_list_tables_yet_is_logged_from_its_second_rejection() {
+    let mut config = ControllerConfig::default();
+    config.shards_enable = true;
+    let lines = log_lines(|| {
+        let mut node = SingleNode::new(QuorumController::new("test", config), 1);
+        for id in [1, 2, 2] {
+            send(&mut node, registration(id));
+        }
+        let rejections = &node.soft_state().managers.rejections;
+        assert!(rejections.latest(ApiKey::BrokerRegistration, NodeId(1)).is_some());
+
+        // Other reasons are logged at once.
+        let features =
+            vec![Feature::new(Features::TABLES, quorate_types::VersionRange { min: 0, max: 0 })];
+        send(&mut node, BrokerRegistrationRequest { features, ..registration(3) });
+        send(&mut node, BrokerRegistrationRequest { log_dirs: Vec::new(), ..registration(4) });
+    });
+
+    assert_lines_contain(&lines, &["of node 2", "of node 3", "of node 4"]);
+    assert!(!lines[0].contains("not logged"));
+}
+
+#[test]
+fn forced_elections_are_logged_also_during_a_recovery_and_clean_elections_are_not() {
+    let set_fenced = |node: &mut SingleNode<QuorumController>, broker_id, want_fence| {
+        let mut request = BrokerHeartbeatRequest { broker_id, want_fence, ..Default::default() };
+        request.broker_epoch = node.state().broker(NodeId(broker_id)).unwrap().epoch.0;
+        request.current_metadata_offset = node.end().0 - 1;
+        send(node, request);
+    };
+    let topics = vec![CreatableTopic {
+        name: "a".into(),
+        num_partitions: 1,
+        replication_factor: 2,
+        ..Default::default()
+    }];
+    let force =
+        ElectLeadersRequest { election_type: 1, topic_partitions: None, ..Default::default() };
+
+    let lines = log_lines(|| {
+        let mut node = SingleNode::new(QuorumController::new("test", Default::default()), 1);
+        send(&mut node, registration(0));
+        send(&mut node, registration(1));
+        set_fenced(&mut node, 0, false);
+        send(&mut node, CreateTopicsRequest { topics, ..Default::default() });
+
+        // In the last round, the leader returns from the ELR.
+        for (old, new) in [(0, 1), (1, 0), (0, 0)] {
+            set_fenced(&mut node, old, true);
+            set_fenced(&mut node, new, false);
+            send(&mut node, force.clone());
+        }
+    });
+    assert_lines_contain(&lines, &["1 leads, because an operator", "0 leads, because an operator"]);
 }

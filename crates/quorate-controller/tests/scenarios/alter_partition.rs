@@ -336,3 +336,22 @@ fn each_directory_assignment_is_checked_independently() {
     let topic = old.create_assigned_topic("t", &[&[1]]);
     assert_eq!(assign_directory(&mut old, 1, own, topic, 0), ErrorCode::UnsupportedVersion);
 }
+
+#[test]
+fn an_isr_has_no_duplicates_and_a_recovered_leader_cannot_recover_again() {
+    let mut cluster = TestController::with_brokers(3);
+    let id = cluster.create_assigned_topic("t", &[&[1, 2, 3]]);
+    assert_eq!(set_isr(&mut cluster, "t", &[1, 2, 1]), ErrorCode::InvalidRequest);
+
+    let mut proposal = isr_proposal(&cluster, "t", &[1]);
+    proposal.leader_recovery_state = LeaderRecovery::Recovering.to_wire();
+    let response = send_isr_proposal(&mut cluster, 1, id, proposal);
+    assert_eq!(response.error_code, ErrorCode::InvalidRequest);
+
+    // An uncleanly elected leader may confirm that it is still recovering.
+    assert_eq!(set_isr(&mut cluster, "t", &[1]), NoError);
+    cluster.fence_broker(1);
+    cluster.elect_leaders(1, None);
+    assert_eq!(set_isr(&mut cluster, "t", &[2]), NoError);
+    assert_eq!(cluster.partition_state("t"), "2! [2]");
+}

@@ -280,3 +280,18 @@ fn a_no_op_is_written_every_half_second() {
     let names = cluster.record_names_written_by(|cluster| cluster.advance_time(2000));
     assert_eq!(names, ["NoOpRecord"; 4]);
 }
+
+#[test]
+fn broker_0_is_elected_like_any_other_and_version_3_proves_a_clean_shutdown() {
+    let mut cluster = TestController::new();
+    let epoch = cluster.register_broker(0);
+    cluster.unfence_broker(0);
+    cluster.create_assigned_topic("t", &[&[0]]);
+    cluster.fence_broker(0);
+
+    let mut request = cluster.registration_request(0);
+    request.previous_broker_epoch = epoch;
+    cluster.with_request_version(3, |cluster| cluster.send_registration(&request));
+    cluster.unfence_broker(0);
+    assert_eq!(cluster.partition_state("t"), "0 [0]");
+}

@@ -208,3 +208,17 @@ fn a_staying_replica_that_is_out_of_sync_delays_only_a_smaller_replication_facto
     assert_eq!(set_isr(&mut cluster, "t", &[1, 2, 4]), NoError);
     assert_eq!(replica_lists(&cluster), expected_replicas(&[1, 2], &[], &[]));
 }
+
+#[test]
+fn removed_replicas_are_sorted_and_an_unclean_cancellation_elects_a_recovering_leader() {
+    let mut cluster = TestController::with_brokers(4);
+    cluster.create_assigned_topic("t", &[&[2, 1]]);
+    reassign_partition(&mut cluster, "t", Some(&[3, 4]));
+    assert_eq!(replica_lists(&cluster), expected_replicas(&[3, 4, 1, 2], &[3, 4], &[1, 2]));
+
+    set_isr(&mut cluster, "t", &[2, 3]);
+    cluster.fence_broker(2);
+    cluster.set_topic_config("t", "unclean.leader.election.enable", "true");
+    assert_eq!(reassign_partition(&mut cluster, "t", None), NoError);
+    assert_eq!(cluster.partition_state("t"), "1! [1]");
+}

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_controller::__private::explain_missing_leader;
+use quorate_metadata::shards::SINGLE_OWNER_CONFIG;
 use quorate_metadata::{Features, PartitionId};
 use quorate_protocol::extensions::{EpochEndData, Extension, LogReport, LogReports};
 use quorate_protocol::messages::elect_replicas::ReplicaElection;
 use quorate_protocol::messages::update_features::FeatureUpdateKey;
 use quorate_protocol::messages::{
-    DescribeOfflinePartitionsRequest, DescribeOfflinePartitionsResponse, ElectReplicasRequest,
-    ElectReplicasResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
+    DescribeOfflinePartitionsRequest, DescribeOfflinePartitionsResponse, ElectLeadersRequest,
+    ElectLeadersResponse, ElectReplicasRequest, ElectReplicasResponse, UpdateFeaturesRequest,
+    UpdateFeaturesResponse,
 };
 use quorate_types::{DirectoryId, ErrorCode, TopicId, Uuid};
 
@@ -693,4 +695,225 @@ fn the_pages_of_offline_partitions_are_complete_across_a_failover() {
         }
     }
     assert_eq!((found.len(), request.cursor), (1200, -1));
+}
+
+#[test]
+fn offline_partitions_are_selected_by_topic_and_index() {
+    let mut cluster = crate::operator_settings::cluster_with_shards();
+    cluster.start_brokers(1);
+    cluster.create_assigned_topic("a", &[&[1], &[1]]);
+    cluster.create_assigned_topic("b", &[&[1]]);
+    cluster.create_topic_with_configs("shards", &[], &[(SINGLE_OWNER_CONFIG, "true")]);
+    cluster.fence_broker(1);
+
+    for (name, index, expected) in [
+        (None, -1, (ErrorCode::None, 3)),
+        (Some("a"), -1, (ErrorCode::None, 2)),
+        (Some("a"), 1, (ErrorCode::None, 1)),
+        (Some("a"), 2, (ErrorCode::UnknownTopicOrPartition, 0)),
+        (Some("c"), -1, (ErrorCode::UnknownTopicOrPartition, 0)),
+        (Some("shards"), -1, (ErrorCode::InvalidRequest, 0)),
+    ] {
+        let topic = name.map(Into::into);
+        let request = DescribeOfflinePartitionsRequest { topic, index, ..Default::default() };
+        let page: DescribeOfflinePartitionsResponse = cluster.send_request(request);
+        assert_eq!((page.error_code, page.partitions.len()), expected, "{name:?} {index}");
+        assert_eq!(page.error_message.is_none(), page.error_code.is_none());
+    }
+}
+
+#[test]
+fn an_offline_partition_is_described_with_the_state_of_each_replica() {
+    for (process, is_report_due, end) in
+        [(SHORT, false, Some(10)), (Recovering, true, None), (Stock, false, None)]
+    {
+        let mut outage = Outage::new();
+        outage.start(2, process);
+        outage.register(3, &[broker_directory(3)]);
+
+        let request = DescribeOfflinePartitionsRequest::default();
+        let page: DescribeOfflinePartitionsResponse = outage.cluster.send_request(request);
+        assert_eq!(Vec::from_iter(page.brokers.iter().map(|broker| broker.broker_id)), [2]);
+
+        let [down, running, starting] = &page.partitions[0].replicas[..] else { panic!() };
+        assert!(!down.can_lead && !down.is_starting && !down.is_report_due);
+        assert!(!starting.can_lead && starting.is_starting);
+        assert!(running.can_lead && !running.is_starting);
+        assert_eq!(running.is_report_due, is_report_due);
+        assert_eq!(running.epochs.as_ref().map(|epochs| epochs[0].end), end);
+    }
+}
+
+#[test]
+fn the_timeout_elects_an_intact_last_leader_unless_a_complete_replica_is_down() {
+    for (min_isr, of_leader, of_third, winner) in [
+        ("1", EMPTY, Some(EMPTY), Some(1)),
+        ("1", LONG, None, Some(1)),
+        // A longer log of an abandoned branch does not show that the leader has lost entries.
+        ("1", LONG, Some(Reports(&[(1, 30), (0, 10)])), Some(1)),
+        // Broker 2 is in the ELR.
+        ("2", LONG, None, None),
+    ] {
+        let mut outage = Outage::with(true, min_isr);
+        outage.start(1, of_leader);
+        if let Some(process) = of_third {
+            outage.start(3, process);
+        }
+        outage.run(62);
+        assert_eq!(outage.leader(), winner, "{of_leader:?} and {of_third:?}");
+    }
+}
+
+#[test]
+fn a_new_disk_is_elected_soon_after_the_other_replica_aborts_its_start() {
+    let mut outage = Outage::new();
+    outage.cluster.set_topic_config("t", "unclean.leader.election.enable", "true");
+    outage.register(2, &[broker_directory(2)]);
+    outage.start_with_new_disk(1, Stock);
+
+    let request =
+        ElectLeadersRequest { election_type: 1, topic_partitions: None, ..Default::default() };
+    let response: ElectLeadersResponse = outage.cluster.send_request(request);
+    let message = &response.replica_election_results[0].partition_result[0].error_message;
+    assert!(message.as_ref().unwrap().contains("waits for broker 2,"), "{message:?}");
+
+    outage.cluster.shut_down_broker(2);
+    outage.run(2);
+    assert_eq!(outage.leader(), Some(1));
+}
+
+#[test]
+fn a_forced_election_waits_for_no_replica_that_is_down_fenced_or_unregistered() {
+    let mut outage = Outage::new();
+    outage.start_with_new_disk(1, EMPTY);
+    assert_eq!(outage.force(), Some(1));
+
+    let mut outage = Outage::new();
+    outage.start(2, Stock);
+    outage.start_with_new_disk(1, Stock);
+    outage.cluster.node.fail_over();
+    outage.cluster.fence_broker(2);
+    outage.cluster.unregister_broker(3);
+    assert_eq!(outage.force(), Some(1));
+}
+
+#[test]
+fn a_forced_election_chooses_between_diverged_logs_by_their_latest_reports() {
+    let mut outage = Outage::new();
+    outage.cluster.set_topic_config("t", "min.insync.replicas", "2");
+    outage.start(1, LONG);
+    outage.start(2, Reports(&[(1, 11), (0, 10)]));
+    outage.start(3, SHORT);
+    outage.assert_offline("the logs have diverged");
+
+    outage.send_heartbeat(3, Reports(&[(1, 12), (0, 10)]));
+    assert_eq!(outage.force(), Some(3));
+}
+
+#[test]
+fn a_running_broker_that_was_unregistered_by_mistake_is_still_awaited() {
+    let mut outage = Outage::new();
+    outage.start(1, SHORT);
+    outage.start(2, SHORT);
+    outage.start(3, Recovering);
+
+    outage.cluster.unregister_broker(3);
+    outage.cluster.advance_time(2000);
+    outage.assert_offline("waits for broker 3, to compare the logs (");
+    outage.assert_offline("3 is not active");
+}
+
+#[test]
+fn a_new_process_is_awaited_until_a_heartbeat_shows_that_it_cannot_report() {
+    let mut outage = Outage::new();
+    outage.start(2, Stock);
+    outage.kill(2);
+    outage.register(2, &[broker_directory(2)]);
+    outage.start(1, Recovering);
+    assert_eq!(outage.leader(), None);
+
+    outage.send_heartbeat(1, Stock);
+    outage.cluster.advance_time(2000);
+    assert_eq!(outage.leader(), Some(1));
+}
+
+#[test]
+fn a_replica_that_moves_between_online_disks_or_goes_offline_is_not_presumed_empty() {
+    let [old, new] = [broker_directory(1), new_directory(1)];
+    for (disks, target) in [(&[old, new][..], new), (&[new], DirectoryId::LOST.0)] {
+        let mut outage = Outage::new();
+        outage.start(2, Stock);
+        outage.register(1, disks);
+        outage.assign(1, target);
+
+        assert_eq!(outage.cluster.partition("t", 0).directories[0].0, target);
+        outage.assert_offline("waits for its last leader, broker 1");
+    }
+}
+
+#[test]
+fn a_replica_leaves_the_elr_if_it_has_lost_files_but_not_if_it_is_only_offline() {
+    for (target, is_eligible) in [(DirectoryId::LOST, true), (DirectoryId::INCOMPLETE, false)] {
+        let mut outage = Outage::new();
+        outage.assign(1, target.0);
+        assert_eq!(!outage.cluster.partition("t", 0).elr.is_empty(), is_eligible);
+    }
+}
+
+#[test]
+fn fencing_does_not_end_the_refusal_of_changes_that_may_come_from_a_new_process() {
+    let mut outage = Outage::new();
+    outage.start(1, Stock);
+    outage.register(1, &[new_directory(1)]);
+    outage.kill(1);
+
+    outage.assert_assignment_is_refused(1, DirectoryId::LOST.0);
+    outage.assign(1, broker_directory(1));
+}
+
+#[test]
+fn neither_a_retried_registration_nor_another_cluster_blocks_assignments() {
+    for is_retry in [true, false] {
+        let mut outage = Outage::new();
+        let mut request = outage.cluster.registration_request(1);
+        request.log_dirs.clear();
+        if is_retry {
+            request.incarnation_id = outage.cluster.broker(1).incarnation.0;
+        } else {
+            request.cluster_id = "other".into();
+        }
+        assert_ne!(outage.cluster.send_registration(&request).error_code, ErrorCode::None);
+
+        outage.assign(1, DirectoryId::LOST.0);
+        outage.assign(1, broker_directory(1));
+    }
+}
+
+#[test]
+fn a_replica_in_an_offline_directory_neither_wins_nor_delays_a_forced_election() {
+    let mut outage = Outage::new();
+    outage.start(2, LONG);
+    outage.assign(2, DirectoryId::LOST.0);
+    outage.start(3, SHORT);
+    outage.assert_offline("2 is in an offline directory");
+    assert_eq!(outage.force(), Some(3));
+
+    // With a leader to copy from, a new disk needs no placeholder.
+    outage.register(1, &[new_directory(1)]);
+    outage.assign(1, new_directory(1));
+    assert_eq!(outage.cluster.partition("t", 0).directories[0].0, new_directory(1));
+}
+
+#[test]
+fn the_reports_of_an_earlier_outage_do_not_prevent_the_timeout() {
+    let mut outage = Outage::new();
+    outage.start(2, LONG);
+    outage.start(1, SHORT);
+    assert_eq!(outage.elect(&outage.election_of(1)), ErrorCode::None);
+    outage.kill(2);
+    outage.kill(1);
+
+    outage.start(1, SHORT);
+    outage.run(62);
+    assert_eq!(outage.leader(), Some(1));
 }
