@@ -408,10 +408,14 @@ fn a_follower_is_silent_while_it_writes_a_chunk_or_installs_a_snapshot() {
     node.advance_time(config().fetch_timeout);
     assert_eq!(node.role(), Role::Follower);
 
-    let voters = Some(voters(&[1, 2, 4], true));
+    let voters = voters(&[1, 2, 4], true);
     let version = KRaftVersion::DYNAMIC;
-    node.handle_input(Input::SnapshotInstalled { id: id(9, 2), voters: voters.clone(), version });
-    assert!(node.outputs.contains(&Output::VotersChanged { version, voters: voters.unwrap() }));
+    node.handle_input(Input::SnapshotInstalled {
+        id: id(9, 2),
+        voters: Some(voters.clone()),
+        version,
+    });
+    assert!(node.outputs.contains(&Output::VotersChanged { version, voters }));
     assert_eq!(node.high_watermark(), Some(9));
 }
 

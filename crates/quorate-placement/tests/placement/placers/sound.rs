@@ -267,6 +267,7 @@ fn the_placer_of_the_readme_passes_by_both_routes() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the placer has to take real time")]
 fn a_quadratic_cost_of_a_few_milliseconds_is_harmless() {
     let placer = FnPlacer(|rng, spec, brokers| {
         // This takes 4 ms for 1,920 brokers, on any machine.
