@@ -492,4 +492,26 @@ mod tests {
         let records: Vec<u32> = records.flat_map(|batch| batch.payload).collect();
         assert_eq!(records, [10, 20, 30, 40]);
     }
+
+    #[test]
+    fn the_crash_of_a_follower_does_not_disturb_the_fetch_of_another() {
+        let mut quorum = InMemoryCluster::new([1, 2, 3], 7).unwrap();
+        let idle = MonoTime::ZERO + Duration::from_secs(10);
+        while quorum.now() < idle {
+            quorum.step(Some(idle));
+        }
+
+        let leader = quorum.leader().unwrap();
+        let follower = quorum.running_nodes().find(|id| *id != leader).unwrap();
+        quorum.crash(follower);
+
+        // A failed fetch would delay the commit by a backoff.
+        let raft = quorum.raft(leader).unwrap();
+        let base = raft.log_end();
+        quorum.append(leader, raft.epoch(), base, &[vec!["a"]]).unwrap();
+        while quorum.high_watermark(leader) <= base {
+            quorum.step(None);
+            assert_eq!(quorum.now(), idle);
+        }
+    }
 }

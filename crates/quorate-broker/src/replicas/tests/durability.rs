@@ -164,6 +164,45 @@ fn the_suite_accepts_a_log_that_loses_only_unsynced_entries() {
     }
 }
 
+/// Has only the required methods.
+#[derive(Clone, Default)]
+struct MinimalLog(Rc<RefCell<Vec<LogEntry>>>);
+
+impl ReplicaLog for MinimalLog {
+    fn end(&self) -> Offset {
+        self.0.borrow().end()
+    }
+
+    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.0.borrow().epoch_at(offset)
+    }
+
+    fn read(&self, from: Offset, max_bytes: usize) -> io::Result<Vec<LogEntry>> {
+        self.0.borrow().read(from, max_bytes)
+    }
+
+    fn append(&mut self, entries: &[LogEntry]) -> io::Result<()> {
+        ReplicaLog::append(&mut *self.0.borrow_mut(), entries)
+    }
+
+    fn truncate(&mut self, end: Offset) -> io::Result<()> {
+        ReplicaLog::truncate(&mut *self.0.borrow_mut(), end)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn the_suite_requires_no_reset_from_a_log_that_never_trims() {
+    let mut disks = BTreeMap::<String, MinimalLog>::new();
+    ReplicaLogSuite::new()
+        .syncs_appends()
+        .check(|name| Ok(disks.entry(name.to_owned()).or_default().clone()))
+        .unwrap();
+}
+
 #[test]
 fn the_suite_names_what_a_reopening_loses() {
     use ReplicaLogProperty::*;
