@@ -460,7 +460,7 @@ fn rendezvous_hashing_conforms_if_the_names_of_topics_differ() {
 
     let one_name = PlacerSuite::new().topic("orders", &[]);
     let violation = one_name.check_property(PlacerProperty::TopicBalance, &placer).unwrap_err();
-    assert!(violation.details.ends_with("unless it contains a *"), "{violation}");
+    assert!(violation.details.contains("unless it contains a *\n"), "{violation}");
 }
 
 #[test]
