@@ -148,7 +148,7 @@ impl PlacerSuite {
     #[must_use]
     pub fn required_only(mut self) -> PlacerSuite {
         let all = PlacerProperty::ALL.into_iter();
-        self.skipped_properties.extend(all.filter(|it| *it > PlacerProperty::Custom));
+        self.skipped_properties.extend(all.filter(|property| property.is_optional()));
         self
     }
 
@@ -354,7 +354,7 @@ impl PlacerSuite {
 
 fn explain_if_optional(mut violation: Violation<PlacerProperty>) -> Violation<PlacerProperty> {
     let property = violation.property;
-    if property > PlacerProperty::Custom && !violation.is_unchecked {
+    if property.is_optional() && !violation.is_unchecked {
         violation.details += &format!(
             "\nThis property is optional: a controller works without it. Switch it off with \
              `.without(PlacerProperty::{property:?})` on your `PlacerSuite`, or all optional \

@@ -115,6 +115,11 @@ impl PlacerProperty {
     pub(super) fn is_of_one_call(self) -> bool {
         self < PlacerProperty::LinearCost
     }
+
+    /// Whether a controller works with a placer that violates this property.
+    pub(super) fn is_optional(self) -> bool {
+        self > PlacerProperty::Custom
+    }
 }
 
 impl From<InvalidPlacement> for Violation<PlacerProperty> {

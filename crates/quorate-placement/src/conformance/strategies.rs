@@ -69,7 +69,7 @@ impl PlacerCase {
                 let case = Arc::new(self.to_case());
                 runner.check_case(&case, &properties).or_else(|violation| {
                     // A missing label explains such a violation better.
-                    if violation.property > PlacerProperty::Custom {
+                    if violation.property.is_optional() {
                         runner.require_meaningful_cases(&properties, self.suite.seed)?;
                     }
 
