@@ -253,7 +253,7 @@ fn build_change(before: &'static str, change: &'static str) -> String {
 
 #[test]
 fn a_partition_change_follows_the_election_rules_and_records_only_what_differs() {
-    for (before, change, record) in [
+    let cases = [
         // A leader from the ELR completes a reassignment, but an unclean leader must recover first.
         ("replicas=19 removing=9 elr=19", "", "leader=1 isr=1 elr= replicas=1 removing= dirs"),
         ("replicas=19 removing=9", "unclean", "leader=1 isr=1 recovering"),
@@ -291,7 +291,9 @@ fn a_partition_change_follows_the_election_rules_and_records_only_what_differs()
         ("replicas=1 isr=1 leader=1", "v11 no-elr replicas=12 adding=2", "replicas=12 adding=2"),
         ("replicas=91 isr=91 leader=9", "v11 no-elr isr=1", "leader=1 isr=1"),
         ("replicas=9 isr=9", "v11 no-elr isr=", ""),
-    ] {
+    ];
+
+    for (before, change, record) in cases {
         assert_eq!(build_change(before, change), record, "{before} with {change}");
     }
 }

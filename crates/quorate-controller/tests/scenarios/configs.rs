@@ -601,8 +601,7 @@ pub fn validation_request(
     use quorate_protocol::messages::incremental_alter_configs::{
         AlterConfigsResource, AlterableConfig,
     };
-    let config =
-        AlterableConfig { name: key.into(), value: Some(value.into()), ..Default::default() };
+    let config = AlterableConfig::set_or_delete(key, Some(value.into()));
     let resources = vec![AlterConfigsResource {
         resource_type: resource.0,
         resource_name: resource.1.into(),
