@@ -118,7 +118,7 @@ fn check(file: &str, text: &str) -> Vec<Result<(), String>> {
 fn check_tags_are_known(vector: &common::Vector) -> Result<(), String> {
     let message =
         (vector.codec.read)(vector.version, &vector.bytes).map_err(|error| error.to_string())?;
-    match message.debug.split_once("RawTaggedField") {
+    match message.debug.rsplit_once("RawTaggedField") {
         Some((_, field)) => Err(format!("has an unknown tagged field:{field:.40}")),
         None => Ok(()),
     }
