@@ -15,7 +15,7 @@ use quorate::protocol::messages::incremental_alter_configs::{
 use quorate::protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
 use quorate::types::ErrorCode;
 
-use crate::process::{Process, TIMEOUT, run_quorate};
+use crate::process::{Process, TIMEOUT, free_port, run_quorate};
 use crate::process_cluster::ProcessCluster;
 
 /// The tests change the cluster-wide default of this config, which needs no brokers.
@@ -239,4 +239,28 @@ fn a_controller_that_cannot_start_exits_although_stderr_is_blocked() {
     fs::remove_dir_all(cluster.path().join("data-1")).unwrap();
     cluster.start_in_shell(1, &block_stderr(1));
     assert_eq!(cluster.process_mut(1).wait().code(), Some(1));
+}
+
+#[test]
+fn a_voter_that_listens_on_another_port_than_its_entry_names_both() {
+    let mut cluster = ProcessCluster::new(true);
+
+    // Without a host, a voter advertises its entry, so only its socket shows the mistake.
+    for (id, host) in [(1, "localhost"), (2, "")] {
+        let listed = cluster.ports[id - 1];
+        let bound = free_port();
+        let path = cluster.path().join(format!("c{id}.properties"));
+        let text = fs::read_to_string(&path).unwrap();
+        let text = text.replace(&format!("//localhost:{listed}"), &format!("//{host}:{bound}"));
+        fs::write(&path, text).unwrap();
+
+        cluster.start(id);
+        let warning =
+            format!("port {bound}, but controller.quorum.voters lists it with port {listed}");
+        assert!(cluster.process(id).wait_for_log(&warning), "{}", cluster.logs());
+    }
+
+    cluster.start(3);
+    assert!(cluster.process(3).wait_for_log("epoch"), "{}", cluster.logs());
+    assert!(!cluster.process(3).log().contains("lists it with port"));
 }

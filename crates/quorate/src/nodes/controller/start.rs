@@ -109,6 +109,7 @@ impl ControllerSpec {
         }
 
         let sockets = self.open_listeners()?;
+        self.warn_of_other_voter_port(&sockets);
         self.start_on_sockets(sockets, tokio, clock)
     }
 
@@ -175,6 +176,26 @@ impl ControllerSpec {
             running.http = Some(http.serve(&running));
         }
         Ok((running, lock))
+    }
+
+    /// Warns if the other voters look for this controller at another port than it has bound.
+    ///
+    /// The mistake can stay hidden until the next failover, because a follower opens its own
+    /// connections. It is no error, because a proxy or a container may forward the port.
+    fn warn_of_other_voter_port(&self, sockets: &Sockets) {
+        let voter = self.static_voters.as_ref().and_then(|voters| voters.get(self.node));
+        if let Some(listed) = voter.and_then(|voter| voter.endpoints.first())
+            && let Some(listener) = sockets.listeners.first()
+            && let Ok(bound) = listener.socket.local_addr()
+            && ![0, bound.port()].contains(&listed.port)
+        {
+            tracing::warn!(
+                "this controller listens on port {}, but controller.quorum.voters lists it with \
+                 port {}; unless that port is forwarded, correct `listeners` or that entry",
+                bound.port(),
+                listed.port
+            );
+        }
     }
 
     /// Binds the listeners that have no socket, and fills in the ports that the system has chosen.
