@@ -241,3 +241,14 @@ fn a_suite_that_has_seen_no_move_fails() {
     assert!(suite.check(&idle).unwrap_err().is_unchecked);
     assert!(suite.cases(0).check(&DefaultBalancer).unwrap_err().is_unchecked);
 }
+
+#[test]
+fn only_an_optional_property_says_how_to_switch_it_off() {
+    let suite = BalancerSuite::new().required_only().with(Property::Drains);
+    let idle = Wrong(|_: ClusterView<'_>, _| BalancerPlan::default());
+    let details = suite.check(&idle).unwrap_err().details;
+    assert!(details.contains(".without(BalancerProperty::Drains)"), "{details}");
+
+    let panicking = Wrong(|_: ClusterView<'_>, _| panic!("a bug"));
+    assert!(!suite.check(&panicking).unwrap_err().details.contains("optional"));
+}

@@ -79,6 +79,9 @@ pub enum BalancerProperty {
     RollingReplacement,
 }
 
+/// A bit for each property that a controller works without.
+const OPTIONAL_PROPERTIES: u32 = u32::MAX << (BalancerProperty::Converges as u32 + 1);
+
 /// Checks all properties.
 ///
 /// # Errors
@@ -111,7 +114,7 @@ impl BalancerSuite {
     /// Only the properties without which a controller drops moves, or never comes to rest.
     #[must_use]
     pub const fn required_only(mut self) -> BalancerSuite {
-        self.skipped_properties |= u32::MAX << (BalancerProperty::Converges as u32 + 1);
+        self.skipped_properties |= OPTIONAL_PROPERTIES;
         self
     }
 
@@ -161,7 +164,9 @@ impl BalancerSuite {
             let case = Case::random(&mut rng);
             match run::run_case(self, balancer, &case) {
                 Ok(count) => moves += count,
-                Err(violation) => return Err(self.shrink(balancer, case, violation)),
+                Err(violation) => {
+                    return Err(explain_if_optional(self.shrink(balancer, case, violation)));
+                }
             }
         }
 
@@ -197,4 +202,16 @@ impl BalancerSuite {
         }
         Violation { case: format!("seed {}, shrunk to:\n{case}", self.seed), ..violation }
     }
+}
+
+fn explain_if_optional(mut violation: Violation<BalancerProperty>) -> Violation<BalancerProperty> {
+    let property = violation.property;
+    if OPTIONAL_PROPERTIES & (1 << property as u32) != 0 {
+        violation.details += &format!(
+            "\nThis property is optional: a controller works without it. Switch it off with \
+             `.without(BalancerProperty::{property:?})` on your `BalancerSuite`, or all optional \
+             properties with `.required_only()`."
+        );
+    }
+    violation
 }
