@@ -26,7 +26,7 @@ pub struct Args {
 
     /// Listen on this port and the following ones, controllers first. The default is any free port.
     /// An existing cluster keeps its ports.
-    #[arg(long, value_name = "PORT")]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..=65_400))]
     pub base_port: Option<u16>,
 
     /// Fence a broker after this time without a heartbeat. One whose process is gone is fenced at

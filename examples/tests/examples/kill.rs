@@ -164,6 +164,16 @@ fn a_second_process_with_the_same_data_fails_and_changes_nothing() {
 }
 
 #[test]
+fn a_base_port_without_usable_successors_is_refused() {
+    let data = tempfile::tempdir().unwrap();
+    for port in ["0", "65535"] {
+        let output = run_to_end(data.path(), &["--base-port", port]);
+        assert!(String::from_utf8_lossy(&output.stderr).contains("--base-port"), "{output:?}");
+        assert!(!output.status.success() && !data.path().join("cluster.json").exists());
+    }
+}
+
+#[test]
 fn sigterm_shuts_the_cluster_down() {
     let data = tempfile::tempdir().unwrap();
     let port = free_base_port();
