@@ -13,7 +13,7 @@ use quorate_protocol::messages::BrokerHeartbeatRequest;
 use quorate_types::{BrokerEpoch, NodeId};
 
 use crate::cluster::TestController;
-use crate::properties::{ClusterEvent, any_event, apply_event, started_cluster};
+use crate::properties::{ClusterEvent, TOPIC_NAMES, any_event, apply_event, started_cluster};
 
 /// Few brokers, so that many events concern the same one.
 const BROKER_COUNT: i32 = 3;
@@ -175,19 +175,21 @@ fn replace_data_loss_event(event: ClusterEvent) -> ClusterEvent {
     }
 }
 
-/// Whether the event starts a replica anew, because its directory has failed. That loses the
-/// replica's records, and a partition that has lost its last copy must stay offline.
-fn replaces_failed_replica(image: &MetadataImage, event: &ClusterEvent) -> bool {
-    let ClusterEvent::Assign { broker, .. } = *event else {
+/// Whether the event starts a replica anew because its directory has failed, while no other replica
+/// is known to be complete. A partition that has lost its last copy must stay offline.
+fn replaces_last_copy(image: &MetadataImage, event: &ClusterEvent) -> bool {
+    let ClusterEvent::Assign { topic, broker, .. } = *event else {
         return false;
     };
     let broker = image.broker(NodeId(broker)).expect("no broker is unregistered");
+    let topic = image.topics().by_name(TOPIC_NAMES[topic]);
 
-    all_partitions(image)
-        .iter()
-        .filter(|(_, partition)| partition.leader.is_none())
-        .filter_map(|(_, partition)| partition.directory(broker.id))
-        .any(|directory| !directory.is_reserved() && !broker.has_online_dir(directory))
+    topic
+        .and_then(|topic| topic.partition(0))
+        .filter(|partition| partition.leader.is_none())
+        .filter(|partition| partition.elr.iter().all(|node| *node == broker.id))
+        .and_then(|partition| partition.directory(broker.id))
+        .is_some_and(|directory| !directory.is_reserved() && !broker.has_online_dir(directory))
 }
 
 /// Restarts the broker after a clean shutdown.
@@ -208,7 +210,7 @@ proptest! {
             if let ClusterEvent::Register { broker, .. } = event {
                 expire_session(&mut cluster, broker);
             }
-            if !replaces_failed_replica(cluster.image(), &event) {
+            if !replaces_last_copy(cluster.image(), &event) {
                 apply_event(&mut cluster, event);
             }
         }
