@@ -17,7 +17,7 @@ fn cluster_with_topic() -> TestController {
     cluster
 }
 
-fn report_crash(cluster: &mut TestController, id: i32) {
+pub fn report_crash(cluster: &mut TestController, id: i32) {
     let broker = cluster.broker(id).clone();
     let now = cluster.node.now();
     cluster.node.soft_state_mut().managers.sessions.on_broker_crashed(&broker, now);

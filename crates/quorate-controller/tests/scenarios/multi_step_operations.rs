@@ -11,10 +11,11 @@ use quorate_protocol::messages::{
     UnregisterBrokerRequest, assign_replicas_to_dirs as dirs,
 };
 use quorate_protocol::records::MetadataRecord;
-use quorate_types::{ErrorCode, NodeId};
+use quorate_types::{DirectoryId, ErrorCode, NodeId, Uuid};
 
 use crate::alter_partition::set_isr;
 use crate::cluster::{TestController, fixed_uuid, placed_topic};
+use crate::crashed_brokers::report_crash;
 
 /// A cluster with this maximum number of records in a step.
 fn cluster_with_step_size(records: usize) -> TestController {
@@ -43,6 +44,35 @@ fn registration_with_two_directories(
     let mut registration = cluster.registration_request(id);
     registration.log_dirs.push(fixed_uuid(0x0e, 1));
     registration
+}
+
+/// A request that assigns all of the broker's replicas of a topic to one directory.
+fn assignment_request(
+    cluster: &TestController,
+    broker: i32,
+    topic: &str,
+    directory: Uuid,
+) -> AssignReplicasToDirsRequest {
+    let topic = cluster.image().topics().by_name(topic).expect("created");
+    let held = topic.partitions().filter(|(_, partition)| partition.has_replica(NodeId(broker)));
+    let partitions = held.map(|(partition_index, _)| dirs::RequestPartitionData {
+        partition_index,
+        ..Default::default()
+    });
+    AssignReplicasToDirsRequest {
+        broker_id: broker,
+        broker_epoch: cluster.broker_epoch(broker),
+        directories: vec![dirs::RequestDirectoryData {
+            id: directory,
+            topics: vec![dirs::RequestTopicData {
+                topic_id: topic.id().0,
+                partitions: partitions.collect(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        }],
+        ..Default::default()
+    }
 }
 
 /// Runs `act` with different sizes of steps, and compares the resulting topics.
@@ -108,27 +138,7 @@ fn operations_in_steps_have_the_same_result_as_at_once() {
         assert_eq!(created.error_code, ErrorCode::None);
 
         // Put all replicas of broker 5 in the directory that will fail.
-        let topic = cluster.image().topics().by_name("more").expect("created");
-        let held = topic.partitions().filter(|(_, it)| it.has_replica(NodeId(5)));
-        let partitions = held.map(|(partition_index, _)| dirs::RequestPartitionData {
-            partition_index,
-            ..Default::default()
-        });
-        let request = AssignReplicasToDirsRequest {
-            broker_id: 5,
-            broker_epoch: cluster.broker_epoch(5),
-            directories: vec![dirs::RequestDirectoryData {
-                id: registration.log_dirs[0],
-                topics: vec![dirs::RequestTopicData {
-                    topic_id: topic.id().0,
-                    partitions: partitions.collect(),
-                    ..Default::default()
-                }],
-                ..Default::default()
-            }],
-            ..Default::default()
-        };
-
+        let request = assignment_request(cluster, 5, "more", registration.log_dirs[0]);
         let requested = request.directories[0].topics[0].partitions.len();
         let response: AssignReplicasToDirsResponse = cluster.send_request(request);
         let assigned = &response.directories[0].topics[0].partitions;
@@ -357,4 +367,59 @@ fn an_outdated_heartbeat_does_not_overwrite_the_cordoned_directories() {
     }
     cluster.advance_time(0);
     assert!(cluster.broker(1).is_placeable());
+}
+
+/// The evidence of the crash may be wrong, and no later heartbeat would repeat the elections.
+#[test]
+fn a_reported_crash_does_not_interrupt_the_elections_after_unfencing() {
+    let mut cluster = cluster_with_step_size(1);
+    cluster.start_brokers(1);
+    cluster.create_topic(placed_topic("t", 20, 1));
+    cluster.fence_broker(1);
+
+    cluster.submit_request(cluster.heartbeat_request(1));
+    cluster.node.stall(Duration::from_millis(1));
+    assert!(cluster.image().topics().leaderless_count() > 0);
+    report_crash(&mut cluster, 1);
+    cluster.advance_time(0);
+
+    cluster.unfence_broker(1);
+    assert_eq!(cluster.image().topics().leaderless_count(), 0);
+}
+
+#[test]
+fn a_heartbeat_in_steps_reports_that_a_newer_heartbeat_has_fenced_the_broker() {
+    let mut cluster = cluster_with_step_size(1);
+    cluster.start_brokers(2);
+    cluster.create_assigned_topic("t", &[&[2][..]; 200]);
+    cluster.fence_broker(2);
+    cluster.fence_broker(1);
+
+    // The elections visit each leaderless partition, but the fencing has no partition to change.
+    let unfencing = cluster.submit_request(cluster.heartbeat_request(1));
+    cluster.node.stall(Duration::from_millis(1));
+    cluster.fence_broker(1);
+    cluster.advance_time(0);
+
+    let response: BrokerHeartbeatResponse = cluster.take_response(unfencing).unwrap();
+    assert!(response.is_fenced);
+}
+
+#[test]
+fn an_assignment_that_has_written_records_is_not_refused_when_another_process_appears() {
+    let mut cluster = cluster_with_step_size(1);
+    let registration = registration_with_two_directories(&mut cluster, 1);
+    let directory = registration.log_dirs[1];
+    cluster.send_registration(&registration);
+    cluster.unfence_broker(1);
+    cluster.create_topic(placed_topic("t", 20, 1));
+
+    let assignment = cluster.submit_request(assignment_request(&cluster, 1, "t", directory));
+    let second_process = cluster.registration_request(1);
+    cluster.submit_request(second_process);
+    cluster.advance_time(0);
+
+    let response: AssignReplicasToDirsResponse = cluster.take_response(assignment).unwrap();
+    assert_eq!(response.error_code, ErrorCode::None);
+    assert_eq!(cluster.partition("t", 19).directory(NodeId(1)), Some(DirectoryId(directory)));
 }

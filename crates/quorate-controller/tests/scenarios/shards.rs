@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_controller::Plugins;
 use quorate_controller::records::feature_level_record;
+use quorate_engine::EngineConfig;
 use quorate_metadata::shards::{SINGLE_OWNER_CONFIG, ShardFailure, ShardPhase};
 use quorate_metadata::{Features, PartitionId};
 use quorate_placement::{
@@ -21,6 +23,7 @@ use quorate_protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
     CreatePartitionsRequest, CreatePartitionsResponse, ElectLeadersRequest, ElectLeadersResponse,
+    UnregisterBrokerRequest, UnregisterBrokerResponse,
 };
 use quorate_protocol::records::Feature;
 use quorate_types::{ErrorCode, NodeId, Rng, Uuid};
@@ -47,8 +50,19 @@ impl Shards {
         Shards::with_plugins(shards, workers, Default::default())
     }
 
-    pub fn with_plugins(shards: i32, workers: i32, plugins: quorate_controller::Plugins) -> Shards {
-        let mut cluster = Shards(TestController::with_config(|config| {
+    pub fn with_plugins(shards: i32, workers: i32, plugins: Plugins) -> Shards {
+        Shards::with_limits(shards, workers, plugins, EngineConfig::default())
+    }
+
+    /// A step of an operation ends after one record.
+    fn with_small_steps(shards: i32, workers: i32) -> Shards {
+        let mut limits = EngineConfig::default();
+        limits.max_step_records = 1;
+        Shards::with_limits(shards, workers, Plugins::default(), limits)
+    }
+
+    fn with_limits(shards: i32, workers: i32, plugins: Plugins, limits: EngineConfig) -> Shards {
+        let mut cluster = Shards(TestController::with_engine_limits(limits, |config| {
             config.shards_enable = true;
             config.plugins = plugins;
             config
@@ -548,7 +562,7 @@ impl ReplicaPlacer for FaultyPlacer {
 
 #[test]
 fn the_placer_chooses_each_next_owner_and_its_panic_costs_one_shard() {
-    let plugins = quorate_controller::Plugins::default().with_placer(FaultyPlacer);
+    let plugins = Plugins::default().with_placer(FaultyPlacer);
     let mut cluster = Shards::with_plugins(3, 4, plugins);
     cluster.run(SESSION + 3 * STEP, &[2, 3, 4]);
 
@@ -668,4 +682,43 @@ fn the_death_of_a_worker_that_was_only_cut_off_does_not_count_after_it_has_left(
     cluster.report(2, 0, ShardReport::OPENING);
     cluster.run(SESSION + STEP, &[]);
     assert!(!cluster.failure(0).unwrap().is_suspect, "a second crash would make it one");
+}
+
+#[test]
+fn a_deletion_in_steps_waits_for_every_shard() {
+    for last in 0..3 {
+        let mut cluster = Shards::with_small_steps(3, 1);
+        cluster.delete();
+        cluster.run(Duration::from_secs(2), &[1]);
+        for index in (0..3).filter(|index| *index != last) {
+            assert_eq!(cluster.report(1, index, ShardReport::DELETED), ShardPhase::Deleted);
+        }
+        cluster.run(Duration::from_secs(2), &[1]);
+        assert!(!cluster.0.image().topics().is_empty(), "shard {last} still has its data");
+
+        cluster.report(1, last, ShardReport::DELETED);
+        cluster.run(Duration::from_secs(2), &[1]);
+        assert!(cluster.0.image().topics().is_empty());
+    }
+}
+
+#[test]
+fn a_worker_that_returns_while_it_is_being_unregistered_gets_its_shards_back() {
+    let mut cluster = Shards::with_small_steps(20, 1);
+    cluster.run(SESSION - STEP, &[]);
+    cluster.0.node.stall(2 * STEP);
+
+    let request = UnregisterBrokerRequest { broker_id: 1, ..Default::default() };
+    let removal = cluster.0.submit_request(request);
+
+    // Each request, even of an unknown worker, lets the removal run a further step.
+    while cluster.0.image().topics().leaderless_count() < 5 {
+        cluster.0.submit_request(cluster.0.heartbeat_request(2));
+    }
+    cluster.heartbeat(1, Vec::new(), |_| {});
+    cluster.run(SESSION, &[1]);
+
+    let response: UnregisterBrokerResponse = cluster.0.take_response(removal).unwrap();
+    assert_eq!(response.error_code, ErrorCode::InvalidRequest);
+    assert_eq!(cluster.0.image().topics().leaderless_count(), 0);
 }

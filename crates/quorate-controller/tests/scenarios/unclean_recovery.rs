@@ -369,7 +369,12 @@ fn a_broker_that_is_down_is_skipped_after_a_minute() {
 
 #[test]
 fn the_timeout_needs_an_intact_last_leader_and_skips_no_running_broker() {
-    let cases: [fn(&mut Outage); 6] = [
+    let cases: [fn(&mut Outage); 7] = [
+        |outage| {
+            outage.start(1, EMPTY);
+            reassign_partition(&mut outage.cluster, "t", Some(&[1, 2, 3, 4]));
+            outage.start(4, EMPTY);
+        },
         |outage| {
             outage.start(1, EMPTY);
             outage.start_with_new_disk(2, EMPTY);

@@ -424,6 +424,18 @@ fn a_stored_batch_of_another_epoch_or_without_records_is_not_applied() {
     }
 }
 
+#[test]
+fn a_log_with_a_gap_or_a_batch_without_records_does_not_open() {
+    for (base, count) in [(6, 1), (5, 0)] {
+        let mut disk = single_voter(&Disk::default()).into_storage();
+        disk.truncate(Offset(5)).unwrap();
+        disk.append(&[RaftBatch::data(Offset(base), count, Epoch(1), Vec::new())]).unwrap();
+
+        let result = open(0, 1, &disk, MonoTime::ZERO);
+        assert!(matches!(result, Err(RaftStorageError::MissingBatch(Offset(5)))), "{result:?}");
+    }
+}
+
 /// Polls the node until it is idle.
 fn drain(node: &mut StoredRaft<Disk>) -> Result<(), RaftStorageError> {
     while node.poll(MonoTime::ZERO)?.is_some() {}

@@ -407,3 +407,35 @@ fn a_directory_counts_as_closed_cleanly_only_with_the_epoch_of_the_previous_proc
         assert_eq!(broker.replicas().directories().next().unwrap().was_closed_cleanly(), is_clean);
     }
 }
+
+#[test]
+fn a_stopped_broker_does_not_retry_its_isr_proposal() {
+    let mut test = with_storage();
+    test.pending = Some(Vec::new());
+    test.log.add_broker(2).unfence_broker(2).add_partition(1, 0, &[1, 2], &[1]);
+    test.publish();
+
+    let ReplicaRole::Leader(isr) = test.role(0) else { panic!("it does not lead") };
+    let epoch = BrokerEpoch(test.log.broker_epoch(2));
+    isr.on_follower_fetch(test.now(), NodeId(2), epoch, isr.leader_epoch(), isr.epoch_start())
+        .unwrap();
+    test.pass_ms(0);
+    let (id, _) = test.take_request().expect("a proposal");
+    test.handle(BrokerInput::Response { id, response: None });
+
+    test.handle(BrokerInput::Stop);
+    test.pass_ms(1000);
+    assert_eq!(test.take_request(), None);
+}
+
+#[test]
+fn a_broker_whose_last_directory_fails_during_its_recovery_does_not_ask_to_be_unfenced() {
+    let mut test = with_storage();
+    test.pass_ms(0);
+    test.log.add_partition(1, 0, &[1], &[1]);
+    test.broker.publish_image(test.now(), test.log.image.clone(), test.log.end);
+
+    let mut heartbeats = test.handle(BrokerInput::DirectoryFailed(broker_directory(1)));
+    heartbeats.extend(test.pass_ms(2000));
+    assert!(heartbeats.iter().all(|sent| sent.want_fence), "{heartbeats:?}");
+}
