@@ -712,9 +712,12 @@ fn a_worker_that_returns_while_it_is_being_unregistered_gets_its_shards_back() {
     let removal = cluster.0.submit_request(request);
 
     // Each request, even of an unknown worker, lets the removal run a further step.
-    while cluster.0.image().topics().leaderless_count() < 5 {
+    let has_lost_shards = (0..100).any(|_| {
         cluster.0.submit_request(cluster.0.heartbeat_request(2));
-    }
+        cluster.0.image().topics().leaderless_count() >= 5
+    });
+    assert!(has_lost_shards);
+
     cluster.heartbeat(1, Vec::new(), |_| {});
     cluster.run(SESSION, &[1]);
 
