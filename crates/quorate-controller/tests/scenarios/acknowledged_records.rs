@@ -95,15 +95,19 @@ fn check_leaders_and_write(
     let image = cluster.image();
     for (id, partition) in all_partitions(image) {
         let logs = model.entry(id).or_default();
+
         // A leader only proposes replicas that have caught up.
         if matches!(event, ClusterEvent::AlterIsr { .. }) {
             for member in &partition.isr {
                 logs.replicated.insert(*member, logs.acknowledged);
             }
         }
+
         let Some(leader) = partition.leader else {
             continue;
         };
+
+        // An unclean election may lose records, so the new leader's log counts from then on.
         let was = before.topics().partition(id);
         let is_elected = was.is_some_and(|was| was.leader != partition.leader);
         if is_elected && partition.leader_recovery == LeaderRecovery::Recovering {
@@ -114,6 +118,8 @@ fn check_leaders_and_write(
                 "{event:?} elected {leader} of {partition:?}, which lacks acknowledged records: {logs:?}"
             );
         }
+
+        // A write is acknowledged only with enough in-sync replicas.
         let topic = image.topics().by_id(id.topic).expect("the topic exists");
         let configured = image.configs().topic_config(topic.name(), "min.insync.replicas");
         let min_isr = configured.map_or(1, |value| value.parse().expect("a number"));
