@@ -3,6 +3,10 @@
 //! A call fails only if it is slow enough to do harm, and its time has grown quadratically. With
 //! four times the input, a linear placer takes 4 times as long, a placer that sorts about 5.5
 //! times, and a quadratic placer up to 16 times.
+//!
+//! Other programs can double even the CPU time of a call, because they share the processor's cores
+//! and caches. So no single ratio decides. Three sizes are measured in turn for several rounds, and
+//! their mean times are compared.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,14 +33,19 @@ const MAX_RATIO: f64 = 10.0;
 /// a slower linear algorithm at some size exceeds it at only one.
 const MAX_DOUBLING_RATIO: f64 = 2.8;
 
-/// Above this ratio, a quick measurement is followed by careful ones.
-const SUSPICIOUS_RATIO: f64 = 7.0;
+/// A quadratic placer stays above this ratio even if the smaller input runs at half speed.
+const CLEARLY_LINEAR_RATIO: f64 = 7.0;
 
 const QUICK_TIME: Duration = Duration::from_millis(2);
 const CAREFUL_TIME: Duration = Duration::from_millis(20);
 
-/// The careful measurements repeat until so many rounds agree.
-const AGREEING_ROUNDS: usize = 5;
+const MAX_ROUNDS: usize = 15;
+
+/// A placer passes early after so many clearly linear rounds.
+const LINEAR_ROUNDS: usize = 3;
+
+/// A placer fails early if it is quadratic in each of its first so many rounds.
+const QUADRATIC_ROUNDS: usize = 5;
 
 impl Runner<'_> {
     /// Returns the placer's refusal if there were no two sizes to compare.
@@ -58,10 +67,11 @@ impl Runner<'_> {
                 continue;
             }
 
-            let time = self.measure(&mut case, QUICK_TIME)?;
-            if let Some((smaller, smaller_time)) = previous.replace((case.clone(), time)) {
+            if let Some(smaller) = previous.replace(case.clone()) {
                 has_compared = true;
-                if time > HARMLESS_TIME && time.div_duration_f64(smaller_time) > SUSPICIOUS_RATIO {
+
+                // A disturbance only adds time, so one fast measurement is enough.
+                if self.measure(&mut case, QUICK_TIME)? > HARMLESS_TIME {
                     let middle = Arc::new(reduce(workload, largest, 2 * divisor));
                     self.compare_carefully([smaller, middle, case])?;
                 }
@@ -72,28 +82,29 @@ impl Runner<'_> {
 
     /// Each case has twice the input of the previous case.
     fn compare_carefully(&self, mut cases: [Arc<Case>; 3]) -> Checked {
-        // Other programs change the speed of the processor, so only the times of one round are
-        // compared, and the majority of the rounds decides.
-        let mut times = [Duration::ZERO; 3];
-        let mut linear_rounds = 0;
-        let mut quadratic_rounds = 0;
-        while quadratic_rounds < AGREEING_ROUNDS {
+        let mut rounds = Vec::new();
+        while rounds.len() < MAX_ROUNDS {
+            let mut times = [Duration::ZERO; 3];
             for (case, time) in cases.iter_mut().zip(&mut times) {
                 *time = self.measure(case, CAREFUL_TIME)?;
             }
+            rounds.push(times);
 
-            if is_quadratic(times) {
-                quadratic_rounds += 1;
-            } else {
-                linear_rounds += 1;
-            }
-            if linear_rounds == AGREEING_ROUNDS {
+            if rounds.iter().filter(|times| is_clearly_linear(**times)).count() == LINEAR_ROUNDS {
                 return Ok(());
+            }
+            if rounds.len() == QUADRATIC_ROUNDS && rounds.iter().copied().all(is_quadratic) {
+                break;
             }
         }
 
+        let means = trimmed_means(&rounds);
+        if !is_quadratic(means) {
+            return Ok(());
+        }
+
         let [small, _, large] = cases;
-        let [small_time, _, large_time] = times;
+        let [small_time, _, large_time] = means;
         let ratio = large_time.div_duration_f64(small_time);
         let size = |case: &Case| {
             format!("{} partitions on {} brokers", case.spec.partitions, case.brokers.len())
@@ -125,6 +136,20 @@ impl Runner<'_> {
             }
         }
     }
+}
+
+/// The mean time of each size without its slowest round. A pause of a virtual machine can count as
+/// CPU time, and would outweigh all other rounds.
+fn trimmed_means(rounds: &[[Duration; 3]]) -> [Duration; 3] {
+    std::array::from_fn(|size| {
+        let times = rounds.iter().map(|times| times[size]);
+        let slowest = times.clone().max().unwrap_or_default();
+        (times.sum::<Duration>() - slowest) / (rounds.len() as u32 - 1)
+    })
+}
+
+fn is_clearly_linear([small, _, large]: [Duration; 3]) -> bool {
+    large.div_duration_f64(small) < CLEARLY_LINEAR_RATIO
 }
 
 fn is_quadratic([small, middle, large]: [Duration; 3]) -> bool {

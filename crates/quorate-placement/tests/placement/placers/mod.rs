@@ -1,5 +1,7 @@
 //! The suite with faulty placers, the built-in placer for labels, and two that a user might write.
 
+#[cfg(unix)]
+mod cost;
 mod faulty;
 mod hanging;
 mod independent;

@@ -9,7 +9,7 @@ use quorate_placement::{
 use quorate_types::{NodeId, Rng};
 
 use super::check_with_proptest;
-use super::faulty::{FnPlacer, PlacementResult, place_striped};
+use super::faulty::PlacementResult;
 
 /// Runs a placer on the brokers that have the label `disk=ssd`.
 pub struct SsdOnly<'a>(pub &'a dyn ReplicaPlacer);
@@ -245,15 +245,6 @@ fn sound_placers_pass_with_100_seeds_and_with_proptest() {
 }
 
 #[test]
-fn switching_to_a_slower_linear_algorithm_is_not_quadratic() {
-    let placer = FnPlacer(|rng, spec, brokers| match brokers.len() {
-        ..100 => place_striped(rng, spec, brokers),
-        _ => place_by_score(spec, brokers, |_| rng.next_u64()),
-    });
-    PlacerSuite::new().check_property(PlacerProperty::LinearCost, &placer).unwrap();
-}
-
-#[test]
 fn copysets_do_not_spread_followers() {
     let violation = PlacerSuite::new().check(&Design::Copysets).unwrap_err();
     assert_eq!(violation.property, PlacerProperty::FollowerSpread, "{violation}");
@@ -264,16 +255,4 @@ fn the_placer_of_the_readme_passes_by_both_routes() {
     let placer = SsdOnly(&quorate_placement::StripedPlacer);
     ssd_suite().check(&placer).unwrap();
     check_with_proptest(&ssd_suite(), &placer).unwrap();
-}
-
-#[test]
-#[expect(clippy::disallowed_methods, reason = "the placer has to take real time")]
-fn a_quadratic_cost_of_a_few_milliseconds_is_harmless() {
-    let placer = FnPlacer(|rng, spec, brokers| {
-        // This takes 4 ms for 1,920 brokers, on any machine.
-        let start = std::time::Instant::now();
-        while start.elapsed().as_nanos() < brokers.len().pow(2) as u128 {}
-        place_striped(rng, spec, &brokers[..9])
-    });
-    PlacerSuite::new().check_property(PlacerProperty::LinearCost, &placer).unwrap();
 }
