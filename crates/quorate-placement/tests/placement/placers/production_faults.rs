@@ -2,6 +2,7 @@
 //! or large ids, loads and sizes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hint::black_box;
 
 use quorate_placement::conformance::{PlacerProperty, PlacerSuite};
 use quorate_placement::{PlacementSpec, UsableBroker};
@@ -77,6 +78,15 @@ fn slow_ignoring_racks_to_save_time_on_huge_topics() {
     });
 }
 
+/// Counts several times, so that a quadratic placer exceeds the suite's floor of 50 ms also on a
+/// fast machine.
+fn count_slowly(items: impl Iterator + Clone) -> usize {
+    for _ in 0..3 {
+        black_box(black_box(items.clone()).count());
+    }
+    items.count()
+}
+
 #[test]
 fn scanning_all_brokers_for_the_rack_of_each_candidate() {
     assert_finds(PlacerProperty::LinearCost, |rng, spec, brokers| {
@@ -90,7 +100,7 @@ fn scanning_all_brokers_for_the_rack_of_each_candidate() {
                     let in_rack = brokers
                         .iter()
                         .filter(|other| other.rack == broker.rack && replicas.contains(&other.id));
-                    (in_rack.count(), broker.fenced, mix(salt, broker.id.0 as u64))
+                    (count_slowly(in_rack), broker.fenced, mix(salt, broker.id.0 as u64))
                 });
                 replicas.push(next.unwrap().id);
             }
@@ -107,7 +117,7 @@ fn slow_recounting_the_leaders_for_each_partition() {
         let mut placed: Vec<Vec<NodeId>> = Vec::new();
         for mut replicas in place_striped(rng, spec, brokers)? {
             replicas.sort_by_cached_key(|id| {
-                let led = placed.iter().filter(|earlier| earlier[0] == *id).count();
+                let led = count_slowly(placed.iter().filter(|earlier| earlier[0] == *id));
                 (find_broker(brokers, *id).fenced, led)
             });
             placed.push(replicas);
