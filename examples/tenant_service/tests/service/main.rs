@@ -7,10 +7,10 @@ mod storage_faults;
 mod storage_proxy;
 
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use std::{env, fs};
@@ -114,6 +114,19 @@ async fn wait_until(what: &str, mut is_done: impl AsyncFnMut() -> bool) {
     timeout(PATIENCE, polling).await.unwrap_or_else(|_| panic!("waited in vain for: {what}"));
 }
 
+/// Returns a port that no other test gets. It is below the ephemeral range, because the kernel can
+/// hand out an ephemeral port again before the controller starts, or while it restarts.
+fn free_port() -> u16 {
+    static COUNT: AtomicU32 = AtomicU32::new(0);
+    let first = std::process::id() % 100 * 100;
+    loop {
+        let port = (10_000 + (first + COUNT.fetch_add(1, Ordering::Relaxed)) % 10_000) as u16;
+        if TcpStream::connect(("127.0.0.1", port)).is_err() {
+            return port;
+        }
+    }
+}
+
 /// The settings that the processes of one test share.
 struct Site {
     directory: TempDir,
@@ -129,8 +142,7 @@ impl Site {
             Ok(url) => format!("{url}/test{}", directory.path().file_name().unwrap().display()),
             Err(_) => directory.path().join("shards").display().to_string(),
         };
-        let controller =
-            TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let controller = format!("127.0.0.1:{}", free_port());
         Site { directory, controller, storage, has_tls: false }
     }
 
