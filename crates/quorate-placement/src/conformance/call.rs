@@ -186,20 +186,41 @@ impl PlacerCall<'_> {
             return Err(violation);
         };
 
-        if property == PlacerProperty::RackSpread {
-            if !rules.keeps_rack_spread {
-                return Ok(());
-            }
-            return check_partition(property, &self.substitutes(replicas), &ids);
+        if property == PlacerProperty::RackSpread && !rules.keeps_rack_spread {
+            return Ok(());
         }
 
-        // A placer may prefer a fenced broker to an unfenced one in a failure domain that has a
-        // replica already.
-        replicas.iter().filter(|broker| broker.fenced).try_for_each(|fenced| {
-            let mut alike = self.substitutes(replicas);
-            alike.retain(|broker| broker.labels == fenced.labels);
-            check_partition(property, &alike, &ids)
-        })
+        // The rules may give each replica a role. For example, a free witness in an empty rack
+        // cannot replace one of two data replicas that share a rack. So the placer is wrong only if
+        // a better broker can replace the very replica that is badly placed.
+        let count_in_rack_of = |broker: &UsableBroker| {
+            replicas.iter().filter(|replica| replica.rack == broker.rack).count()
+        };
+        for (at, replica) in replicas.iter().enumerate() {
+            let is_better = |broker: &UsableBroker| {
+                if property == PlacerProperty::RackSpread {
+                    return count_in_rack_of(broker) + 1 < count_in_rack_of(replica);
+                }
+
+                // A placer may prefer a fenced broker to an unfenced one in a failure domain that
+                // has a replica already, and its labels may name that domain.
+                let is_alike = broker.rack == replica.rack && broker.labels == replica.labels;
+                is_alike && replica.fenced && !broker.fenced
+            };
+            let mut better = self.brokers.iter().filter(|broker| is_better(broker));
+            let Some(free) = better.find(|broker| self.can_replace(replicas, at, broker)) else {
+                continue;
+            };
+
+            // The violation is described with the two racks that it concerns.
+            let concerned = replicas
+                .iter()
+                .copied()
+                .filter(|other| other.rack == replica.rack || other.rack == free.rack);
+            let concerned: Vec<UsableBroker> = concerned.chain([free]).cloned().collect();
+            return check_partition(property, &concerned, &ids);
+        }
+        Ok(())
     }
 }
 

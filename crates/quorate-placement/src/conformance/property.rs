@@ -48,7 +48,7 @@ pub enum PlacerProperty {
     /// placer has a rule that it does not declare, and that the planner will break.
     JustifiedRefusal,
     /// Recommended: the replicas of a partition are distributed evenly among racks, as far as the
-    /// racks have enough brokers.
+    /// racks have enough brokers and the placer's rules allow it.
     RackSpread,
     /// Recommended: a fenced broker is used only if all unfenced brokers of its rack are used.
     UnfencedFirst,

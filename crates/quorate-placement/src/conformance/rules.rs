@@ -83,19 +83,22 @@ impl<'a> PlacerCall<'a> {
         Err(Violation::new(PlacerProperty::JustifiedRefusal, details))
     }
 
-    /// The brokers of `replicas`, and those that can replace one of them without more violations.
-    pub fn substitutes(&self, replicas: &[&'a UsableBroker]) -> Vec<UsableBroker> {
-        let count = self.violation_count(replicas);
-        let can_replace = |broker: &'a UsableBroker, at: usize| {
-            let mut changed = replicas.to_vec();
-            changed[at] = broker;
-            self.violation_count(&changed) <= count
-        };
-        let is_substitute = |broker: &&'a UsableBroker| {
-            replicas.iter().any(|replica| replica.id == broker.id)
-                || (0..replicas.len()).rev().any(|at| can_replace(broker, at))
-        };
-        self.brokers.iter().filter(is_substitute).cloned().collect()
+    /// Whether `broker` is free, and can replace the replica at index `at` without more violations.
+    pub fn can_replace(
+        &self,
+        replicas: &[&UsableBroker],
+        at: usize,
+        broker: &UsableBroker,
+    ) -> bool {
+        let is_used = replicas.iter().any(|replica| replica.id == broker.id);
+        let would_be_fenced_leader = at == 0 && broker.fenced;
+        if is_used || would_be_fenced_leader {
+            return false;
+        }
+
+        let mut changed = replicas.to_vec();
+        changed[at] = broker;
+        self.violation_count(&changed) <= self.violation_count(replicas)
     }
 
     /// Whether the rules allow one placement and forbid another.

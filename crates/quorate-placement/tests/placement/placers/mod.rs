@@ -12,6 +12,7 @@ mod report;
 mod reported_faults;
 mod sound;
 mod ssd_pool;
+mod witness;
 
 use proptest::test_runner::{Config, TestError, TestRng, TestRunner};
 use quorate_placement::ReplicaPlacer;
