@@ -5,9 +5,10 @@ use std::{fmt, io};
 use bytes::Bytes;
 use quorate_types::{LeaderEpoch, Offset};
 
-use super::checked_log::invalid_log;
-
-pub(super) const NO_RESET: &str = "does not implement `ReplicaLog::reset`";
+/// The error of the default [`ReplicaLog::reset`].
+#[derive(Debug, thiserror::Error)]
+#[error("its log must restart at {0}, but does not implement `ReplicaLog::reset`")]
+pub(super) struct ResetNotImplemented(LogPosition);
 
 /// The unit that a leader appends and a follower copies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -176,7 +177,7 @@ pub trait ReplicaLog {
     /// # Errors
     /// See [the trait](Self#errors). The default always fails.
     fn reset(&mut self, start: LogPosition) -> io::Result<()> {
-        invalid_log(format!("must restart at {start}, but {NO_RESET}"))
+        Err(io::Error::new(io::ErrorKind::InvalidData, ResetNotImplemented(start)))
     }
 
     /// The position of the durable copy of your state, which is the default position before the

@@ -4,6 +4,11 @@
 //! drops and reopens your storage in between, and compares each read with a model. A failure lists
 //! a short sequence of calls that reproduces it.
 //!
+//! **Open your storage with tiny segments,** of a few hundred bytes or a few batches. Most
+//! sequences write only some kilobytes, so a segment of a realistic size never rolls. The suite
+//! would then miss every fault in reading, truncating or compacting across segments. The same
+//! applies to the sizes of caches and of index intervals.
+//!
 //! ```
 //! use std::io;
 //! use std::path::Path;

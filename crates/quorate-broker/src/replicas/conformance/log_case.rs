@@ -7,11 +7,108 @@ use quorate_types::{LeaderEpoch, Offset, Rng, Violation, catch_panic};
 
 use super::ReplicaLogProperty::{self, CallsSucceed, Checkpoint, End, Entries, Epochs, Start};
 use super::ReplicaLogSuite;
-use crate::replicas::replica_log::NO_RESET;
+use crate::replicas::replica_log::ResetNotImplemented;
 use crate::replicas::{LogEntry, LogPosition, ReplicaLog};
 
 /// How much a read may exceed its limit, besides its last entry. A log may read whole blocks.
 const READ_TOLERANCE_BYTES: usize = 64 << 10;
+
+/// Each entry is read once with this limit, which covers a few of the usual entries.
+const SMALL_READ_BYTES: usize = 500;
+
+/// The data of an entry repeats a pattern of this size.
+const PATTERN_BYTES: usize = 19;
+
+// The sizes of entries. Most are small, and the others do not fit into a 16-bit length, or into a
+// buffer of 1 MiB.
+const MAX_SMALL_ENTRY_PATTERNS: usize = 10;
+const MEDIUM_ENTRY_BYTES: usize = 76_000;
+const LARGE_ENTRY_BYTES: usize = 1_200_000;
+
+// The entries in one append. The largest exceeds the usual limits of one vectored write and of one
+// SQL statement.
+const MAX_SMALL_BATCH_ENTRIES: usize = 4;
+const MEDIUM_BATCH_ENTRIES: usize = 300;
+const LARGE_BATCH_ENTRIES: usize = 5_000;
+
+/// One in so many entries and batches has the medium size.
+const MEDIUM_RARITY: u64 = 60;
+
+/// The numbers of offsets that an entry can have, with repetitions for the likely ones.
+const OFFSET_COUNTS: [i64; 6] = [1, 1, 1, 2, 7, 300];
+
+/// How much the epoch can grow from one entry to the next. The last exceeds 16 bits.
+const EPOCH_INCREMENTS: [i32; 7] = [0, 0, 0, 0, 1, 1, 70_000];
+
+/// The offsets that are missing before an entry, if the log accepts gaps.
+const GAP_OFFSETS: i64 = 3;
+
+/// The actions of a random step, with repetitions for the likely ones.
+const RANDOM_ACTIONS: [Action; 20] = {
+    use Action::*;
+    [
+        Append,
+        Append,
+        Append,
+        Append,
+        Append,
+        Append,
+        Append,
+        Append,
+        Truncate,
+        Truncate,
+        Trim,
+        Trim,
+        StoreCheckpoint,
+        StoreCheckpoint,
+        InstallSnapshot,
+        Sync,
+        Sync,
+        Reopen,
+        Reopen,
+        Reopen,
+    ]
+};
+
+/// The arguments of a step follow from its seed and from the model, so the step is valid in any
+/// sequence.
+#[derive(Clone, Copy)]
+pub(super) struct Step {
+    action: Action,
+    seed: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Action {
+    Append,
+    AppendLargeEntry,
+    AppendLargeBatch,
+    Truncate,
+    Trim,
+    StoreCheckpoint,
+    InstallSnapshot,
+    Sync,
+    Reopen,
+}
+
+impl Step {
+    pub fn random(rng: &mut Rng) -> Step {
+        Step { action: pick(rng, &RANDOM_ACTIONS), seed: rng.next_u64() }
+    }
+
+    /// The sequences with a large entry and with a large batch. They are short, because every step
+    /// is followed by reads of the whole log.
+    pub fn large_sequences() -> [Vec<Step>; 2] {
+        use Action::*;
+        let sequence = |actions: &[Action]| {
+            actions.iter().zip(0..).map(|(&action, seed)| Step { action, seed }).collect()
+        };
+        [
+            sequence(&[Append, AppendLargeEntry, Append, Sync, Reopen, Truncate, Append]),
+            sequence(&[AppendLargeBatch, Sync, Reopen, Truncate]),
+        ]
+    }
+}
 
 type Checked<T = ()> = Result<T, Violation<ReplicaLogProperty>>;
 
@@ -56,16 +153,15 @@ impl Model {
 }
 
 impl<'a, L: ReplicaLog> Case<'a, L> {
-    /// A step is a seed. Its arguments also depend on the model, so it is valid in any sequence.
     pub fn run(
         suite: &'a ReplicaLogSuite<L>,
         open: &'a mut dyn FnMut() -> io::Result<L>,
-        steps: &[u64],
+        steps: &[Step],
     ) -> Checked {
         let mut case = Case { suite, open, log: None, model: Model::default(), calls: Vec::new() };
         let result = catch_panic(|| {
             case.create()?;
-            steps.iter().try_for_each(|seed| case.run_step(&mut Rng::new(*seed)))?;
+            steps.iter().try_for_each(|step| case.run_step(*step))?;
             case.sync()?;
             case.reopen()?;
             case.compare()
@@ -86,25 +182,37 @@ impl<'a, L: ReplicaLog> Case<'a, L> {
         self.compare()
     }
 
-    fn run_step(&mut self, rng: &mut Rng) -> Checked {
-        match rng.below(20) {
-            0..=7 => self.append(rng),
-            8..=9 => self.truncate(rng),
-            10..=11 => self.trim(rng),
-            12..=13 => {
+    fn run_step(&mut self, step: Step) -> Checked {
+        let rng = &mut Rng::new(step.seed);
+        match step.action {
+            Action::Append => {
+                let is_medium = rng.one_in(MEDIUM_RARITY);
+                let count = if is_medium {
+                    MEDIUM_BATCH_ENTRIES
+                } else {
+                    1 + rng.index(MAX_SMALL_BATCH_ENTRIES)
+                };
+                self.append(rng, count, random_size)
+            }
+            Action::AppendLargeEntry => self.append(rng, 1, |_| LARGE_ENTRY_BYTES),
+            Action::AppendLargeBatch => self.append(rng, LARGE_BATCH_ENTRIES, |_| PATTERN_BYTES),
+            Action::Truncate => self.truncate(rng),
+            Action::Trim => self.trim(rng),
+            Action::StoreCheckpoint => {
                 self.store_checkpoint(self.model.random_position(rng, self.model.released_end()))
             }
-            14 => self.install_snapshot(rng),
-            15..=16 => self.sync(),
-            _ => self.reopen(),
+            Action::InstallSnapshot => self.install_snapshot(rng),
+            Action::Sync => self.sync(),
+            Action::Reopen => self.reopen(),
         }?;
         self.compare()
     }
 
-    fn append(&mut self, rng: &mut Rng) -> Checked {
+    fn append(&mut self, rng: &mut Rng, count: usize, size: fn(&mut Rng) -> usize) -> Checked {
         let mut entries = Vec::new();
-        for _ in 0..if rng.one_in(60) { 300 } else { 1 + rng.index(4) } {
-            let entry = random_entry(rng, self.model.end(), self.log().accepts_gaps());
+        for _ in 0..count {
+            let bytes = size(rng);
+            let entry = random_entry(rng, self.model.end(), self.log().accepts_gaps(), bytes);
             let entry = (self.suite.adapt_entry)(entry);
             self.model.entries.push(entry.clone());
             entries.push(entry);
@@ -155,9 +263,13 @@ impl<'a, L: ReplicaLog> Case<'a, L> {
     /// After an unclean election, a snapshot can have a lower offset and epoch than the log.
     fn install_snapshot(&mut self, rng: &mut Rng) -> Checked {
         let end = self.model.end().offset;
-        let offset =
-            [Offset::ZERO, Offset(end.0 / 2), end, end + 90, end + (1 << 32)][rng.index(5)];
-        let last_epoch = (offset > Offset::ZERO).then(|| LeaderEpoch(rng.below(20) as i32));
+        let within_log = Offset(end.0 / 2);
+        let near_end = end + 90;
+        let beyond_32_bits = end + (1 << 32);
+        let offset = pick(rng, &[Offset::ZERO, within_log, end, near_end, beyond_32_bits]);
+
+        let low_epoch = LeaderEpoch(rng.below(20) as i32);
+        let last_epoch = (offset > Offset::ZERO).then_some(low_epoch);
         let position = LogPosition { offset, last_epoch };
 
         if end >= offset {
@@ -173,20 +285,24 @@ impl<'a, L: ReplicaLog> Case<'a, L> {
     fn reset(&mut self, start: LogPosition) -> Checked {
         let checkpoint = self.model.checkpoint;
         let is_optional = checkpoint.is_none() && self.log().start() == LogPosition::default();
-        match self.call(format!("reset({start})"), |log| log.reset(start)) {
-            Err(violation) if is_optional && violation.details.ends_with(NO_RESET) => Ok(()),
-            result => {
-                let trimmed = start.offset;
-                self.model = Model {
-                    origin: start,
-                    entries: Vec::new(),
-                    trimmed,
-                    checkpoint,
-                    durable_end: trimmed,
-                };
-                result
-            }
+
+        let mut is_skipped = false;
+        self.call(format!("reset({start})"), |log| {
+            let result = log.reset(start);
+            is_skipped = is_optional && result.as_ref().is_err_and(is_not_implemented);
+            if is_skipped { Ok(()) } else { result }
+        })?;
+
+        if !is_skipped {
+            self.model = Model {
+                origin: start,
+                entries: Vec::new(),
+                trimmed: start.offset,
+                checkpoint,
+                durable_end: start.offset,
+            };
         }
+        Ok(())
     }
 
     fn sync(&mut self) -> Checked {
@@ -231,7 +347,7 @@ impl<'a, L: ReplicaLog> Case<'a, L> {
             &self.model.entries[self.model.entries.partition_point(|entry| entry.end <= next)..];
         for (index, entry) in entries.iter().enumerate() {
             // The first read covers the whole log, and the others cover each entry and gap.
-            let max_bytes = if index == 0 { usize::MAX } else { 500 };
+            let max_bytes = if index == 0 { usize::MAX } else { SMALL_READ_BYTES };
             for (from, max_bytes) in [(next, max_bytes), (entry.end - 1, 1)] {
                 self.check_read(from, max_bytes, &entries[index..])?;
 
@@ -299,14 +415,29 @@ impl<'a, L: ReplicaLog> Case<'a, L> {
     }
 }
 
-fn random_entry(rng: &mut Rng, after: LogPosition, has_gaps: bool) -> LogEntry {
-    let offset = after.offset + if has_gaps && rng.one_in(5) { 3 } else { 0 };
-    let end = offset + [1, 1, 1, 2, 7, 300][rng.index(6)];
-    let epoch =
-        after.last_epoch.map_or(0, |epoch| epoch.0) + [0, 0, 0, 0, 1, 1, 70_000][rng.index(7)];
+fn is_not_implemented(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|source| source.is::<ResetNotImplemented>())
+}
 
-    let repetitions = if rng.one_in(60) { 4_000 } else { rng.index(10) };
-    let data = [&rng.uuid().as_bytes()[..], b"\xff\n\0"].concat().repeat(repetitions);
+fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.index(choices.len())]
+}
+
+fn random_size(rng: &mut Rng) -> usize {
+    if rng.one_in(MEDIUM_RARITY) {
+        return MEDIUM_ENTRY_BYTES;
+    }
+    rng.index(MAX_SMALL_ENTRY_PATTERNS) * PATTERN_BYTES
+}
+
+fn random_entry(rng: &mut Rng, after: LogPosition, has_gaps: bool, bytes: usize) -> LogEntry {
+    let offset = after.offset + if has_gaps && rng.one_in(5) { GAP_OFFSETS } else { 0 };
+    let end = offset + pick(rng, &OFFSET_COUNTS);
+    let epoch = after.last_epoch.map_or(0, |epoch| epoch.0) + pick(rng, &EPOCH_INCREMENTS);
+
+    // The last three bytes break a log that treats its data as text.
+    let pattern = [&rng.uuid().as_bytes()[..], b"\xff\n\0"].concat();
+    let data = pattern.repeat(bytes / PATTERN_BYTES);
     LogEntry { offset, end, epoch: LeaderEpoch(epoch), data: data.into() }
 }
 

@@ -4,7 +4,7 @@ use std::io;
 
 use quorate_types::{Rng, Violation};
 
-use super::log_case::Case;
+use super::log_case::{Case, Step};
 use crate::replicas::{LogEntry, LogPosition, ReplicaLog};
 
 const STEPS_PER_CASE: usize = 50;
@@ -35,7 +35,13 @@ pub(super) type StoreCheckpoint<L> = fn(&mut L, LogPosition) -> io::Result<()>;
 ///
 /// The suite makes random sequences of the calls that a replica makes, including the optional
 /// methods that your log implements. It drops and reopens the log in between, and compares it with
-/// a model. A failure lists a short sequence of calls that reproduces it.
+/// a model. A failure lists a short sequence of calls that reproduces it. Two further
+/// sequences append an entry of 1.2 MB, and 5,000 entries at once.
+///
+/// **Open your log with tiny segments,** of a few hundred bytes or a few entries. Most sequences
+/// write only some kilobytes, so a segment of a realistic size never rolls. The suite would then
+/// miss every fault in reading, truncating or trimming across segments. The same applies to the
+/// sizes of caches and of index intervals.
 ///
 /// ```
 /// use std::io;
@@ -61,7 +67,8 @@ pub struct ReplicaLogSuite<L> {
 }
 
 impl<L: ReplicaLog> ReplicaLogSuite<L> {
-    /// A suite with 40 sequences. Its entries have random bytes, and some have several offsets.
+    /// A suite with 40 random sequences. Its entries have random bytes, and some have several
+    /// offsets.
     pub fn new() -> Self {
         ReplicaLogSuite {
             cases: 40,
@@ -71,7 +78,7 @@ impl<L: ReplicaLog> ReplicaLogSuite<L> {
         }
     }
 
-    /// Sets the number of sequences, which is at least one. Each run makes the same calls.
+    /// Sets the number of random sequences, which is at least one. Each run makes the same calls.
     #[must_use]
     pub fn cases(self, cases: u64) -> Self {
         ReplicaLogSuite { cases: cases.max(1), ..self }
@@ -106,11 +113,13 @@ impl<L: ReplicaLog> ReplicaLogSuite<L> {
         &self,
         mut open: impl FnMut(&str) -> io::Result<L>,
     ) -> Result<(), Violation<ReplicaLogProperty>> {
-        let mut run_count = 0;
-        for seed in 0..self.cases {
+        let random_sequences = (0..self.cases).map(|seed| {
             let mut rng = Rng::new(seed);
-            let steps = (0..STEPS_PER_CASE).map(|_| rng.next_u64()).collect();
+            (0..STEPS_PER_CASE).map(|_| Step::random(&mut rng)).collect()
+        });
 
+        let mut run_count = 0;
+        for steps in random_sequences.chain(Step::large_sequences()) {
             Violation::check_and_shrink(steps, |steps| {
                 run_count += 1;
                 Case::run(self, &mut || open(&format!("log-{run_count}")), steps)

@@ -224,6 +224,16 @@ fn the_suite_names_what_a_reopening_loses() {
 }
 
 #[test]
+fn the_suite_finds_faults_that_need_a_large_entry_or_thousands_of_entries() {
+    let check = |damage| check_log(TrimmedLog::new(&[], 0, Some(0)), damage).unwrap_err().property;
+
+    let cut_at_one_mib =
+        check(|log| log.entries.iter_mut().for_each(|entry| entry.data.truncate(1 << 20)));
+    assert_eq!(cut_at_one_mib, ReplicaLogProperty::Entries);
+    assert_eq!(check(|log| log.entries.truncate(4096)), ReplicaLogProperty::End);
+}
+
+#[test]
 fn closing_a_replica_syncs_its_log() {
     let mut leader = replica(BufferedLog::default(), leading(EPOCH));
     drop(leader.append("blob".into()).unwrap());
