@@ -79,9 +79,7 @@ fn respond(stream: &mut TcpStream, advertised: SocketAddr) {
 }
 
 fn connect(servers: &str) -> Result<Client, ClientError> {
-    let mut config = ConnectionConfig::with_timeout(Duration::from_secs(4));
-    config.connect_timeout = Duration::from_millis(300);
-    Client::connect_with(servers, config)
+    Client::connect_with(servers, ConnectionConfig::with_timeout(Duration::from_secs(30)))
 }
 
 #[test]

@@ -38,12 +38,28 @@ fn wait_for_close(mut stream: &TcpStream) {
     while stream.read(&mut [0]).is_ok_and(|read| read > 0) {}
 }
 
-fn connect(address: &str) -> Result<Connection, ClientError> {
-    Connection::open(address, &ConnectionConfig::with_timeout(Duration::from_millis(500)))
+/// The timeout of a step that is expected to end by itself.
+const LONG: Duration = Duration::from_secs(30);
+
+/// The timeout of a step that is expected to time out.
+const SHORT: Duration = Duration::from_millis(500);
+
+fn connect_with(
+    address: &str,
+    connect_timeout: Duration,
+    request_timeout: Duration,
+) -> Result<Connection, ClientError> {
+    let mut config = ConnectionConfig::with_timeout(request_timeout);
+    config.connect_timeout = connect_timeout;
+    Connection::open(address, &config)
 }
 
-fn connect_error(address: &str) -> String {
-    match connect(address) {
+fn connect(address: &str) -> Result<Connection, ClientError> {
+    connect_with(address, LONG, LONG)
+}
+
+fn connect_error(address: &str, timeout: Duration) -> String {
+    match connect_with(address, timeout, timeout) {
         Err(error @ ClientError::Connect { .. }) => error.to_string(),
         other => panic!("{other:?}"),
     }
@@ -54,7 +70,7 @@ fn the_error_names_a_server_that_cannot_be_reached() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
-    let error = connect_error(&address);
+    let error = connect_error(&address, LONG);
     let expected = format!("cannot connect to {address}: ");
     assert!(error.starts_with(&expected), "{error}");
 }
@@ -63,7 +79,7 @@ fn the_error_names_a_server_that_cannot_be_reached() {
 fn a_server_that_does_not_respond_causes_a_timeout() {
     let address = start_server(|stream| wait_for_close(&stream));
     let expected = format!("cannot connect to {address}: no response within 500ms");
-    assert_eq!(connect_error(&address), expected);
+    assert_eq!(connect_error(&address, SHORT), expected);
 }
 
 #[test]
@@ -78,7 +94,7 @@ fn a_response_that_arrives_slowly_causes_a_timeout() {
             }
         }
     });
-    match connect(&address).unwrap_err() {
+    match connect_with(&address, SHORT, SHORT).unwrap_err() {
         ClientError::Connect { source, .. } => assert_eq!(source.kind(), ErrorKind::TimedOut),
         other => panic!("{other}"),
     }
@@ -97,7 +113,7 @@ fn invalid_frames_are_errors() {
         (&[], "it may require TLS or a login"),
     ] {
         let address = start_server(move |mut stream| stream.write_all(bytes).unwrap());
-        let error = connect_error(&address);
+        let error = connect_error(&address, LONG);
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -157,7 +173,7 @@ fn a_request_without_a_response_ends_with_the_connection_or_a_timeout() {
     }
 
     let address = start_server_with_handshake(|stream| wait_for_close(&stream));
-    let connection = connect(&address).unwrap();
+    let connection = connect_with(&address, LONG, SHORT).unwrap();
     let error = connection.send(&request).unwrap_err().to_string();
     assert_eq!(
         error,
@@ -208,7 +224,7 @@ fn request_in_chunks(chunk_bytes: usize, chunk_count: usize) -> Result<(), Clien
         }
         wait_for_close(&stream);
     });
-    connect(&address)?.send(&DescribeClusterRequest::default()).map(drop)
+    connect_with(&address, LONG, SHORT)?.send(&DescribeClusterRequest::default()).map(drop)
 }
 
 #[test]

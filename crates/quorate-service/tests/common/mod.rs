@@ -94,3 +94,29 @@ pub async fn read_words(node: &RunningService<Words>) -> Vec<String> {
     let words = node.read().await.unwrap().state;
     words.values().cloned().collect()
 }
+
+/// Runs a client whose timeout is the subject of a test, on a clock of its own.
+///
+/// That clock runs at a fifth of the real speed at most, and stands still while the process gets no
+/// CPU time. The nodes run in real time, so they respond in time also on a busy machine.
+#[allow(clippy::disallowed_methods, reason = "it waits in real time")]
+pub fn on_slow_clock<T>(work: impl Future<Output = T>) -> T {
+    const TICK: Duration = Duration::from_millis(5);
+    let tick = async {
+        loop {
+            // A paused clock jumps to the next timer, unless a blocking task is running.
+            tokio::task::spawn_blocking(|| std::thread::sleep(5 * TICK)).await.unwrap();
+            tokio::time::advance(TICK).await;
+        }
+    };
+
+    tokio::task::block_in_place(|| {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_all().start_paused(true).build().unwrap().block_on(async {
+            tokio::select! {
+                result = work => result,
+                never = tick => never,
+            }
+        })
+    })
+}

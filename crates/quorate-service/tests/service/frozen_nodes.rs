@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::common::{Response, Words, free_port, peers, read_words, start_node};
+use crate::common::{Response, Words, free_port, on_slow_clock, peers, read_words, start_node};
 
 /// What a proxy does with the bytes of clients.
 #[derive(Clone, Copy, PartialEq)]
@@ -130,15 +130,17 @@ impl ProxiedService {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_passes_nodes_that_froze_before_the_client_connected() {
     let service = ProxiedService::start().await;
-    for frozen in [&service.proxies[..1], &service.proxies[..2]] {
-        frozen.iter().for_each(|proxy| proxy.set_mode(Mode::Frozen));
-        let client = service.client().with_timeout(Duration::from_millis(1400));
-        assert_eq!(client.submit(String::new()).await, Ok(Response::Rejected));
-        assert!(frozen.iter().all(Proxy::take_was_used));
+    on_slow_clock(async {
+        for frozen in [&service.proxies[..1], &service.proxies[..2]] {
+            frozen.iter().for_each(|proxy| proxy.set_mode(Mode::Frozen));
+            let client = service.client().with_timeout(Duration::from_millis(1400));
+            assert_eq!(client.submit(String::new()).await, Ok(Response::Rejected));
+            assert!(frozen.iter().all(Proxy::take_was_used));
 
-        assert_eq!(client.submit(String::new()).await, Ok(Response::Rejected));
-        assert!(!service.proxies[0].take_was_used(), "the next request has started there");
-    }
+            assert_eq!(client.submit(String::new()).await, Ok(Response::Rejected));
+            assert!(!service.proxies[0].take_was_used(), "the next request has started there");
+        }
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,20 +153,23 @@ async fn a_request_leaves_a_node_that_freezes_at_any_position_and_takes_effect_o
         words.push(word.clone());
         assert_eq!(client.submit(word).await, Ok(Response::Added { count: words.len() }));
     };
-    add_word().await;
 
-    // The client moves on in the order of its addresses, so it is connected to each one when that
-    // freezes.
-    for proxy in &service.proxies {
-        proxy.set_mode(Mode::Frozen);
+    on_slow_clock(async {
         add_word().await;
-        proxy.take_was_used();
+
+        // The client moves on in the order of its addresses, so it is connected to each one when
+        // that freezes.
+        for proxy in &service.proxies {
+            proxy.set_mode(Mode::Frozen);
+            add_word().await;
+            proxy.take_was_used();
+            add_word().await;
+            assert!(!proxy.take_was_used(), "the next request has started at the frozen node");
+            // The node now gets the attempt that the client has given up.
+            proxy.set_mode(Mode::Forward);
+        }
         add_word().await;
-        assert!(!proxy.take_was_used(), "the next request has started at the frozen node");
-        // The node now gets the attempt that the client has given up.
-        proxy.set_mode(Mode::Forward);
-    }
-    add_word().await;
+    });
     assert_eq!(read_words(&service.nodes[0]).await, words);
 }
 
@@ -172,27 +177,55 @@ async fn a_request_leaves_a_node_that_freezes_at_any_position_and_takes_effect_o
 async fn the_request_after_a_cancelled_one_starts_at_another_node() {
     let service = ProxiedService::start().await;
     let client = service.client();
-    client.submit(String::new()).await.unwrap();
     let first = &service.proxies[0];
-    first.set_mode(Mode::Frozen);
-    first.take_was_used();
 
-    // The caller has a timeout of its own, which the client does not know.
-    timeout(Duration::from_millis(500), client.submit(String::new())).await.unwrap_err();
-    assert!(first.take_was_used());
-    assert_eq!(client.submit(String::new()).await, Ok(Response::Rejected));
-    assert!(!first.take_was_used());
+    on_slow_clock(async {
+        client.submit(String::new()).await.unwrap();
+        first.set_mode(Mode::Frozen);
+        first.take_was_used();
+
+        // The caller has a timeout of its own, which the client does not know.
+        timeout(Duration::from_millis(500), client.submit(String::new())).await.unwrap_err();
+        assert!(first.take_was_used());
+        assert_eq!(client.submit(String::new()).await, Ok(Response::Rejected));
+        assert!(!first.take_was_used());
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_succeeds_if_every_node_needs_much_of_the_timeout() {
     let service = ProxiedService::start().await;
-    // Connecting takes one delay, and the request another. The client turns to the next node after
-    // a second.
+    let client = service.client().with_timeout(Duration::from_millis(1400));
+    let [first, _, last] = &service.proxies[..] else { unreachable!() };
+
+    on_slow_clock(async {
+        client.submit(String::new()).await.unwrap();
+        service.proxies.iter().for_each(|proxy| proxy.set_mode(Mode::Frozen));
+        last.take_was_used();
+
+        // The first node responds only after the client has turned to both of the others.
+        let respond_late = async {
+            while !last.take_was_used() {
+                sleep(Duration::from_millis(5)).await;
+            }
+            first.take_was_used();
+            first.set_mode(Mode::Forward);
+        };
+        let (response, ()) = tokio::join!(client.submit("slow".into()), respond_late);
+        assert_eq!(response, Ok(Response::Added { count: 1 }));
+        assert!(!first.take_was_used(), "the first attempt was given up");
+    });
+    assert_eq!(read_words(&service.nodes[0]).await, ["slow"]);
+}
+
+/// Connecting takes two round trips, so the first attempts reach their time limit.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_request_takes_effect_once_if_every_round_trip_is_slow() {
+    let service = ProxiedService::start().await;
     let delay = Mode::Delay(Duration::from_millis(600));
     service.proxies.iter().for_each(|proxy| proxy.set_mode(delay));
-    let client = service.client().with_timeout(Duration::from_secs(4));
-    assert_eq!(client.submit("slow".into()).await, Ok(Response::Added { count: 1 }));
+
+    assert_eq!(service.client().submit("slow".into()).await, Ok(Response::Added { count: 1 }));
     assert_eq!(read_words(&service.nodes[0]).await, ["slow"]);
 }
 

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::common::peers;
+use crate::common::{on_slow_clock, peers};
 
 const MIB: usize = 1024 * 1024;
 
@@ -198,15 +198,21 @@ async fn a_response_on_a_slow_link_outlasts_the_timeout_unless_the_request_may_b
     let node = spec.with_start_mode(StartMode::Standalone).start().await.unwrap();
     node.read().await.unwrap();
 
-    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let client = Client::<Text>::new(&proxy.local_addr().unwrap().to_string())
-        .with_timeout(Duration::from_secs(2));
-    tokio::spawn(forward_slowly(proxy, peers.to_string().split_once('@').unwrap().1.to_owned()));
+    on_slow_clock(async {
+        let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = Client::<Text>::new(&proxy.local_addr().unwrap().to_string())
+            .with_timeout(Duration::from_secs(1));
+        tokio::spawn(forward_slowly(
+            proxy,
+            peers.to_string().split_once('@').unwrap().1.to_owned(),
+        ));
 
-    let response = client.submit(Request::Respond(MIB)).await;
-    assert_eq!(response.map(|text| text.len()), Ok(MIB));
-    let response = client.submit_with_id(ServiceRequestId::random(), Request::Respond(MIB)).await;
-    assert_eq!(response.map(|text| text.len()), Err(RequestError::OutcomeUnknown));
+        let request = || Request::Respond(MIB / 2);
+        let response = client.submit(request()).await;
+        assert_eq!(response.map(|text| text.len()), Ok(MIB / 2));
+        let response = client.submit_with_id(ServiceRequestId::random(), request()).await;
+        assert_eq!(response.map(|text| text.len()), Err(RequestError::OutcomeUnknown));
+    });
 }
 
 fn has_large_snapshot(directory: &Path) -> bool {
