@@ -7,11 +7,8 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use quorate_service::prelude::*;
-
-/// The addresses for traffic between the nodes. Clients use the ports 7001 to 7003.
-const PEERS: &str = "1@localhost:7101,2@localhost:7102,3@localhost:7103";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Lease {
@@ -28,7 +25,7 @@ enum Change {
     Freed(String),
 }
 
-#[derive(Parser, Serialize, Deserialize)]
+#[derive(Subcommand, Serialize, Deserialize)]
 enum Request {
     /// Acquires or extends a lock
     Acquire { name: String, owner: String, ttl_ms: i64 },
@@ -124,7 +121,19 @@ fn other_owner(changes: &Changes<'_, Locks>, name: &str, requester: &str) -> Opt
 }
 
 #[derive(Parser)]
-enum Args {
+struct Args {
+    /// The addresses at which the nodes 1, 2 and 3 serve clients
+    #[arg(long, default_value = "localhost:7001,localhost:7002,localhost:7003")]
+    servers: String,
+    /// The addresses for traffic between the nodes
+    #[arg(long, default_value = "1@localhost:7101,2@localhost:7102,3@localhost:7103")]
+    peers: Peers,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
     /// Runs node 1, 2 or 3 with its files in a directory
     Serve { id: i32, directory: String },
     #[command(flatten)]
@@ -133,18 +142,23 @@ enum Args {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<ExitCode> {
-    let request = match Args::parse() {
-        Args::Request(request) => request,
-        Args::Serve { id, directory } => {
+    let Args { servers, peers, command } = Args::parse();
+    let request = match command {
+        Command::Request(request) => request,
+        Command::Serve { id, directory } => {
+            let Some((_, address)) = (1..).zip(servers.split(',')).find(|(node, _)| *node == id)
+            else {
+                anyhow::bail!("--servers has no address for node {id}");
+            };
+
             tracing_subscriber::fmt().init();
-            let locks =
-                ServiceSpec::new(Locks, NodeId(id), directory, &PEERS.parse()?).start().await?;
-            locks.serve(&format!("localhost:{}", 7000 + id)).await?;
+            let locks = ServiceSpec::new(Locks, NodeId(id), directory, &peers).start().await?;
+            locks.serve(address).await?;
             return Ok(ExitCode::SUCCESS);
         }
     };
 
-    let client = Client::<Locks>::new("localhost:7001,localhost:7002,localhost:7003");
+    let client = Client::<Locks>::new(&servers);
     let response = client.submit(request).await?;
     println!("{}", serde_json::to_string(&response)?);
 

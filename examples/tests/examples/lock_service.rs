@@ -7,22 +7,34 @@ mod example;
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use crate::common::{ChildGuard, program};
+use crate::common::{ChildGuard, free_base_port, program};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn start(data: &Path, id: usize) -> ChildGuard {
+/// The default ports belong to the example, which may be running.
+static BASE_PORT: LazyLock<u16> = LazyLock::new(free_base_port);
+
+fn command() -> Command {
+    let address = |index| format!("localhost:{}", *BASE_PORT + index);
+    let peers = [1, 2, 3].map(|id| format!("{id}@{}", address(2 + id)));
+
     let mut command = Command::new(program("lock_service"));
+    command.args(["--servers", &[0, 1, 2].map(address).join(","), "--peers", &peers.join(",")]);
+    command
+}
+
+fn start(data: &Path, id: usize) -> ChildGuard {
+    let mut command = command();
     command.args(["serve", &id.to_string()]).arg(data.join(id.to_string()));
     ChildGuard(command.stdout(Stdio::null()).spawn().expect("the program starts"))
 }
 
 /// Runs a request; returns the exit code and the response.
 fn request(arguments: &[&str]) -> (Option<i32>, String) {
-    let output =
-        Command::new(program("lock_service")).args(arguments).output().expect("the program runs");
+    let output = command().args(arguments).output().expect("the program runs");
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
