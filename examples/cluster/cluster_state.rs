@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quorate::{KafkaEvent, NodeEvent};
-use quorate_kafka_node::delta_events::delta_events;
 use quorate_metadata::{Delta, MetadataImage};
 use quorate_types::{Epoch, NodeId, Offset};
 
@@ -119,8 +118,11 @@ impl ClusterState {
             KafkaEvent::Published(new) if new.end > self.end => {
                 let before = std::mem::replace(&mut self.image, new.image.clone());
                 self.end = new.end;
-                let events = delta_events(&Delta::new(before, new.image)).events;
-                events.into_iter().filter_map(|event| self.apply_event(at, event)).collect()
+
+                let delta = Delta::new(before, new.image);
+                let mut changes = self.broker_changes(at, &delta);
+                changes.extend(topic_changes(&delta));
+                changes
             }
             _ => Vec::new(),
         }
@@ -134,28 +136,51 @@ impl ClusterState {
         Some(Change::Active { id, epoch, took: at.duration_since(self.no_controller_since) })
     }
 
-    fn apply_event(&mut self, at: Instant, event: KafkaEvent) -> Option<Change> {
-        Some(match event {
-            KafkaEvent::BrokerRegistered { broker, .. } => Change::Registered { broker },
-            KafkaEvent::BrokerUnfenced { broker, .. } => {
+    fn broker_changes(&mut self, at: Instant, delta: &Delta) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for change in delta.brokers() {
+            let broker = change.key;
+            let Some(after) = change.after else { continue };
+            if change.before.is_none_or(|before| before.epoch != after.epoch) {
+                changes.push(Change::Registered { broker });
+            }
+
+            let was_fenced = change.before.is_none_or(|before| before.fenced);
+            if was_fenced == after.fenced {
+                continue;
+            }
+            if !after.fenced {
                 self.killed_at.remove(&broker);
-                Change::Unfenced { broker }
+                changes.push(Change::Unfenced { broker });
+            } else if after.in_controlled_shutdown {
+                changes.push(Change::ShutDown { broker });
+            } else {
+                let took = self.killed_at.remove(&broker).map(|killed| at.duration_since(killed));
+                changes.push(Change::Fenced { broker, took });
             }
-            KafkaEvent::BrokerFenced { broker, shutting_down: true, .. } => {
-                Change::ShutDown { broker }
-            }
-            KafkaEvent::BrokerFenced { broker, .. } => {
-                let killed = self.killed_at.remove(&broker);
-                Change::Fenced { broker, took: killed.map(|killed| at.duration_since(killed)) }
-            }
-            KafkaEvent::TopicCreated { topic, partitions, .. } => {
-                Change::Created { topic, partitions }
-            }
-            KafkaEvent::TopicDeleted { topic } => Change::Deleted { topic },
-            KafkaEvent::LeaderChanged { topic, partition, from, to, .. } => {
-                Change::Leader { topic, partition, from, to }
-            }
-            _ => return None,
-        })
+        }
+        changes
     }
+}
+
+fn topic_changes(delta: &Delta) -> Vec<Change> {
+    let mut changes = Vec::new();
+    for topic in delta.topics_deleted() {
+        changes.push(Change::Deleted { topic: topic.name().to_string() });
+    }
+    for topic in delta.topics_created() {
+        let partitions = topic.partition_count();
+        changes.push(Change::Created { topic: topic.name().to_string(), partitions });
+    }
+
+    for change in delta.leader_changes() {
+        let Some(topic) = delta.after().topics().by_id(change.partition.topic) else { continue };
+        changes.push(Change::Leader {
+            topic: topic.name().to_string(),
+            partition: change.partition.index,
+            from: change.before,
+            to: change.after,
+        });
+    }
+    changes
 }

@@ -7,8 +7,7 @@ use std::{fs, io};
 
 use anyhow::{Context, bail};
 use quorate::FormatOptions;
-use quorate_runtime::os_seeded_rng;
-use quorate_types::{DirectoryId, Endpoint, NodeId, VersionRange, Voter, VoterSet, WallTime};
+use quorate_types::{DirectoryId, Endpoint, NodeId, Rng, VersionRange, Voter, VoterSet, WallTime};
 use serde_json::{Value, json};
 
 use crate::args::Args;
@@ -82,14 +81,14 @@ impl Layout {
         match fs::read_to_string(&file) {
             Ok(text) => Layout::read(args, data_dir, &file, &text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Ok(Layout::create(args, data_dir, &file))
+                Layout::create(args, data_dir, &file)
             }
             Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
         }
     }
 
-    fn create(args: &Args, data_dir: &Path, file: &Path) -> Layout {
-        let mut rng = os_seeded_rng();
+    fn create(args: &Args, data_dir: &Path, file: &Path) -> anyhow::Result<Layout> {
+        let mut rng = Rng::new(getrandom::u64()?);
         let mut node = |kind: &str, index: u16, id: u16| NodeConfig {
             id: NodeId(i32::from(id)),
             port: args.base_port.map_or(0, |base| base.saturating_add(index)),
@@ -104,13 +103,13 @@ impl Layout {
             .map(|index| node("broker", args.controllers + index, first_broker + index))
             .collect();
 
-        Layout {
+        Ok(Layout {
             cluster_id: rng.uuid().to_string(),
             controllers,
             brokers,
             file: file.to_owned(),
             is_new: true,
-        }
+        })
     }
 
     fn read(args: &Args, data_dir: &Path, file: &Path, text: &str) -> anyhow::Result<Layout> {

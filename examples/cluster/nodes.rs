@@ -9,10 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use quorate::types::Address;
 use quorate::{
-    BrokerSpec, ControllerSpec, HttpServer, KafkaEvent, PublishedMetadata, RunningBroker,
+    BrokerSpec, Clock, ControllerSpec, HttpServer, KafkaEvent, PublishedMetadata, RunningBroker,
     RunningController,
 };
-use quorate_runtime::Clock;
 use quorate_types::NodeId;
 use tokio::runtime::{Handle, Runtime};
 use tokio::task::{JoinHandle, JoinSet};

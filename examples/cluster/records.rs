@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
+use quorate::Clock;
 use quorate_client::blocking::Client;
 use quorate_metadata::PartitionId;
 use quorate_protocol::batch::{ProducerSequence, UserBatch};
 use quorate_protocol::messages::fetch::{FetchPartition, FetchTopic};
 use quorate_protocol::messages::produce::{PartitionProduceData, TopicProduceData};
 use quorate_protocol::messages::{FetchRequest, InitProducerIdRequest, ProduceRequest};
-use quorate_runtime::Clock;
 use quorate_types::ErrorCode;
 
 /// How long a request is retried. Replacing a crashed leader can take up to about 10 s.

@@ -10,7 +10,7 @@ const LEADER_EVENTS_MAX: usize = 100;
 
 /// The changes between two images.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct DeltaEvents {
+pub(crate) struct DeltaEvents {
     /// The events, with the broker events first.
     pub events: Vec<KafkaEvent>,
     /// Unclean leader elections.
@@ -44,7 +44,7 @@ impl ReplayFilter {
 }
 
 /// The changes of a delta.
-pub fn delta_events(delta: &Delta) -> DeltaEvents {
+pub(crate) fn delta_events(delta: &Delta) -> DeltaEvents {
     let mut changes = DeltaEvents::default();
     if delta.has_changed(ImageSection::Cluster) {
         broker_events(delta, &mut changes.events);

@@ -111,7 +111,7 @@ pub mod audit;
 pub mod broker;
 pub mod codec;
 pub mod controller;
-pub mod delta_events;
+mod delta_events;
 pub mod events;
 pub mod health;
 pub mod metrics;

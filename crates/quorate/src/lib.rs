@@ -124,7 +124,7 @@
 //! | `properties` | Kafka's properties files: the module `settings`, and `from_properties` of the specs |
 //! | `key-stores` | `tls` and `properties`, and the JKS, PKCS #12 and PEM stores that properties files name |
 //! | `http` | probes, metrics and a status page: `ControllerSpec::with_http_server` |
-//! | `serde` | serialization of ids, such as a `TopicId` in the request of a manager |
+//! | `serde` | serialization of ids, such as a `TopicId`, and of the messages of Raft and of replicas |
 //! | `test-util` | helpers for your tests, such as `ManagerHarness` |
 //! | `conformance` | test suites for your implementations of the traits |
 //!

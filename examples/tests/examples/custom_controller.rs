@@ -12,15 +12,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate::{BrokerSpec, FormatOptions};
+use quorate::{BrokerSpec, Clock, FormatOptions};
 use quorate_client::blocking::Connection;
-use quorate_node::io::Address;
 use quorate_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use quorate_protocol::messages::metadata::MetadataRequestTopic;
 use quorate_protocol::messages::{MetadataRequest, MetadataResponse};
-use quorate_runtime::Clock;
 use quorate_test_support::DatalessBroker;
-use quorate_types::{Endpoint, ErrorCode, NodeId};
+use quorate_types::{Address, Endpoint, ErrorCode, NodeId};
 
 use crate::common::{ChildGuard, TIMEOUT, connect, free_base_port, program, send_create_topic};
 

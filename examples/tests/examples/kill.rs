@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::common::{
     ClusterProcess, TIMEOUT, TopicIds, connect, create_topic, free_base_port, run_to_end,
 };
-use quorate_runtime::os_seeded_rng;
+use quorate_types::Rng;
 
 const ROUNDS: usize = 20;
 
@@ -24,7 +24,7 @@ const START_DURATION: Duration = Duration::from_millis(200);
 fn slow_acknowledged_topics_survive_twenty_kills() {
     let data = tempfile::tempdir().unwrap();
     let port = free_base_port();
-    let mut rng = os_seeded_rng();
+    let mut rng = Rng::new(1);
     let mut acknowledged = TopicIds::new();
     let mut busy_rounds = 0;
 
@@ -80,7 +80,7 @@ fn slow_acknowledged_topics_survive_twenty_kills() {
 }
 
 fn interrupt_first_starts(rounds: usize) {
-    let mut rng = os_seeded_rng();
+    let mut rng = Rng::new(1);
     for round in 0..rounds {
         let data = tempfile::tempdir().unwrap();
         let port = free_base_port();

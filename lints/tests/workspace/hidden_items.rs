@@ -17,6 +17,19 @@ const ALLOWED: [&str; 7] = [
     "crates/quorate-sim/src/lib.rs: pub mod __private {",
 ];
 
+/// What can change in any release: the internal crates of `docs/architecture.md`, the hidden
+/// modules, and the package that is not published.
+const INTERNAL_NAMES: [&str; 8] = [
+    "quorate_node",
+    "quorate_kafka_node",
+    "quorate_runtime",
+    "quorate_config",
+    "quorate_sasl",
+    "quorate_protocol_derive",
+    "__private",
+    "quorate_test_support",
+];
+
 /// The line after each attribute that hides an item.
 fn hidden_items(source: &str) -> Vec<&str> {
     let lines = code_lines(source);
@@ -38,6 +51,24 @@ fn only_the_private_modules_are_hidden_from_the_documentation() {
         found, ALLOWED,
         "make the item private, move it to an internal crate, or document it"
     );
+}
+
+/// People copy the examples.
+#[test]
+fn the_examples_use_nothing_internal() {
+    let mut found = Vec::new();
+    for file in tree::rust_files(&tree::root().join("examples")) {
+        let path = tree::relative_path(&file);
+        if path.contains("/tests/") {
+            continue;
+        }
+
+        for (number, line) in code_lines(&tree::read(&file)) {
+            let used = INTERNAL_NAMES.iter().filter(|name| contains_identifier(line, name));
+            found.extend(used.map(|name| format!("{path}:{number} uses {name}")));
+        }
+    }
+    assert!(found.is_empty(), "{found:#?}");
 }
 
 #[test]

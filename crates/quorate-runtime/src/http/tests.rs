@@ -72,6 +72,11 @@ impl NodeReport for Report {
 }
 
 fn start(readiness: Option<Readiness>) -> (HttpServer, NodeHandle, Arc<Controls>) {
+    // Several tests fill the listener at the same time, and both ends of a connection are here.
+    let needed = 12 * MAX_CONNECTIONS as u64;
+    let limit = rlimit::increase_nofile_limit(needed).unwrap();
+    assert!(limit >= needed, "these tests need {needed} open files; raise `ulimit -Hn`");
+
     let server = HttpServer::bind(&Address::new("127.0.0.1", 0)).unwrap();
     let controls = Arc::new(Controls { readiness: Mutex::new(readiness), ..Default::default() });
 

@@ -266,6 +266,12 @@ fn connect_from(source: [u8; 4], to: SocketAddr, bytes: &[u8]) -> TcpStream {
 #[cfg(target_os = "linux")] // All of 127.0.0.0/8 is local there.
 fn a_flood_of_handshakes_delays_neither_other_listeners_nor_other_addresses() {
     const HANDSHAKE_COUNT: usize = 600;
+
+    // Both ends of each connection are in this process, beside the files of the other tests.
+    let needed = 2 * HANDSHAKE_COUNT as u64 + 1024;
+    let limit = rlimit::increase_nofile_limit(needed).unwrap();
+    assert!(limit >= needed, "this test needs {needed} open files; raise `ulimit -Hn`");
+
     let data = tempfile::tempdir().unwrap();
     let mut cluster = TcpQuorum::new(1);
     let public = bind_free_port().local_addr().unwrap();
