@@ -8,11 +8,16 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use quorate::client::blocking::Client;
 use quorate::controller::Plugins;
 use quorate::metadata::MetadataImage;
 use quorate::placement::{
     PlacementError, PlacementSpec, ReplicaPlacer, RuleViolations, StripedPlacer, TopicDescriber,
     UsableBroker,
+};
+use quorate::protocol::messages::AlterPartitionReassignmentsRequest;
+use quorate::protocol::messages::alter_partition_reassignments::{
+    ReassignablePartition, ReassignableTopic,
 };
 use quorate::types::{Endpoint, NodeId, Rng, WallTime};
 use quorate::{BrokerSpec, FormatOptions};
@@ -134,6 +139,33 @@ impl EmbeddedBrokers {
             .partitions()
             .map(|(_, it)| it.replicas.to_vec())
             .collect()
+    }
+
+    /// Starts to move the first partition of a topic, and waits for this ISR.
+    #[track_caller]
+    fn reassign(&self, topic: &str, replicas: &[i32], isr: &[i32]) {
+        let partition =
+            ReassignablePartition { replicas: Some(replicas.to_vec()), ..Default::default() };
+        let moved = ReassignableTopic {
+            name: topic.into(),
+            partitions: vec![partition],
+            ..Default::default()
+        };
+        let request =
+            AlterPartitionReassignmentsRequest { topics: vec![moved], ..Default::default() };
+        Client::connect(&self.controller.address).unwrap().send(&request).unwrap();
+        self.wait_for_isr(topic, isr);
+    }
+
+    #[track_caller]
+    fn wait_for_isr(&self, topic: &str, expected: &[i32]) {
+        let isr = || {
+            let partition = self.image().topics().by_name(topic).unwrap().partition(0).unwrap();
+            let mut ids: Vec<i32> = partition.isr.iter().map(|id| id.0).collect();
+            ids.sort_unstable();
+            ids
+        };
+        assert!(wait_until(|| isr() == expected), "{:?}", isr());
     }
 
     /// Waits until these brokers have these numbers of replicas, which are all in sync.
@@ -308,4 +340,61 @@ fn brokers_without_a_kafka_listener_are_filled_and_drained_through_the_controlle
     cluster.start_broker(5);
     let (code, text) = cluster.run("rebalance");
     assert!(code == 1 && text.contains("use --bootstrap-server"), "{text}");
+}
+
+/// The partition moves from the dead brokers 3 and 4 to 5 and 6. Broker 5 leads alone, because
+/// broker 6 has died too. The brokers 2 and 7 are empty.
+fn start_half_finished_move(has_kafka_listeners: bool) -> EmbeddedBrokers {
+    let start = match has_kafka_listeners {
+        true => EmbeddedBrokers::start_broker,
+        false => EmbeddedBrokers::start_broker_without_listener,
+    };
+    let mut cluster = EmbeddedBrokers::start(Plugins::default(), &[]);
+    [3, 4].into_iter().for_each(|id| start(&mut cluster, id));
+    cluster.succeed("topics create t -p 1 -r 2");
+    cluster.succeed("configs --topic t --set unclean.leader.election.enable=true");
+    [2, 5, 6, 7].into_iter().for_each(|id| start(&mut cluster, id));
+
+    cluster.crash_broker(6);
+    cluster.reassign("t", &[5, 6], &[3, 4, 5]);
+    [3, 4].into_iter().for_each(|id| cluster.crash_broker(id));
+    cluster.wait_for_isr("t", &[5]);
+
+    let is_fenced = |id| cluster.brokers[&2].metadata().image.broker(NodeId(id)).unwrap().fenced;
+    assert!(wait_until(|| [3, 4, 6].into_iter().all(is_fenced)));
+    cluster
+}
+
+#[test]
+fn a_repeated_drain_keeps_the_only_copy() {
+    for has_kafka_listeners in [true, false] {
+        let cluster = start_half_finished_move(has_kafka_listeners);
+        let options = "--remove-brokers 3,4,6 --execute";
+        let (code, text) = match has_kafka_listeners {
+            true => cluster.rebalance(options),
+            false => cluster.run(&format!("rebalance {options}")),
+        };
+        assert!(code == 0 && !text.contains("cancel"), "{text}");
+        cluster.wait_for_counts([(3, 0), (4, 0), (5, 1), (6, 0)]);
+    }
+}
+
+#[test]
+fn the_continuous_mode_completes_a_half_finished_move() {
+    let cluster = start_half_finished_move(true);
+    let _command = cluster.start_continuous("--replace-after 1 --max-down-brokers 3");
+    cluster.wait_for_counts([(3, 0), (4, 0), (5, 1), (6, 0)]);
+    assert!(!cluster.continuous_output().contains("cancel"), "{}", cluster.continuous_output());
+}
+
+#[test]
+fn a_drain_names_a_moving_partition_without_a_leader_and_leaves_it_alone() {
+    let mut cluster = start_half_finished_move(false);
+    cluster.crash_broker(5);
+    assert!(wait_until(|| cluster.image().topics().leaderless_count() == 1));
+    let before = cluster.replicas("t");
+
+    let (code, text) = cluster.run("rebalance --remove-brokers 3,4,5,6 --execute");
+    assert!(code == 1 && text.contains("keeps t-0: there is no leader"), "{text}");
+    assert_eq!(cluster.replicas("t"), before);
 }

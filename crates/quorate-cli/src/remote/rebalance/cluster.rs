@@ -11,6 +11,7 @@ use quorate::protocol::messages::describe_configs::DescribeConfigsResourceResult
 use quorate::protocol::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsResult,
 };
+use quorate::protocol::messages::list_partition_reassignments::OngoingPartitionReassignment;
 use quorate::protocol::messages::{
     ApiRequest, DescribeClusterRequest, DescribeConfigsRequest, DescribeLogDirsRequest,
     DescribeLogDirsResponse, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
@@ -118,6 +119,8 @@ pub struct Partition {
     pub replicas: Vec<i32>,
     /// The current leader, or -1.
     pub leader: i32,
+    /// The in-sync replicas.
+    pub isr: Vec<i32>,
     /// Whether it is being reassigned, or a replica is moving to another log directory.
     pub is_moving: bool,
     /// The brokers that get a replica by this reassignment.
@@ -150,6 +153,36 @@ impl Partition {
     /// Whether a reassignment in progress adds or removes replicas.
     pub fn is_reassigning(&self) -> bool {
         !self.adding_replicas.is_empty() || !self.removing_replicas.is_empty()
+    }
+
+    /// Whether its reassignment can be cancelled without harm. A cancellation deletes the added
+    /// replicas, and keeps all others.
+    pub fn can_cancel(&self) -> bool {
+        // An added replica that is in sync may soon be the only copy. Without a leader, it may be
+        // so already although the ISR does not show it.
+        let may_delete_data =
+            self.leader < 0 || self.adding_replicas.iter().any(|id| self.isr.contains(id));
+
+        // After a change of the target, the removed replicas include the earlier additions. A
+        // cancellation would keep them, and so raise the replication factor.
+        let keeps_more_replicas = self.removing_replicas.len() > self.adding_replicas.len();
+
+        self.is_reassigning() && !may_delete_data && !keeps_more_replicas
+    }
+
+    /// Whether its reassignment waits for a broker that it also removes, which never ends. Kafka's
+    /// controllers keep the additions of an old target if the new target adds no broker.
+    pub fn is_endless(&self) -> bool {
+        self.adding_replicas.iter().any(|id| self.removing_replicas.contains(id))
+    }
+
+    /// Takes over the state of a reassignment in progress.
+    pub fn set_reassignment(&mut self, ongoing: OngoingPartitionReassignment) {
+        self.is_moving = true;
+        self.replicas = ongoing.replicas;
+        self.adding_replicas = ongoing.adding_replicas;
+        self.replicas.retain(|id| !ongoing.removing_replicas.contains(id));
+        self.removing_replicas = ongoing.removing_replicas;
     }
 
     /// Where a broker has its replica after a move between directories that is in progress.
@@ -289,12 +322,15 @@ impl ClusterLayout {
                 index: partition.partition_index,
                 replicas: partition.replica_nodes,
                 leader: partition.leader_id,
+                isr: partition.isr_nodes,
                 ..Default::default()
             }));
             cluster.topics.push(name);
         }
 
-        cluster.read_reassignments(client)?;
+        for (at, ongoing) in cluster.read_reassignments(client)? {
+            cluster.partitions[at].set_reassignment(ongoing);
+        }
 
         // The metadata may have been read just before one of these was completed.
         for topic in moving_before {
@@ -321,20 +357,20 @@ impl ClusterLayout {
         format!("{}-{}", self.topics[partition.topic], partition.index)
     }
 
-    fn read_reassignments(&mut self, client: &ClientArgs) -> anyhow::Result<()> {
+    /// The reassignments that are in progress now, by the positions of their partitions.
+    pub fn read_reassignments(
+        &self,
+        client: &ClientArgs,
+    ) -> anyhow::Result<BTreeMap<usize, OngoingPartitionReassignment>> {
+        let mut reassignments = BTreeMap::new();
         for topic in list_reassignments(client)?.topics {
             for ongoing in topic.partitions {
                 if let Some(at) = self.partition_position(&topic.name, ongoing.partition_index) {
-                    let partition = &mut self.partitions[at];
-                    partition.is_moving = true;
-                    partition.replicas = ongoing.replicas;
-                    partition.adding_replicas = ongoing.adding_replicas;
-                    partition.replicas.retain(|id| !ongoing.removing_replicas.contains(id));
-                    partition.removing_replicas = ongoing.removing_replicas;
+                    reassignments.insert(at, ongoing);
                 }
             }
         }
-        Ok(())
+        Ok(reassignments)
     }
 
     /// Adds what a broker reports about itself.
@@ -453,9 +489,7 @@ fn read_metadata(client: &ClientArgs) -> anyhow::Result<MetadataResponse> {
 }
 
 /// The reassignments in progress.
-pub fn list_reassignments(
-    client: &ClientArgs,
-) -> anyhow::Result<ListPartitionReassignmentsResponse> {
+fn list_reassignments(client: &ClientArgs) -> anyhow::Result<ListPartitionReassignmentsResponse> {
     let request = ListPartitionReassignmentsRequest {
         timeout_ms: client.timeout_ms(),
         topics: None,

@@ -1,6 +1,7 @@
 //! Runs a plan in batches.
 //!
-//! 1. Cancel the reassignments that the plan replaces, and print each.
+//! 1. Cancel the reassignments that the plan replaces, and print each. A reassignment that cannot
+//!    be cancelled without harm gets its new target in step 4 instead.
 //! 2. Limit the replication rate of the moved replicas, if requested
 //!    ([`throttle`](super::throttle)).
 //! 3. [Wait](super::wait) for the moves of the selected topics that are in progress, for example
@@ -33,10 +34,10 @@ use quorate::protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterReplicaLogDirsRequest, ElectLeadersRequest,
     ElectLeadersResponse, MetadataRequest,
 };
-use quorate::types::ErrorCode;
+use quorate::types::{ErrorCode, NodeId};
 
 use super::super::{ClientArgs, error_text};
-use super::cluster::{ClusterLayout, list_reassignments, send_to_controller};
+use super::cluster::{ClusterLayout, Partition, send_to_controller};
 use super::plan::RebalancePlan;
 use super::progress::CopyProgress;
 use super::report::{cancellation_text, format_bytes, name_partitions};
@@ -53,7 +54,7 @@ const ELECTIONS_PER_REQUEST: usize = 1000;
 
 const LIMITS_ARE_SET: &str = "replication limits may still be set; run this command again to continue, which removes them in the end";
 
-/// The controller's reason for each partition that it has not reassigned.
+/// The reason for each partition whose reassignment has not changed.
 type Refusals = BTreeMap<usize, String>;
 
 pub struct PlanExecution<'a> {
@@ -76,7 +77,7 @@ impl PlanExecution<'_> {
     /// reasons are printed.
     pub fn run(&self, rate: Option<u64>) -> anyhow::Result<bool> {
         let Some(rate) = rate else {
-            self.cancel_reassignments()?;
+            self.cancel_replaced_reassignments()?;
             return self.move_replicas(None);
         };
 
@@ -89,7 +90,7 @@ impl PlanExecution<'_> {
             .map(|batch| self.replicas_to_throttle(batch));
         let mut throttle = ReplicationThrottle::prepare(self.client, self.cluster, rate, batches)?;
 
-        self.cancel_reassignments()?;
+        self.cancel_replaced_reassignments()?;
         let result = self.move_replicas(Some(&mut throttle));
         // The limits stay only for the sake of moves that continue.
         if (result.is_err() || !self.plan.background_partitions.is_empty()) && self.may_be_moving()
@@ -110,17 +111,61 @@ impl PlanExecution<'_> {
         self.read_reassigning().map_or(true, |moving| planned.any(|at| moving.contains(at)))
     }
 
-    fn cancel_reassignments(&self) -> anyhow::Result<()> {
-        let cancelled: Vec<usize> = self.plan.cancelled_reassignments.keys().copied().collect();
-        let print = |at| {
+    fn cancel_replaced_reassignments(&self) -> anyhow::Result<()> {
+        let planned: Vec<usize> = self.plan.cancelled_reassignments.keys().copied().collect();
+        let kept = self.cancel_reassignments(&planned, |at| {
             let text = cancellation_text(self.cluster, self.plan, at);
             output::print_progress(format_args!("cancelled {text}"));
-        };
-        for batch in cancelled.chunks(self.batch_size) {
-            let refusals = self.alter_reassignments(batch, |_| None, print)?;
-            self.check_refusals(&refusals)?;
+        })?;
+
+        // The rest of the plan assumes the cancellations.
+        if let Some(reason) = kept.values().next() {
+            let names: Vec<String> =
+                kept.keys().map(|at| self.cluster.partition_name(*at)).collect();
+            bail!(
+                "the reassignment of {} is not cancelled: {reason}. Run the command again to plan the rest",
+                name_partitions(&names)
+            );
         }
         Ok(())
+    }
+
+    /// Cancels those reassignments for which that [does no harm](Partition::can_cancel). Returns
+    /// the reason for each reassignment that continues.
+    pub fn cancel_reassignments(
+        &self,
+        partitions: &[usize],
+        on_cancelled: impl Fn(usize),
+    ) -> anyhow::Result<Refusals> {
+        let mut kept = Refusals::new();
+        for batch in partitions.chunks(self.batch_size) {
+            // A copy may have caught up, or a leader may have died, since the plan was made. With
+            // unclean elections, the controller would then delete even the last copy.
+            let mut reassignments = self.cluster.read_reassignments(self.client)?;
+            let mut current = self.read_partitions(batch)?;
+
+            let mut harmless = Vec::new();
+            for at in batch {
+                let Some((ongoing, state)) = reassignments.remove(at).zip(current.remove(at))
+                else {
+                    continue;
+                };
+                let mut partition = Partition {
+                    leader: state.leader_id,
+                    isr: state.isr_nodes,
+                    ..Default::default()
+                };
+                partition.set_reassignment(ongoing);
+
+                if partition.can_cancel() {
+                    harmless.push(*at);
+                } else {
+                    kept.insert(*at, "a cancellation could now delete a needed copy".to_owned());
+                }
+            }
+            kept.extend(self.alter_reassignments(&harmless, |_| None, &on_cancelled)?);
+        }
+        Ok(kept)
     }
 
     /// Fails with the first refusal, if there is one.
@@ -206,14 +251,19 @@ impl PlanExecution<'_> {
         (self.check_interrupt)()?;
         self.volumes.wait_for_space(self.client, batch, self.check_interrupt)?;
 
+        let is_blocked = |at| self.plan.blocked_reassignments.contains(&at);
+
         // For a partition that has changed, the plan could remove replicas that were added since.
         let is_unchanged = |at: usize, replicas: &[i32]| {
-            let expected = &self.cluster.partitions[at].replicas;
+            let before = &self.cluster.partitions[at];
+            let replica_set = BTreeSet::from_iter(replicas.iter().copied());
             let is_reordered = self.plan.cancelled_reassignments.contains_key(&at)
-                && BTreeSet::from_iter(expected) == BTreeSet::from_iter(replicas);
-            expected == replicas || is_reordered
+                && replica_set == before.replicas.iter().copied().collect();
+            let is_still_blocked =
+                is_blocked(at) && replica_set == before.current_replicas().collect();
+            before.replicas == replicas || is_reordered || is_still_blocked
         };
-        let [mut batch, skipped] = self.check_replicas(batch, is_unchanged)?;
+        let [mut batch, skipped] = self.check_replicas(batch, is_blocked, is_unchanged)?;
         for at in skipped {
             let name = self.cluster.partition_name(at);
             problems.add_problem("changed since it was planned, so it is skipped", name);
@@ -225,11 +275,14 @@ impl PlanExecution<'_> {
         self.alter_replica_log_dirs(&batch, problems)?;
         let refusals = self.reassign_partitions(&batch)?;
         batch.retain(|at| !refusals.contains_key(at));
+        if batch.iter().copied().any(is_blocked) {
+            self.undo_endless_reassignments(&mut batch, problems)?;
+        }
         MoveWait::new(self, &batch).run(progress)?;
 
         // A reassignment also ends if another tool cancels or replaces it.
         let is_planned = |at: usize, replicas: &[i32]| self.plan.replicas[at] == replicas;
-        let [mut moved, others] = self.check_replicas(&batch, is_planned)?;
+        let [mut moved, others] = self.check_replicas(&batch, |_| false, is_planned)?;
         for at in others {
             let name = self.cluster.partition_name(at);
             problems.add_problem("another tool has cancelled or changed the reassignment", name);
@@ -239,6 +292,32 @@ impl PlanExecution<'_> {
         moved.retain(|at| !self.plan.replicas[*at].first().is_some_and(is_avoided));
         self.elect_leaders(&moved)?;
         self.check_refusals(&refusals)
+    }
+
+    /// A partition whose new target has made its reassignment [endless](Partition::is_endless) gets
+    /// its old target back, and leaves the batch.
+    fn undo_endless_reassignments(
+        &self,
+        batch: &mut Vec<usize>,
+        problems: &mut PartitionProblems,
+    ) -> anyhow::Result<()> {
+        let mut reassignments = self.cluster.read_reassignments(self.client)?;
+        let is_endless = |at: &mut usize| {
+            reassignments.remove(at).is_some_and(|ongoing| {
+                let mut partition = Partition::default();
+                partition.set_reassignment(ongoing);
+                partition.is_endless()
+            })
+        };
+        let endless: Vec<usize> = batch.extract_if(.., is_endless).collect();
+
+        for at in &endless {
+            let problem = "its reassignment is unchanged, because Kafka's controllers can redirect it only to a broker \
+                           without a replica of the partition. Start the broker that it waits for, or add a broker";
+            problems.add_problem(problem, self.cluster.partition_name(*at));
+        }
+        let old_target = |at: usize| Some(self.cluster.partitions[at].replicas.clone());
+        self.check_refusals(&self.alter_reassignments(&endless, old_target, |_| {})?)
     }
 
     /// The number of bytes to copy to other brokers.
@@ -269,25 +348,20 @@ impl PlanExecution<'_> {
 
     /// The partitions that are being reassigned now.
     pub fn read_reassigning(&self) -> anyhow::Result<BTreeSet<usize>> {
-        let topics = list_reassignments(self.client)?.topics;
-        let moving = topics.iter().flat_map(|topic| {
-            let partitions = topic.partitions.iter();
-            partitions
-                .filter_map(|it| self.cluster.partition_position(&topic.name, it.partition_index))
-        });
-        Ok(moving.collect())
+        Ok(self.cluster.read_reassignments(self.client)?.into_keys().collect())
     }
 
-    /// Returns the partitions that have the expected replicas and are not being reassigned, and the
-    /// others. Deleted partitions are in neither list.
+    /// Returns the partitions that have the expected replicas and no unexpected reassignment, and
+    /// the others. Deleted partitions are in neither list.
     fn check_replicas(
         &self,
         batch: &[usize],
+        may_be_reassigning: impl Fn(usize) -> bool,
         is_expected: impl Fn(usize, &[i32]) -> bool,
     ) -> anyhow::Result<[Vec<usize>; 2]> {
         let reassigning = self.read_reassigning()?;
         let (mut others, mut open): (Vec<usize>, Vec<usize>) =
-            batch.iter().partition(|at| reassigning.contains(at));
+            batch.iter().partition(|at| reassigning.contains(at) && !may_be_reassigning(**at));
         let mut expected = Vec::new();
 
         // Brokers learn of the last change later than the controller, so other replicas count only
@@ -361,6 +435,7 @@ impl PlanExecution<'_> {
             for (index, partition) in topic.partitions() {
                 let Some(at) = self.cluster.partition_position(&name, index) else { continue };
                 let state = MetadataResponsePartition {
+                    leader_id: NodeId::to_wire(partition.leader),
                     replica_nodes: partition.replicas.iter().map(|id| id.0).collect(),
                     isr_nodes: partition.isr.iter().map(|id| id.0).collect(),
                     ..Default::default()
@@ -435,7 +510,7 @@ impl PlanExecution<'_> {
 
     /// Reassigns partitions, or cancels their reassignments if they get no replicas. Calls
     /// `on_success` for each partition that has changed, also if another one is refused.
-    pub fn alter_reassignments(
+    fn alter_reassignments(
         &self,
         partitions: &[usize],
         replicas: impl Fn(usize) -> Option<Vec<i32>>,

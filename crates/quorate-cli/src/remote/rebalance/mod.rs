@@ -42,6 +42,7 @@ use regex::Regex;
 use self::cluster::ClusterLayout;
 use self::continuous::{ContinuousArgs, ContinuousRun};
 use self::execute::PlanExecution;
+pub use self::plan::join_ids;
 use self::plan::{PlanOptions, RebalancePlan};
 pub use self::removal::drain_obstacles;
 pub use self::report::name_partitions;
@@ -163,6 +164,14 @@ impl Rebalance {
         let is_complete =
             self.execution(&cluster, &plan, &volumes, &|| Ok(())).run(self.throttle)?;
         removal::check_removed_brokers(&self.source, &options)?;
+        let unresolved: Vec<String> =
+            plan.unresolved_reassignments(&cluster).map(|at| cluster.partition_name(at)).collect();
+        if !unresolved.is_empty() {
+            bail!(
+                "the reassignment of {} cannot finish; the plan above says why",
+                name_partitions(&unresolved)
+            );
+        }
         if !is_complete {
             bail!(
                 "some partitions are not moved as planned. Run the command again to plan the rest"

@@ -13,7 +13,7 @@ use quorate_controller::__private::describe_topic;
 use regex::Regex;
 use serde::Serialize;
 
-use super::cluster::{ClusterLayout, Partition};
+use super::cluster::{ClusterLayout, Ejection, Partition};
 use super::report::name_partitions;
 use crate::output::ErrorLines;
 
@@ -173,6 +173,9 @@ pub struct RebalancePlan {
     /// The partitions whose reassignment is cancelled first, and the brokers that they were moving
     /// to.
     pub cancelled_reassignments: BTreeMap<usize, Vec<i32>>,
+    /// The partitions whose reassignment cannot finish, and cannot be cancelled either. The plan
+    /// changes their targets if it can, and does not wait for the old ones.
+    pub blocked_reassignments: BTreeSet<usize>,
     /// The selected partitions that are moving already. The plan starts after that.
     pub moving_partitions: Vec<usize>,
     /// The same in a repair, which does not wait for them.
@@ -198,9 +201,16 @@ impl RebalancePlan {
         plan.cancel_reassignments(cluster, options.removed, &selected);
         let cluster = &*cluster;
 
-        let is_movable = |partition: &Partition| {
+        plan.replicas =
+            cluster.partitions.iter().map(|partition| partition.replicas.clone()).collect();
+        plan.change_blocked_reassignments(cluster, options, &selected)?;
+
+        let blocked = plan.blocked_reassignments.clone();
+        let is_movable = |at: usize| {
+            let partition = &cluster.partitions[at];
             // A reassignment in progress is left alone, and continued if it keeps a removed broker.
             let is_continued = partition.is_reassigning()
+                && !blocked.contains(&at)
                 && partition.replicas.iter().any(|id| options.removed.contains(id));
             // Without a leader, new replicas cannot be filled.
             selected[partition.topic]
@@ -208,7 +218,7 @@ impl RebalancePlan {
                 && (!partition.is_moving || is_continued)
                 && options.may_change(cluster, &partition.replicas)
         };
-        (plan.replicas, plan.stuck_reasons) = balance_brokers(cluster, options, is_movable)?;
+        plan.balance_brokers(cluster, options, options.goal(), is_movable)?;
         plan.check_racks(cluster, options)?;
         plan.balance_directories(cluster, options, is_movable)?;
 
@@ -216,9 +226,10 @@ impl RebalancePlan {
             if !selected[partition.topic] {
                 continue;
             }
-            if partition.is_moving && options.repaired.is_empty() {
+            let can_finish = partition.is_moving && !blocked.contains(&at);
+            if can_finish && options.repaired.is_empty() {
                 plan.moving_partitions.push(at);
-            } else if partition.is_moving {
+            } else if can_finish {
                 plan.background_partitions.push(at);
             }
             if partition.replicas != plan.replicas[at] || plan.directories_of(at).next().is_some() {
@@ -227,6 +238,9 @@ impl RebalancePlan {
                 plan.without_preferred_leader.push(at);
             }
         }
+
+        // These partitions may be down to one copy.
+        plan.changed_partitions.sort_by_key(|at| !blocked.contains(at));
         Ok(plan)
     }
 
@@ -236,7 +250,7 @@ impl RebalancePlan {
     }
 
     /// Plans to cancel the reassignments that copy to a removed broker, or may wait forever for a
-    /// stopped one.
+    /// stopped one, if that [does no harm](Partition::can_cancel).
     fn cancel_reassignments(
         &mut self,
         cluster: &mut ClusterLayout,
@@ -249,12 +263,141 @@ impl RebalancePlan {
                     && (partition.adding_replicas.contains(id) || !cluster.brokers.contains_key(id))
             };
             if selected[partition.topic]
-                && partition.is_reassigning()
+                && partition.can_cancel()
                 && partition.replicas.iter().any(is_obstacle)
             {
                 self.cancelled_reassignments.insert(at, partition.replicas.clone());
                 partition.revert_reassignment();
             }
+        }
+    }
+
+    /// Plans new targets for the remaining reassignments that wait for a removed or stalled broker.
+    /// Only such brokers are replaced, so the copies on the others stay.
+    fn change_blocked_reassignments(
+        &mut self,
+        cluster: &ClusterLayout,
+        options: &PlanOptions<'_>,
+        selected: &[bool],
+    ) -> anyhow::Result<()> {
+        let stalled = cluster
+            .brokers
+            .iter()
+            .filter(|(_, broker)| matches!(broker.ejection, Some(Ejection::NoProgress)));
+        let replaced: Vec<i32> =
+            stalled.map(|(id, _)| *id).chain(options.removed.iter().copied()).collect();
+
+        for (at, partition) in cluster.partitions.iter().enumerate() {
+            let is_obstacle = |id: &i32| replaced.contains(id) && !partition.isr.contains(id);
+            let cannot_finish = partition.leader < 0
+                || partition.is_endless()
+                || partition.replicas.iter().any(is_obstacle);
+
+            // A stalled move that can be cancelled gets another chance, under the limit of the
+            // wait.
+            if selected[partition.topic]
+                && partition.is_reassigning()
+                && cannot_finish
+                && !partition.can_cancel()
+            {
+                self.blocked_reassignments.insert(at);
+            }
+        }
+
+        // Without a leader, new replicas cannot be filled.
+        let mut by_sources: BTreeMap<&[i32], BTreeSet<usize>> = BTreeMap::new();
+        for at in
+            self.blocked_reassignments.iter().filter(|at| cluster.partitions[**at].leader >= 0)
+        {
+            by_sources.entry(&cluster.partitions[*at].removing_replicas).or_default().insert(*at);
+        }
+
+        for (sources, group) in by_sources {
+            let is_movable = |at| group.contains(&at);
+
+            // First try without the brokers that the move leaves. The operator wanted to leave
+            // them, and on Kafka's controllers a return to them would be endless.
+            let avoided = [&replaced, sources].concat();
+            let trial_options = PlanOptions { removed: &avoided, ..*options };
+            let mut trial = RebalancePlan { replicas: self.replicas.clone(), ..Default::default() };
+            if trial.balance_brokers(cluster, &trial_options, Goal::DrainOnly, is_movable).is_ok()
+                && trial.check_racks(cluster, options).is_ok()
+            {
+                self.replicas = trial.replicas;
+            }
+
+            let options = PlanOptions { removed: &replaced, ..*options };
+            self.balance_brokers(cluster, &options, Goal::DrainOnly, is_movable)?;
+        }
+        Ok(())
+    }
+
+    /// The partitions whose reassignment cannot finish, and for which the plan has no new target.
+    pub fn unresolved_reassignments(&self, cluster: &ClusterLayout) -> impl Iterator<Item = usize> {
+        let blocked = self.blocked_reassignments.iter().copied();
+        blocked.filter(|at| cluster.partitions[*at].replicas == self.replicas[*at])
+    }
+
+    /// Changes the brokers of the movable partitions.
+    fn balance_brokers(
+        &mut self,
+        cluster: &ClusterLayout,
+        options: &PlanOptions<'_>,
+        goal: Goal,
+        is_movable: impl Fn(usize) -> bool,
+    ) -> anyhow::Result<()> {
+        let used = cluster.brokers.iter().filter(|(id, _)| !options.removed.contains(id));
+        let brokers: Vec<UsableBroker> =
+            used.clone().map(|(id, _)| cluster.usable_broker(*id)).collect();
+        let receivers: Vec<NodeId> = used
+            .filter(|(id, broker)| {
+                let is_usable = !broker.is_cordoned() && broker.ejection.is_none();
+                options.is_target(**id) && is_usable && cluster.mark(**id).is_none()
+            })
+            .map(|(id, _)| NodeId(*id))
+            .collect();
+        let mut assigned: Vec<AssignedPartition> = cluster
+            .partitions
+            .iter()
+            .enumerate()
+            .map(|(at, partition)| AssignedPartition {
+                topic_number: partition.topic,
+                replicas: self.replicas[at].iter().map(|id| NodeId(*id)).collect(),
+                replica_bytes: partition.bytes,
+                is_movable: is_movable(at),
+            })
+            .collect();
+
+        let topics = options.placer_topics(cluster);
+        let topics = Vec::from_iter(topics.iter().map(|topic| &**topic));
+        let removed = Vec::from_iter(options.removed.iter().map(|id| cluster.usable_broker(*id)));
+        let mut planner_options = RebalanceOptions::default();
+        planner_options.measure = options.measure;
+        planner_options.goal = goal;
+        planner_options.receivers = Some(&receivers);
+        planner_options.rules = options.plugins.map(|plugins| PlacementRules {
+            placer: plugins.placer(),
+            topics: &topics,
+            removed: &removed,
+        });
+
+        // This ends: each pass makes another partition immovable.
+        loop {
+            let error = match rebalance(&brokers, &assigned, planner_options) {
+                Ok(balanced) => {
+                    let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(|id| id.0).collect();
+                    self.replicas = balanced.into_iter().map(ids).collect();
+                    return Ok(());
+                }
+                Err(error) => error,
+            };
+
+            let (stuck, reasons) = explain_planner_error(cluster, options, &receivers, &error);
+            if !options.skips_stuck_partitions || !stuck.iter().any(|at| assigned[*at].is_movable) {
+                bail!(ErrorLines(reasons));
+            }
+            stuck.iter().for_each(|at| assigned[*at].is_movable = false);
+            self.stuck_reasons.extend(reasons);
         }
     }
 
@@ -309,7 +452,7 @@ impl RebalancePlan {
         &mut self,
         cluster: &ClusterLayout,
         options: &PlanOptions<'_>,
-        is_movable: impl Fn(&Partition) -> bool,
+        is_movable: impl Fn(usize) -> bool,
     ) -> anyhow::Result<()> {
         let mut on_broker: BTreeMap<i32, Vec<usize>> = BTreeMap::new();
         for (at, replicas) in self.replicas.iter().enumerate() {
@@ -336,7 +479,7 @@ impl RebalancePlan {
                         ],
                         replica_bytes: partition.bytes,
                         is_movable: is_new
-                            || is_movable(partition) && !partition.is_moving && location.is_some(),
+                            || is_movable(*at) && !partition.is_moving && location.is_some(),
                     }
                 })
                 .collect();
@@ -444,66 +587,6 @@ struct ReassignedPartition<'a> {
     partition: i32,
     replicas: &'a [i32],
     topic: &'a str,
-}
-
-/// The new brokers of each partition, and the [`RebalancePlan::stuck_reasons`].
-fn balance_brokers(
-    cluster: &ClusterLayout,
-    options: &PlanOptions<'_>,
-    is_movable: impl Fn(&Partition) -> bool,
-) -> anyhow::Result<(Vec<Vec<i32>>, Vec<String>)> {
-    let used = cluster.brokers.iter().filter(|(id, _)| !options.removed.contains(id));
-    let brokers: Vec<UsableBroker> =
-        used.clone().map(|(id, _)| cluster.usable_broker(*id)).collect();
-    let receivers: Vec<NodeId> = used
-        .filter(|(id, broker)| {
-            let is_usable = !broker.is_cordoned() && broker.ejection.is_none();
-            options.is_target(**id) && is_usable && cluster.mark(**id).is_none()
-        })
-        .map(|(id, _)| NodeId(*id))
-        .collect();
-    let mut assigned: Vec<AssignedPartition> = cluster
-        .partitions
-        .iter()
-        .map(|partition| AssignedPartition {
-            topic_number: partition.topic,
-            replicas: partition.replicas.iter().map(|id| NodeId(*id)).collect(),
-            replica_bytes: partition.bytes,
-            is_movable: is_movable(partition),
-        })
-        .collect();
-
-    let topics = options.placer_topics(cluster);
-    let topics = Vec::from_iter(topics.iter().map(|topic| &**topic));
-    let removed = Vec::from_iter(options.removed.iter().map(|id| cluster.usable_broker(*id)));
-    let mut planner_options = RebalanceOptions::default();
-    planner_options.measure = options.measure;
-    planner_options.goal = options.goal();
-    planner_options.receivers = Some(&receivers);
-    planner_options.rules = options.plugins.map(|plugins| PlacementRules {
-        placer: plugins.placer(),
-        topics: &topics,
-        removed: &removed,
-    });
-
-    // This ends: each pass makes another partition immovable.
-    let mut stuck_reasons = Vec::new();
-    loop {
-        let error = match rebalance(&brokers, &assigned, planner_options) {
-            Ok(balanced) => {
-                let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(|id| id.0).collect();
-                return Ok((balanced.into_iter().map(ids).collect(), stuck_reasons));
-            }
-            Err(error) => error,
-        };
-
-        let (stuck, reasons) = explain_planner_error(cluster, options, &receivers, &error);
-        if !options.skips_stuck_partitions || !stuck.iter().any(|at| assigned[*at].is_movable) {
-            bail!(ErrorLines(reasons));
-        }
-        stuck.iter().for_each(|at| assigned[*at].is_movable = false);
-        stuck_reasons.extend(reasons);
-    }
 }
 
 /// The partitions that an error of the planner is about, and sentences that say what to do.

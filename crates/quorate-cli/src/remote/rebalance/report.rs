@@ -184,6 +184,29 @@ fn notes(cluster: &ClusterLayout, plan: &RebalancePlan, options: &PlanOptions<'_
     for at in plan.cancelled_reassignments.keys() {
         notes.push(format!("--execute cancels {}.", cancellation_text(cluster, plan, *at)));
     }
+    for at in &plan.blocked_reassignments {
+        let partition = &cluster.partitions[*at];
+        let name = cluster.partition_name(*at);
+        let (old, new) = (&partition.replicas, &plan.replicas[*at]);
+        if old != new {
+            notes.push(format!(
+                "--execute changes the target of {name} from brokers {old:?} to {new:?}."
+            ));
+            continue;
+        }
+
+        let reason = if partition.leader < 0 {
+            "it has no leader. Start a broker that has the data"
+        } else if partition.is_endless() {
+            "it waits for a broker that it also removes. Use kafka-reassign-partitions to give it a target with a \
+             broker that has no replica of it"
+        } else {
+            "no other broker can take a replica"
+        };
+        notes.push(format!(
+            "The reassignment of {name} to brokers {old:?} cannot finish: {reason}."
+        ));
+    }
     if !plan.moving_partitions.is_empty() {
         let moving = plan.moving_partitions.len();
         notes

@@ -135,6 +135,7 @@ impl ClusterLayout {
                     index,
                     replicas: kept.map(|id| id.0).collect(),
                     leader: NodeId::to_wire(partition.leader),
+                    isr: ids(&partition.isr),
                     is_moving: !partition.adding.is_empty() || !partition.removing.is_empty(),
                     adding_replicas: ids(&partition.adding),
                     removing_replicas: ids(&partition.removing),

@@ -321,6 +321,85 @@ fn only_selected_moves_onto_a_removed_broker_are_cancelled() -> anyhow::Result<(
     Ok(())
 }
 
+/// `a-0` moves from the brokers 1 and 2 to 3 and 4. Broker 3 is in sync.
+fn half_finished_move(brokers: &[i32]) -> ClusterLayout {
+    let mut cluster = cluster_with(brokers, &[("a", vec![vec![3, 4]])]);
+    let partition = &mut cluster.partitions[0];
+    partition.is_moving = true;
+    partition.isr = vec![3];
+    partition.adding_replicas = vec![3, 4];
+    partition.removing_replicas = vec![1, 2];
+    cluster
+}
+
+#[test]
+fn only_a_move_with_a_leader_and_without_a_new_copy_can_be_cancelled() {
+    for (leader, isr, removing, expected) in [
+        (1, vec![1], vec![1, 2], true),
+        (1, vec![1, 3], vec![1, 2], false),
+        (3, vec![3], vec![1, 2], false),
+        (-1, vec![], vec![1, 2], false),
+        // Broker 9 was in an earlier target.
+        (1, vec![1], vec![1, 2, 9], false),
+    ] {
+        let moving = half_finished_move(&[]).partitions.remove(0);
+        let partition = Partition { leader, isr, removing_replicas: removing, ..moving };
+        assert_eq!(partition.can_cancel(), expected, "{leader} {:?}", partition.isr);
+    }
+}
+
+#[test]
+fn a_half_finished_move_gets_another_target_for_a_dead_or_stalled_broker() -> anyhow::Result<()> {
+    let mut with_stalled = half_finished_move(&[3, 4, 5]);
+    with_stalled.eject(4, Ejection::NoProgress);
+
+    for (mut cluster, removed) in
+        [(half_finished_move(&[3, 5]), &[1, 2, 4][..]), (with_stalled, &[1, 2])]
+    {
+        let plan = plan(&mut cluster, removed, "")?;
+        assert!(plan.cancelled_reassignments.is_empty() && plan.moving_partitions.is_empty());
+        assert_eq!((&plan.replicas[0][..], &plan.changed_partitions[..]), (&[3, 5][..], &[0][..]));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_half_finished_move_returns_to_a_source_only_if_no_other_broker_is_free() -> anyhow::Result<()>
+{
+    for (brokers, expected) in [(&[1, 2, 3, 5][..], [3, 5]), (&[1, 3], [3, 1])] {
+        assert_eq!(plan(&mut half_finished_move(brokers), &[4], "")?.replicas[0], expected);
+    }
+    Ok(())
+}
+
+#[test]
+fn no_plan_waits_for_a_move_that_cannot_finish() -> anyhow::Result<()> {
+    let changes: [fn(&mut Partition); 2] = [
+        |partition| partition.leader = -1,
+        |partition| {
+            partition.adding_replicas.push(9);
+            partition.removing_replicas.push(9);
+        },
+    ];
+    for change in changes {
+        let mut cluster = half_finished_move(&[3, 4, 5]);
+        change(&mut cluster.partitions[0]);
+
+        let plan = plan(&mut cluster, &[1, 2], "")?;
+        assert!(plan.moving_partitions.is_empty() && !plan.has_changes());
+        assert!(plan.unresolved_reassignments(&cluster).eq([0]));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_move_finishes_before_its_new_copy_is_drained() -> anyhow::Result<()> {
+    let plan = plan(&mut half_finished_move(&[1, 2, 3, 4]), &[3], "")?;
+    assert!(plan.cancelled_reassignments.is_empty() && !plan.replicas[0].contains(&3));
+    assert_eq!(plan.moving_partitions, [0]);
+    Ok(())
+}
+
 #[test]
 fn a_failed_receiver_can_be_removed() -> anyhow::Result<()> {
     let mut cluster = cluster(&[1, 2]);

@@ -34,7 +34,6 @@ pub struct MoveWait<'a> {
 struct AwaitedReplica {
     partition: usize,
     broker: i32,
-    can_cancel: bool,
 }
 
 impl<'a> MoveWait<'a> {
@@ -122,13 +121,10 @@ impl<'a> MoveWait<'a> {
             let (new, old): (Vec<i32>, Vec<i32>) =
                 state.replica_nodes.iter().filter(is_lagging).partition(|id| is_new(id));
 
-            // Some releases of Kafka also wait for the replicas that stay. A cancellation would
-            // then discard the complete copies. If only new replicas are in sync, it would discard
-            // acknowledged records.
-            let can_cancel = !new.is_empty() && !state.isr_nodes.iter().all(is_new);
+            // Some releases of Kafka also wait for the replicas that stay.
             let brokers = if new.is_empty() { old } else { new };
             for broker in brokers {
-                awaited.push(AwaitedReplica { partition: at, broker, can_cancel });
+                awaited.push(AwaitedReplica { partition: at, broker });
             }
         }
         Ok(awaited)
@@ -240,13 +236,13 @@ impl<'a> MoveWait<'a> {
             return Ok(());
         }
 
-        let moves = awaited.iter().filter(|it| it.can_cancel && stalled.contains(&it.broker));
-        let mut cancelled = Vec::from_iter(moves.map(|replica| replica.partition));
+        let moves = awaited.iter().filter(|replica| stalled.contains(&replica.broker));
+        let mut cancelled: Vec<usize> = moves.map(|replica| replica.partition).collect();
         cancelled.dedup();
-        for batch in cancelled.clone().chunks(self.execution.batch_size) {
-            let refusals = self.execution.alter_reassignments(batch, |_| None, |_| {})?;
-            cancelled.retain(|at| !refusals.contains_key(at));
-        }
+
+        // The next plan gives the other moves new targets, once the broker is ejected.
+        let kept = self.execution.cancel_reassignments(&cancelled, |_| {})?;
+        cancelled.retain(|at| !kept.contains_key(at));
 
         let partitions = Vec::from_iter(cancelled.iter().map(|at| cluster.partition_name(*at)));
         let outcome = if partitions.is_empty() {
